@@ -82,9 +82,9 @@ struct Core {
 impl Core {
     /// Ends a turn: hands over what is for others.
     fn hand_over(&mut self) {
-        self.plane.tell_changes();
-        self.plane.flush_hops();
-        self.plane.flush_log();
+        if self.plane.end_turn() {
+            self.endpoint.order_next_flush();
+        }
         for (to, message) in self.plane.output.messages.drain(..) {
             assert!(self.endpoint.push(to.0 as usize, message).is_ok(), "the queue has room");
         }

@@ -3,7 +3,7 @@
 use std::fmt::{Display, Formatter};
 
 /// A data core of this process: 0-based, dense. The bus core has no `CoreId`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CoreId(pub u8);
 
 impl CoreId {

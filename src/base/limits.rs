@@ -92,6 +92,13 @@ pub const MAX_UNSENT: usize = 256;
 /// Bytes of the append-only log that may wait for the disk before writes wait as well.
 pub const LOG_UNWRITTEN: usize = 64 * 1024 * 1024;
 
+/// Milliseconds for which the log waits for a core's share of a pipeline. A script may stand before that for ever, and clients
+/// must hear that it is busy.
+pub const SEQUENCER_WAIT_MS: u64 = 5000;
+
+/// Bytes of the log that wait for such a share at most.
+pub const SEQUENCER_BYTES: usize = 1 << 30;
+
 /// Bytes of replies a core may keep until the append-only log has what they are about; beyond, it executes nothing new.
 pub const GATED_REPLIES: usize = 64 * 1024 * 1024;
 

@@ -1,17 +1,17 @@
 //! The log: what the commands of a data core changed, on its way to the bus core, which merges the logs of all cores into
 //! the one stream that replicas and the append-only log get.
 //!
-//! A core sends one batch a turn. Batches of one core keep their order; those of two cores have none, since each
-//! core's slots are its own, but where a store was lent: then [`after`](LogBatch::after) says which batches come first.
+//! A core sends one batch a turn. Batches of one core keep their order. Where a store was lent, [`after`](LogBatch::after) says
+//! which batches of other cores come first. With several cores each command also has a [`Place`] in the order of the whole node.
 
 use crate::base::ids::{CoreId, Db};
 
 /// What one core logged in one turn.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct LogBatch {
     /// Whose it is.
     pub core: CoreId,
-    /// Its place among the batches of that core, counted from 1.
+    /// Its place among the batches of that core, counted from 1; 0: the merge has made it of parts of others.
     pub number: u64,
     /// Whether its node copied another: then it is for the node's own disk only, and replicas have it from elsewhere.
     pub of_replica: bool,
@@ -60,6 +60,57 @@ pub enum LogPart {
     },
     /// The point in time of the snapshot with this number: all before it is in the snapshot, nothing behind it is.
     Cut(u64),
+    /// The parts behind this one have this place. For the merge.
+    At(Place),
+    /// The core begins a share of the round with this stamp. For the merge.
+    Begin(Share, u64),
+    /// It has logged all of that share. For the merge.
+    End(Share),
+}
+
+/// A place in the order of the whole node. Places never fall in a core's log, nor from a cause to its effect.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Place {
+    /// A stamp of the mesh.
+    pub stamp: u64,
+    /// The number of a command among those of the round that has this stamp.
+    pub order: u64,
+}
+
+impl Place {
+    /// The place behind all commands of rounds up to this stamp.
+    pub const fn behind(stamp: u64) -> Place {
+        Place { stamp, order: u64::MAX }
+    }
+}
+
+/// A batch of commands that belongs to a *round*: commands with one order, which a thread has sent to several cores at once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Share {
+    /// The thread.
+    pub sender: u16,
+    /// The number of the round among those of that thread.
+    pub round: u64,
+    /// How many shares the round has.
+    pub of: u32,
+}
+
+/// How far a core's log was when a store left it: all that is done to the store later comes behind that.
+#[derive(Clone, Copy, Debug)]
+pub struct LogEnd {
+    /// Its last batch.
+    pub mark: LogMark,
+    /// The stamp of its last place.
+    pub stamp: u64,
+}
+
+/// Adds commands up to byte `end` to the parts of a batch.
+#[inline]
+pub fn extend_parts(parts: &mut Vec<LogPart>, db: Db, to: Audience, end: usize) {
+    match parts.last_mut() {
+        Some(LogPart::Commands { db: last, to: before, end: place }) if (*last, *before) == (db, to) => *place = end,
+        _ => parts.push(LogPart::Commands { db, to, end }),
+    }
 }
 
 /// The command by which a stream of commands goes on with another database; MIGRATE names those of other servers by any number.

@@ -166,13 +166,15 @@ impl DataCore {
             self.last_work_ns = started;
         }
         self.plane.weigh_changed();
-        // Messages first: whatever a client has seen before it sent this, other cores have told before.
-        let caught_up = self.take_messages(started)?;
-        while caught_up
-            && !self.reply_gate.is_full()
-            && let Some(completion) = self.completions.pop_front()
-        {
-            self.complete(completion)?;
+        // Messages first: whatever a client has seen before it sent this, other cores have told before. That does not hold for
+        // what completes while large output leaves in mid-turn, so that is left to the next turn.
+        let completed = self.completions.len();
+        if self.take_messages(started)? {
+            self.plane.set_stamp(self.port.stamp_at(started));
+            for _ in 0..completed {
+                let Some(completion) = self.completions.pop_front_if(|_| !self.reply_gate.is_full()) else { break };
+                self.complete(completion)?;
+            }
         }
         self.unlock_doors();
         self.plane.end_waits();
@@ -359,7 +361,7 @@ impl DataCore {
                 }
                 return Ok(true);
             };
-            self.plane.cross_core.stamp = self.port.stamp();
+            self.plane.set_stamp(self.port.stamp());
             if peer < self.rings.len() {
                 self.busy.was_asked();
             }
@@ -454,25 +456,22 @@ impl DataCore {
     /// Messages to others: into the queues, and a wake-up for those who sleep.
     fn hand_over(&mut self) {
         self.heed_words();
-        self.plane.tell_changes();
-        self.plane.flush_hops();
-        let awaited = self.plane.awaited_batch();
-        self.plane.flush_log();
-        let bus = self.plane.bus();
-        self.reply_gate.messages(awaited, self.plane.output.messages.drain(..), bus, &mut self.backlog);
-        while let Some((peer, message)) = self.backlog.pop_front() {
-            if let Err(message) = self.port.push(peer.0 as usize, message) {
-                // Full: order between two cores must hold, so everything behind it waits too.
-                self.backlog.push_front((peer, message));
-                break;
-            }
+        let has_round = self.plane.end_turn();
+        if self.reply_gate.must_wait(self.plane.awaited_batch()) {
+            self.plane.pass_on_awaited();
         }
-        self.plane.hold_writes(self.backlog.len() > limits::MAX_UNSENT || self.log_full);
+        let bus = self.plane.bus();
+        self.reply_gate.messages(self.plane.output.messages.drain(..), bus, &mut self.backlog);
+        if has_round {
+            self.port.order_next_flush();
+        }
+        self.port.push_all(&mut self.backlog);
         let (ring, rings, waker) = (&mut self.ring, &self.rings, &self.bus_waker);
         self.port.flush(|peer| match rings.get(peer) {
             Some(target) => ring.wake(*target),
             None => waker.ring(),
         });
+        self.plane.hold_writes(self.backlog.len() > limits::MAX_UNSENT || self.log_full);
     }
 
     /// Returns how long this turn may sleep. Before it does, others are told that it must be woken.

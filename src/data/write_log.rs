@@ -2,10 +2,10 @@
 //!
 //! Owned by the data core. Costs one look at [`Log::is_on`] while nobody wants it. A command that had several effects, and
 //! a transaction, are one unit between MULTI and EXEC, as in Redis. A batch is numbered when it is begun, so that a
-//! store which is lent can say what must come before whatever its borrower writes ([`Log::mark`]).
+//! store which is lent can say what must come before whatever its borrower writes ([`Log::reached`]).
 
 use crate::base::ids::{CoreId, Db};
-use crate::contract::log::{Audience, LogBatch, LogMark, LogPart};
+use crate::contract::log::{Audience, LogBatch, LogEnd, LogMark, LogPart, Place, Share, extend_parts};
 use crate::resp::{Proto, Reply};
 use std::sync::Arc;
 
@@ -39,16 +39,7 @@ impl Text {
         let mut command = Reply::new(&mut self.bytes, Proto::Resp2);
         command.array(args.len());
         args.iter().for_each(|arg| command.bulk(arg.as_ref()));
-        self.extend_to(db, to, self.bytes.len());
-    }
-
-    pub(crate) fn extend_to(&mut self, db: Db, to: Audience, end: usize) {
-        match self.parts.last_mut() {
-            Some(LogPart::Commands { db: last, to: before, end: place }) if (*last, *before) == (db, to) => {
-                *place = end
-            }
-            _ => self.parts.push(LogPart::Commands { db, to, end }),
-        }
+        extend_parts(&mut self.parts, db, to, self.bytes.len());
     }
 
     pub(crate) fn append(&mut self, other: &Text) {
@@ -56,7 +47,7 @@ impl Text {
         self.bytes.extend_from_slice(&other.bytes);
         for part in &other.parts {
             match part {
-                LogPart::Commands { db, to, end } => self.extend_to(*db, *to, start + end),
+                LogPart::Commands { db, to, end } => extend_parts(&mut self.parts, *db, *to, start + end),
                 cut => self.parts.push(*cut),
             }
         }
@@ -79,11 +70,21 @@ pub struct Log {
     pub(crate) unit: Option<Unit>,
     /// Messages of complete units.
     pub(crate) messages: Vec<Publication>,
+    /// Of each core, the last batch whose changes replies of this core may show.
+    seen: Vec<u64>,
+    /// The stamp of what the core does now.
+    now: u64,
+    /// The place of the command that is being executed, if it has brought one along.
+    given: Option<Place>,
+    /// No later command has a place before this one.
+    last: Place,
+    /// The last place that is named in `text`.
+    named: Option<Place>,
 }
 
 impl Log {
-    /// The log of core `core`, which nobody wants yet.
-    pub fn new(core: CoreId) -> Log {
+    /// The log of core `core` among so many, which nobody wants yet.
+    pub fn new(core: CoreId, cores: usize) -> Log {
         Log {
             core,
             on: false,
@@ -94,6 +95,11 @@ impl Log {
             sent: 0,
             unit: None,
             messages: Vec::new(),
+            seen: vec![0; cores],
+            now: 0,
+            given: None,
+            last: Place::default(),
+            named: None,
         }
     }
 
@@ -132,12 +138,51 @@ impl Log {
                 unit.text.push(db, self.audience, args);
                 unit.commands += 1;
             }
-            None => self.text.push(db, self.audience, args),
+            None => {
+                self.name_place();
+                self.text.push(db, self.audience, args);
+            }
         }
+    }
+
+    /// Notes that the core has come to this stamp.
+    pub fn pass(&mut self, stamp: u64) {
+        self.now = self.now.max(stamp);
+    }
+
+    /// Sets the place of what is logged from now on; none: behind all that the core has passed.
+    #[inline]
+    pub fn set_place(&mut self, place: Option<Place>) {
+        self.given = place;
+    }
+
+    /// Says where in the node's order the next part belongs. One that is too late for its round comes behind the last.
+    #[inline]
+    fn name_place(&mut self) {
+        if self.seen.len() == 1 {
+            return;
+        }
+        let wanted = self.given.unwrap_or(Place::behind(self.now));
+        let is_late = wanted < self.last && wanted != Place::behind(wanted.stamp);
+        self.last = if is_late { Place::behind(self.last.stamp) } else { wanted.max(self.last) };
+        if self.named.replace(self.last) != Some(self.last) {
+            self.text.parts.push(LogPart::At(self.last));
+        }
+    }
+
+    /// Logs that a share of the round with this stamp is being executed.
+    pub fn begin_share(&mut self, share: Share, stamp: u64) {
+        self.text.parts.push(LogPart::Begin(share, stamp));
+    }
+
+    /// Logs that no more comes of a share; also if nobody wants the log any more, for the merge waits for it.
+    pub fn end_share(&mut self, share: Share) {
+        self.text.parts.push(LogPart::End(share));
     }
 
     /// Logs the point in time of snapshot `number`.
     pub fn cut(&mut self, number: u64) {
+        self.name_place();
         self.text.parts.push(LogPart::Cut(number));
     }
 
@@ -175,6 +220,7 @@ impl Log {
         };
         let parts = &unit.text.parts;
         let (first, last) = (db(parts.first()), db(parts.last()));
+        self.name_place();
         if unit.commands > 1 {
             self.text.push(first, Audience::All, &[b"MULTI"]);
         }
@@ -190,10 +236,32 @@ impl Log {
         LogMark { core: self.core, number }
     }
 
-    /// Puts what is logged from now on behind `mark`.
-    pub fn follow(&mut self, mark: LogMark) {
-        if self.on && mark.number > 0 {
-            self.after.push(mark);
+    /// Returns how far the log is, for a store that leaves.
+    pub fn reached(&self) -> LogEnd {
+        LogEnd { mark: self.mark(), stamp: self.last.stamp }
+    }
+
+    /// Puts what is logged from now on behind what another core's log has reached.
+    pub fn follow(&mut self, end: LogEnd) {
+        self.last = self.last.max(Place::behind(end.stamp));
+        if self.on && end.mark.number > 0 {
+            self.after.push(end.mark);
+        }
+    }
+
+    /// Returns, of each core, the last batch whose changes replies of this core may show.
+    pub fn seen(&self) -> &[u64] {
+        &self.seen
+    }
+
+    /// Takes over what another core has [`seen`](Log::seen). The next batch comes behind what is new of it, so that replies
+    /// which wait for the one wait for the other.
+    pub fn learn(&mut self, seen: &[u64]) {
+        for (core, (known, number)) in self.seen.iter_mut().zip(seen).enumerate() {
+            if self.on && *number > *known {
+                *known = *number;
+                self.after.push(LogMark { core: CoreId(core as u8), number: *number });
+            }
         }
     }
 
@@ -208,6 +276,10 @@ impl Log {
             return None;
         }
         self.sent += 1;
+        self.named = None;
+        if !self.text.parts.is_empty() {
+            self.seen[self.core.index()] = self.sent;
+        }
         let Text { bytes, parts } = std::mem::take(&mut self.text);
         let (core, number, after) = (self.core, self.sent, std::mem::take(&mut self.after));
         Some(Box::new(LogBatch { core, number, of_replica: self.of_replica, made_ns, after, bytes, parts }))
@@ -224,7 +296,7 @@ mod tests {
 
     #[test]
     fn a_unit_of_several_commands_is_wrapped_and_of_one_is_not() {
-        let mut log = Log::new(CoreId(0));
+        let mut log = Log::new(CoreId(0), 1);
         log.set_on(true);
         log.command(Db(0), &[b"A"]);
         log.resume(Unit::default());
@@ -247,7 +319,7 @@ mod tests {
 
     #[test]
     fn what_is_for_the_disk_alone_is_a_part_of_its_own() {
-        let mut log = Log::new(CoreId(0));
+        let mut log = Log::new(CoreId(0), 1);
         log.set_on(true);
         for (audience, name) in [(Audience::All, b"A"), (Audience::Disk, b"B"), (Audience::All, b"C")] {
             log.set_audience(audience);
@@ -260,14 +332,14 @@ mod tests {
 
     #[test]
     fn a_mark_is_behind_what_is_being_logged() {
-        let mut log = Log::new(CoreId(3));
+        let mut log = Log::new(CoreId(3), 4);
         log.set_on(true);
         assert_eq!(log.mark().number, 0);
         log.command(Db(0), &[b"A"]);
         assert_eq!(log.mark(), LogMark { core: CoreId(3), number: 1 });
         assert_eq!(log.take(0).unwrap().number, 1);
         assert_eq!(log.mark().number, 1);
-        log.follow(LogMark { core: CoreId(1), number: 5 });
+        log.follow(LogEnd { mark: LogMark { core: CoreId(1), number: 5 }, stamp: 0 });
         assert_eq!(log.mark().number, 2, "who follows this core follows the other one too");
         assert_eq!(log.take(0).unwrap().after, [LogMark { core: CoreId(1), number: 5 }]);
     }

@@ -30,6 +30,14 @@
 //!
 //! Who waits for room in a full queue is late by as much.
 //!
+//! # One order for all
+//!
+//! Two flushes of which neither follows from the other can be taken in one order here and in the other there. Where that
+//! matters, they are *ordered* ([`Endpoint::order_next_flush`]): one is published before the other gets its stamp. So the first is
+//! a cause of the second, and every node takes them in that order.
+//!
+//! # Cuts
+//!
 //! The same readings of all nodes, whether they have sent anything to this one or not, are a [`Cut`]: a moment of the whole
 //! node, of which each core can tell whether it has dealt with all that concerns it.
 //!
@@ -37,7 +45,8 @@
 //! - This is the only module with atomics and shared memory. What crosses it is moved, never shared, but for the figures
 //!   of [`shared_stats`], on which nobody waits.
 //! - Nothing waits here: a full queue gives the message back, an empty one gives `None`. Sleeping and
-//!   waking are system calls and the caller's; the mesh only says when they are needed.
+//!   waking are system calls and the caller's; the mesh only says when they are needed. The one exception is an ordered
+//!   flush, which waits for the few stores of another one.
 //! - No wake-up is lost: see [`parker`].
 //!
 //! The orderings are checked by loom: `scripts/test loom`.
@@ -49,7 +58,8 @@ mod sync;
 
 use crate::mesh::parker::{Parker, Published, Unparker};
 use queue::{Receiver, Sender};
-use sync::{Arc, AtomicU64, Ordering, Padded};
+use std::collections::VecDeque;
+use sync::{Arc, AtomicU64, Ordering, Padded, relax};
 
 /// The stamp of a message that is not there.
 const NOTHING: u64 = u64::MAX;
@@ -75,6 +85,7 @@ impl Mesh {
     #[expect(clippy::new_ret_no_self, reason = "a mesh is nothing but its ports")]
     pub fn new<T: Send>(nodes: usize, capacity: usize, clock: fn() -> u64) -> Vec<Endpoint<T>> {
         let published: Vec<_> = (0..nodes).map(|_| Arc::new(Padded(AtomicU64::new(0)))).collect();
+        let last_ordered = Arc::new(Padded(AtomicU64::new(0)));
         let (parkers, unparkers): (Vec<_>, Vec<_>) = (0..nodes).map(|_| parker::pair()).unzip();
         let mut ports: Vec<Endpoint<T>> = parkers
             .into_iter()
@@ -84,6 +95,8 @@ impl Mesh {
                 senders: Vec::new(),
                 receivers: Vec::new(),
                 published: published.clone(),
+                last_ordered: last_ordered.clone(),
+                is_ordered: false,
                 clock,
                 stamp: None,
                 latest: 0,
@@ -115,6 +128,10 @@ pub struct Endpoint<T> {
     receivers: Vec<Receiver<(u64, T)>>,
     /// The stamp of what each node published last.
     published: Vec<Arc<Padded<AtomicU64>>>,
+    /// The stamp of the last ordered flush of any node; [`NOTHING`] while one is being made.
+    last_ordered: Arc<Padded<AtomicU64>>,
+    /// Whether this node is making one.
+    is_ordered: bool,
     clock: fn() -> u64,
     /// The stamp of what is staged.
     stamp: Option<u64>,
@@ -150,6 +167,38 @@ impl<T: Send> Endpoint<T> {
         self.senders[peer].push((stamp, message)).map_err(|(_, message)| message)
     }
 
+    /// Stages messages up to the first that finds its queue full: order must hold, so all behind that one wait, too.
+    pub fn push_all<P: Copy + Into<usize>>(&mut self, messages: &mut VecDeque<(P, T)>) {
+        while let Some((peer, message)) = messages.pop_front() {
+            if let Err(message) = self.push(peer.into(), message) {
+                return messages.push_front((peer, message));
+            }
+        }
+    }
+
+    /// Makes the next flush an ordered one. Nothing is staged yet, and nothing but staging is done until the flush: others who
+    /// want the same wait meanwhile.
+    pub fn order_next_flush(&mut self) {
+        debug_assert!(self.stamp.is_none() && !self.is_ordered);
+        let word = &self.last_ordered.0;
+        for attempt in 0.. {
+            let last = word.load(Ordering::Relaxed);
+            // Acquire: pairs with the store in `flush`: the ordered flush before this one is published.
+            if last != NOTHING && word.compare_exchange(last, NOTHING, Ordering::Acquire, Ordering::Relaxed).is_ok() {
+                (self.latest, self.is_ordered) = (self.latest.max(last), true);
+                return;
+            }
+            relax(attempt);
+        }
+    }
+
+    /// Returns a stamp for what happens here after the clock has shown `time`: it is above all that were taken, and not
+    /// above that of the next flush.
+    pub fn stamp_at(&mut self, time: u64) -> u64 {
+        self.latest = self.latest.max(time);
+        self.latest + 1
+    }
+
     /// The stamp of the next flush.
     #[inline]
     fn next_stamp(&mut self) -> u64 {
@@ -165,15 +214,16 @@ impl<T: Send> Endpoint<T> {
         self.flushed.clear();
         self.flushed
             .extend(self.senders.iter_mut().enumerate().filter_map(|(peer, sender)| sender.flush().then_some(peer)));
-        if self.flushed.is_empty() {
-            // A cut has asked for it, and nothing came of that.
-            self.stamp = None;
-            return;
-        }
         if let Some(stamp) = self.stamp.take() {
             // Release: pairs with the loads in `look`: who sees the stamp sees all queues as they were published.
             self.published[self.me].0.store(stamp, Ordering::Release);
             self.latest = stamp;
+        }
+        if std::mem::take(&mut self.is_ordered) {
+            self.last_ordered.0.store(self.latest, Ordering::Release);
+        }
+        if self.flushed.is_empty() {
+            return;
         }
         let published = Published::now();
         for peer in &self.flushed {
@@ -204,16 +254,13 @@ impl<T: Send> Endpoint<T> {
     }
 
     /// Looks at all that anybody has published, to whomever. [`take`](Endpoint::take) gives what is left of it for this node, and
-    /// the cut is complete here when there is nothing more. What this node has staged, and stages before the next flush, is
-    /// part of it.
+    /// the cut is complete here when there is nothing more.
     pub fn cut(&mut self) -> Cut {
         (0..self.nodes()).for_each(|peer| _ = self.see(peer));
         self.horizon = self.seen.iter().copied().max().unwrap_or(0);
         self.see_causes();
         self.latest = self.latest.max(self.horizon);
-        let staged = self.next_stamp();
-        let last = |(peer, seen): (usize, &u64)| if peer == self.me { staged } else { (*seen).min(self.horizon) };
-        Cut(self.seen.iter().enumerate().map(last).collect())
+        Cut(self.seen.iter().map(|seen| (*seen).min(self.horizon)).collect())
     }
 
     /// Reads again how far those have published that had not come as far as the horizon: it may be a cause of what was found

@@ -1,5 +1,5 @@
-//! What nodes of the mesh know of each other without a message: a [`Sequence`] that numbers for all of them, and a
-//! [`SharedStats`] on which each shows some figures of its own.
+//! What nodes of the mesh know of each other without a message: a [`Sequence`] that numbers for all of them, [`Counts`] that
+//! all of them keep, and a [`SharedStats`] on which each shows some figures of its own.
 //!
 //! Nothing here orders anything else: who is to act on what it reads is sent a message.
 
@@ -20,6 +20,28 @@ impl Sequence {
     pub fn take(&self) -> u64 {
         // Relaxed: one counter alone has one order, which agrees with that of the messages.
         self.0.0.fetch_add(1, Ordering::Relaxed)
+    }
+}
+
+/// Numbers that every node may count up and down. For what is read far more often than it changes.
+#[derive(Clone)]
+pub struct Counts(Arc<Box<[AtomicU64]>>);
+
+impl Counts {
+    /// So many numbers, all zero.
+    pub fn new(count: usize) -> Counts {
+        Counts(Arc::new((0..count).map(|_| AtomicU64::new(0)).collect()))
+    }
+
+    /// Adds to a number. Whoever acts because of what this node does later sees that.
+    pub fn add(&self, index: usize, change: i64) {
+        self.0[index].fetch_add(change as u64, Ordering::Relaxed);
+    }
+
+    /// Returns a number.
+    #[inline]
+    pub fn get(&self, index: usize) -> u64 {
+        self.0[index].load(Ordering::Relaxed)
     }
 }
 

@@ -38,6 +38,15 @@ impl<T> UnsafeCell<T> {
     }
 }
 
+/// Waits a moment for another thread, after so many attempts. One that takes long has lost its CPU, perhaps to this one.
+pub fn relax(attempts: u64) {
+    #[cfg(loom)]
+    use loom::{hint, thread};
+    #[cfg(not(loom))]
+    use std::{hint, thread};
+    if attempts < 200 { hint::spin_loop() } else { thread::yield_now() }
+}
+
 /// Gives `T` cache lines of its own: two, for processors fetch lines in pairs.
 #[repr(align(128))]
 pub struct Padded<T>(pub T);

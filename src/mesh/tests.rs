@@ -198,3 +198,22 @@ fn a_cause_is_taken_before_its_effect() {
         following.join().unwrap();
     });
 }
+
+#[test]
+fn ordered_flushes_are_taken_in_the_same_order_everywhere() {
+    model(|| {
+        let send_and_take = |mut port: Endpoint<usize>| {
+            port.order_next_flush();
+            (0..2).for_each(|peer| port.push(peer, port.me).unwrap());
+            port.flush(|_| {});
+            port.look();
+            (port.take().map(|(from, _)| from), port)
+        };
+        let mut ports = Mesh::new(2, 2, || 0).into_iter();
+        let (one, other) = (ports.next().unwrap(), ports.next().unwrap());
+        let other = thread::spawn(move || send_and_take(other));
+        let (first, _port) = send_and_take(one);
+        assert!(first.is_some());
+        assert_eq!(first, other.join().unwrap().0);
+    });
+}

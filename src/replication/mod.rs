@@ -3,7 +3,7 @@
 //! Owned by the bus core. Sans-I/O: it is told what came over which link, what the data cores did and what time it is
 //! (milliseconds of a clock that never goes back), and leaves [`Action`]s.
 //!
-//! To read: `replication_ids` and `stream` (what replicas go on from), `merge` (one order out of many cores), [`primary`]
+//! To read: `replication_ids` and `stream` (what replicas go on from), `merge` and [`sequencer`] (one order out of many cores), [`primary`]
 //! (the replicas and their snapshots; [`offset_timeline`] for WAIT), [`stream_splitter`] and [`upstream`] (the other side),
 //! [`report`] (INFO, ROLE).
 //!
@@ -27,13 +27,14 @@ pub mod options;
 pub mod primary;
 pub mod replication_ids;
 pub mod report;
+pub mod sequencer;
 pub mod stream;
 pub mod stream_splitter;
 pub mod upstream;
 
 use crate::base::ids::{CoreId, Db};
 use crate::base::limits;
-use crate::contract::log::{Audience, LogBatch, LogPart, select};
+use crate::contract::log::{Audience, LogBatch, LogPart, Share, select};
 use crate::contract::node_state::{Disk, NodeState, PausedClients};
 use crate::replication::offset_timeline::OffsetTimeline;
 use crate::replication::replication_ids::ReplicationIds;
@@ -43,6 +44,7 @@ use merge::Merge;
 use options::Options;
 use primary::{FileCut, Replica, ReplicaCommandError, Snapshot, Waiter};
 use rand_xoshiro::Xoshiro256PlusPlus;
+use sequencer::Sequencer;
 use stream::Stream;
 use upstream::Upstream;
 
@@ -117,6 +119,9 @@ pub struct Replication {
     history: ReplicationIds,
     stream: Stream,
     merge: Merge,
+    sequencer: Sequencer,
+    /// Whether the data cores are being told to log in another way: all that they have logged before must leave then.
+    log_changes: bool,
     moments: OffsetTimeline,
     /// The database that is selected at the end of the stream; none: a SELECT must come first.
     selected: Option<Db>,
@@ -204,6 +209,8 @@ impl Replication {
             history: ReplicationIds::new(random),
             stream: Stream::default(),
             merge: Merge::new(cores),
+            sequencer: Sequencer::default(),
+            log_changes: false,
             moments: OffsetTimeline::default(),
             selected: None,
             replicas: Vec::new(),
@@ -304,6 +311,35 @@ impl Replication {
     pub fn logged(&mut self, batch: Box<LogBatch>) {
         self.merge.push(batch);
         while let Some(batch) = self.merge.next() {
+            self.sequencer.push(batch);
+        }
+        self.pass_log_on();
+    }
+
+    /// Returns the sequencer, to see how far it is.
+    pub fn sequencer(&self) -> &Sequencer {
+        &self.sequencer
+    }
+
+    /// Returns whether this node's own log wants the order of the primary's stream, if several cores execute that.
+    pub fn logs_stream(&self) -> bool {
+        self.node_state.log && self.merge.cores() > 1
+    }
+
+    /// Has the log wait for a window of the primary's stream that is sent to the cores now, when the mesh's clock shows `stamp`.
+    pub fn expect_window(&mut self, share: Share, stamp: u64) {
+        self.sequencer.expect(share, stamp);
+    }
+
+    /// Passes on all that the cores have logged, whatever is missing of it.
+    pub fn drain_log(&mut self) {
+        self.sequencer.give_up();
+        self.pass_log_on();
+    }
+
+    /// Gives what has its place in the one order to the stream and to the owner.
+    fn pass_log_on(&mut self) {
+        while let Some(batch) = self.sequencer.pop() {
             let mut start = 0;
             for part in &batch.parts {
                 match *part {
@@ -314,9 +350,10 @@ impl Replication {
                         start = end;
                     }
                     LogPart::Cut(number) => self.cut_made(number),
+                    LogPart::At(_) | LogPart::Begin(..) | LogPart::End(_) => {}
                 }
             }
-            if !batch.of_replica && self.stream.is_active() {
+            if batch.number > 0 && !batch.of_replica && self.stream.is_active() {
                 self.moments.record(batch.made_ns, self.stream.end());
             }
             self.actions.push(Action::Record(batch));
@@ -373,6 +410,8 @@ impl Replication {
         node_state.waits =
             node_state.opens_to(&self.node_state).max(until_told).max(until_heard_out).max(until_noticed);
         if node_state != self.node_state {
+            self.log_changes |=
+                self.node_state.log && (!node_state.log || node_state.replica != self.node_state.replica);
             self.node_state = node_state.clone();
             self.states_unconfirmed += 1;
             self.actions.push(Action::Stand(node_state));
@@ -388,6 +427,9 @@ impl Replication {
     /// All data cores go by the node's state that they were told.
     pub fn stood(&mut self) {
         self.states_unconfirmed -= 1;
+        if self.is_settled() && std::mem::take(&mut self.log_changes) {
+            self.drain_log();
+        }
         // Who waited for that may go on.
         self.stand();
         self.advance();
@@ -426,6 +468,8 @@ impl Replication {
             self.tend_replicas();
             self.tend_upstream();
         }
+        self.sequencer.tick(now);
+        self.pass_log_on();
         self.end_waits();
         self.limit_output();
         self.stand();

@@ -322,12 +322,7 @@ impl Bus {
         self.links.rest();
         self.send_streams();
         self.backlog.extend(self.outgoing.messages.drain(..));
-        while let Some((peer, message)) = self.backlog.pop_front() {
-            if let Err(message) = self.port.push(peer.0 as usize, message) {
-                self.backlog.push_front((peer, message));
-                break;
-            }
-        }
+        self.port.push_all(&mut self.backlog);
         let wakers = &self.wakers;
         self.port.flush(|peer| {
             if let Some(waker) = wakers.get(peer) {

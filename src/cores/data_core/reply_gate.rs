@@ -1,6 +1,6 @@
-//! What may not leave a data core before the append-only log has what it is about, or the sockets of the replicas: replies,
-//! and messages to other data cores, which may carry replies or what a reply follows from. The same holds for what the
-//! core has said in the node's log ([`words`](crate::cores::log_barrier)): what follows leaves when that is written.
+//! Replies that may not leave a data core before the append-only log has what they are about, or the sockets of the replicas.
+//! The same holds for what the core has said in the node's log ([`words`](crate::cores::log_barrier)): what follows leaves when
+//! that is written. Messages to other data cores wait for words only; their receivers are told which batches to wait for.
 //!
 //! Everything waits for a batch of the core's log and for words, and both are awaited in order: so what is withheld leaves
 //! in the order in which it came, and nothing overtakes it.
@@ -21,7 +21,7 @@ pub(crate) struct ReplyGate {
     written: u64,
     /// Replies, and what they wait for.
     replies: VecDeque<(Awaited, Out)>,
-    messages: VecDeque<(Awaited, ThreadId, Message)>,
+    messages: VecDeque<(u64, ThreadId, Message)>,
     bytes: usize,
 }
 
@@ -88,22 +88,21 @@ impl ReplyGate {
         Some(out)
     }
 
-    /// Moves messages that may leave to `leaving`: earlier ones, then `new` ones, unless they have to wait for batch
-    /// `awaited`. The bus core waits for nothing: it is what the log goes through.
+    /// Moves messages that may leave to `leaving`: earlier ones, then `new` ones, unless they have to wait for words.
+    /// The bus core waits for nothing: it is what the log goes through.
     pub(crate) fn messages(
         &mut self,
-        awaited: u64,
         new: impl Iterator<Item = (ThreadId, Message)>,
         bus: ThreadId,
         leaving: &mut VecDeque<(ThreadId, Message)>,
     ) {
-        while self.messages.front().is_some_and(|(thing, ..)| !self.waits(*thing, awaited > 0)) {
+        while self.messages.front().is_some_and(|(words, ..)| *words <= self.written) {
             leaving.extend(self.messages.pop_front().map(|(_, peer, message)| (peer, message)));
         }
-        let waits = self.must_wait(awaited);
+        let waits = self.said > self.written;
         for (peer, message) in new {
             if waits && peer != bus {
-                self.messages.push_back((Awaited { batch: awaited, words: self.said }, peer, message));
+                self.messages.push_back((self.said, peer, message));
             } else {
                 leaving.push_back((peer, message));
             }
@@ -126,10 +125,10 @@ mod tests {
         out
     }
 
-    fn peers(reply_gate: &mut ReplyGate, awaited: u64, new: &[u16]) -> Vec<u16> {
+    fn peers(reply_gate: &mut ReplyGate, new: &[u16]) -> Vec<u16> {
         let mut leaving = VecDeque::new();
         let message = |peer: &u16| (ThreadId(*peer), Message::Tell(Notice::WaitNoMore(ClientId(0))));
-        reply_gate.messages(awaited, new.iter().map(message), ThreadId(9), &mut leaving);
+        reply_gate.messages(new.iter().map(message), ThreadId(9), &mut leaving);
         leaving.into_iter().map(|(peer, _)| peer.0).collect()
     }
 
@@ -155,21 +154,10 @@ mod tests {
         assert_eq!((reply_gate.said(), reply_gate.must_wait(0)), (1, true));
         reply_gate.replies(0, out(2));
         assert_eq!(reply_gate.next_ready(0).unwrap().bytes, [1]);
-        assert_eq!(peers(&mut reply_gate, 0, &[1, 9]), [9]);
+        assert_eq!(peers(&mut reply_gate, &[1, 9]), [9]);
         assert!(reply_gate.next_ready(0).is_none());
         reply_gate.written(1);
-        assert_eq!((reply_gate.next_ready(0).unwrap().bytes, peers(&mut reply_gate, 0, &[2])), (vec![2], vec![1, 2]));
+        assert_eq!((reply_gate.next_ready(0).unwrap().bytes, peers(&mut reply_gate, &[2])), (vec![2], vec![1, 2]));
         assert!(!reply_gate.must_wait(0));
-    }
-
-    #[test]
-    fn messages_to_other_data_cores_wait_and_those_to_the_bus_core_do_not() {
-        let mut reply_gate = ReplyGate::default();
-        assert_eq!(peers(&mut reply_gate, 1, &[1, 9, 2]), [9]);
-        assert_eq!(peers(&mut reply_gate, 2, &[3]), []);
-        reply_gate.logged(1);
-        assert_eq!(peers(&mut reply_gate, 2, &[9]), [1, 2, 9]);
-        reply_gate.logged(2);
-        assert_eq!(peers(&mut reply_gate, 2, &[4]), [3, 4]);
     }
 }

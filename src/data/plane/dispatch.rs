@@ -278,7 +278,7 @@ impl Plane {
             && let Some(key) = &request.key
             && let Some(core) = self.routes.core(key.slot)
         {
-            if core == here {
+            if core == here && !self.clients[at].has_hops() {
                 return self.execute_within_limits(at, request, command, handler);
             }
             if self.clients[at].fast_path {
@@ -290,6 +290,7 @@ impl Plane {
             false => self.slot_access(at, command),
         };
         match self.routes.route(command.spec, request.args, request.key, slot_access, here, &self.topology) {
+            Route::Local(_) if self.clients[at].has_hops() => self.hop(at, request, command, slot_access, here),
             Route::Local(service) => {
                 if service == SlotService::Full {
                     return self.execute_within_limits(at, request, command, handler);

@@ -191,7 +191,7 @@ impl Plane {
             access: Access::default(),
             cross_core: CrossCore::new(options.cores),
             scripts: Scripts::default(),
-            replication: Replication::new(options.core),
+            replication: Replication::new(options.core, options.cores),
             pauses: Pauses::default(),
             push: Push::new(options.cores),
             memory: MemoryLimits::new(&options.common, options.core),

@@ -97,10 +97,9 @@ impl Chance {
             let (one, other) = self.two(&STRINGS);
             let (list, to) = self.two(&LISTS);
             match self.below(20) {
-                // Who waits for several keys is served in the order of pushes only if their clients wait in between.
-                0 if !leaves && patient => ops.push(Op::AwaitAny(LISTS[..1 + self.below(3)].to_vec())),
+                0 if !leaves => ops.push(Op::AwaitAny(LISTS[..1 + self.below(3)].to_vec())),
                 1 if !leaves => ops.push(Op::AwaitAny(vec![list])),
-                2 if !leaves && patient => ops.push(Op::AwaitMove(list, to)),
+                2 if !leaves => ops.push(Op::AwaitMove(list, to)),
                 3 => ops.push(Op::Script(one, other, true)),
                 4 => ops.push(Op::Script(one, other, false)),
                 5 => ops.extend([Op::Watch(one), Op::Get(other), Op::Transaction(vec![Op::Incr(one)])]),
@@ -113,6 +112,8 @@ impl Chance {
                 8 if self.below(3) == 0 => ops.push(Op::Flush),
                 // A job, and its name for whoever waits.
                 9 | 10 if !patient => ops.extend([Op::Set(one, 7), Op::Push(list, 7)]),
+                11 | 12 if !patient => ops.extend([Op::Incr(one), Op::Incr(other)]),
+                13 if !patient => ops.extend([Op::Push(list, 1), Op::Push(to, 2)]),
                 _ => ops.push(self.simple()),
             }
         }
@@ -123,7 +124,7 @@ impl Chance {
 /// Plays a round. Returns what nobody with one thread could have answered.
 fn play(seed: u64) -> Result<(), String> {
     let mut chance = Chance(Xoshiro256PlusPlus::seed_from_u64(seed));
-    let (cores, patient) = (2 + chance.below(3), chance.below(4) == 0);
+    let (cores, patient) = (2 + chance.below(7), chance.below(4) == 0);
     let mut node = Node::slow(cores, seed, Settings::default());
     // Others may come between the parts of a batch whose replies are very long.
     node.planes.iter_mut().for_each(|plane| plane.cross_core.most_replies = usize::MAX);
@@ -154,7 +155,7 @@ fn play(seed: u64) -> Result<(), String> {
                 }
             }
         }
-        for _ in 0..chance.below(12) {
+        for _ in 0..chance.below(4 * cores) {
             node.turn();
             now += 1;
             clients.iter_mut().for_each(|client| client.read(&mut node, now));

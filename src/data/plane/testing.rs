@@ -36,7 +36,7 @@ use std::sync::{Arc, LazyLock};
 const QUEUE: usize = 16;
 
 /// The clock of the mesh: each look at it is a moment of its own.
-fn next_moment() -> u64 {
+pub fn next_moment() -> u64 {
     thread_local!(static MOMENT: Cell<u64> = const { Cell::new(0) });
     MOMENT.with(|moment| moment.replace(moment.get() + 1))
 }
@@ -62,8 +62,8 @@ pub struct Node {
     backlogs: Vec<VecDeque<(ThreadId, Message)>>,
     /// What clients have sent and their cores have not read, and whether they have left after it.
     unread: Vec<(Connection, Vec<u8>, bool)>,
-    /// What each core logged, and nobody has taken yet.
-    pub logs: Vec<VecDeque<Box<LogBatch>>>,
+    /// What the cores logged, and nobody has taken yet.
+    pub logs: VecDeque<Box<LogBatch>>,
     /// Parts of snapshots.
     pub parts: Vec<SnapshotPart>,
     /// All that each connection was sent.
@@ -122,7 +122,7 @@ impl Node {
             endpoints: Mesh::new(cores + 1, QUEUE, next_moment),
             backlogs: (0..=cores).map(|_| VecDeque::new()).collect(),
             unread: Vec::new(),
-            logs: (0..cores).map(|_| VecDeque::new()).collect(),
+            logs: VecDeque::new(),
             parts: Vec::new(),
             replies: HashMap::new(),
             unanswered: None,
@@ -159,20 +159,16 @@ impl Node {
     }
 
     /// Hands over what a core, or the bus core, has for others.
-    fn say(&mut self, from: usize, messages: impl IntoIterator<Item = (ThreadId, Message)>) {
+    pub fn say(&mut self, from: usize, messages: impl IntoIterator<Item = (ThreadId, Message)>) {
         let (endpoint, backlog) = (&mut self.endpoints[from], &mut self.backlogs[from]);
         backlog.extend(messages);
-        while let Some((to, message)) = backlog.pop_front() {
-            if let Err(message) = endpoint.push(to.0 as usize, message) {
-                backlog.push_front((to, message));
-                break;
-            }
-        }
+        endpoint.push_all(backlog);
         endpoint.flush(|_| {});
     }
 
     /// Has a core take up to so many messages. Returns how many there were.
     fn take_messages(&mut self, core: usize, most: usize) -> usize {
+        let started = next_moment();
         self.endpoints[core].look();
         let mut cut = None;
         for taken in 0..most {
@@ -180,9 +176,10 @@ impl Node {
                 if self.planes[core].lend_after_all(&mut self.endpoints[core], &mut cut, &self.bump) {
                     continue;
                 }
+                self.planes[core].set_stamp(self.endpoints[core].stamp_at(started));
                 return taken;
             };
-            self.planes[core].cross_core.stamp = self.endpoints[core].stamp();
+            self.planes[core].set_stamp(self.endpoints[core].stamp());
             self.planes[core].message(ThreadId(from as u16), message, &self.bump);
         }
         most
@@ -373,15 +370,15 @@ impl Node {
         let cores = self.planes.len();
         let plane = &mut self.planes[core];
         plane.show_taken();
-        plane.tell_changes();
-        plane.flush_hops();
-        plane.flush_log();
+        if plane.end_turn() {
+            self.endpoints[core].order_next_flush();
+        }
         let (mut to_cores, mut answers) = (Vec::new(), Vec::new());
         for (to, message) in plane.take_outgoing() {
             match (to.0 as usize) < cores {
                 true => to_cores.push((to, message)),
                 false => match message {
-                    Message::Log(batch) => self.logs[core].push_back(batch),
+                    Message::Log(batch) => self.logs.push_back(batch),
                     Message::Snapshot(part) => self.parts.push(part),
                     Message::Ask(number, Query::Command(_)) if self.unanswered.is_some() => {
                         self.unanswered.iter_mut().for_each(|numbers| numbers.push((core, number)));

@@ -228,9 +228,13 @@ impl Controller {
                 }
                 LogPart::Cut(number) if number & FOR_SLOTS != 0 => {}
                 LogPart::Cut(number) => self.cut_came(number, outgoing),
+                LogPart::At(_) | LogPart::Begin(..) | LogPart::End(_) => {}
             }
         }
         self.record_for_export(batch, outgoing);
+        if batch.number == 0 {
+            return;
+        }
         let part = &mut self.aof;
         part.recorded[batch.core.index()] = batch.number;
         if part.state != State::Off {
@@ -578,7 +582,8 @@ impl Controller {
     }
 
     /// All cores have logged what they had to.
-    pub(crate) fn close_log(&mut self) {
+    pub(crate) fn close_log(&mut self, outgoing: &mut Outgoing) {
+        self.with_replication(outgoing, |replication| replication.drain_log());
         if self.aof.state != State::Off {
             log::info!("Calling fsync() on the AOF file.");
         }

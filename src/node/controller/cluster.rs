@@ -356,7 +356,7 @@ impl Controller {
                 self.ask_all(&Query::Quiet, Then::Hold(Held::Quiet(until)), outgoing);
             }
             (Writes::Draining(until), Held::Quiet(ending)) if ending == until => {
-                self.ask_all(&Query::Barrier, Then::Hold(Held::Drained(until)), outgoing);
+                self.after_log(Then::Hold(Held::Drained(until)), outgoing);
             }
             (Writes::Draining(until), Held::Drained(ending)) if ending == until => {
                 self.writes = Writes::Held(until);

@@ -19,8 +19,9 @@ mod rdb;
 mod replication;
 mod shutdown;
 mod slot_migration;
+mod steps;
 
-use crate::base::ids::{ClientId, QueryId};
+use crate::base::ids::QueryId;
 use crate::cluster::command::Query as Wanted;
 use crate::cluster::now::Now;
 use crate::cluster::stats::MessageKind;
@@ -38,7 +39,7 @@ use crate::node::http::HttpServer;
 
 pub use crate::node::controller::aof::{AofState, names as log_names};
 pub use crate::node::controller::cluster::ClusterDriver;
-use crate::node::controller::cluster::{Held, Writes};
+use crate::node::controller::cluster::Writes;
 use crate::node::controller::rdb::After;
 
 pub use crate::node::controller::rdb::RdbState;
@@ -47,7 +48,6 @@ use crate::node::log::LogDrain;
 use crate::node::migrate_sender::MigrateSender;
 use crate::node::title::Title;
 use crate::replication::LinkId as StreamId;
-use crate::replication::primary::DiskWait;
 use crate::resp::{Error, Reply};
 use crate::slot::owner::OwnerMap;
 use crate::tls::Identity;
@@ -58,72 +58,10 @@ use parts::HeldParts;
 
 pub use replication::ReplicationDriver;
 use shutdown::{Ending, Signals};
-use slot_migration::{FOR_SLOTS, ImportStep, SlotMigrations};
-use std::collections::HashMap;
+use slot_migration::{FOR_SLOTS, SlotMigrations};
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
-
-/// Something that goes on when all data cores have answered.
-pub(crate) struct Pending {
-    missing: usize,
-    sum: u64,
-    then: Then,
-}
-
-pub(crate) enum Then {
-    /// Give this reply to the core that asked.
-    Reply(ThreadId, QueryId, Vec<u8>),
-    /// The data cores go by a new limit for clients: the largest are closed until the rest are within it; then the core
-    /// that asked is told that all is done. So many were closed when last asked; the sum is how many are now.
-    Evicted(ThreadId, QueryId, Option<u64>),
-    /// Everybody has slept: the core that asked for it may go on.
-    Slept(ThreadId, QueryId),
-    /// What it did at once has come here.
-    Awake,
-    /// Execute this CLUSTER command; the sum is the number of keys it depends on.
-    Cluster(ThreadId, QueryId, Box<BusCommand>),
-    /// A step on the way to a standing replication offset.
-    Hold(Held),
-    /// That core may write again, which was stopped: what follows from the stop has been told.
-    StopNoticed(ThreadId, u64),
-    /// The data cores go by the node's state that they were told.
-    Stood,
-    /// What was to be deleted is, so that a snapshot can take its place.
-    Emptied,
-    /// That client waits for so many replicas, so many ms; when it got its last answer.
-    Wait(ClientId, usize, u64, u64),
-    /// That client waits for disks.
-    WaitForDisks(ClientId, DiskWait),
-    /// The log has what the primary sent up to this offset.
-    SyncLog(u64),
-    /// Save if a save point was reached; the sum is how much has changed.
-    SavePoint,
-    /// The snapshot with this number is to be made; the sum is how much has changed.
-    Save(u64),
-    /// The sum is how many keys there are.
-    Counted,
-    /// The snapshot with this number has begun; the sum is how many keys there are.
-    Keys(u64),
-    /// The data cores have told which slots hold keys.
-    Populated,
-    /// The data is there; the sum is how many keys it has.
-    KeysAreThere,
-    /// The data was loaded; the sum is how much has changed.
-    Loaded,
-    /// That has been done for the import with this number; the sum is how many cores may have lost keys that were hidden.
-    Import(u64, ImportStep),
-    /// The disk has which slots the target of the export with this number may take.
-    Offered(u64),
-    /// Slots that were coming are this node's.
-    Arrived,
-    /// Keys of some slots that this node has lost are deleted.
-    LostSlotsDropped,
-    /// The data cores have told which slots hold keys; this node has become a primary.
-    Strays,
-    /// The append-only log has all that it is to have.
-    CloseLog,
-    /// Nothing.
-    Nothing,
-}
+use steps::{Pending, Then};
 
 /// What the controller has for each of its tasks.
 pub struct Parts {
@@ -174,6 +112,8 @@ pub struct Controller {
     memory: memory::ProcessMemory,
     obeying: obeying::Obeying,
     pending: HashMap<QueryId, Pending>,
+    /// What goes on when so many batches have left the sequencer.
+    behind_log: VecDeque<(u64, Then)>,
     last: QueryId,
     over: bool,
 }
@@ -216,66 +156,9 @@ impl Controller {
             memory: memory::ProcessMemory::default(),
             obeying: obeying::Obeying::default(),
             pending: HashMap::new(),
+            behind_log: VecDeque::new(),
             last: QueryId::default(),
             over: false,
-        }
-    }
-
-    /// Asks all data cores.
-    fn ask_all(&mut self, query: &Query, then: Then, outgoing: &mut Outgoing) {
-        self.last.0 += 1;
-        self.pending.insert(self.last, Pending { missing: self.cores, sum: 0, then });
-        for core in 0..self.cores as u16 {
-            outgoing.push((ThreadId(core), Message::Ask(self.last, query.clone())));
-        }
-    }
-
-    /// All data cores have answered.
-    fn go_on(&mut self, then: Then, sum: u64, outgoing: &mut Outgoing) {
-        match then {
-            Then::Reply(to, number, bytes) => outgoing.push((to, Message::Answer(number, Answer::Reply(Ok(bytes))))),
-            Then::Evicted(to, number, Some(before)) if sum == before => {
-                self.go_on(Then::Reply(to, number, b"+OK\r\n".to_vec()), 0, outgoing);
-            }
-            // A core closes what is the largest of the node: when it has, another's may be.
-            Then::Evicted(to, number, _) => {
-                self.ask_all(&Query::EvictClients, Then::Evicted(to, number, Some(sum)), outgoing);
-            }
-            Then::Slept(to, number) => {
-                outgoing.push((to, Message::Answer(number, Answer::Done)));
-                self.ask_all(&Query::Barrier, Then::Awake, outgoing);
-            }
-            Then::Awake => outgoing.streams.push(StreamCommand::HoldAll(false)),
-            Then::Cluster(from, number, command) => self.cluster_command(from, number, &command, sum, outgoing),
-            Then::StopNoticed(to, number) => outgoing.push((to, Message::Tell(Notice::WasStopped(number)))),
-            Then::Hold(held) => self.writes_held(held, outgoing),
-            Then::Emptied => self.emptied(outgoing),
-            Then::Stood => {
-                self.with_replication(outgoing, |replication| replication.stood());
-                self.advance_exports(outgoing);
-            }
-            Then::Wait(client, wanted, timeout, answered) => {
-                self.wait_for_replicas(client, wanted, timeout, answered, outgoing);
-            }
-            Then::WaitForDisks(client, wait) => self.ask_own_disk(client, wait, outgoing),
-            Then::SyncLog(offset) => self.sync_stream(offset),
-            Then::SavePoint => self.check_save_points(sum, outgoing),
-            Then::Save(number) => self.cut_for_file(number, sum, outgoing),
-            Then::Counted => self.with_replication(outgoing, |replication| replication.counted(sum)),
-            Then::Keys(number) => self.keys_counted(number, sum),
-            Then::Populated => self.slots_told(outgoing),
-            Then::KeysAreThere => self.keys_are_there(sum, outgoing),
-            Then::Loaded => self.nothing_has_changed(sum),
-            Then::Import(number, step) => self.import_step(number, step, sum, outgoing),
-            Then::Offered(number) => self.slots_offered(number, outgoing),
-            Then::Arrived => self.slots_arrived(),
-            Then::LostSlotsDropped => self.lost_slots_dropped(outgoing),
-            Then::Strays => {
-                let slots = self.loading.take_populated();
-                self.with_cluster(outgoing, |cluster| cluster.find_strays(slots, now()));
-            }
-            Then::CloseLog => self.close_log(),
-            Then::Nothing => {}
         }
     }
 
@@ -439,23 +322,7 @@ impl ControlPlane for Controller {
             Message::Tell(Notice::Broadcast { channel, message, sharded }) => {
                 self.broadcast(sharded, &channel, &message, outgoing);
             }
-            Message::Answer(number, answer) => {
-                let Some(pending) = self.pending.get_mut(&number) else { return };
-                pending.missing -= 1;
-                pending.sum += match answer {
-                    Answer::Count(count) | Answer::Scan(count, _) => count,
-                    Answer::Counts(slots) => {
-                        self.loading.populated.extend(slots);
-                        0
-                    }
-                    _ => 0,
-                };
-                if pending.missing > 0 {
-                    return;
-                }
-                let Some(Pending { sum, then, .. }) = self.pending.remove(&number) else { return };
-                self.go_on(then, sum, outgoing);
-            }
+            Message::Answer(number, answer) => self.core_answered(number, answer, outgoing),
             _ => {}
         }
     }
@@ -466,6 +333,7 @@ impl ControlPlane for Controller {
         self.tick_loading(outgoing);
         self.tick_saving(outgoing);
         self.tick_replication(outgoing);
+        self.go_on_after_log(outgoing);
         self.tick_appending(outgoing);
         self.tick_cluster(loads, outgoing);
         self.tick_slot_migrations(outgoing);
@@ -482,6 +350,7 @@ impl ControlPlane for Controller {
     }
 
     fn woken(&mut self, outgoing: &mut Outgoing) {
+        self.go_on_after_log(outgoing);
         self.look_after_loader(outgoing);
         self.look_after_files(outgoing);
         self.look_after_loading(outgoing);

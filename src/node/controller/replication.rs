@@ -376,7 +376,7 @@ impl Controller {
             Action::WaitedForDisks(ticket, own, count) => {
                 self.waited(ticket, &format!("*2\r\n:{}\r\n:{count}\r\n", u8::from(own)), outgoing);
             }
-            Action::SyncLog(offset) => self.ask_all(&Query::Barrier, Then::SyncLog(offset), outgoing),
+            Action::SyncLog(offset) => self.after_log(Then::SyncLog(offset), outgoing),
         }
     }
 
@@ -527,5 +527,7 @@ pub(crate) fn refuse(fd: OwnedFd, session: Option<Box<Session>>, reason: &str) {
     let _ = stream.write_all(&bytes);
 }
 
+#[cfg(test)]
+mod order_tests;
 #[cfg(test)]
 mod tests;

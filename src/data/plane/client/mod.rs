@@ -4,6 +4,7 @@
 //! Invariant: `queue` is empty unless a reply is owed by somebody else (another core, the bus core);
 //! replies that can be written at once go straight to the turn's outbox and never pass through here.
 
+pub mod awaited;
 pub mod subscriptions;
 pub mod tracking;
 pub mod transaction;
@@ -174,6 +175,8 @@ pub struct Client {
     pub queue: VecDeque<PendingReply>,
     /// The number of the reply at the front of `queue`.
     pub front: u32,
+    /// Its last commands that have hopped.
+    pub hops: Hops,
     /// Why its input waits, if it does.
     pub stall: Option<StallReason>,
     /// How its last command waits for a key, if it does.
@@ -198,6 +201,17 @@ pub struct Client {
     pub handoff: Option<Box<ReplicaHandoff>>,
     /// Whether the driver was told to stop reading from it.
     pub reading_paused: bool,
+}
+
+/// The commands of a client that have hopped since it last had none under way.
+#[derive(Clone, Copy)]
+pub struct Hops {
+    /// The place of the last one's reply.
+    pub last: u32,
+    /// The core that has them all; none: they are on several.
+    pub core: Option<CoreId>,
+    /// The turn in which more may follow them to any core.
+    pub turn: u64,
 }
 
 /// `segment` of a client that has none.
@@ -288,6 +302,7 @@ impl Client {
             parse: ParseState::default(),
             queue: VecDeque::new(),
             front: 0,
+            hops: Hops { last: u32::MAX, core: None, turn: 0 },
             stall: None,
             waiting: None,
             fast_path: false,
@@ -343,6 +358,12 @@ impl Client {
     fn take_place(&mut self, owed: PendingReply) -> u32 {
         self.queue.push_back(owed);
         self.front.wrapping_add(self.queue.len() as u32 - 1)
+    }
+
+    /// Returns whether commands that have hopped may be under way.
+    #[inline(always)]
+    pub fn has_hops(&self) -> bool {
+        !self.queue.is_empty() && (self.hops.last.wrapping_sub(self.front) as usize) < self.queue.len()
     }
 
     /// Returns whether reply number `number` is still owed by others.
@@ -501,8 +522,8 @@ pub struct Waiting {
     pub(crate) number: u32,
     /// The cores whose stores it needs, in whose queues it is.
     pub(crate) cores: Vec<CoreId>,
-    /// The slot of its first key.
-    pub(crate) slot: Option<Slot>,
+    /// The slots of the keys that it waits for.
+    pub(crate) slots: Vec<Slot>,
     pub(crate) deadline: Option<u64>,
     pub(crate) timeout_reply: TimeoutReply,
 }

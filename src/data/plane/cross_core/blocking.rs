@@ -249,14 +249,14 @@ impl Plane {
         let Some(command) = request.command else { return Flow::Done };
         let home = self.core();
         let owners = self.routes.owners();
-        let slot = block.keys.first().map(|key| Slot::of_key(key));
+        let slots = block.keys.iter().map(|key| Slot::of_key(key)).collect();
         let keys = command.spec.key_indexes(request.args).into_iter();
         let cores: BTreeSet<CoreId> = keys.map(|index| owners.of(Slot::of_key(request.args[index]))).collect();
         let cores: Vec<CoreId> = cores.into_iter().collect();
         let client = &mut self.clients[at];
         let id = WaiterId { home, client: client.reference, number: client.owe() };
         let (deadline, timeout_reply) = (block.deadline, block.timeout_reply);
-        let waiting = Waiting { number: id.number, cores: cores.clone(), slot, deadline, timeout_reply };
+        let waiting = Waiting { number: id.number, cores: cores.clone(), slots, deadline, timeout_reply };
         let (db, proto) = (client.session.db, client.session.proto);
         self.enqueue(Waiter {
             id,
@@ -279,7 +279,7 @@ impl Plane {
             Some(client) if client.is_owed(entry.number) => {
                 let (deadline, timeout_reply) = (deferred.deadline, deferred.timeout_reply);
                 let cores = vec![core];
-                let waiting = Waiting { number: entry.number, cores, slot: Some(entry.slot), deadline, timeout_reply };
+                let waiting = Waiting { number: entry.number, cores, slots: vec![entry.slot], deadline, timeout_reply };
                 self.wait(entry.client.index, waiting);
             }
             // Its reply has come already.
@@ -297,6 +297,7 @@ impl Plane {
             self.cross_core.blocking.deadlines.insert((deadline, client.reference));
         }
         self.cross_core.blocking.count += 1;
+        self.options.common.awaited.count(&waiting, 1);
         client.waiting = Some(Box::new(waiting));
     }
 
@@ -308,6 +309,7 @@ impl Plane {
             self.cross_core.blocking.deadlines.remove(&(deadline, client.reference));
         }
         self.cross_core.blocking.count -= 1;
+        self.options.common.awaited.count(&waiting, -1);
         Some(waiting)
     }
 
@@ -429,7 +431,7 @@ impl Plane {
             let session = &self.clients[client.index].session;
             let write = session.activity.last.is_none_or(|command| command.is(flag::WRITE));
             let slot_access = SlotAccess { write, ..session.slot_access() };
-            let slot = self.clients[client.index].waiting.as_ref().and_then(|waiting| waiting.slot);
+            let slot = self.clients[client.index].waiting.as_ref().and_then(|waiting| waiting.slots.first().copied());
             if let Some(Err(error)) = slot.map(|slot| self.routes.may_wait(slot, slot_access, &self.topology)) {
                 self.unblock_with(client.index, &error);
             }

@@ -15,7 +15,7 @@ mod joint;
 mod lend;
 
 use crate::base::ids::{BorrowId, ClientRef, ClientSlot, CoreId, Db, QueryId};
-use crate::contract::log::LogMark;
+use crate::contract::log::LogEnd;
 use crate::data::plane::Plane;
 use crate::data::plane::cross_core::blocking::StalledKey;
 use crate::data::plane::message::hop::HopBatch;
@@ -462,24 +462,18 @@ impl Plane {
             if *core == self.options.core {
                 self.unlock();
             } else if let Some(store) = self.stores.take(*core) {
-                self.send((*core).into(), Message::Returned(store, self.replication.log.mark()));
+                self.send((*core).into(), Message::Returned(store, self.replication.log.reached()));
             }
         }
     }
 
     /// A store this core asked for is here.
-    pub(crate) fn lent(
-        &mut self,
-        from: ThreadId,
-        lent: (BorrowId, Box<Store>, LogMark),
-        cut: Option<Cut>,
-        bump: &Bump,
-    ) {
+    pub(crate) fn lent(&mut self, from: ThreadId, lent: (BorrowId, Box<Store>, LogEnd), cut: Option<Cut>, bump: &Bump) {
         let (number, mut store, mark) = lent;
         self.replication.log.follow(mark);
         let Some(borrow) = self.cross_core.borrows.pending.get_mut(&number) else {
             // It has begun anew, or given up.
-            return self.send(from, Message::Returned(store, self.replication.log.mark()));
+            return self.send(from, Message::Returned(store, self.replication.log.reached()));
         };
         if borrow.behind > 0 {
             borrow.behind -= 1;

@@ -2,7 +2,8 @@
 //!
 //! All commands of a turn for one core travel in one batch, which comes back with the replies. A batch
 //! is a value: whoever holds it owns it. Commands keep their order within a batch, and batches theirs
-//! within a queue, so two commands of a client for one core are executed in the order they were sent.
+//! within a queue, so two commands of a client for one core are executed in the order they were sent. Those for
+//! several cores: see [`round`](super::round).
 
 use crate::base::ids::{ClientRef, ClientSlot, CoreId};
 use crate::base::limits;
@@ -73,6 +74,8 @@ impl Plane {
     fn send_alone(&mut self, core: CoreId, command: HopCommand, args: &[&[u8]], run_as: Option<Box<RunAs>>) {
         let mut alone = self.cross_core.spare_batches.pop().unwrap_or_default();
         (alone.run_as, alone.allowed_by) = (run_as, self.access.users_number);
+        // What a script will do is not known.
+        alone.flags = flag::MAY_REPLICATE;
         alone.push(command, args);
         for mut batch in [self.cross_core.hops[core.index()].take(), Some(alone)].into_iter().flatten() {
             self.stats.counters.hops += batch.commands.len() as u64;
@@ -95,12 +98,15 @@ impl Plane {
             return Flow::Retry(StallReason::Backlog);
         }
         let tracks = !client.fast_path && self.tracks_reads(at);
+        let Some(key) = &request.key else { return Flow::Retry(StallReason::Drain) };
+        let Some(order) = self.join_round(at, command, key.slot, core) else { return Flow::Retry(StallReason::Drain) };
         let client = &mut self.clients[at];
-        let key = request.key.expect("a hop is routed by a key");
+        client.hops.last = client.owe();
         let index = command.first_key(request.args).unwrap_or(1) as u32;
         let entry = HopCommand {
             client: client.reference,
-            number: client.owe(),
+            number: client.hops.last,
+            order,
             command: command.id(),
             db: client.session.db,
             argc: request.args.len() as u32,
@@ -119,13 +125,15 @@ impl Plane {
         if entry.slot_access.no_touch {
             self.send_alone(core, entry, request.args, None);
         } else {
-            self.batch_for(core).push(entry, request.args);
+            let batch = self.batch_for(core);
+            batch.flags |= command.spec.flags();
+            batch.push(entry, request.args);
         }
         if command.spec.is(flag::BLOCKING) { Flow::Blocked } else { Flow::Done }
     }
 
     /// Sends off this turn's batches.
-    pub fn flush_hops(&mut self) {
+    pub(crate) fn flush_hops(&mut self) {
         self.flush_lines();
         self.flush_batches();
     }
@@ -193,17 +201,23 @@ impl Plane {
         }
     }
 
-    fn execute_admitted(&mut self, from: ThreadId, batch: Box<HopBatch>, bump: &Bump) {
+    fn execute_admitted(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
         if self.replication.state.loading {
             // Its core did not know that yet: the data may have gone already.
             return self.refuse_batch(from, batch, &Error::Loading, bump);
+        }
+        if let (Some(share), Some(stamp)) = (batch.share, batch.stamp)
+            && !std::mem::replace(&mut batch.has_begun, true)
+        {
+            self.replication.log.begin_share(share, stamp);
         }
         if let [entry] = batch.commands.as_slice()
             && matches!(self.registry.by_id(entry.command).run, Run::Script)
         {
             self.note_store();
+            self.replication.log.set_place(batch.place_of(entry));
             self.execute_script_batch(from, batch, Borrowed::default(), bump);
-            return;
+            return self.replication.log.set_place(None);
         }
         if batch.commands.len() == 1 && batch.commands[0].slot_access.no_touch {
             self.pause_access_clocks(true);
@@ -236,6 +250,9 @@ impl Plane {
             }
             let alone = self.stats.time_each_command || !command.quick;
             let began = if alone { (self.options.clock)() } else { 0 };
+            if self.replication.log.is_on() {
+                self.replication.log.set_place(batch.place_of(entry));
+            }
             outcomes.push(self.execute_hop(from, entry, args, &mut replies, bump));
             ends.push(replies.len());
             let took = if alone { (self.options.clock)().saturating_sub(began) / 1000 } else { 0 };
@@ -256,6 +273,7 @@ impl Plane {
                 break;
             }
         }
+        self.replication.log.set_place(None);
         let now = (self.options.clock)();
         let each = now.saturating_sub(self.now.mono_ns) / outcomes.len().max(1) as u64;
         self.now.mono_ns = now;
@@ -281,6 +299,9 @@ impl Plane {
     /// that come meanwhile wait, for they may be of the same clients.
     pub(crate) fn send_back(&mut self, from: ThreadId, batch: Box<HopBatch>, bump: &Bump) {
         let is_done = batch.is_done();
+        if let Some(share) = batch.share.filter(|_| is_done) {
+            self.replication.log.end_share(share);
+        }
         self.send(from, Message::HopDone(batch));
         if !is_done {
             self.cross_core.unfinished.entry(from).or_default();
@@ -403,6 +424,8 @@ impl Plane {
     fn admit_batch_again(&mut self, batch: &HopBatch, bump: &Bump) -> Box<HopBatch> {
         let mut allowed = self.cross_core.spare_batches.pop().unwrap_or_default();
         (allowed.is_rest, allowed.allowed_by, allowed.period) = (true, self.access.users_number, batch.period);
+        (allowed.in_round, allowed.share, allowed.stamp) = (batch.in_round, batch.share, batch.stamp);
+        allowed.has_begun = batch.has_begun;
         let args = batch.args(bump);
         let mut first = 0;
         for entry in &batch.commands {

@@ -1,4 +1,4 @@
-//! Work that takes several cores: commands that another core executes ([`hop`]), questions that all of them answer
+//! Work that takes several cores: commands that another core executes ([`hop`], in [`round`]s), questions that all of them answer
 //! ([`query`]), commands that borrow the stores of others ([`borrow`]), transactions, and commands that wait for keys.
 //!
 //! [`quiesce`] holds back what would change the ground under a command that has begun.
@@ -10,6 +10,7 @@ pub mod hop;
 pub mod migrate;
 pub mod query;
 pub mod quiesce;
+pub mod round;
 pub mod transaction;
 
 #[cfg(test)]
@@ -33,6 +34,8 @@ pub struct CrossCore {
     pub(crate) has_hops: bool,
     #[expect(clippy::vec_box, reason = "batches travel in boxes, which are what is spared")]
     pub(crate) spare_batches: Vec<Box<HopBatch>>,
+    /// Their order.
+    pub(crate) round: round::Round,
     /// Batches that are on other cores.
     pub(crate) away: hop::Away,
     /// Bytes of replies from which a batch is sent back though not all of it is executed.
@@ -41,7 +44,7 @@ pub struct CrossCore {
     #[expect(clippy::vec_box, reason = "batches travel in boxes")]
     pub(crate) unfinished: HashMap<ThreadId, Vec<Box<HopBatch>>>,
     /// The stamp of the message that this core deals with.
-    pub stamp: u64,
+    pub(crate) stamp: u64,
     /// Messages that wait for this core's store.
     pub(crate) stalled: Vec<Stalled>,
     /// Questions to other cores.
@@ -69,6 +72,7 @@ impl CrossCore {
             hops: (0..cores).map(|_| None).collect(),
             has_hops: false,
             spare_batches: Vec::new(),
+            round: round::Round::default(),
             away: hop::Away::default(),
             most_replies: limits::HOP_REPLIES,
             unfinished: HashMap::new(),

@@ -242,10 +242,20 @@ impl Plane {
         self.leave_lost_channels();
     }
 
+    /// Notes the stamp of the message, or of the clients' input, that comes next.
+    pub fn set_stamp(&mut self, stamp: u64) {
+        self.cross_core.stamp = stamp;
+        // Its causes have lower stamps, and a round with the same one may follow.
+        self.replication.log.pass(stamp.saturating_sub(1));
+    }
+
     /// Any message of the mesh.
     pub fn message(&mut self, from: ThreadId, message: Message, bump: &Bump) {
         match message {
-            Message::Hop(batch) => self.execute_batch(from, batch, bump),
+            Message::Hop(mut batch) => {
+                batch.stamp.get_or_insert(self.cross_core.stamp);
+                self.execute_batch(from, batch, bump);
+            }
             Message::HopDone(batch) => self.batch_done(from, batch, bump),
             Message::Ask(number, query) => self.asked(from, number, query),
             Message::Answer(number, answer) => self.answered(from, number, answer, bump),
@@ -288,6 +298,7 @@ impl Plane {
             Notice::Publish { channel, message, sharded } => {
                 self.deliver_message(&channel, &message, sharded);
             }
+            Notice::Unconfirmed(seen) => self.replication.log.learn(&seen),
             Notice::Clients(count) => self.stats.node_clients = count,
             Notice::Lines(lines) => self.lines_came(&lines),
             Notice::MonitorsNoMore(core) => self.monitored_by(core, false),
@@ -305,6 +316,9 @@ impl Plane {
             Notice::Script(body) => self.scripts.known.learn(body),
             Notice::MultiCoreScript(name) => {
                 self.scripts.multi_core.insert(&name);
+            }
+            Notice::NarrowScript(name) => {
+                self.scripts.only_named.insert(&name);
             }
             Notice::Answered { client, number, reply, slow } => self.answer_waiting(client, number, &reply, slow),
             Notice::Cancel(id, reply) => self.cancelled(&id, reply),

@@ -7,6 +7,7 @@
 
 use crate::base::ids::CoreId;
 use crate::data::plane::Plane;
+use crate::data::plane::client::awaited::AwaitedSlots;
 use crate::mesh::shared_stats::{Sequence, SharedStats};
 use std::ops::Add;
 
@@ -15,6 +16,8 @@ use std::ops::Add;
 pub struct SharedState {
     /// Numbers entries of the slow log.
     pub slow_commands: Sequence,
+    /// Where commands wait for keys of several cores.
+    pub awaited: AwaitedSlots,
     /// What each core has taken.
     taken: SharedStats<FIGURES>,
 }
@@ -22,7 +25,11 @@ pub struct SharedState {
 impl SharedState {
     /// For so many data cores.
     pub fn new(cores: usize) -> SharedState {
-        SharedState { slow_commands: Sequence::default(), taken: SharedStats::new(cores) }
+        SharedState {
+            slow_commands: Sequence::default(),
+            awaited: AwaitedSlots::default(),
+            taken: SharedStats::new(cores),
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! Commands that a core sends to the one that owns their keys, and how they come back.
 
 use crate::base::ids::{ClientRef, Db};
+use crate::contract::log::{Place, Share};
 use crate::data::acl::User;
 use crate::data::exec::TimeoutReply;
 use crate::data::key::Key;
@@ -18,6 +19,8 @@ pub struct HopCommand {
     pub client: ClientRef,
     /// The place of its reply in the client's order.
     pub number: u32,
+    /// Its place among all commands that its core sends off in the same turn.
+    pub order: u32,
     /// Dense id of the command.
     pub command: u16,
     /// The client's database.
@@ -63,6 +66,16 @@ pub struct HopBatch {
     pub(crate) allowed_by: u64,
     /// Which of the counts in [`Away`] it is in.
     pub(crate) period: usize,
+    /// The flags of all its commands together.
+    pub(crate) flags: u32,
+    /// Whether it is of a round.
+    pub(crate) in_round: bool,
+    /// What the log is told of that round, if it has writes on several cores.
+    pub(crate) share: Option<Share>,
+    /// The stamp with which it first came.
+    pub(crate) stamp: Option<u64>,
+    /// Whether the log was told that its share has begun.
+    pub(crate) has_begun: bool,
 }
 
 impl HopBatch {
@@ -103,7 +116,15 @@ impl HopBatch {
         self.deferred.clear();
         self.slow.clear();
         self.run_as = None;
-        self.is_rest = false;
+        (self.is_rest, self.has_begun) = (false, false);
+        (self.flags, self.in_round, self.share, self.stamp) = (0, false, None, None);
+    }
+
+    /// Returns the place in the log of what one of its commands changes.
+    #[inline]
+    pub(crate) fn place_of(&self, command: &HopCommand) -> Option<Place> {
+        let stamp = self.stamp?;
+        Some(if self.share.is_some() { Place { stamp, order: command.order.into() } } else { Place::behind(stamp) })
     }
 
     /// Returns whether a command of it was routed by a key of this slot.

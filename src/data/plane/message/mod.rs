@@ -10,7 +10,7 @@ pub mod script;
 pub mod stats;
 
 use crate::base::ids::{BorrowId, ClientId, ClientRef, CoreId, Db, QueryId};
-use crate::contract::log::{LogBatch, LogMark};
+use crate::contract::log::{LogBatch, LogEnd};
 use crate::data::origin::Origin;
 use crate::data::plane::message::hop::{HopBatch, SlowCommand};
 use crate::data::plane::message::migrate::{MigrateRequest, MigrateResult};
@@ -33,6 +33,12 @@ pub struct ThreadId(pub u16);
 impl From<CoreId> for ThreadId {
     fn from(core: CoreId) -> ThreadId {
         ThreadId(u16::from(core.0))
+    }
+}
+
+impl From<ThreadId> for usize {
+    fn from(thread: ThreadId) -> usize {
+        thread.0.into()
     }
 }
 
@@ -65,13 +71,13 @@ pub enum Message {
     /// The late borrow of this number comes to nothing: two scripts want each other's stores.
     Denied(BorrowId),
     /// The store asked for under this number. It must come back. What its borrower logs comes after the mark.
-    Lent(BorrowId, Box<Store>, LogMark, Option<Cut>),
+    Lent(BorrowId, Box<Store>, LogEnd, Option<Cut>),
     /// A store that the receiver has lent to the sender, and that is behind others.
     CatchUp(Box<Behind>),
     /// The receiver does not get a store back that had to catch up: it is to ask for all again.
     BeginAnew(BorrowId),
     /// A borrowed store comes home.
-    Returned(Box<Store>, LogMark),
+    Returned(Box<Store>, LogEnd),
     /// A part of the sender's share of a snapshot, for the bus core.
     Snapshot(SnapshotPart),
     /// A connection that is a replica's, for the bus core.
@@ -109,7 +115,7 @@ pub struct Behind {
     /// The number under which it is lent.
     pub(crate) number: BorrowId,
     pub(crate) store: Box<Store>,
-    pub(crate) mark: LogMark,
+    pub(crate) mark: LogEnd,
     /// Up to where.
     pub(crate) cut: Cut,
 }
@@ -232,6 +238,8 @@ pub enum Notice {
     Script(Arc<[u8]>),
     /// A script or function that uses keys of several cores without naming them.
     MultiCoreScript(Box<[u8]>),
+    /// One that has kept to the keys that it names.
+    NarrowScript(Box<[u8]>),
     /// A message that a client of the sender published, for the other nodes of the cluster.
     Broadcast {
         /// The channel.
@@ -243,6 +251,8 @@ pub enum Notice {
     },
     /// The append-only log has what the receiver logged up to the batch with this number.
     Logged(u64),
+    /// The sender's next messages may show changes up to these batches of all cores, which the log may not have yet.
+    Unconfirmed(Arc<[u64]>),
     /// The sender has said something in the log, for the bus core: it wants to be told when that is written, under this
     /// number.
     Said(u64),

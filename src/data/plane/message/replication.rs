@@ -1,6 +1,7 @@
 //! What goes between a data core and the bus core for replicas, the primary and snapshots.
 
 use crate::base::ids::{ClientId, CoreId, Db};
+use crate::contract::log::Share;
 use crate::contract::replica_info::ReplicaInfo;
 use crate::data::acl::User;
 use crate::data::store::Step;
@@ -21,6 +22,8 @@ pub struct ApplyBatch {
     /// For each command its database, how many arguments it has, and whether it is of one transaction with the command
     /// before it.
     pub commands: Vec<(Db, usize, bool)>,
+    /// What the log is told of the window, if this node has one of its own and the window is for several cores.
+    pub share: Option<Share>,
 }
 
 /// A connection on its way to the bus core: it is a replica's.

@@ -70,28 +70,6 @@ impl Op {
         vec![line]
     }
 
-    /// Returns whether a later command of the same client can't be executed before this one.
-    pub fn comes_before(&self, later: &Op) -> bool {
-        let is_about_all = |op: &Op| matches!(op, Op::Flush | Op::Size | Op::Pause | Op::Unpause);
-        let (keys, others) = (self.keys(), later.keys());
-        matches!(self, Op::AwaitAny(_) | Op::AwaitMove(..) | Op::Watch(_))
-            || [self, later].into_iter().any(is_about_all)
-            || keys.iter().any(|key| others.contains(key))
-    }
-
-    pub fn keys(&self) -> Vec<Key> {
-        match self {
-            Op::Get(key) | Op::Set(key, _) | Op::Incr(key) | Op::Watch(key) => vec![key],
-            Op::Push(key, _) | Op::Pop(key) | Op::Length(key) => vec![key],
-            Op::GetBoth(one, other) | Op::SetBoth(one, other, _) | Op::Rename(one, other) => vec![one, other],
-            Op::Delete(one, other) | Op::Move(one, other) | Op::AwaitMove(one, other) => vec![one, other],
-            Op::Script(one, other, _) => vec![one, other],
-            Op::AwaitAny(keys) => keys.clone(),
-            Op::Transaction(ops) => ops.iter().flat_map(Op::keys).collect(),
-            Op::Flush | Op::Size | Op::Pause | Op::Unpause => Vec::new(),
-        }
-    }
-
     /// Returns whether CLIENT PAUSE holds it back.
     pub fn writes(&self) -> bool {
         match self {

@@ -1,8 +1,7 @@
 //! Looks for an order in which one thread could have executed what clients have sent, with the replies that they got.
 //!
-//! What was answered before something else was sent comes before that: whoever sent it may have known. The order keeps that of
-//! each client for everybody who can tell: a command may come before an earlier one of its client that has nothing to do with it
-//! and is still on its way, but nobody who may know of the later one acts before the earlier one is done.
+//! What was answered before something else was sent comes before that: whoever sent it may have known. The commands of each
+//! client keep their order.
 //!
 //! The search goes back where it fails, and nowhere twice.
 
@@ -25,27 +24,10 @@ pub struct Event {
 /// How far an order has come with a client.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Progress {
-    /// A bit for each command that was executed.
-    executed: u64,
-    /// The command that waits for a key.
-    waits: Option<usize>,
-    /// When somebody may have heard of a command that was executed before an earlier one.
-    heard: u64,
-}
-
-impl Progress {
-    fn has_executed(&self, place: usize) -> bool {
-        self.executed >> place & 1 == 1
-    }
-
-    /// Returns whether a command after this one was executed already.
-    fn has_gone_past(&self, place: usize) -> bool {
-        self.executed >> place != 0
-    }
-
-    fn has_gap(&self) -> bool {
-        self.executed & (self.executed + 1) != 0
-    }
+    /// How many of its commands are answered.
+    executed: usize,
+    /// Whether the next one waits for a key.
+    waits: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -57,28 +39,16 @@ struct State {
 /// A search under way.
 struct Search<'a> {
     clients: &'a [Vec<Event>],
-    /// Whether a command may come before an earlier one of its client.
-    overtakes: bool,
     seen: HashSet<u64>,
     /// The most that was executed in any order, and what came next then.
-    best: (u32, String),
+    best: (usize, String),
 }
 
 /// Returns why there is no such order.
 pub fn find_order(clients: &[Vec<Event>]) -> Result<(), String> {
-    assert!(clients.iter().all(|events| events.len() < 64), "a client sends fewer commands");
-    let nothing = Progress { executed: 0, waits: None, heard: u64::MAX };
-    let start = State { clients: vec![nothing; clients.len()], model: Model::default() };
-    // Nearly always there is one in which nothing overtakes, and that is found soon.
-    let mut result = Ok(());
-    for overtakes in [false, true] {
-        let mut search = Search { clients, overtakes, seen: HashSet::new(), best: (0, String::new()) };
-        if search.go_on(&start) {
-            return Ok(());
-        }
-        result = Err(search.best.1);
-    }
-    result
+    let start = State { clients: vec![Progress { executed: 0, waits: false }; clients.len()], model: Model::default() };
+    let mut search = Search { clients, seen: HashSet::new(), best: (0, String::new()) };
+    if search.go_on(&start) { Ok(()) } else { Err(search.best.1) }
 }
 
 impl Search<'_> {
@@ -97,7 +67,8 @@ impl Search<'_> {
             left.iter().map(|(client, place)| self.clients[*client][*place].done).min().unwrap_or(u64::MAX);
         let mut wrong = Vec::new();
         for (client, place) in left {
-            if self.clients[client][place].sent > first_done || !self.may_come_next(state, client, place) {
+            let event = &self.clients[client][place];
+            if event.sent > first_done || state.clients[client].waits || state.model.is_paused && event.op.writes() {
                 continue;
             }
             match self.execute(state, client, place) {
@@ -106,76 +77,34 @@ impl Search<'_> {
                 Err(reason) => wrong.push(reason),
             }
         }
-        let executed = state.clients.iter().map(|progress| progress.executed.count_ones()).sum();
+        let executed = state.clients.iter().map(|progress| progress.executed).sum();
         if executed >= self.best.0 {
             self.best = (executed, format!("after {:?}, {:?}:\n{}", state.clients, state.model, wrong.join("\n")));
         }
         false
     }
 
-    /// The commands that are to be executed: all but those that wait without end, and what their clients have sent after them.
+    /// The next command of each client, unless that waits without end.
     fn left(&self, state: &State) -> Vec<(usize, usize)> {
-        let mut left = Vec::new();
-        for (client, (events, progress)) in self.clients.iter().zip(&state.clients).enumerate() {
-            let waits = progress.waits.filter(|place| events[*place].done == u64::MAX);
-            let end = waits.unwrap_or(events.len());
-            left.extend((0..end).filter(|place| !progress.has_executed(*place)).map(|place| (client, place)));
-        }
-        left
-    }
-
-    /// Returns whether one thread may execute this command now, as far as the order of clients goes.
-    fn may_come_next(&self, state: &State, client: usize, place: usize) -> bool {
-        let (events, progress) = (&self.clients[client], &state.clients[client]);
-        let event = &events[place];
-        let must_wait = |earlier: usize| {
-            !progress.has_executed(earlier) && (!self.overtakes || events[earlier].op.comes_before(&event.op))
+        let next = |(client, progress): (usize, &Progress)| {
+            let event = self.clients[client].get(progress.executed)?;
+            (!progress.waits || event.done != u64::MAX).then_some((client, progress.executed))
         };
-        let is_free = !(0..place).any(must_wait);
-        let heard = |(other, progress): (usize, &Progress)| {
-            event.sent > progress.heard && !(other == client && progress.has_gone_past(place))
-        };
-        is_free
-            && !self.sees_a_gap(state, &event.op)
-            && progress.waits.is_none_or(|waits| place < waits)
-            && !(state.model.is_paused && event.op.writes())
-            && !state.clients.iter().enumerate().any(heard)
-    }
-
-    /// Returns whether a command uses what a client's later command has done, and what an earlier one is still to do.
-    fn sees_a_gap(&self, state: &State, op: &Op) -> bool {
-        let uses = |event: &Event| event.op.keys().iter().any(|key| op.keys().contains(key));
-        self.clients.iter().zip(&state.clients).filter(|(_, progress)| progress.has_gap()).any(|(events, progress)| {
-            let earlier = (0..events.len()).find(|place| !progress.has_executed(*place) && uses(&events[*place]));
-            let later = (0..events.len()).rfind(|place| progress.has_executed(*place) && uses(&events[*place]));
-            earlier < later && earlier.is_some()
-        })
+        state.clients.iter().enumerate().filter_map(next).collect()
     }
 
     /// Executes a command. Returns what comes after it, or whose reply would be another one.
     fn execute(&self, state: &State, client: usize, place: usize) -> Result<State, String> {
         let mut after = state.clone();
         let replies = after.model.execute(client, &self.clients[client][place].op);
-        let begins_to_wait = after.model.awaits(client) && state.clients[client].waits.is_none();
-        if begins_to_wait {
-            after.clients[client].waits = Some(place);
-        }
-        let mut heard = u64::MAX;
-        for (index, (who, reply)) in replies.iter().enumerate() {
-            // The first reply is the command's own, unless it waits. The others are for clients who have waited.
-            let is_own = index == 0 && !begins_to_wait;
-            let answered = if is_own { place } else { after.clients[*who].waits.unwrap_or(place) };
-            let event = &self.clients[*who][answered];
-            if event.done == u64::MAX || event.reply.as_ref().is_some_and(|got| got != reply) {
+        after.clients[client].waits = after.model.awaits(client);
+        for (who, reply) in replies {
+            let executed = after.clients[who].executed;
+            let event = &self.clients[who][executed];
+            if event.done == u64::MAX || event.reply.as_ref().is_some_and(|got| *got != reply) {
                 return Err(format!("{who} {event:?} would get {reply:?}"));
             }
-            let progress = &mut after.clients[*who];
-            progress.executed |= 1 << answered;
-            progress.waits = progress.waits.filter(|waits| *waits != answered);
-            heard = heard.min(event.done);
-        }
-        for progress in &mut after.clients {
-            progress.heard = if progress.has_gap() { progress.heard.min(heard) } else { u64::MAX };
+            after.clients[who] = Progress { executed: executed + 1, waits: false };
         }
         Ok(after)
     }

@@ -5,6 +5,7 @@
 //! is one unit of this node's log as well.
 
 use crate::base::ids::Db;
+use crate::contract::log::Place;
 use crate::contract::replica_info::FOR_SLOTS;
 use crate::data::command::keyspace;
 use crate::data::command::spec::flag;
@@ -32,9 +33,10 @@ const ARENA: usize = 16 * 1024;
 
 impl Plane {
     /// Executes a batch and sends it back.
-    pub(crate) fn apply(&mut self, from: ThreadId, batch: Box<ApplyBatch>) {
+    pub(crate) fn apply(&mut self, from: ThreadId, mut batch: Box<ApplyBatch>) {
         if self.pauses.client.is_some() || !self.replication.paused_applies.is_empty() {
-            // CLIENT PAUSE holds for the primary too, as in Redis.
+            // CLIENT PAUSE holds for the primary too, as in Redis. The log can't wait for its end.
+            batch.share.take().into_iter().for_each(|share| self.replication.log.end_share(share));
             self.replication.paused_applies.push((from, batch));
             return;
         }
@@ -46,7 +48,9 @@ impl Plane {
         if self.replication.importing && self.lacks_room(flag::DENYOOM, &[self.core()]) {
             self.send(self.bus(), Message::Tell(Notice::CannotApply(batch.window, OUT_OF_MEMORY.to_owned())));
         }
+        batch.share.into_iter().for_each(|share| self.replication.log.begin_share(share, self.cross_core.stamp));
         self.apply_here(&batch);
+        batch.share.into_iter().for_each(|share| self.replication.log.end_share(share));
         self.replication.importing = false;
         self.send(from, Message::Applied(batch));
     }
@@ -66,7 +70,7 @@ impl Plane {
             store.clock.at_zero = self.now.unix_ms;
         }
         self.replication.applying = true;
-        let (mut spans, mut number) = (batch.spans.as_slice(), 0);
+        let (mut spans, mut number, mut first) = (batch.spans.as_slice(), 0, 0);
         let mut arena = Bump::with_capacity(ARENA);
         for commands in batch.commands.chunks(AHEAD) {
             arena.reset();
@@ -83,6 +87,12 @@ impl Plane {
             }
             let mut timed = 0;
             for (index, (request, (db, _, follows))) in requests.iter().zip(commands).enumerate() {
+                if self.replication.log.is_on() {
+                    // Windows that came at once have the same stamp: the place in the stream tells them apart.
+                    let order = batch.window << 32 | batch.spans[first].start as u64;
+                    self.replication.log.set_place(Some(Place { stamp: self.cross_core.stamp, order }));
+                    first += request.args.len();
+                }
                 number += 1;
                 let goes_on = batch.commands.get(number).is_some_and(|(.., follows)| *follows);
                 if goes_on && !follows {
@@ -104,6 +114,7 @@ impl Plane {
             }
             self.count(&requests[timed..]);
         }
+        self.replication.log.set_place(None);
         self.replication.applying = false;
     }
 

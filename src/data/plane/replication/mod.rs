@@ -47,10 +47,10 @@ pub struct Replication {
 
 impl Replication {
     /// Returns the state of a core of which nobody wants anything yet.
-    pub fn new(core: CoreId) -> Replication {
+    pub fn new(core: CoreId, cores: usize) -> Replication {
         Replication {
             state: Arc::default(),
-            log: Log::new(core),
+            log: Log::new(core, cores),
             log_waits: false,
             lacks_replicas: false,
             applying: false,

@@ -52,10 +52,9 @@ fn a_new_primary_has_no_core_write_what_another_would_not_log() {
     tell(&mut node, 1, primary);
     assert_eq!(node.take_replies(clients[0]), b"+OK\r\n+OK\r\n");
     assert_eq!(node.take_replies(clients[1]), b"+OK\r\n");
-    let logged = |batches: &std::collections::VecDeque<Box<crate::contract::log::LogBatch>>| {
-        batches.iter().filter(|batch| !batch.of_replica).flat_map(|batch| batch.parts.iter()).count()
-    };
-    assert!(node.logs.iter().all(|batches| logged(batches) > 0));
+    let has_logged =
+        |core| node.logs.iter().any(|batch| batch.core.0 == core && !batch.of_replica && !batch.bytes.is_empty());
+    assert!(has_logged(0) && has_logged(1));
     node.assert_at_rest();
 }
 

@@ -12,10 +12,12 @@ use crate::base::ids::{ClientSlot, Db};
 use crate::data::command::spec::flag;
 use crate::data::origin::Origin;
 use crate::data::plane::Plane;
-use crate::data::plane::message::Message;
+use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::plane::request::Command;
 use crate::data::store::Removed;
 use crate::data::write_log::{Publication, Unit};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 impl Plane {
     /// Deals with what a command changed, that of `origin` if of a client, and with the keys that went meanwhile without
@@ -157,6 +159,19 @@ impl Plane {
         self.replication.state.disk.durable || self.replication.state.followed
     }
 
+    /// Has the replies of other cores wait for all that this core's wait for, if messages leave for them that may show it. The
+    /// messages themselves never wait for the log: the merge may be waiting for what they bring about.
+    pub fn pass_on_awaited(&mut self) {
+        let (me, bus) = (self.core().into(), self.bus());
+        let telling = self.output.messages.iter().filter(|(_, message)| !matches!(message, Message::Hop(_)));
+        let peers: BTreeSet<ThreadId> = telling.map(|(to, _)| *to).filter(|to| ![me, bus].contains(to)).collect();
+        if !peers.is_empty() {
+            let seen: Arc<[u64]> = self.replication.log.seen().into();
+            let notices = peers.into_iter().map(|peer| (peer, Message::Tell(Notice::Unconfirmed(seen.clone()))));
+            self.output.messages.splice(..0, notices);
+        }
+    }
+
     /// Sends off what was logged so far, and the messages that belong to it.
     pub fn flush_log(&mut self) {
         for Publication { channel, message, sharded } in std::mem::take(&mut self.replication.log.messages) {
@@ -174,10 +189,8 @@ mod tests {
     use crate::base::ids::QueryId;
     use crate::contract::node_state::NodeState;
     use crate::contract::settings::Settings;
-    use crate::data::plane::message::ThreadId;
     use crate::data::plane::message::query::Query;
     use crate::data::plane::testing::Node;
-    use std::sync::Arc;
 
     #[test]
     fn replies_wait_for_the_batch_of_their_turn_while_replicas_follow() {
@@ -189,7 +202,7 @@ mod tests {
             node.bus_says(ThreadId(0), Message::Ask(QueryId(0), Query::Stand(Arc::new(node_state))));
             node.settle();
             node.call(client, "SET key value");
-            assert_eq!((node.logs[0].len(), node.planes[0].awaited_batch()), (number + 1, awaited));
+            assert_eq!((node.logs.len(), node.planes[0].awaited_batch()), (number + 1, awaited));
             // Who reads sees what may yet be lost: that reply waits as well.
             node.call(client, "GET key");
             assert_eq!(node.planes[0].awaited_batch(), awaited);

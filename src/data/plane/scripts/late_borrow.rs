@@ -85,8 +85,13 @@ impl Plane {
 
     /// Takes note of whether the script that is over has used only keys that it has named.
     pub(crate) fn judge_reach(&mut self, job: &Job) {
-        if matches!(job.progress.reach, Reach::Named(_)) && !job.progress.begins_anew {
-            self.scripts.only_named.insert(job.name());
+        if matches!(job.progress.reach, Reach::Named(_))
+            && !job.progress.begins_anew
+            && self.scripts.only_named.insert(job.name())
+        {
+            for peer in self.other_cores() {
+                self.send(peer, Message::Tell(Notice::NarrowScript(job.name().into())));
+            }
         }
     }
 

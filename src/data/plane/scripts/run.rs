@@ -21,11 +21,11 @@ use crate::data::plane::Plane;
 use crate::data::plane::client::SCRIPT_CLIENT;
 use crate::data::plane::message::ThreadId;
 use crate::data::plane::message::hop::HopBatch;
-use crate::data::plane::request::{Command, Flow, Outcome, Request, command_keys};
+use crate::data::plane::request::{Command, Flow, Outcome, Request, StallReason, command_keys};
 use crate::data::plane::scripts::debugger::{self};
 use crate::data::plane::scripts::job::{Borrowed, Call, Caller, Ended, Job, NO_ENGINE, Progress, Running, Session};
 use crate::data::plane::scripts::lookup::Prepared;
-use crate::data::route::{Route, SlotService};
+use crate::data::route::{Route, SlotAccess, SlotService};
 use crate::data::script::registration::Flags;
 use crate::data::script::{Engine, Invocation, Step, engine};
 use crate::data::write_log::Unit;
@@ -55,6 +55,7 @@ impl Plane {
             route => route,
         };
         match route {
+            Route::Local(_) if self.clients[at].has_hops() => self.hop_script(at, request, command, slot_access, here),
             Route::Local(SlotService::Full) => self.execute_script(at, request, Borrowed::default()),
             Route::Local(service) => {
                 match self.check_command(service, self.clients[at].session.db, command, request.args) {
@@ -62,10 +63,31 @@ impl Plane {
                     Err(error) => self.refuse(at, request, error),
                 }
             }
-            Route::Hop(core) => self.hop(at, request, command, slot_access, core),
+            Route::Hop(core) => self.hop_script(at, request, command, slot_access, core),
             Route::MultiCore(cores) => self.span(at, request, cores),
             Route::Rejected(error) => self.refuse(at, request, error),
         }
+    }
+
+    /// Sends a script to the core of its keys. One that is not known to keep to these may borrow all stores there, or begin anew:
+    /// nothing else of its client is under way meanwhile.
+    fn hop_script(
+        &mut self,
+        at: ClientSlot,
+        request: &Request<'_>,
+        command: &'static Command,
+        slot_access: SlotAccess,
+        core: CoreId,
+    ) -> Flow {
+        let is_known = self.scripts.only_named.calls_one(request.args, command);
+        if !is_known && self.clients[at].has_hops() {
+            return Flow::Retry(StallReason::Drain);
+        }
+        let flow = self.hop(at, request, command, slot_access, core);
+        if !is_known {
+            self.close_round(at);
+        }
+        flow
     }
 
     /// Returns whether a script is to have all stores.

@@ -10,13 +10,14 @@ use crate::data::load::{Loader, Plan};
 use crate::data::plane::message::query::{Query, Scope, StoreQuery};
 use crate::data::plane::message::{GlobalOp, Message, Notice, ThreadId};
 use crate::data::plane::registry::Registry;
-use crate::data::plane::testing::{Node, encode, encode_words};
+use crate::data::plane::testing::{Node, encode, encode_words, next_moment};
 use crate::data::store::Progress;
 use crate::node::controller::rdb::header;
 use crate::node::controller::replication::target;
-use crate::node::controller::replication::windows::spread;
+use crate::node::controller::replication::windows::{make_round, spread};
 use crate::replication::SnapshotFacts;
 use crate::replication::merge::Merge;
+use crate::replication::sequencer::Sequencer;
 use crate::replication::stream_splitter::StreamSplitter;
 use crate::slot::owner::OwnerMap;
 use proptest::prelude::*;
@@ -25,7 +26,7 @@ use std::sync::{Arc, LazyLock};
 
 static REGISTRY: LazyLock<Registry> = LazyLock::new(Registry::new);
 
-fn settings() -> Settings {
+pub(super) fn settings() -> Settings {
     Settings { enable_debug_command: 2, ..Settings::default() }
 }
 
@@ -35,12 +36,16 @@ fn node(cores: usize, seed: u64, replica: bool) -> Node {
 }
 
 /// A replica that has an append-only log of its own.
-fn logging_replica(cores: usize, seed: u64) -> Node {
+pub(super) fn logging_replica(cores: usize, seed: u64) -> Node {
     node_in_state(cores, seed, NodeState { log: true, replica: true, link_up: true, ..NodeState::default() })
 }
 
 fn node_in_state(cores: usize, seed: u64, node_state: NodeState) -> Node {
-    let mut node = Node::new(cores, seed, settings());
+    put_in_state(Node::new(cores, seed, settings()), node_state)
+}
+
+pub(super) fn put_in_state(mut node: Node, node_state: NodeState) -> Node {
+    let cores = node.planes.len();
     let node_state = Arc::new(node_state);
     for core in 0..cores as u16 {
         node.bus_says(ThreadId(core), Message::Ask(QueryId(0), Query::Stand(node_state.clone())));
@@ -69,40 +74,48 @@ fn command() -> impl Strategy<Value = String> {
     ]
 }
 
-fn digest(node: &mut Node) -> String {
+pub(super) fn digest(node: &mut Node) -> String {
     let client = node.connect(0);
     node.call(client, "DEBUG DIGEST")
 }
 
-/// The stream that the cores logged, and the place of the cut in it. The bus core may hear of the cores in any order.
+/// The stream that the cores logged, and the place of the cut in it.
 fn stream(node: &mut Node) -> (Vec<u8>, Option<usize>) {
-    let cores = node.planes.len();
-    let (mut merge, mut stream, mut cut) = (Merge::new(cores), Vec::new(), None);
-    while node.logs.iter().any(|log| !log.is_empty()) {
-        let core = node.draw(cores);
-        if let Some(batch) = node.logs[core].pop_front() {
-            merge.push(batch);
-        }
-        while let Some(batch) = merge.next() {
+    sequenced(node, Sequencer::default())
+}
+
+/// The same, by a sequencer that may have been told of rounds.
+pub(super) fn sequenced(node: &mut Node, mut sequencer: Sequencer) -> (Vec<u8>, Option<usize>) {
+    let (mut merge, mut stream, mut cut) = (Merge::new(node.planes.len()), Vec::new(), None);
+    let mut selected = None;
+    while let Some(batch) = node.logs.pop_front() {
+        merge.push(batch);
+        std::iter::from_fn(|| merge.next()).for_each(|batch| sequencer.push(batch));
+        while let Some(batch) = sequencer.pop() {
             let mut start = 0;
             for part in &batch.parts {
                 match *part {
                     LogPart::Commands { db, end, .. } => {
-                        stream.extend(encode(&format!("SELECT {db}")));
+                        if selected.replace(db) != Some(db) {
+                            stream.extend(encode(&format!("SELECT {db}")));
+                        }
                         stream.extend_from_slice(&batch.bytes[start..end]);
                         start = end;
                     }
-                    LogPart::Cut(_) => cut = Some(stream.len()),
+                    LogPart::Cut(_) => (cut, selected) = (Some(stream.len()), None),
+                    LogPart::At(_) | LogPart::Begin(..) | LogPart::End(_) => {}
                 }
             }
         }
     }
-    assert!(merge.is_empty(), "batches wait for each other");
+    assert!(merge.is_empty() && sequencer.released() == sequencer.taken(), "batches wait for each other");
     (stream, cut)
 }
 
 /// Executes a stream on a replica, whose cores may take their parts in any order.
-fn execute(node: &mut Node, stream: &[u8]) {
+/// Returns the sequencer for its own log.
+pub(super) fn execute(node: &mut Node, stream: &[u8]) -> Sequencer {
+    let mut sequencer = Sequencer::default();
     let cores = node.planes.len();
     let owners = OwnerMap::even(cores);
     let mut splitter = StreamSplitter::new(Db(0));
@@ -114,15 +127,18 @@ fn execute(node: &mut Node, stream: &[u8]) {
         if together {
             node.settle();
         }
-        for (to, message) in spread(number, window, cores) {
-            node.bus_says(to, message);
+        let mut messages = spread(number, window, cores);
+        if let Some(share) = (cores > 1).then(|| make_round(number, &mut messages)).flatten() {
+            sequencer.expect(share, next_moment());
         }
+        node.say(cores, messages);
         if together {
             node.settle();
         }
     }
     assert_eq!(splitter.waiting(), 0);
     node.settle();
+    sequencer
 }
 
 /// Loads the parts of a snapshot into the replica.
@@ -166,9 +182,9 @@ fn a_replica_logs_what_its_primary_does_to_the_whole_node_once() {
     sent.extend(encode("FUNCTION FLUSH"));
     for cores in 1..4 {
         let text = logged_by_replica(cores, &sent);
-        let last = text.find("SELECT 1 FLUSHDB ASYNC SELECT 1 SWAPDB 0 1 SELECT 1 FUNCTION LOAD #!lua");
+        let last = text.find("SELECT 1 FLUSHDB ASYNC SWAPDB 0 1 FUNCTION LOAD #!lua");
         assert!(last.is_some() && text.trim_end().ends_with("FUNCTION FLUSH"), "{text}");
-        assert!(text.starts_with("SELECT 0 SET a 1 SELECT 0 FLUSHALL SELECT 0 SET b 1"), "{text}");
+        assert!(text.starts_with("SELECT 0 SET a 1 FLUSHALL SET b 1"), "{text}");
         for name in ["FLUSHALL", "FLUSHDB", "SWAPDB", "FUNCTION LOAD", "FUNCTION FLUSH"] {
             assert_eq!(text.matches(name).count(), 1, "{name}: {text}");
         }

@@ -27,7 +27,7 @@ impl Controller {
         let (wanted, timeout): (i64, u64) = (integer(1).unwrap_or(0), integer(2).unwrap_or(0) as u64);
         let wanted = usize::try_from(wanted).unwrap_or(0);
         self.replication_driver.waiting.insert(command.client.0, (from, number));
-        self.ask_all(&Query::Barrier, Then::Wait(command.client, wanted, timeout, command.answered_ns), outgoing);
+        self.after_writes_of(command, Then::Wait(command.client, wanted, timeout, command.answered_ns), outgoing);
     }
 
     /// `WAITAOF own replicas timeout`
@@ -51,7 +51,15 @@ impl Controller {
             return outgoing.push((from, Message::Answer(number, Answer::Reply(Err(Error::new(NO_LOG))))));
         }
         self.replication_driver.waiting.insert(command.client.0, (from, number));
-        self.ask_all(&Query::Barrier, Then::WaitForDisks(command.client, wait), outgoing);
+        self.after_writes_of(command, Then::WaitForDisks(command.client, wait), outgoing);
+    }
+
+    /// Goes on when all is logged that the client of a command has written. A transaction waits for nothing.
+    fn after_writes_of(&mut self, command: &BusCommand, then: Then, outgoing: &mut Outgoing) {
+        match command.keys {
+            Some(_) => self.ask_all(&Query::Barrier, then, outgoing),
+            None => self.after_log(then, outgoing),
+        }
     }
 
     /// All that the client wrote has been logged: the log's writer is asked first, so that its answer can be told.

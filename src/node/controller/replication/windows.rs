@@ -1,7 +1,9 @@
 //! Windows of a stream of commands on their way to the cores that execute them, and back.
 
 use crate::base::ids::QueryId;
+use crate::contract::log::Share;
 use crate::cores::bus::driver::Outgoing;
+use crate::cores::clock;
 use crate::data::plane::message::replication::ApplyBatch;
 use crate::data::plane::message::{GlobalOp, Message, ThreadId};
 use crate::node::controller::{Controller, FOR_SLOTS};
@@ -10,7 +12,13 @@ use crate::replication::stream_splitter::{Target, Window};
 impl Controller {
     /// Spreads a window over the cores it concerns.
     pub(crate) fn apply(&mut self, number: u64, window: Window, outgoing: &mut Outgoing) {
-        let messages = spread(number, window, self.cores);
+        let mut messages = spread(number, window, self.cores);
+        let replication = &mut self.replication_driver.replication;
+        if replication.logs_stream()
+            && let Some(share) = make_round(number, &mut messages)
+        {
+            replication.expect_window(share, clock::monotonic_ns());
+        }
         self.replication_driver.windows.insert(number, messages.len());
         outgoing.messages.extend(messages);
     }
@@ -58,4 +66,15 @@ pub(crate) fn spread(number: u64, window: Window, cores: usize) -> Vec<(ThreadId
     }
     let messages = batches.into_iter().enumerate();
     messages.filter_map(|(core, batch)| Some((ThreadId(core as u16), Message::Apply(batch?)))).collect()
+}
+
+/// Makes the messages of window `number` a round, so that the node's own log has its commands in their order. None: one core
+/// executes them with all stores.
+pub(crate) fn make_round(number: u64, messages: &mut [(ThreadId, Message)]) -> Option<Share> {
+    let share = Share { sender: u16::MAX, round: number, of: messages.len() as u32 };
+    for (_, message) in messages {
+        let Message::Apply(batch) = message else { return None };
+        batch.share = Some(share);
+    }
+    (share.of > 0).then_some(share)
 }

@@ -427,7 +427,7 @@ impl Controller {
                     start = end;
                 }
                 LogPart::Cut(number) if number & FOR_SLOTS != 0 => self.export_cut(number, outgoing),
-                LogPart::Cut(_) => {}
+                LogPart::Cut(_) | LogPart::At(_) | LogPart::Begin(..) | LogPart::End(_) => {}
             }
         }
         let limit = self.config.settings().output_limit_replica.hard as usize;

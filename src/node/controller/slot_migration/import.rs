@@ -351,7 +351,7 @@ impl Controller {
             }
             (Stage::ReceivingSnapshot, b"SNAPSHOT-EOF") => {
                 import.enter(Stage::Levelling);
-                self.ask_all(&Query::Barrier, Then::Import(number, ImportStep::Logged), outgoing);
+                self.after_log(Then::Import(number, ImportStep::Logged), outgoing);
             }
             (Stage::WaitingForPaused, b"PAUSED") => {
                 import.enter(Stage::Revealing);

@@ -37,7 +37,7 @@ impl Plane {
         let (mut behind, here) = (0, self.core());
         for core in earlier.into_iter().filter(|core| *core != here) {
             if let Some(store) = self.stores.take(core) {
-                let (mark, cut) = (self.replication.log.mark(), cut.clone());
+                let (mark, cut) = (self.replication.log.reached(), cut.clone());
                 self.send(core.into(), Message::CatchUp(Box::new(Behind { number, store, mark, cut })));
                 behind += 1;
             }

@@ -1,7 +1,7 @@
 //! The lender's side: when this core's store is free, and who has it next.
 
 use crate::base::ids::{BorrowId, ClientRef};
-use crate::contract::log::LogMark;
+use crate::contract::log::LogEnd;
 use crate::data::plane::Plane;
 use crate::data::plane::commands::stats::QUICKLY;
 use crate::data::plane::message::script::LateBorrow;
@@ -70,7 +70,7 @@ impl Plane {
             self.cross_core.locked = true;
             self.cross_core.borrows.holder = Some((to, number));
             self.refresh();
-            self.send(to, Message::Lent(number, store, self.replication.log.mark(), cut));
+            self.send(to, Message::Lent(number, store, self.replication.log.reached(), cut));
         }
     }
 
@@ -91,7 +91,7 @@ impl Plane {
     }
 
     /// This core's store is home again.
-    pub(crate) fn returned(&mut self, store: Box<Store>, mark: LogMark, bump: &Bump) {
+    pub(crate) fn returned(&mut self, store: Box<Store>, mark: LogEnd, bump: &Bump) {
         self.replication.log.follow(mark);
         self.stores.put(self.options.core, store);
         // Settings may have changed while it was away: `unlock` sees to them.
@@ -138,7 +138,7 @@ impl Plane {
         }
         let slots: Vec<Slot> = command_keys(command, request.args).into_iter().map(Slot::of_key).collect();
         self.cross_core.stalled.iter().any(|stalled| match &stalled.message {
-            Message::Hop(batch) => slots.iter().any(|slot| batch.has_slot(*slot)),
+            Message::Hop(batch) => batch.in_round || slots.iter().any(|slot| batch.has_slot(*slot)),
             // The order to delete everything, for one, is about every key.
             Message::Ask(_, query) => query.is_for_store(),
             _ => false,

@@ -1,0 +1,96 @@
+//! Wherever the log of several cores is cut, it has the writes of each client up to some point, and none behind that.
+
+use super::tests::{digest, execute, logging_replica, put_in_state, sequenced, settings};
+use crate::contract::node_state::NodeState;
+use crate::contract::settings::Settings;
+use crate::data::plane::testing::{Node, encode};
+use crate::replication::sequencer::Sequencer;
+
+const CLIENTS: usize = 4;
+
+/// A write whose value is `mark`; not a `plain` one may borrow stores, or take many turns.
+fn write(node: &mut Node, mark: &str, plain: bool) -> Vec<u8> {
+    let (one, other) = (node.draw(8), node.draw(8));
+    let in_cluster = node.planes[0].settings.cluster_enabled;
+    let slow = "for\ti=1,20000\tdo\tend\tredis.call('append',KEYS[1],ARGV[1])";
+    let lines = match node.draw(if plain { 6 } else { 10 }) {
+        0..=3 => format!("APPEND s{one} {mark}"),
+        4 => format!("GET s{other};APPEND s{one} {mark}"),
+        5 => format!("RPUSH l{one} {mark}"),
+        6 if !in_cluster => format!("MSET s{one} {mark} s{other} x"),
+        7 => format!("EVAL {slow} 1 s{one} {mark}"),
+        8 => format!("EVAL redis.call('append',KEYS[1],ARGV[1]) 1 s{one} {mark}"),
+        _ => format!("MULTI;APPEND s{one} {mark};APPEND s{one} x;EXEC"),
+    };
+    lines.split(';').flat_map(encode).collect()
+}
+
+/// Lets clients send pipelines of writes with values `@client:number`. Returns the node, and how many each has sent.
+fn play(seed: u64, plain: bool) -> (Node, [usize; CLIENTS]) {
+    let cores = 2 + seed as usize % 7;
+    let node = Node::slow(cores, seed, Settings { cluster_enabled: seed.is_multiple_of(3), ..settings() });
+    let mut node = put_in_state(node, NodeState { log: true, ..NodeState::default() });
+    if plain || seed.is_multiple_of(2) {
+        node.planes.iter_mut().for_each(|plane| plane.cross_core.most_replies = usize::MAX);
+    }
+    let clients: Vec<_> = (0..=CLIENTS).map(|client| node.connect(client % cores)).collect();
+    let mut sent = [0; CLIENTS];
+    for _ in 0..16 {
+        let (client, mut bytes) = (node.draw(CLIENTS), Vec::new());
+        for _ in 0..=node.draw(6) {
+            sent[client] += 1;
+            bytes.extend(write(&mut node, &format!("@{client}:{}", sent[client]), plain));
+        }
+        node.post(clients[client], bytes, false);
+        if !plain {
+            node.post(clients[CLIENTS], encode("BLPOP l0 l1 l2 l3 0"), false);
+        }
+        (0..node.draw(3 * cores)).for_each(|_| _ = node.turn());
+    }
+    node.settle();
+    (node, sent)
+}
+
+fn assert_in_order(stream: &[u8], sent: [usize; CLIENTS], seed: u64) {
+    let text = String::from_utf8_lossy(stream);
+    let (mut counts, mut highest, mut in_transaction) = ([0; CLIENTS], [0; CLIENTS], false);
+    for line in text.lines() {
+        if let Some((client, number)) = line.strip_prefix('@').and_then(|mark| mark.split_once(':')) {
+            let client: usize = client.parse().unwrap();
+            counts[client] += 1;
+            highest[client] = number.parse::<usize>().unwrap().max(highest[client]);
+        } else if matches!(line, "MULTI" | "EXEC") {
+            assert_eq!(in_transaction, line == "EXEC", "seed {seed}");
+            in_transaction = !in_transaction;
+        }
+        assert!(
+            in_transaction || counts == highest,
+            "seed {seed}: {line} comes too early in {}",
+            text.lines().filter(|line| !line.starts_with(['*', '$'])).collect::<Vec<_>>().join(" ")
+        );
+    }
+    assert_eq!(counts, sent, "seed {seed}");
+}
+
+#[test]
+fn the_logs_of_a_primary_and_of_its_replica_have_no_write_without_those_that_its_client_sent_before() {
+    for seed in 0..200 {
+        let (mut primary, sent) = play(seed, false);
+        let (stream, _) = sequenced(&mut primary, Sequencer::default());
+        assert_in_order(&stream, sent, seed);
+        let mut replica = logging_replica(3, seed);
+        let sequencer = execute(&mut replica, &stream);
+        assert_in_order(&sequenced(&mut replica, sequencer).0, sent, seed);
+        assert_eq!(digest(&mut replica), digest(&mut primary), "seed {seed}");
+    }
+}
+
+#[test]
+fn plain_pipelines_need_no_transaction_for_that() {
+    for seed in 0..100 {
+        let (mut primary, sent) = play(seed, true);
+        let (stream, _) = sequenced(&mut primary, Sequencer::default());
+        assert_in_order(&stream, sent, seed);
+        assert!(!String::from_utf8_lossy(&stream).contains("MULTI"), "seed {seed}");
+    }
+}
