@@ -329,3 +329,15 @@ fn other_data_ends_it_and_watching_goes_on() {
     store.set_string(Db(0), &key, b"v", Deadline::Clear, 1);
     assert_ne!(store.watch_version(Db(0), &key, 1), version);
 }
+
+#[test]
+fn memory_is_counted_right_when_a_string_grows_that_it_has() {
+    let (mut store, hasher) = store(1);
+    let key = hasher.key(b"k");
+    store.set_string(Db(0), &key, &[7; 5000], Deadline::Clear, 1);
+    let _ = store.append(Db(0), &key, b"makes room to spare", 1);
+    store.snapshot_begin(1, Style::default(), 1);
+    let _ = store.append(Db(0), &key, b"makes a copy", 1);
+    store.remove(Db(0), &key, 1);
+    assert_eq!(store.used.heap, 0);
+}

@@ -118,10 +118,11 @@ impl Store {
             return edit(entry::value_part_mut(self.arena.memory_mut(), handle.0, header));
         }
         let number = entry::object_number(self.arena.memory(), handle.0, header);
+        // While a snapshot has the string, this makes a copy, which has no room to spare.
+        let before = self.objects.string(number).capacity();
         let bytes = Arc::make_mut(self.objects.string_mut(number));
-        let before = bytes.capacity();
         if bytes.len() < least {
-            if least > before {
+            if least > bytes.capacity() {
                 bytes.reserve_exact(least - bytes.len() + least.min(LARGEST_RESERVE));
             }
             bytes.resize(least, 0);
