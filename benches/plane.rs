@@ -47,7 +47,7 @@ fn planes(cores: usize) -> Vec<Plane> {
         started: 0,
         total_memory: 0,
     };
-    let (facts, common) = (Arc::new(facts), SharedState::new(cores));
+    let (facts, common) = (Arc::new(facts), SharedState::default());
     let settings = Arc::new(Settings::default());
     let cluster = Cluster::new(Options::default(), Xoshiro256PlusPlus::seed_from_u64(1)).expect("defaults are valid");
     let topology = Arc::new(cluster.topology());
@@ -86,7 +86,7 @@ impl Core {
             self.endpoint.order_next_flush();
         }
         for (to, message) in self.plane.output.messages.drain(..) {
-            assert!(self.endpoint.push(to.0 as usize, message).is_ok(), "the queue has room");
+            assert!(self.endpoint.push(to.into(), message).is_ok(), "the queue has room");
         }
         self.endpoint.flush(|_| {});
     }
@@ -95,7 +95,7 @@ impl Core {
     fn take_messages(&mut self, bump: &Bump) {
         self.endpoint.look();
         while let Some((from, message)) = self.endpoint.take() {
-            self.plane.message(ThreadId(from as u16), message, bump);
+            self.plane.message(ThreadId::at(from), message, bump);
         }
     }
 }
@@ -182,7 +182,7 @@ fn run_hops(scenario: &(&str, &str, &str, u64), depth: usize, commands: usize) {
         (0..2 * HOP_KEYS).filter(|key| owners.of(Slot::of_key(name_of(*key).as_bytes())) == CoreId(1)).collect();
     let mut cores: Vec<Core> = planes(2)
         .into_iter()
-        .zip(Mesh::new(3, 1024, clock))
+        .zip(Mesh::new(1024, clock).begin(3).into_iter().skip(1))
         .map(|(plane, endpoint)| Core { plane, endpoint })
         .collect();
     let (mut random, mut bump) = (Xoshiro256PlusPlus::seed_from_u64(7), Bump::new());

@@ -99,6 +99,15 @@ pub const SEQUENCER_WAIT_MS: u64 = 5000;
 /// Bytes of the log that wait for such a share at most.
 pub const SEQUENCER_BYTES: usize = 1 << 30;
 
+/// Nanoseconds after which no further slot goes to another core in one halt of the node.
+pub const HALT_WORK_NS: u64 = 250_000;
+
+/// Nanoseconds after which a halt is given up if commands are still under way; times the halts in a row that were.
+pub const HALT_PATIENCE_NS: u64 = 5_000_000;
+
+/// Keys above which a slot is left where it is, however hot: it would take longer than a turn to move.
+pub const BALANCED_SLOT_KEYS: usize = 10_000;
+
 /// Bytes of replies a core may keep until the append-only log has what they are about; beyond, it executes nothing new.
 pub const GATED_REPLIES: usize = 64 * 1024 * 1024;
 

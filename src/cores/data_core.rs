@@ -298,9 +298,9 @@ impl DataCore {
     fn accepted(&mut self, way: Way, fd: OwnedFd) {
         let new = Box::new(describe(fd, way.tls));
         let me = self.plane.core().0 as u16;
-        let core = if way.handed_out { self.next_core } else { me };
+        let core = if way.handed_out { self.next_core % self.plane.options.owners.active() as u16 } else { me };
         if way.handed_out {
-            self.next_core = (self.next_core + 1) % self.rings.len() as u16;
+            self.next_core = core + 1;
             let clients: usize = self.connections.iter().sum();
             self.connections[core as usize] += 1;
             if clients >= self.plane.settings.maxclients {
@@ -362,7 +362,8 @@ impl DataCore {
                 return Ok(true);
             };
             self.plane.set_stamp(self.port.stamp());
-            if peer < self.rings.len() {
+            let from = ThreadId::at(peer);
+            if from != ThreadId::BUS {
                 self.busy.was_asked();
             }
             match message {
@@ -371,20 +372,26 @@ impl DataCore {
                     // Core 0 has counted it in advance: it must be told, also if it was refused.
                     self.clients_told = usize::MAX;
                 }
+                Message::Attach(link, ring) => {
+                    self.port.attach(*link);
+                    self.rings.push(ring);
+                    self.connections.push(0);
+                    return Ok(false);
+                }
                 Message::Listen(share) => self.listen(share),
                 Message::Tell(Notice::Stop) => self.stopping = true,
                 Message::Tell(Notice::Logged(number)) => self.reply_gate.logged(number),
                 Message::Tell(Notice::Written(number)) => self.reply_gate.written(number),
                 Message::Tell(Notice::HoldWrites(full)) => self.log_full = full,
-                Message::Tell(Notice::Clients(count)) => self.connections[peer] = count,
+                Message::Tell(Notice::Clients(count)) => self.connections[usize::from(from.0)] = count,
                 Message::Apply(batch) => {
-                    self.plane.message(ThreadId(peer as u16), Message::Apply(batch), &self.bump);
+                    self.plane.message(from, Message::Apply(batch), &self.bump);
                     if clock::monotonic_ns().saturating_sub(started) > limits::APPLY_NS {
                         // A replica's clients read what there is of the stream, however much more has come.
                         return Ok(true);
                     }
                 }
-                message => self.plane.message(ThreadId(peer as u16), message, &self.bump),
+                message => self.plane.message(from, message, &self.bump),
             }
             self.flush_large_output()?;
         }
@@ -467,7 +474,7 @@ impl DataCore {
         }
         self.port.push_all(&mut self.backlog);
         let (ring, rings, waker) = (&mut self.ring, &self.rings, &self.bus_waker);
-        self.port.flush(|peer| match rings.get(peer) {
+        self.port.flush(|peer| match rings.get(usize::from(ThreadId::at(peer).0)) {
             Some(target) => ring.wake(*target),
             None => waker.ring(),
         });

@@ -2,6 +2,7 @@
 
 use crate::base::ids::{ClientRef, CoreId, Db};
 use crate::resp::Proto;
+use crate::slot::Slot;
 
 /// Which waiting command it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -15,9 +16,12 @@ pub struct WaiterId {
 }
 
 /// A command that waits.
+#[derive(Clone)]
 pub struct Waiter {
     /// Which one.
     pub id: WaiterId,
+    /// Its place in the queues of its keys: later commands of the node have higher ones.
+    pub place: u64,
     /// Dense id of the command.
     pub command: u16,
     /// The client's database.
@@ -28,6 +32,8 @@ pub struct Waiter {
     pub args: Vec<Box<[u8]>>,
     /// The keys it waits for.
     pub keys: Vec<Box<[u8]>>,
+    /// The slots of all its keys.
+    pub slots: Vec<Slot>,
     /// The cores whose stores it needs, ascending.
     pub cores: Vec<CoreId>,
     /// Whether it is run again also when a key is no longer there.

@@ -103,6 +103,11 @@ impl Log {
         }
     }
 
+    /// Sets how many cores there are.
+    pub fn set_cores(&mut self, cores: usize) {
+        self.seen.resize(cores, 0);
+    }
+
     /// Keeps a message until the unit that is being written is complete.
     pub fn publish(&mut self, publication: Publication) {
         let messages = self.unit.as_mut().map_or(&mut self.messages, |unit| &mut unit.messages);

@@ -2,7 +2,7 @@
 //!
 //! The mesh has one bounded single-producer single-consumer [`queue`] for each ordered pair of
 //! nodes (data cores and the bus core), and one [`parker`] for each node, which tells the others
-//! whether it sleeps. [`Mesh::new`] makes them all and gives each node its [`Endpoint`]; a port belongs
+//! whether it sleeps. [`Mesh`] makes them all and gives each node its [`Endpoint`]; a port belongs
 //! to one thread.
 //!
 //! ```text
@@ -76,51 +76,77 @@ impl Cut {
     }
 }
 
-/// Makes the ports of a process.
-pub struct Mesh;
+/// Makes the ports of a process, at its start or later.
+pub struct Mesh {
+    /// Of each node so far: how far it has published, and what wakes it.
+    nodes: Vec<(Arc<Padded<AtomicU64>>, Unparker)>,
+    last_ordered: Arc<Padded<AtomicU64>>,
+    capacity: usize,
+    clock: fn() -> u64,
+}
+
+/// What a node has of one peer.
+pub struct Link<T> {
+    sender: Sender<(u64, T)>,
+    receiver: Receiver<(u64, T)>,
+    peer: (Arc<Padded<AtomicU64>>, Unparker),
+}
 
 impl Mesh {
-    /// The ports of `nodes` nodes. Each queue holds `capacity` messages, rounded up to a power of two.
-    /// `clock` is the same on all threads and never goes back.
-    #[expect(clippy::new_ret_no_self, reason = "a mesh is nothing but its ports")]
-    pub fn new<T: Send>(nodes: usize, capacity: usize, clock: fn() -> u64) -> Vec<Endpoint<T>> {
-        let published: Vec<_> = (0..nodes).map(|_| Arc::new(Padded(AtomicU64::new(0)))).collect();
-        let last_ordered = Arc::new(Padded(AtomicU64::new(0)));
-        let (parkers, unparkers): (Vec<_>, Vec<_>) = (0..nodes).map(|_| parker::pair()).unzip();
-        let mut ports: Vec<Endpoint<T>> = parkers
-            .into_iter()
-            .enumerate()
-            .map(|(me, parker)| Endpoint {
-                me,
-                senders: Vec::new(),
-                receivers: Vec::new(),
-                published: published.clone(),
-                last_ordered: last_ordered.clone(),
-                is_ordered: false,
-                clock,
-                stamp: None,
-                latest: 0,
-                seen: vec![0; nodes],
-                heads: vec![NOTHING; nodes],
-                horizon: 0,
-                taken: 0,
-                unparkers: unparkers.clone(),
-                parker,
-                flushed: Vec::new(),
-            })
-            .collect();
-        for from in 0..nodes {
-            for to in 0..nodes {
-                let (sender, receiver) = queue::queue(capacity);
-                ports[from].senders.push(sender);
-                ports[to].receivers.push(receiver);
-            }
+    /// A mesh without nodes. Each queue holds `capacity` messages, rounded up to a power of two. `clock` is the same on all
+    /// threads and never goes back.
+    pub fn new(capacity: usize, clock: fn() -> u64) -> Mesh {
+        Mesh { nodes: Vec::new(), last_ordered: Arc::new(Padded(AtomicU64::new(0))), capacity, clock }
+    }
+
+    /// Returns the ports of its first nodes.
+    pub fn begin<T: Send>(&mut self, nodes: usize) -> Vec<Endpoint<T>> {
+        let mut ports: Vec<Endpoint<T>> = Vec::new();
+        for _ in 0..nodes {
+            let (port, links) = self.add_node();
+            ports.iter_mut().zip(links).for_each(|(port, link)| port.attach(link));
+            ports.push(port);
         }
         ports
     }
+
+    /// Returns the port of one more node, and what each earlier one has to [`attach`](Endpoint::attach).
+    pub fn add_node<T: Send>(&mut self) -> (Endpoint<T>, Vec<Link<T>>) {
+        let (parker, unparker) = parker::pair();
+        let new = (Arc::new(Padded(AtomicU64::new(0))), unparker);
+        let mut port = Endpoint {
+            me: self.nodes.len(),
+            senders: Vec::new(),
+            receivers: Vec::new(),
+            published: Vec::new(),
+            last_ordered: self.last_ordered.clone(),
+            is_ordered: false,
+            clock: self.clock,
+            stamp: None,
+            latest: 0,
+            seen: Vec::new(),
+            heads: Vec::new(),
+            horizon: 0,
+            taken: 0,
+            unparkers: Vec::new(),
+            parker,
+            flushed: Vec::new(),
+        };
+        let mut links = Vec::new();
+        for earlier in &self.nodes {
+            let ((to_earlier, from_new), (to_new, from_earlier)) =
+                (queue::queue(self.capacity), queue::queue(self.capacity));
+            port.attach(Link { sender: to_earlier, receiver: from_earlier, peer: earlier.clone() });
+            links.push(Link { sender: to_new, receiver: from_new, peer: new.clone() });
+        }
+        let (sender, receiver) = queue::queue(self.capacity);
+        port.attach(Link { sender, receiver, peer: new.clone() });
+        self.nodes.push(new);
+        (port, links)
+    }
 }
 
-/// One node's ends of the mesh. Peers are named by their index in what [`Mesh::new`] returned. A node
+/// One node's ends of the mesh. Peers are named by the order in which they were added. A node
 /// is a peer of its own too, so that a message to oneself needs no special case.
 pub struct Endpoint<T> {
     me: usize,
@@ -152,6 +178,16 @@ pub struct Endpoint<T> {
 }
 
 impl<T: Send> Endpoint<T> {
+    /// Adds the next node to the peers. What it has sent is seen by the next [`look`](Endpoint::look).
+    pub fn attach(&mut self, Link { sender, receiver, peer: (published, unparker) }: Link<T>) {
+        self.senders.push(sender);
+        self.receivers.push(receiver);
+        self.published.push(published);
+        self.unparkers.push(unparker);
+        self.seen.push(0);
+        self.heads.push(NOTHING);
+    }
+
     /// Returns how many nodes there are, this one included.
     pub fn nodes(&self) -> usize {
         self.senders.len()

@@ -55,11 +55,6 @@ impl<const N: usize> SharedStats<N> {
         SharedStats(Arc::new((0..rows).map(|_| Padded(std::array::from_fn(|_| AtomicU64::new(0)))).collect()))
     }
 
-    /// Returns how many rows there are.
-    pub fn rows(&self) -> usize {
-        self.0.len()
-    }
-
     /// Shows these figures in a row.
     pub fn show(&self, row: usize, figures: [u64; N]) {
         for (place, figure) in self.0[row].0.iter().zip(figures) {
@@ -97,7 +92,7 @@ mod tests {
         model(|| {
             let board: SharedStats<2> = SharedStats::new(2);
             board.show(1, [3, 4]);
-            assert_eq!((board.rows(), board.see(0), board.see(1)), (2, [0, 0], [3, 4]));
+            assert_eq!((board.see(0), board.see(1)), ([0, 0], [3, 4]));
         });
     }
 }

@@ -49,7 +49,7 @@ fn take(port: &mut Endpoint<usize>, kernel: &Kernel, count: usize) -> Vec<usize>
 
 /// A mesh whose clock stands: stamps alone tell what comes first.
 fn mesh(nodes: usize, capacity: usize) -> Vec<Endpoint<usize>> {
-    Mesh::new(nodes, capacity, || 0)
+    Mesh::new(capacity, || 0).begin(nodes)
 }
 
 fn pair() -> (Endpoint<usize>, Endpoint<usize>) {
@@ -209,7 +209,7 @@ fn ordered_flushes_are_taken_in_the_same_order_everywhere() {
             port.look();
             (port.take().map(|(from, _)| from), port)
         };
-        let mut ports = Mesh::new(2, 2, || 0).into_iter();
+        let mut ports = Mesh::new(2, || 0).begin(2).into_iter();
         let (one, other) = (ports.next().unwrap(), ports.next().unwrap());
         let other = thread::spawn(move || send_and_take(other));
         let (first, _port) = send_and_take(one);

@@ -4,7 +4,7 @@
 use super::aof::directory::Directory;
 use super::aof::writer::LogWriter;
 use super::config::Config;
-use super::listeners::{self, Listeners, Share};
+use super::listeners::{self, Listeners};
 use super::log::{self as node_log, LogDrain};
 use super::nodes_file::NodesFile;
 use super::pid_file::PidFile;
@@ -12,42 +12,35 @@ use super::pinning::Pinning;
 use super::saver::Saver;
 use super::title::Title;
 use super::{greeting, open_files, service};
+use crate::base::heap;
 use crate::base::ids::CoreId;
-use crate::base::{heap, limits};
 use crate::cluster::Cluster;
 use crate::cluster::options::Options;
-use crate::contract::settings::Settings;
 use crate::contract::topology::Topology;
-use crate::cores::acceptor::Acceptor;
 use crate::cores::bus::driver;
 use crate::cores::bus::driver::Signal;
 use crate::cores::clock;
-use crate::cores::data_core::{self, DataCore};
-use crate::cores::wake::{self, WakeSocket, Waker};
-use crate::data::acl::Users;
+use crate::cores::wake::{self, Waker};
 use crate::data::key::KeyHasher;
 use crate::data::plane::memory_limit::usage::SharedState;
-use crate::data::plane::message::Message;
+use crate::data::plane::message::reassign::Briefing;
 use crate::data::plane::registry::Registry;
-use crate::data::plane::{NodeFacts, Plane, PlaneOptions};
-use crate::data::store::{Store, StoreOptions};
-use crate::mesh::{Endpoint, Mesh};
+use crate::data::plane::{NodeFacts, PlaneOptions};
 use crate::node::config::cluster::cluster_options;
 use crate::node::controller;
+use crate::node::controller::data_cores::DataCores;
+use crate::node::controller::data_cores::starter::{Blueprint, CoreThread, Starter};
 use crate::node::controller::{AofState, ClusterDriver, Controller, LoadState, Parts, RdbState, ReplicationDriver};
 use crate::node::http::HttpServer;
 use crate::node::migrate_sender::MigrateSender;
 use crate::node::start_error::StartError;
-use crate::ring::{Ring, RingOptions};
 use crate::slot::owner::OwnerMap;
 use crate::tls::Identity;
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use std::num::NonZero;
-use std::os::fd::RawFd;
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Barrier, Mutex};
-use std::thread::JoinHandle;
+use std::sync::{Arc, mpsc};
 
 /// Starts a node and returns when it has ended.
 ///
@@ -68,8 +61,8 @@ pub fn run(config: Config) -> Result<(), StartError> {
 
 fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartError> {
     let cpus = core_affinity::get_core_ids().unwrap_or_default();
-    let time = std::thread::available_parallelism().map_or(1, NonZero::get);
-    let cores = config.data_cores(cpus.len().min(time).max(1)).clamp(1, limits::MAX_CORES);
+    let usable = std::thread::available_parallelism().map_or(1, NonZero::get).min(cpus.len()).max(1);
+    let cores = config.data_cores(usable);
     let owners = OwnerMap::new(cores, config.number::<u16>("core-port-base") != 0);
     let mut random = Xoshiro256PlusPlus::seed_from_u64(os_seed()?);
     open_files::raise_limits(&mut config);
@@ -89,33 +82,34 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
     let registry = registry(&config);
     let settings = Arc::new(config.settings());
     let log = Directory::open(controller::log_names(&config))?;
-    let topology = Arc::new(topology);
 
     let options = PlaneOptions {
         core: CoreId(0),
         cores,
         owners: owners.clone(),
         hasher,
-        seed: 0,
+        seed: random.next_u64(),
         clock: clock::monotonic_ns,
         wall_clock: clock::unix_us,
         cpu_clock: clock::thread_cpu_ns,
         facts: Arc::new(facts(&config, &mut random)),
-        common: SharedState::new(cores),
+        common: SharedState::default(),
     };
-    let Joined { bus_port, wakers, starts } = join_by_mesh(&options, shares, &pinning, &bus_waker, &mut random)?;
     let signals = signals()?;
-    let shared = Arc::new(Shared {
-        settings,
-        users: users.clone(),
-        topology,
+    let (bus_cpu, (threads, started)) = (pinning.bus, mpsc::channel());
+    let sockets = config.number::<u32>("maxclients").saturating_add(open_files::RESERVED as u32);
+    let blueprint = Blueprint {
+        options,
         registry,
-        rings: Mutex::new(vec![Err("not started".to_owned()); cores]),
-        ready: Barrier::new(cores + 1),
         identity: identity.clone(),
-        sockets: config.number::<u32>("maxclients").saturating_add(open_files::RESERVED as u32),
-    });
-    let threads = start_data_cores(starts, &shared)?;
+        sockets,
+        pinning,
+        bus_waker: bus_waker.try_clone()?,
+        threads,
+    };
+    let briefing = || Briefing::of_start(settings.clone(), topology.clone(), users.clone());
+    let (starter, bus_port, wakers) = Starter::begin(blueprint, shares, briefing)?;
+    let data_cores = DataCores::new(starter, usable);
     let seed = Xoshiro256PlusPlus::seed_from_u64(random.next_u64());
     let replication = ReplicationDriver::new(&config, owners.clone(), registry, hasher, seed, bus_waker.try_clone()?);
     node_log::wake_by(bus_waker.try_clone()?);
@@ -125,9 +119,9 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
     let aof = AofState::new(LogWriter::start(log, bus_waker.try_clone()?)?, cores);
     let loading = LoadState::new(has_data(&config));
     let gives_back = config.flag("jemalloc-bg-thread");
-    let cpu = pinning.bus.filter(|cpu| pin_bus_core(*cpu));
+    let cpu = bus_cpu.filter(|cpu| pin_bus_core(*cpu));
     http.serve()?;
-    let parts = Parts { cluster: part, replication, rdb, aof, loading, migrate_sender, http, identity };
+    let parts = Parts { cluster: part, replication, rdb, aof, loading, migrate_sender, http, identity, data_cores };
     title.show(&config);
     let controller = Controller::new(config, users, parts, listeners, owners, drain, title);
     let parts = driver::Parts {
@@ -143,7 +137,7 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
     };
     // The allocator's thread is made where the bus core runs, so that it runs there, too.
     driver::run(parts, || heap::give_back_in_background(gives_back))?;
-    join(threads)
+    join(started.try_iter().collect())
 }
 
 /// Waits until all data cores have ended.
@@ -170,122 +164,6 @@ fn registry(config: &Config) -> &'static Registry {
     Box::leak(Box::new(registry))
 }
 
-/// The threads of a node before they start: the bus core's end of the mesh, what wakes each data core, and what each is given.
-struct Joined {
-    bus_port: Endpoint<Message>,
-    wakers: Vec<Waker>,
-    starts: Vec<CoreStart>,
-}
-
-/// Joins all threads by a mesh.
-fn join_by_mesh(
-    options: &PlaneOptions,
-    shares: Vec<Share>,
-    pinning: &Pinning,
-    bus_waker: &Waker,
-    random: &mut Xoshiro256PlusPlus,
-) -> Result<Joined, StartError> {
-    let mut ports = Mesh::new::<Message>(options.cores + 1, limits::MESH_CAPACITY, clock::monotonic_ns);
-    let bus_port = ports.pop().ok_or("no mesh")?;
-    let (mut wakers, mut starts) = (Vec::new(), Vec::new());
-    for (index, (port, share)) in ports.into_iter().zip(shares).enumerate() {
-        let (waker, wake_socket) = wake::waker()?;
-        wakers.push(waker);
-        starts.push(CoreStart {
-            options: PlaneOptions { core: CoreId(index as u8), seed: random.next_u64(), ..options.clone() },
-            port,
-            share,
-            wake_socket,
-            bus_waker: bus_waker.try_clone()?,
-            cpu: pinning.data[index],
-        });
-    }
-    Ok(Joined { bus_port, wakers, starts })
-}
-
-/// A data core's thread, and how it ended.
-type CoreThread = JoinHandle<Result<(), String>>;
-
-/// Starts the threads of the data cores, and waits until each has its ring.
-fn start_data_cores(starts: Vec<CoreStart>, shared: &Arc<Shared>) -> Result<Vec<CoreThread>, StartError> {
-    let mut threads = Vec::new();
-    for start in starts {
-        let shared = shared.clone();
-        let name = format!("data-{}", start.options.core.0);
-        threads.push(std::thread::Builder::new().name(name).spawn(move || data_core_thread(start, &shared))?);
-    }
-    shared.ready.wait();
-    let rings = shared.rings.lock().map_err(|_| "a data core died".to_owned())?;
-    rings.iter().try_for_each(|ring| ring.clone().map(drop))?;
-    Ok(threads)
-}
-
-/// What a data core's thread is given.
-struct CoreStart {
-    options: PlaneOptions,
-    port: Endpoint<Message>,
-    share: Share,
-    wake_socket: WakeSocket,
-    bus_waker: Waker,
-    cpu: Option<core_affinity::CoreId>,
-}
-
-/// What all data cores' threads share while they start.
-struct Shared {
-    settings: Arc<Settings>,
-    users: Arc<Users>,
-    topology: Arc<Topology>,
-    registry: &'static Registry,
-    /// Each core's ring, or why it has none.
-    rings: Mutex<Vec<Result<RawFd, String>>>,
-    ready: Barrier,
-    identity: Identity,
-    sockets: u32,
-}
-
-fn data_core_thread(start: CoreStart, shared: &Shared) -> Result<(), String> {
-    let core = start.options.core;
-    if let Some(cpu) = start.cpu
-        && !core_affinity::set_for_current(cpu)
-    {
-        log::warn!(
-            "Data core {} can't be pinned to CPU {}: this process may not do that. It runs unpinned.",
-            core.0,
-            cpu.id
-        );
-    }
-    let options = RingOptions { sockets: shared.sockets, rings: start.options.cores, ..RingOptions::default() };
-    let ring = Ring::new(options);
-    let told = ring.as_ref().map(Ring::raw_fd).map_err(ToString::to_string);
-    if let Ok(mut rings) = shared.rings.lock() {
-        rings[core.index()] = told;
-    }
-    shared.ready.wait();
-    let rings: Vec<Result<RawFd, String>> = shared.rings.lock().map_err(|_| "a data core died")?.clone();
-    let rings = rings.into_iter().collect::<Result<Vec<RawFd>, String>>()?;
-    let ring = ring.map_err(|error| error.to_string())?;
-    let (databases, hasher, seed) = (shared.settings.databases, start.options.hasher, start.options.seed);
-    let mut store = Store::new(StoreOptions { databases, hasher, seed });
-    store.configure(&shared.settings);
-    let mut plane = Plane::new(start.options, shared.settings.clone(), shared.topology.clone(), shared.registry, store);
-    plane.adopt_users(shared.users.clone(), None);
-    plane.begin_start();
-    let mut doors = Acceptor::new().map_err(|error| error.to_string())?;
-    doors.replace(start.share).map_err(|error| error.to_string())?;
-    let parts = data_core::Parts {
-        plane,
-        ring,
-        port: start.port,
-        doors,
-        rings,
-        bus_waker: start.bus_waker,
-        wake_socket: start.wake_socket,
-        sockets: shared.sockets,
-        identity: shared.identity.clone(),
-    };
-    DataCore::new(parts).run().map_err(|error| format!("data core {} stopped: {error}", core.0))
-}
-
 /// Pins this thread, which becomes the bus core's. Returns whether that is allowed: its executor would not start otherwise.
 fn pin_bus_core(cpu: usize) -> bool {
     let pinned = core_affinity::set_for_current(core_affinity::CoreId { id: cpu });
@@ -308,12 +186,12 @@ fn control_plane(
     owners: OwnerMap,
     random: &mut Xoshiro256PlusPlus,
     waker: &Waker,
-) -> Result<(Option<ClusterDriver>, Topology), StartError> {
+) -> Result<(Option<ClusterDriver>, Arc<Topology>), StartError> {
     let options = cluster_options(config, owners);
     let seeded = Xoshiro256PlusPlus::seed_from_u64(random.next_u64());
     if !config.flag("cluster-enabled") {
         // Nobody is told where it is.
-        return Ok((None, Cluster::new(Options::default(), seeded)?.topology()));
+        return Ok((None, Cluster::new(Options::default(), seeded)?.topology().into()));
     }
     let path = config.path("cluster-config-file").ok_or("cluster-config-file is empty")?;
     let (file, text) = NodesFile::open(&path)?;
@@ -326,7 +204,7 @@ fn control_plane(
             cluster
         }
     };
-    let topology = cluster.topology();
+    let topology = Arc::new(cluster.topology());
     let saver = Saver::start(file, waker.try_clone()?)?;
     Ok((Some(ClusterDriver::new(cluster, saver)), topology))
 }

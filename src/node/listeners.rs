@@ -14,6 +14,7 @@ use crate::data::plane::message::ClientListener;
 use crate::node::start_error::StartError;
 use std::io;
 use std::net::{Shutdown, SocketAddr, TcpListener, ToSocketAddrs};
+use std::ops::Range;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
@@ -73,6 +74,16 @@ impl Listeners {
             shares[0].push(ClientListener { listener: socket.try_clone()?.into(), handed_out: true, tls: false });
         }
         Ok(shares)
+    }
+
+    /// Binds the ports of data cores that are to come, so that so many have one.
+    ///
+    /// # Errors
+    /// Names the address that can't be had.
+    pub fn add_cores(&mut self, config: &Config, cores: usize) -> Result<(), StartError> {
+        self.tcp.extend(bind_core_ports(config, self.cores..cores, Duration::ZERO)?);
+        self.cores = self.cores.max(cores);
+        Ok(())
     }
 
     /// Follows a change of `port`, `tls-port` or `bind`. After an error the old listeners listen again.
@@ -140,15 +151,24 @@ fn bind_all(config: &Config, cores: usize, patience: Duration) -> Result<Vec<Lis
                 all.push(Listener { socket, core: 0, handed_out: true, tls });
             }
         }
-        for (core, base) in base.into_iter().flat_map(|base| (0..cores).map(move |core| (core, base))) {
-            let port = base.checked_add(core as u16).ok_or("core-port-base is too high for this many data cores")?;
-            if let Some(socket) = bind(&address, port, backlog, patience)? {
+    }
+    all.iter().try_for_each(|listener| put_mark(&listener.socket, config))?;
+    all.extend(bind_core_ports(config, 0..cores, patience)?);
+    Ok(all)
+}
+
+fn bind_core_ports(config: &Config, cores: Range<usize>, patience: Duration) -> Result<Vec<Listener>, StartError> {
+    let mut all = Vec::new();
+    let Some(base) = config.core_port_base() else { return Ok(all) };
+    for core in cores {
+        let port = base.checked_add(core as u16).ok_or("core-port-base is too high for this many data cores")?;
+        for address in config.addresses("bind") {
+            if let Some(socket) = bind(&String::from_utf8_lossy(address), port, config.number("tcp-backlog"), patience)?
+            {
+                put_mark(&socket, config)?;
                 all.push(Listener { socket, core, handed_out: false, tls: false });
             }
         }
-    }
-    for listener in &all {
-        put_mark(&listener.socket, config)?;
     }
     Ok(all)
 }

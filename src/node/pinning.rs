@@ -21,11 +21,13 @@ pub const TRIAL: &str = "--try-to-pin-a-thread";
 #[derive(Default)]
 pub struct Pinning {
     /// Those of the data cores.
-    pub data: Vec<Option<CoreId>>,
+    data: Vec<Option<CoreId>>,
     /// That of the bus core.
     pub bus: Option<usize>,
     /// What keeps the CPUs for this node.
     claims: Vec<UnixListener>,
+    /// The CPUs that data cores may be pinned to; none: they are not pinned.
+    usable: Vec<CoreId>,
 }
 
 impl Pinning {
@@ -44,10 +46,11 @@ impl Pinning {
                 data: (0..cores).map(|core| Some(all[core % all.len()])).collect(),
                 bus,
                 claims: Vec::new(),
+                usable: all,
             };
         }
         match Pinning::claim(&all, cores) {
-            Ok(pinning) => pinning,
+            Ok(pinning) => Pinning { usable: all, ..pinning },
             Err(reason) => {
                 log::info!(
                     "The cores are not pinned to CPUs: {reason}. (pin-cores yes pins them, cpu-list says where to.)"
@@ -55,6 +58,19 @@ impl Pinning {
                 Pinning::none(cores)
             }
         }
+    }
+
+    /// Returns the CPU of a data core. One that is added later gets the CPU with the fewest of this node's threads, and of such
+    /// ones the first that no other node has.
+    pub fn cpu_of(&mut self, core: usize) -> Option<CoreId> {
+        while self.data.len() <= core {
+            let cores_on = |cpu: &CoreId| self.data.iter().filter(|taken| **taken == Some(*cpu)).count();
+            let demand = |cpu: &&CoreId| (cores_on(cpu), claim(cpu.id).is_err(), self.bus == Some(cpu.id));
+            let cpu = self.usable.iter().min_by_key(demand).copied();
+            self.claims.extend(cpu.and_then(|cpu| claim(cpu.id).ok()).flatten());
+            self.data.push(cpu);
+        }
+        self.data[core]
     }
 
     fn none(cores: usize) -> Pinning {

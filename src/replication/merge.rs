@@ -23,6 +23,11 @@ impl Merge {
         Merge { cores: (0..cores).map(|_| Log::default()).collect() }
     }
 
+    /// Sets how many cores there are.
+    pub fn set_cores(&mut self, cores: usize) {
+        self.cores.resize_with(cores, Log::default);
+    }
+
     /// Returns how many cores there are.
     pub fn cores(&self) -> usize {
         self.cores.len()

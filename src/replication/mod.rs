@@ -154,6 +154,8 @@ pub struct Replication {
     actions: Vec<Action>,
     header: fn(&SnapshotFacts, bool) -> Vec<u8>,
     target: TargetOf,
+    /// Whether the data cores are halted, and get nothing to execute.
+    halted: bool,
     replica_command_error: JudgeReplicaCommand,
 }
 
@@ -235,6 +237,7 @@ impl Replication {
             actions: Vec::new(),
             header,
             target,
+            halted: false,
             replica_command_error,
         }
     }

@@ -106,6 +106,11 @@ impl StreamSplitter {
         !self.unread
     }
 
+    /// Notes that slots have other owners now: the transaction that has come in part is executed with all stores.
+    pub fn forget_targets(&mut self) {
+        self.commands.iter_mut().for_each(|command| command.target = Target::Several);
+    }
+
     /// Takes bytes of the stream.
     pub fn push(&mut self, bytes: &[u8]) {
         self.unread = true;

@@ -1,7 +1,7 @@
 //! Which data core owns which slot of this process.
 //!
 //! A cluster gives a node ranges of slots and takes them away again, so each core owns a little of every range: then all
-//! cores have work, whatever the node serves, and no slot ever moves from core to core. Slots are dealt out like cards, a few
+//! cores have work, whatever the node serves, and no slot has to move from core to core for that. Slots are dealt out like cards, a few
 //! at a time: as many as have their tables in one cache line.
 
 use super::Slot;
@@ -21,6 +21,7 @@ const STRIPE_WITH_PORTS: usize = 128;
 pub struct OwnerMap {
     owners: Arc<[u8; SLOTS]>,
     cores: usize,
+    active: usize,
 }
 
 impl OwnerMap {
@@ -36,7 +37,7 @@ impl OwnerMap {
 
     fn dealt(cores: usize, stripe: usize) -> OwnerMap {
         assert!((1..=MAX_CORES).contains(&cores));
-        OwnerMap { owners: Arc::new(std::array::from_fn(|slot| (slot / stripe % cores) as u8)), cores }
+        OwnerMap { owners: Arc::new(std::array::from_fn(|slot| (slot / stripe % cores) as u8)), cores, active: cores }
     }
 
     /// The owner of a slot.
@@ -45,14 +46,37 @@ impl OwnerMap {
         CoreId(self.owners[slot.index()])
     }
 
+    /// The owners of some slots, ascending.
+    pub fn of_all(&self, slots: &[Slot]) -> Vec<CoreId> {
+        let mut cores: Vec<CoreId> = slots.iter().map(|slot| self.of(*slot)).collect();
+        cores.sort_unstable();
+        cores.dedup();
+        cores
+    }
+
     /// All cores.
     pub fn cores(&self) -> impl Iterator<Item = CoreId> {
         (0..self.cores as u8).map(CoreId)
     }
 
-    /// The first slot of the core behind `core`; none: that is the last.
-    pub fn start_behind(&self, core: CoreId) -> Option<usize> {
-        self.owners.iter().position(|&owner| owner == core.0 + 1)
+    /// Returns how many cores are to have slots and new clients: the first ones.
+    pub fn active(&self) -> usize {
+        self.active
+    }
+
+    /// Sets how many cores there are, and how many of them are [`active`](OwnerMap::active).
+    pub fn set_cores(&mut self, cores: usize, active: usize) {
+        (self.cores, self.active) = (cores, active.min(cores));
+    }
+
+    /// Gives a slot to a core. Clones stay as they are.
+    pub fn give(&mut self, slot: Slot, core: CoreId) {
+        Arc::make_mut(&mut self.owners)[slot.index()] = core.0;
+    }
+
+    /// Returns the first slot behind this one that has another owner, or the number of slots.
+    pub fn end_of_run(&self, slot: Slot) -> usize {
+        slot.index() + self.owners[slot.index()..].iter().take_while(|owner| **owner == self.of(slot).0).count()
     }
 
     /// Runs of slots with the same owner, in order.
@@ -88,16 +112,5 @@ mod tests {
                 }
             }
         }
-    }
-
-    #[test]
-    fn the_cores_follow_each_other() {
-        for map in [OwnerMap::even(3), OwnerMap::new(3, false), OwnerMap::new(3, true)] {
-            let starts: Vec<_> = map.cores().map(|core| map.start_behind(core)).collect();
-            let owner = |start: Option<usize>| start.map(|start| map.owners[start]);
-            assert_eq!(starts.into_iter().map(owner).collect::<Vec<_>>(), [Some(1), Some(2), None]);
-            assert_eq!(map.owners[0], 0);
-        }
-        assert_eq!(OwnerMap::even(3).ranges().count(), 3);
     }
 }

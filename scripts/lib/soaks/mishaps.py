@@ -40,6 +40,8 @@ class Mishaps:
         setup, impossible = self.scene.setups["primary"], set()
         if self.scene.cluster:
             impossible |= {"full_sync", "promote", "swap", "flush"}
+        if self.scene.options.redis:
+            impossible.add("resize")
         if not setup.appends:
             impossible |= {"kill_primary", "append_off_and_on", "debug_loadaof"}
         if setup.settings.get("appendfsync") != "always":
@@ -128,6 +130,11 @@ class Mishaps:
                 time.sleep(1)
             finally:
                 client.ask("CONFIG", "SET", "maxclients", 10000)
+
+    def resize(self) -> None:
+        """Other numbers of data cores, without a wait until the slots have moved."""
+        for node in (self.primary, self.replica):
+            self.scene.insist(node, "CONFIG", "SET", "data-cores", self.random.randint(1, 4))
 
     def hang_up(self) -> None:
         """SIGHUP, as a closed terminal and a log rotation send it."""

@@ -16,7 +16,7 @@ use crate::cores::bus::socket::adopt;
 use crate::cores::clock;
 use crate::cores::wake::{WakeSocket, Waker};
 use crate::data::plane::message::{Message, Notice, ThreadId};
-use crate::mesh::Endpoint;
+use crate::mesh::{self, Endpoint};
 use crate::{replication, ring};
 use futures_lite::AsyncReadExt;
 use futures_lite::future::yield_now;
@@ -37,6 +37,8 @@ pub struct Outgoing {
     pub links: Vec<LinkCommand>,
     /// What is to be done with connections of replication.
     pub streams: Vec<StreamCommand>,
+    /// The links to data cores that are new, and what wakes them.
+    pub new_cores: Vec<(mesh::Link<Message>, Waker)>,
     /// Sleep so long when all that is done: DEBUG SLEEP.
     pub sleep: Option<Duration>,
 }
@@ -74,7 +76,7 @@ pub trait ControlPlane {
     /// The thread was woken: perhaps by one of the controller's own helpers.
     fn woken(&mut self, outgoing: &mut Outgoing);
     /// Writes the log before what follows from it leaves: whoever sees it may look into the log for the reason.
-    fn before_sending(&mut self);
+    fn before_sending(&mut self, outgoing: &Outgoing);
     /// A link of the bus is open between the node at `ip` and our address `local`.
     fn opened(&mut self, link: LinkId, ip: &str, local: &str, outgoing: &mut Outgoing);
     /// A link has ended, or could not be made.
@@ -292,7 +294,7 @@ impl Bus {
         self.port.look();
         for _ in 0..limits::MESSAGES_PER_TURN * self.port.nodes() {
             let Some((peer, message)) = self.port.take() else { break };
-            self.controller.message(ThreadId(peer as u16), message, &mut self.outgoing);
+            self.controller.message(ThreadId::at(peer), message, &mut self.outgoing);
         }
         self.controller.woken(&mut self.outgoing);
         self.send();
@@ -314,7 +316,11 @@ impl Bus {
     }
 
     fn send(&mut self) {
-        self.controller.before_sending();
+        self.controller.before_sending(&self.outgoing);
+        for (link, waker) in self.outgoing.new_cores.drain(..) {
+            self.port.attach(link);
+            self.wakers.push(waker);
+        }
         let me = self.me.clone();
         for command in self.outgoing.links.drain(..) {
             self.links.carry_out(command, &me);
@@ -325,7 +331,7 @@ impl Bus {
         self.port.push_all(&mut self.backlog);
         let wakers = &self.wakers;
         self.port.flush(|peer| {
-            if let Some(waker) = wakers.get(peer) {
+            if let Some(waker) = wakers.get(usize::from(ThreadId::at(peer).0)) {
                 waker.ring();
             }
         });

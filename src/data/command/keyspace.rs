@@ -7,7 +7,7 @@ use crate::base::glob::{Case, matches};
 use crate::base::ids::Db;
 use crate::base::number::parse_i64;
 use crate::contract::settings::Settings;
-use crate::data::store::{Store, Stretch, cursor_at};
+use crate::data::store::{Store, Stretch};
 use crate::resp::{Error, Proto, Reply};
 
 /// The most keys one SCAN step looks at, whatever COUNT says, so that no client can stall a core with it.
@@ -31,6 +31,17 @@ impl KeyBatch {
     pub fn append(&mut self, other: &KeyBatch) {
         self.bulks.extend_from_slice(&other.bulks);
         self.count += other.count;
+    }
+
+    /// Returns the keys.
+    pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        let mut rest = self.bulks.as_slice();
+        std::iter::from_fn(move || {
+            let (head, behind) = rest.split_at(memchr::memchr(b'\n', rest)? + 1);
+            let length = parse_i64(&head[1..head.len() - 2])? as usize;
+            rest = &behind[length + 2..];
+            Some(&behind[..length])
+        })
     }
 
     /// Returns how many keys there are.
@@ -120,14 +131,12 @@ pub fn parse_cursor(text: &[u8]) -> Result<u64, Error> {
 
 /// One step of SCAN over this store's slots from `cursor` on, before the slot `end`: the cursor to go on with and the keys found on the way.
 ///
-/// The cursor is the node's: behind the last slot it moves on to `next`, the first one of the next core, or is 0 if there is
-/// none.
+/// The cursor is 0 behind the last of these slots.
 /// Keys on the way that are past their deadline are deleted, as by any command that looks one up.
 pub fn scan(
     store: &mut Store,
     db: Db,
     (cursor, end): (u64, usize),
-    next: Option<usize>,
     options: &ScanOptions<'_>,
     now: u64,
 ) -> (u64, KeyBatch) {
@@ -141,7 +150,6 @@ pub fn scan(
     if !store.policy.keep_expired {
         dead.into_iter().for_each(|handle| store.expire_now(db, handle));
     }
-    let cursor = if cursor == 0 { next.map_or(0, cursor_at) } else { cursor };
     (cursor, batch)
 }
 
@@ -237,13 +245,9 @@ impl KeyspaceCounts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::ids::CoreId;
     use crate::base::limits::SLOTS;
     use crate::data::command::string;
     use crate::data::command::testing::{Bench, run};
-    use crate::data::store::slot_of_cursor;
-    use crate::slot::Slot;
-    use crate::slot::owner::OwnerMap;
 
     fn words(line: &str) -> Vec<&[u8]> {
         line.split_whitespace().map(str::as_bytes).collect()
@@ -275,36 +279,11 @@ mod tests {
     }
 
     #[test]
-    fn scan_goes_over_all_cores_in_one_iteration() {
-        let owners = OwnerMap::new(3, false);
-        let mut cores = [0, 1, 2].map(|core| (CoreId(core), Bench::new(&[string::HANDLERS])));
-        for key in (0..100).map(|number| format!("a:{number}")) {
-            let core = owners.of(Slot::of_key(key.as_bytes()));
-            run(&mut cores[core.index()].1, &format!("SET {key} 1"));
-        }
-        let (mut cursor, mut found) = (0, Vec::new());
-        let options = ScanOptions { pattern: Some(b"a:?"), count: 7, type_filter: Some(b"STRING") };
-        loop {
-            let core = owners.of(Slot::new(slot_of_cursor(cursor) as u16).unwrap());
-            let (_, bench) = &mut cores[core.index()];
-            let next = owners.start_behind(core);
-            let (next, batch) = scan(bench.stores.home_mut(), Db(0), (cursor, SLOTS), next, &options, bench.now);
-            found.extend(texts(&batch));
-            cursor = next;
-            if cursor == 0 {
-                break;
-            }
-        }
-        found.sort();
-        assert_eq!(found, (0..10).map(|number| format!("a:{number}")).collect::<Vec<_>>());
-    }
-
-    #[test]
     fn scan_of_a_type_that_no_key_has_finds_nothing() {
         let mut bench = bench();
         for name in ["list", "foo", ""] {
             let options = ScanOptions { pattern: None, count: 1000, type_filter: Some(name.as_bytes()) };
-            let (next, batch) = scan(bench.stores.home_mut(), Db(0), (0, SLOTS), None, &options, bench.now);
+            let (next, batch) = scan(bench.stores.home_mut(), Db(0), (0, SLOTS), &options, bench.now);
             assert_eq!((next, batch.len()), (0, 0), "{name}");
         }
     }
@@ -316,7 +295,7 @@ mod tests {
         for (keep, left) in [(true, 101), (false, 100)] {
             let store = bench.stores.home_mut();
             store.policy.keep_expired = keep;
-            let (_, batch) = scan(store, Db(0), (0, SLOTS), None, &options, later);
+            let (_, batch) = scan(store, Db(0), (0, SLOTS), &options, later);
             assert_eq!((batch.len(), store.len(Db(0))), (100, left), "{keep}");
         }
     }

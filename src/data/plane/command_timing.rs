@@ -30,6 +30,9 @@ impl Plane {
         let elapsed = now.saturating_sub(self.now.mono_ns);
         self.now.mono_ns = now;
         let each = elapsed / requests.len().max(1) as u64;
+        if self.options.cores > 1 {
+            self.stats.sampler.note(requests);
+        }
         let track = self.settings.latency_tracking;
         let kind = |request: &Request<'_>| (request.command.map(Command::id), request.outcome.get());
         for run in requests.chunk_by(|a, b| kind(a) == kind(b)) {

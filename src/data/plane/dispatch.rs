@@ -97,7 +97,7 @@ impl Plane {
 
     /// Everything that can stand between a command and its execution, in Redis's order.
     fn dispatch_in_order(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
-        if self.replication.state.waits == PausedClients::Everybody {
+        if self.replication.state.waits == PausedClients::Everybody || self.pauses.halted {
             return Flow::Retry(StallReason::Pause);
         }
         let Some(command) = request.command else {

@@ -6,7 +6,8 @@
 //!
 //! Reading order: [`message`] (what cores say to each other), [`request`] (a command as it is called), [`client`] (a
 //! connection), [`input`] and [`dispatch`] (bytes to commands to replies), then the rooms, each with a page of its own:
-//! [`cross_core`], [`scripts`], [`replication`], [`push`], [`memory_limit`], [`commands`]. Types that several rooms need are
+//! [`cross_core`], [`scripts`], [`replication`], [`push`], [`memory_limit`], [`reassign`], [`commands`].
+//! Types that several rooms need are
 //! in the first three; a room's file holds its methods of the plane, and the state that only it knows.
 //!
 //! Invariants:
@@ -28,9 +29,11 @@ pub mod memory_limit;
 pub mod message;
 pub mod output;
 pub mod push;
+pub mod reassign;
 pub mod registry;
 pub mod replication;
 pub mod request;
+pub mod sampler;
 pub mod scripts;
 mod slot_access;
 pub mod stall;
@@ -194,7 +197,7 @@ impl Plane {
             replication: Replication::new(options.core, options.cores),
             pauses: Pauses::default(),
             push: Push::new(options.cores),
-            memory: MemoryLimits::new(&options.common, options.core),
+            memory: MemoryLimits::new(&options.common, options.core, options.cores),
             stats: Stats::new(registry.len(), &settings, options.common.slow_commands.clone()),
             cron: cron::Cron::default(),
             settings,
@@ -210,9 +213,9 @@ impl Plane {
         self.options.core
     }
 
-    /// The mesh place of the bus core.
+    /// The bus core.
     pub fn bus(&self) -> ThreadId {
-        ThreadId(self.options.cores as u16)
+        ThreadId::BUS
     }
 
     /// All data cores, this one among them.
@@ -228,7 +231,7 @@ impl Plane {
 
     /// All data cores and the bus core.
     pub fn everybody(&self) -> impl Iterator<Item = ThreadId> + use<> {
-        (0..=self.options.cores as u16).map(ThreadId)
+        self.data_cores().chain([ThreadId::BUS])
     }
 
     /// A writer for the next reply of client `at`.
@@ -277,6 +280,7 @@ impl Plane {
         self.input.fast_path = !self.cross_core.locked
             && !self.push.monitors.is_on()
             && !self.is_paused()
+            && !self.pauses.halted
             && !self.replication.lacks_replicas
             && !self.replication.state.restricts()
             && !self.replication.log_waits

@@ -1,5 +1,6 @@
-//! Several cores answer as one thread would: clients send random pipelines, leave, pause all writes; an order must exist in
-//! which a server with a single thread gives the same replies and ends with the same data. The check knows nothing of cores.
+//! Several cores answer as one thread would: clients send random pipelines, leave, pause all writes, while slots go from
+//! core to core; an order must exist in which a server with a single thread gives the same replies and ends with the same data.
+//! The check knows nothing of cores.
 
 mod model;
 mod search;
@@ -136,6 +137,10 @@ fn play(seed: u64) -> Result<(), String> {
     for _ in 0..3 + chance.below(7) {
         let place = chance.below(clients.len() - 1);
         now += 1;
+        if seed % 2 == 1 && chance.below(2) == 0 {
+            let keys: Vec<Key> = STRINGS.into_iter().chain(LISTS).filter(|_| chance.below(4) == 0).collect();
+            node.reassign(&keys);
+        }
         if patient && clients[place].is_owed() {
             continue;
         }

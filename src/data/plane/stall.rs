@@ -19,6 +19,8 @@ pub struct Pauses {
     pub stops: u64,
     /// Whether writes wait since the last time it did not.
     pub in_doubt: bool,
+    /// Whether all commands wait for slots to go from core to core.
+    pub halted: bool,
 }
 
 impl Plane {

@@ -4,6 +4,8 @@
 //! interleaving of the cores. The mesh between them is the real one; as in the real loop, a core takes messages before it
 //! reads what clients have sent, and a turn is never interrupted.
 
+mod reassigning;
+
 use super::client::NO_SEGMENT;
 use super::message::{Ends, Message, Notice, ThreadId};
 use super::{NodeFacts, Now, Plane, PlaneOptions};
@@ -28,6 +30,7 @@ use crate::slot::owner::OwnerMap;
 use bumpalo::Bump;
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
+use reassigning::Reassigning;
 use std::cell::Cell;
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, LazyLock};
@@ -75,6 +78,7 @@ pub struct Node {
     /// Who waits for that: the core, the client, and the place of its reply.
     unsaved: Vec<(usize, ClientRef, u32)>,
     schedule: Xoshiro256PlusPlus,
+    reassigning: Reassigning,
     connections: u32,
     bump: Bump,
 }
@@ -97,7 +101,7 @@ impl Node {
     fn with_clock(cores: usize, seed: u64, settings: Settings, clock: fn() -> u64) -> Node {
         let settings = Arc::new(settings);
         let topology = Arc::new(topology());
-        let common = SharedState::new(cores);
+        let common = SharedState::default();
         let plane = |core: usize| {
             let hasher = KeyHasher::new(0);
             let options = PlaneOptions {
@@ -117,9 +121,13 @@ impl Node {
             plane.now = Now { unix_ms: START, mono_ns: 0 };
             plane
         };
+        let mut mesh = Mesh::new(QUEUE, next_moment);
+        let mut endpoints = mesh.begin(1 + cores);
+        endpoints.rotate_left(1);
         Node {
+            reassigning: Reassigning::new(mesh, OwnerMap::even(cores)),
             planes: (0..cores).map(plane).collect(),
-            endpoints: Mesh::new(cores + 1, QUEUE, next_moment),
+            endpoints,
             backlogs: (0..=cores).map(|_| VecDeque::new()).collect(),
             unread: Vec::new(),
             logs: VecDeque::new(),
@@ -180,7 +188,7 @@ impl Node {
                 return taken;
             };
             self.planes[core].set_stamp(self.endpoints[core].stamp());
-            self.planes[core].message(ThreadId(from as u16), message, &self.bump);
+            self.planes[core].message(ThreadId::at(from), message, &self.bump);
         }
         most
     }
@@ -373,12 +381,13 @@ impl Node {
         if plane.end_turn() {
             self.endpoints[core].order_next_flush();
         }
-        let (mut to_cores, mut answers) = (Vec::new(), Vec::new());
+        let (mut to_cores, mut answers, mut steps) = (Vec::new(), Vec::new(), Vec::new());
         for (to, message) in plane.take_outgoing() {
             match (to.0 as usize) < cores {
                 true => to_cores.push((to, message)),
                 false => match message {
                     Message::Log(batch) => self.logs.push_back(batch),
+                    Message::Reassign(step) => steps.push(step),
                     Message::Snapshot(part) => self.parts.push(part),
                     Message::Ask(number, Query::Command(_)) if self.unanswered.is_some() => {
                         self.unanswered.iter_mut().for_each(|numbers| numbers.push((core, number)));
@@ -392,6 +401,7 @@ impl Node {
         }
         self.say(core, to_cores);
         self.say(cores, answers);
+        steps.into_iter().for_each(|step| self.halt_answered(core, step));
         let plane = &mut self.planes[core];
         plane.output.replies.close();
         let out = std::mem::take(&mut plane.output.replies);

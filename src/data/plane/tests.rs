@@ -264,7 +264,7 @@ fn a_publish_reaches_subscribers_of_every_core_and_counts_them() {
 }
 
 #[test]
-fn scan_fills_its_count_from_one_core_after_the_other_and_deletes_what_is_past_its_deadline() {
+fn scan_fills_its_count_from_all_cores_and_deletes_what_is_past_its_deadline() {
     for cores in 1..5 {
         let mut node = Node::new(cores, 7, Settings::default());
         let client = node.connect(0);

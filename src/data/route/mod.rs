@@ -106,6 +106,14 @@ impl Routes {
         }
     }
 
+    /// Goes by other owners from now on.
+    pub fn set_owners(&mut self, owners: OwnerMap) {
+        for (slot, serving) in Slot::all().zip(self.serving.iter_mut()) {
+            *serving = if *serving == ELSEWHERE { ELSEWHERE } else { owners.of(slot).0 };
+        }
+        self.owners = owners;
+    }
+
     /// Returns which core owns which slot.
     pub fn owners(&self) -> &OwnerMap {
         &self.owners

@@ -48,6 +48,11 @@ impl Known {
         self.scripts.is_empty()
     }
 
+    /// Returns their texts.
+    pub fn bodies(&self) -> impl Iterator<Item = Arc<[u8]>> {
+        self.scripts.values().map(|script| script.body.clone())
+    }
+
     /// Bytes they take, about.
     pub fn bytes(&self) -> usize {
         self.bytes

@@ -101,10 +101,7 @@ impl Database {
         handle: u32,
         rehash: impl Fn(&[u8], u32) -> u64,
     ) {
-        if self.tables.is_empty() {
-            self.tables.resize_with(SLOTS, SlotTable::default);
-            self.groups.resize(GROUPS, 0);
-        }
+        self.make_tables();
         let table = &mut self.tables[slot];
         if table.len() < FULL && table.parts().is_none() {
             table.insert(arena, hash, handle, rehash);
@@ -115,6 +112,31 @@ impl Database {
         }
         self.groups[slot / GROUP] += 1;
         self.len += 1;
+    }
+
+    #[inline(always)]
+    fn make_tables(&mut self) {
+        if self.tables.is_empty() {
+            self.tables.resize_with(SLOTS, SlotTable::default);
+            self.groups.resize(GROUPS, 0);
+        }
+    }
+
+    /// Gives the tables of a slot with keys to a database that has none of them. Returns them there, with their lines where they were.
+    pub fn give_tables<'t>(&mut self, slot: usize, to: &'t mut Database) -> &'t mut [SlotTable] {
+        let table = self.tables[slot].detach();
+        to.make_tables();
+        self.groups[slot / GROUP] -= table.len() as u32;
+        to.groups[slot / GROUP] += table.len() as u32;
+        self.len -= table.len();
+        to.len += table.len();
+        let Some(number) = table.parts() else {
+            to.tables[slot] = table;
+            return &mut to.tables[slot..=slot];
+        };
+        let number = to.divided.insert(self.divided.remove(number));
+        to.tables[slot] = SlotTable::divided(number, table.len());
+        to.divided.get_mut(number).tables_mut()
     }
 
     /// Takes an entry out of its table.

@@ -36,6 +36,7 @@ mod lookup;
 mod scan;
 mod snapshot;
 mod stores;
+mod transfer;
 mod write;
 
 #[cfg(test)]

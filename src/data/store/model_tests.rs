@@ -314,3 +314,12 @@ fn a_large_value_is_adopted_and_counted() {
     assert!(store.remove(Db(0), &key, 1) && store.used_bytes() < before + (1 << 20));
     assert!(store.reclaim(1), "its memory goes back in pieces");
 }
+
+#[test]
+fn a_kept_key_that_is_written_anew_is_told_to_have_expired() {
+    let (mut store, hasher) = store(1);
+    (store.policy.record_removed, store.policy.keep_expired) = (true, true);
+    store.set_string(Db(0), &hasher.key(b"k"), b"old", Deadline::At(10), 1);
+    let _ = store.append(Db(0), &hasher.key(b"k"), b"new", 11);
+    assert_eq!(store.take_removed().len(), 1);
+}

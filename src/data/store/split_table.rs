@@ -60,6 +60,11 @@ impl Parts {
         table
     }
 
+    /// The tables, to be changed where they are.
+    pub fn tables_mut(&mut self) -> &mut [SlotTable] {
+        &mut self.tables
+    }
+
     /// The tables.
     pub fn into_tables(self) -> Vec<SlotTable> {
         self.tables

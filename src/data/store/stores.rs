@@ -38,6 +38,12 @@ impl Stores {
         &self.owners
     }
 
+    /// Goes by other owners from now on, who may be more.
+    pub fn set_owners(&mut self, owners: OwnerMap) {
+        self.here.resize_with(owners.cores().count(), || None);
+        self.owners = owners;
+    }
+
     /// The store that holds `slot`.
     ///
     /// # Panics

@@ -164,6 +164,26 @@ impl SlotTable {
         memory[at..at + 4].copy_from_slice(&handle.to_le_bytes());
     }
 
+    /// Moves the lines to another arena as they are: each entry keeps its place, and its old handle until that is replaced.
+    pub fn move_lines(&mut self, from: &mut Arena, to: &mut Arena) {
+        let old = *self;
+        self.at = match self.lines() {
+            0 => return,
+            lines @ 1..=TAGGED => reserve(to, lines).0,
+            lines => to.allocate_runs(lines / TAGGED),
+        };
+        self.all_mut(to.memory_mut()).copy_from_slice(old.all(from.memory()));
+        release(from, old.at, old.lines());
+    }
+
+    /// All entries, each with its place.
+    pub fn places(&self, memory: &[u8]) -> impl Iterator<Item = (Place, u32)> {
+        (0..self.lines()).flat_map(move |line| {
+            let place = move |index| Place { line: (self.first() + line) as u32, index: index as u32 };
+            self.in_line(memory, line).map(move |(index, handle)| (place(index), handle))
+        })
+    }
+
     /// Forgets all entries and gives the lines back.
     pub fn clear(&mut self, arena: &mut Arena) {
         let lines = self.detach();

@@ -240,9 +240,10 @@ impl Store {
     ) -> Handle {
         let found = match found {
             Some((_, handle)) if !self.is_live(handle, now) => {
-                // What is past its deadline leaves nothing to the new value. If it is kept, it is still there.
+                // What is past its deadline leaves nothing to the new value. If it is kept, it is still there, and on
+                // replicas too, which would build on it: a command can be under way when a pause begins.
                 self.locate_live(db, key, now);
-                self.locate(db, key).map(|found| (found, true))
+                self.locate(db, key).inspect(|_| self.record(db, key.bytes.into(), false)).map(|found| (found, true))
             }
             found => found.map(|found| (found, false)),
         };
@@ -390,7 +391,7 @@ impl Store {
         }
     }
 
-    fn add_volatile(&mut self, db: Db, handle: u32) {
+    pub(super) fn add_volatile(&mut self, db: Db, handle: u32) {
         let volatile = &mut self.databases[db.index()].volatile;
         let before = volatile.bytes();
         entry::set_position(self.arena.memory_mut(), handle, volatile.len());
@@ -398,7 +399,7 @@ impl Store {
         self.used.bookkeeping += volatile.bytes() - before;
     }
 
-    fn remove_volatile(&mut self, db: Db, handle: u32) {
+    pub(super) fn remove_volatile(&mut self, db: Db, handle: u32) {
         let memory = self.arena.memory_mut();
         let position = entry::position(memory, handle);
         let volatile = &mut self.databases[db.index()].volatile;

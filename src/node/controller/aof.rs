@@ -57,10 +57,10 @@ pub struct AofState {
     pending: Vec<u8>,
     marks: Vec<LogMark>,
     /// For each core, the last batch that came.
-    recorded: Vec<u64>,
+    pub(super) recorded: Vec<u64>,
     /// Bytes that the writer has not taken yet, and whether the cores were told that they are too many.
     untaken: usize,
-    holds: bool,
+    pub(super) holds: bool,
     /// Why writing fails, if it does.
     failing: Option<String>,
     sizes: Sizes,

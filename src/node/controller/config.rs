@@ -86,6 +86,11 @@ impl Controller {
             log::warn!("{reason}");
             return Err(self.take_back(changes, name, "Unable to turn on AOF. Check server logs."));
         }
+        if changes.contains("data-cores")
+            && let Err(error) = self.prepare_cores()
+        {
+            return Err(self.take_back(changes, "data-cores", &error.to_string()));
+        }
         if let Some(name) = ["port", "tls-port", "bind"].into_iter().find(|name| changes.contains(name))
             && let Err(error) = self.listen_anew(outgoing)
         {
@@ -101,6 +106,9 @@ impl Controller {
         {
             log::warn!("{error}");
             return Err(self.take_back(changes, name, "Unable to listen there for HTTP. Check server logs."));
+        }
+        if changes.contains("data-cores") {
+            self.resize_cores();
         }
         if tls.is_some() {
             self.identity.become_like(&identity);
@@ -141,7 +149,7 @@ impl Controller {
     fn listen_anew(&mut self, outgoing: &mut Outgoing) -> Result<(), StartError> {
         let result = self.listeners.reopen(&self.config);
         let shares = self.listeners.shares()?;
-        outgoing.messages.extend((0..).map(ThreadId).zip(shares.into_iter().map(Message::Listen)));
+        outgoing.messages.extend((0..self.cores as u16).map(ThreadId).zip(shares.into_iter().map(Message::Listen)));
         result
     }
 
@@ -155,9 +163,14 @@ impl Controller {
         self.reconfigure_log(outgoing);
         let links = link_settings(&self.config, &self.identity);
         self.migrate_sender.configure(links.tls.clone());
+        outgoing.links.extend(self.part.is_some().then_some(LinkCommand::Configure(links)));
+        self.reconfigure_cluster(outgoing);
+    }
+
+    /// Has the control plane go by the directives, and by the slots of the data cores, as they are now.
+    pub(super) fn reconfigure_cluster(&mut self, outgoing: &mut Outgoing) {
         let options = cluster_options(&self.config, self.owners.clone());
         let Some(part) = &mut self.part else { return };
-        outgoing.links.push(LinkCommand::Configure(links));
         match part.cluster.reconfigure(options, now()) {
             Ok(actions) => self.act(actions, Then::Nothing, outgoing),
             Err(error) => log::warn!("The cluster keeps its old settings: {error}"),

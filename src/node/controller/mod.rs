@@ -9,6 +9,7 @@ mod aof;
 mod cluster;
 mod config;
 mod connections;
+pub mod data_cores;
 mod failover;
 mod loading;
 mod memory;
@@ -53,6 +54,7 @@ use crate::slot::owner::OwnerMap;
 use crate::tls::Identity;
 
 pub use config::link_settings;
+use data_cores::DataCores;
 pub use loading::LoadState;
 use parts::HeldParts;
 
@@ -81,6 +83,8 @@ pub struct Parts {
     pub http: HttpServer,
     /// What the node shows over TLS.
     pub identity: Identity,
+    /// For changing the number of data cores.
+    pub data_cores: DataCores,
 }
 
 /// See the module's header.
@@ -100,6 +104,7 @@ pub struct Controller {
     /// Which data core owns which slots.
     owners: OwnerMap,
     cores: usize,
+    data_cores: DataCores,
     /// Whether writes are held back for a failover or the end.
     writes: Writes,
     held_parts: HeldParts,
@@ -129,8 +134,17 @@ impl Controller {
         drain: LogDrain,
         title: Title,
     ) -> Self {
-        let Parts { cluster: part, replication: replication_driver, rdb, aof, loading, migrate_sender, http, identity } =
-            parts;
+        let Parts {
+            cluster: part,
+            replication: replication_driver,
+            rdb,
+            aof,
+            loading,
+            migrate_sender,
+            http,
+            identity,
+            data_cores,
+        } = parts;
         Controller {
             config,
             users,
@@ -146,6 +160,7 @@ impl Controller {
             listeners,
             cores: owners.cores().count(),
             owners,
+            data_cores,
             writes: Writes::Free,
             held_parts: HeldParts::default(),
             ending: None,
@@ -282,6 +297,7 @@ impl ControlPlane for Controller {
             }
             Message::Ask(number, Query::Stats(StatsQuery::ResetStats)) => {
                 self.replication_driver.replication.counters = Default::default();
+                (self.data_cores.moved, self.data_cores.longest_halt_ns) = (0, 0);
                 outgoing.push((from, Message::Answer(number, Answer::Done)));
             }
             Message::Ask(number, Query::Debug(DebugAction::Sleep(time))) => {
@@ -292,6 +308,8 @@ impl ControlPlane for Controller {
             }
             Message::Log(batch) => self.with_replication(outgoing, |replication| replication.logged(batch)),
             Message::MigrateRequest(number, request) => self.migrate_sender.take(from, number, *request),
+            Message::Reassign(step) => self.halt_answered(from, step, outgoing),
+            Message::Tell(Notice::Load(samples)) => self.data_cores.balancer.add(&samples),
             Message::Applied(batch) => self.applied(&batch, outgoing),
             Message::Snapshot(part) => self.part_made(part, outgoing),
             Message::Depart(handoff) => self.arrived(*handoff, outgoing),
@@ -338,15 +356,17 @@ impl ControlPlane for Controller {
         self.tick_cluster(loads, outgoing);
         self.tick_slot_migrations(outgoing);
         self.tick_shutdown(outgoing);
+        self.tick_cores(outgoing);
         self.note_buffers();
     }
 
     fn alarm_at(&self) -> Option<u64> {
-        self.part.as_ref().and_then(|part| part.cluster.wake_at())
+        self.part.as_ref().and_then(|part| part.cluster.wake_at()).into_iter().chain(self.data_cores.next_at).min()
     }
 
     fn alarm(&mut self, outgoing: &mut Outgoing) {
         self.with_cluster(outgoing, |cluster| cluster.wake(now()));
+        self.halt_if_due(outgoing);
     }
 
     fn woken(&mut self, outgoing: &mut Outgoing) {
@@ -363,7 +383,8 @@ impl ControlPlane for Controller {
         self.proceed(outgoing);
     }
 
-    fn before_sending(&mut self) {
+    fn before_sending(&mut self, outgoing: &Outgoing) {
+        self.data_cores.note_sent(outgoing);
         self.drain.drain();
     }
 

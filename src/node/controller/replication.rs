@@ -33,7 +33,7 @@ use crate::node::loader::SnapshotLoader;
 use crate::replication::options::{Load, Options};
 use crate::replication::primary::ReplicaCommandError;
 use crate::replication::stream_splitter::Target;
-use crate::replication::{Action, LinkId, Replication, SnapshotFacts};
+use crate::replication::{Action, LinkId, Replication, SnapshotFacts, TargetOf};
 use crate::slot::Slot;
 use crate::slot::owner::OwnerMap;
 use crate::tls::Session;
@@ -95,14 +95,13 @@ impl ReplicationDriver {
         waker: Waker,
     ) -> ReplicationDriver {
         let cores = owners.cores().count();
-        let target = Box::new(move |args: &[&[u8]]| target(registry, &owners, args));
         ReplicationDriver {
             replication: Replication::new(
                 options(config),
                 cores,
                 random,
                 super::rdb::header_for_replicas(config.rdb_version()),
-                target,
+                target_by(registry, owners),
                 Box::new(|args| replica_command_error(registry, args)),
             ),
             loader: None,
@@ -123,6 +122,11 @@ impl ReplicationDriver {
             resumption: None,
         }
     }
+}
+
+/// Returns what tells the [`target`] of commands while slots have these owners.
+pub(crate) fn target_by(registry: &'static Registry, owners: OwnerMap) -> TargetOf {
+    Box::new(move |args| target(registry, &owners, args))
 }
 
 /// Returns who executes a command of the primary.
@@ -260,6 +264,9 @@ impl Controller {
         let ending = self.ending.as_ref();
         let waiting = replication.waiting_clients() + ending.map_or(0, Ending::clients);
         NodeReport {
+            slots_to_move: self.data_cores.moves.len(),
+            slots_moved: self.data_cores.moved,
+            longest_halt_ns: self.data_cores.longest_halt_ns,
             replication: replication.info(),
             syncs: replication.counters.all(),
             stream_bytes,
@@ -479,6 +486,11 @@ impl ReplicationDriver {
     /// Notes that the data cores were told to delete keys: [`Controller::emptied`] is to follow.
     pub(crate) fn begin_emptying(&mut self) {
         self.emptying += 1;
+    }
+
+    /// Returns whether stores are being made of a primary's snapshot.
+    pub(crate) fn makes_stores(&self) -> bool {
+        self.loader.is_some() || self.loaded.is_some() || self.replacing.is_some()
     }
 
     /// Wakes the bus core.

@@ -4,7 +4,7 @@ use super::{State, Upstream};
 use crate::base::ids::Db;
 use crate::replication::offset_timeline::OffsetTimeline;
 use crate::replication::stream_splitter::StreamSplitter;
-use crate::replication::{Action, Replication, SnapshotFacts};
+use crate::replication::{Action, Replication, SnapshotFacts, TargetOf};
 
 impl Replication {
     /// Copies the node at this address from now on, or nobody.
@@ -51,6 +51,20 @@ impl Replication {
         self.leave_upstream();
         self.stand();
         self.advance();
+    }
+
+    /// Gives the data cores nothing to execute until [`end_halt`](Self::end_halt): their slots are about to change.
+    pub fn halt(&mut self) {
+        self.halted = true;
+    }
+
+    /// Goes on with so many data cores; `target` knows which of them executes a command now.
+    pub fn end_halt(&mut self, cores: usize, target: TargetOf) {
+        (self.halted, self.target) = (false, target);
+        self.merge.set_cores(cores);
+        self.upstream.iter_mut().for_each(|upstream| upstream.splitter.forget_targets());
+        self.dispatch();
+        self.leave_upstream();
     }
 
     /// The data, if there is any, is of no history: this node started as a replica, and no file says where to go on from.

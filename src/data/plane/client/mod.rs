@@ -522,7 +522,7 @@ pub struct Waiting {
     pub(crate) number: u32,
     /// The cores whose stores it needs, in whose queues it is.
     pub(crate) cores: Vec<CoreId>,
-    /// The slots of the keys that it waits for.
+    /// The slots of its keys: of the first at least, of all if they lie on several cores.
     pub(crate) slots: Vec<Slot>,
     pub(crate) deadline: Option<u64>,
     pub(crate) timeout_reply: TimeoutReply,

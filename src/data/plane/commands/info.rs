@@ -287,7 +287,10 @@ fn slots_of_cores(plane: &Plane) -> Vec<usize> {
 }
 
 fn coreslot(out: &mut String, plane: &Plane, report: &StatsReport) {
-    field(out, "data_cores", plane.options.cores);
+    field(out, "data_cores", plane.options.owners.active());
+    field(out, "core_slots_to_move", report.node.slots_to_move);
+    field(out, "core_slots_moved", report.node.slots_moved);
+    field(out, "longest_halt_usec", report.node.longest_halt_ns / 1000);
     field(out, "hops", report.counters.hops);
     field(out, "loop_turns", report.counters.turns);
     field(out, "longest_turn_usec", report.counters.longest_turn_ns / 1000);

@@ -11,6 +11,7 @@ pub mod function;
 pub mod info;
 pub mod introspection;
 pub mod memory;
+mod scan;
 pub mod script;
 pub mod server;
 pub mod slots;

@@ -4,14 +4,13 @@
 use crate::base::ids::{ClientRef, ClientSlot, CoreId};
 use crate::base::number;
 use crate::data::command::help;
-use crate::data::command::keyspace::{self, FlushMode, KeyBatch, ScanOptions};
+use crate::data::command::keyspace::{self, FlushMode, KeyBatch};
 use crate::data::plane::Plane;
 use crate::data::plane::client::SCRIPT_CLIENT;
 use crate::data::plane::commands::info;
-use crate::data::plane::message::query::{Answer, Query, ScanPart, Scope, StatsQuery, StoreQuery};
+use crate::data::plane::message::query::{Answer, Query, Scope, StatsQuery, StoreQuery};
 use crate::data::plane::message::{Message, Notice, ThreadId};
-use crate::data::plane::request::{Finish, Flow, Next, Request, SessionHandler};
-use crate::data::store::slot_of_cursor;
+use crate::data::plane::request::{Finish, Flow, Request, SessionHandler};
 use crate::resp::Error;
 use crate::slot::Slot;
 use rand_xoshiro::rand_core::Rng;
@@ -20,7 +19,7 @@ use rand_xoshiro::rand_core::Rng;
 pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("dbsize", dbsize),
     ("keys", keys),
-    ("scan", scan),
+    ("scan", super::scan::scan),
     ("randomkey", randomkey),
     ("flushall", |plane, at, request| flush(plane, at, request, Scope::All)),
     ("flushdb", |plane, at, request| {
@@ -109,42 +108,6 @@ fn keys(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         all.write(&mut plane.reply(at));
     });
     plane.ask(at, plane.data_cores(), Query::Store(StoreQuery::Keys { db, pattern }), finish)
-}
-
-fn scan(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    let cursor = keyspace::parse_cursor(request.args[1])?;
-    let options = ScanOptions::parse(&request.args[2..])?;
-    let (pattern, type_filter) = (options.pattern.map(Box::from), options.type_filter.map(Box::from));
-    let db = plane.clients[at].session.db;
-    let part = ScanPart { db, cursor, pattern, count: options.count, type_filter, end: None };
-    scan_on(plane, at, part, KeyBatch::default())
-}
-
-/// The core whose store goes on with a cursor.
-fn core_of(plane: &Plane, cursor: u64) -> CoreId {
-    plane.routes.owners().of(Slot::new(slot_of_cursor(cursor) as u16).expect("a cursor names a slot"))
-}
-
-/// Scans one core after the other: the next one at once if `part` is not filled yet.
-fn scan_on(plane: &mut Plane, at: ClientSlot, part: ScanPart, mut found: KeyBatch) -> Done {
-    let core = core_of(plane, part.cursor);
-    let query = Query::Store(StoreQuery::Scan(Box::new(part.clone())));
-    let then: Next = Box::new(move |plane, at, answers| {
-        let Some(Answer::Scan(next, keys)) = answers.into_iter().next() else { return Ok(Flow::Done) };
-        found.append(&keys);
-        // A store that is locked would have to be waited for.
-        let is_free = !(plane.cross_core.locked && core_of(plane, next) == plane.core());
-        if next != 0 && keys.len() < part.count && core_of(plane, next) != core && is_free {
-            let part = ScanPart { cursor: next, count: part.count - keys.len(), ..part };
-            return scan_on(plane, at, part, found);
-        }
-        let mut reply = plane.reply(at);
-        reply.array(2);
-        reply.bulk(next.to_string().as_bytes());
-        found.write(&mut reply);
-        Ok(Flow::Done)
-    });
-    plane.ask_then(at, std::iter::once(core.into()), query, then)
 }
 
 fn randomkey(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {

@@ -58,7 +58,7 @@ fn clusterscan(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done
         pattern: options.pattern.map(Box::from),
         count: options.count,
         type_filter: options.type_filter.map(Box::from),
-        end: None,
+        end: SLOTS,
     };
     let steps = if only.is_some() { 0 } else { STEPS };
     scan_on(plane, at, part, steps, KeyBatch::default())
@@ -105,7 +105,7 @@ fn scan_on(plane: &mut Plane, at: ClientSlot, part: ScanPart, steps: usize, mut 
     };
     let follows = |slot: &usize| !alone && *slot < SLOTS && core_of(plane, *slot) == Some(core);
     let end = (start + 1..).find(|slot| !follows(slot)).unwrap_or(SLOTS);
-    let part = ScanPart { end: Some(end), ..part };
+    let part = ScanPart { end, ..part };
     let query = Query::Store(StoreQuery::Scan(Box::new(part.clone())));
     let then: Next = Box::new(move |plane, at, answers| {
         let Some(Answer::Scan(next, keys)) = answers.into_iter().next() else { return Ok(Flow::Done) };
@@ -114,7 +114,7 @@ fn scan_on(plane: &mut Plane, at: ClientSlot, part: ScanPart, steps: usize, mut 
             write_cursor(plane, at, next, &found);
         } else if alone || end >= SLOTS {
             write_found(plane, at, SLOTS, &found);
-        } else if keys.len() < part.count && steps > 1 && core_of(plane, end).is_some() && !plane.cross_core.locked {
+        } else if keys.len() < part.count && steps > 1 && core_of(plane, end).is_some() && plane.can_ask_stores(at) {
             let part = ScanPart { cursor: cursor_at(end), count: part.count - keys.len(), ..part };
             return scan_on(plane, at, part, steps - 1, found);
         } else {

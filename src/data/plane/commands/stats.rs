@@ -11,6 +11,7 @@ use crate::data::plane::message::stats::{
     CoreShare, Counters, NodeReport, Rates, SaveFacts, ScriptFacts, StatsReport, StoreReport,
 };
 use crate::data::plane::request::StallReason;
+use crate::data::plane::sampler::Sampler;
 use crate::data::store::StoreStats;
 use crate::mesh::shared_stats::Sequence;
 use std::fmt::Write;
@@ -33,6 +34,8 @@ pub struct Stats {
     pub time_each_command: bool,
     /// Clients of all cores together, as last heard.
     pub node_clients: usize,
+    /// Slots of some commands, for the balancer.
+    pub(crate) sampler: Sampler,
 }
 
 impl Stats {
@@ -47,6 +50,7 @@ impl Stats {
             latency: latency::Monitor::default(),
             time_each_command: is_sharp(settings),
             node_clients: 0,
+            sampler: Sampler::default(),
         }
     }
 }

@@ -1,7 +1,6 @@
 //! A core's answers to questions: one match for each kind, without an arm for what was forgotten.
 
 use crate::base::ids::{CoreId, Db};
-use crate::base::limits::SLOTS;
 use crate::data::command::keyspace::{KeyBatch, ScanOptions};
 use crate::data::command::{digest, keyspace};
 use crate::data::plane::Plane;
@@ -167,9 +166,7 @@ impl Plane {
                     count: part.count,
                     type_filter: part.type_filter.as_deref(),
                 };
-                let next = self.routes.owners().start_behind(core).filter(|_| part.end.is_none());
-                let stretch = (part.cursor, part.end.unwrap_or(SLOTS));
-                let (cursor, keys) = keyspace::scan(store, part.db, stretch, next, &options, now);
+                let (cursor, keys) = keyspace::scan(store, part.db, (part.cursor, part.end), &options, now);
                 Answer::Scan(cursor, keys)
             }
             StoreQuery::SlotKeys { slot, scope, limit } => {
@@ -184,10 +181,10 @@ impl Plane {
                 Answer::Scan(count, keys)
             }
             StoreQuery::PopulatedSlots => {
-                let populated = Slot::all().filter(|slot| slot_len(store, *slot) > 0);
+                let populated = Slot::all().filter(|slot| store.slot_size(*slot) > 0);
                 Answer::Counts(populated.map(|slot| u64::from(slot.number())).collect())
             }
-            StoreQuery::SlotLengths => Answer::Counts(Slot::all().map(|slot| slot_len(store, slot)).collect()),
+            StoreQuery::SlotLengths => Answer::Counts(Slot::all().map(|slot| store.slot_size(slot) as u64).collect()),
             StoreQuery::CheckKeys(..) | StoreQuery::Watch(..) | StoreQuery::DropSlots(_) | StoreQuery::Debug(_) => {
                 Answer::Done
             }
@@ -238,9 +235,4 @@ fn databases_of(store: &Store, scope: Scope) -> impl Iterator<Item = Db> + use<>
 /// Returns how many keys there are.
 fn size(store: &Store, scope: Scope) -> u64 {
     databases_of(store, scope).map(|db| store.len(db) as u64).sum()
-}
-
-/// Returns how many keys a slot has in all databases.
-fn slot_len(store: &Store, slot: Slot) -> u64 {
-    databases_of(store, Scope::All).map(|db| store.slot_len(db, slot) as u64).sum()
 }

@@ -49,7 +49,7 @@ pub struct Blocking {
     /// Clients that have their reply, and go on before the turn is over.
     answered: Vec<ClientRef>,
     /// Keys whose queues stand still until all stores are here.
-    stalled_key: Vec<StalledKey>,
+    pub(crate) stalled_key: Vec<StalledKey>,
     /// Commands executed while stores of other cores were here.
     moment: u64,
 }
@@ -72,6 +72,8 @@ impl Plane {
         let id = WaiterId { home: CoreId(from.0 as u8), client: entry.client, number: entry.number };
         self.enqueue(Waiter {
             id,
+            place: self.options.common.waiters.take(),
+            slots: command_keys(self.registry.by_id(entry.command), args).into_iter().map(Slot::of_key).collect(),
             command: entry.command,
             db: entry.db,
             proto: entry.proto,
@@ -248,18 +250,18 @@ impl Plane {
     pub(crate) fn wait_here(&mut self, at: ClientSlot, request: &Request<'_>, block: Block) -> Flow {
         let Some(command) = request.command else { return Flow::Done };
         let home = self.core();
-        let owners = self.routes.owners();
-        let slots = block.keys.iter().map(|key| Slot::of_key(key)).collect();
-        let keys = command.spec.key_indexes(request.args).into_iter();
-        let cores: BTreeSet<CoreId> = keys.map(|index| owners.of(Slot::of_key(request.args[index]))).collect();
-        let cores: Vec<CoreId> = cores.into_iter().collect();
+        let slots: Vec<Slot> = command_keys(command, request.args).into_iter().map(Slot::of_key).collect();
+        let cores = self.routes.owners().of_all(&slots);
         let client = &mut self.clients[at];
         let id = WaiterId { home, client: client.reference, number: client.owe() };
         let (deadline, timeout_reply) = (block.deadline, block.timeout_reply);
-        let waiting = Waiting { number: id.number, cores: cores.clone(), slots, deadline, timeout_reply };
+        let waiting =
+            Waiting { number: id.number, cores: cores.clone(), slots: slots.clone(), deadline, timeout_reply };
         let (db, proto) = (client.session.db, client.session.proto);
         self.enqueue(Waiter {
             id,
+            place: self.options.common.waiters.take(),
+            slots,
             command: command.id(),
             db,
             proto,
@@ -299,6 +301,21 @@ impl Plane {
         self.cross_core.blocking.count += 1;
         self.options.common.awaited.count(&waiting, 1);
         client.waiting = Some(Box::new(waiting));
+    }
+
+    /// Notes that a command of a client of this core waits on other cores than before: its slots have moved.
+    pub(crate) fn follow_waiter(&mut self, waiter: &Waiter) {
+        let client = waiter.id.client;
+        match self.clients.get(client).is_some().then(|| self.wait_no_more(client.index)).flatten() {
+            Some(waiting) => {
+                self.wait(
+                    client.index,
+                    Waiting { cores: waiter.cores.clone(), slots: waiter.slots.clone(), ..*waiting },
+                );
+            }
+            // Word that the client is gone went to the former cores.
+            None => waiter.cores.iter().for_each(|core| self.notify_queue(*core, waiter.id, None)),
+        }
     }
 
     /// Forgets that a client waits.
@@ -375,13 +392,13 @@ impl Plane {
     /// Returns when the next client has waited long enough: Unix time in milliseconds.
     pub fn next_deadline(&self) -> Option<u64> {
         // A deadline is over when it lies in the past, as in Redis.
-        self.cross_core.blocking.deadlines.first().map(|(deadline, _)| deadline + 1)
+        self.cross_core.blocking.deadlines.first().filter(|_| !self.pauses.halted).map(|(deadline, _)| deadline + 1)
     }
 
     /// Answers clients that have waited long enough.
     pub fn end_waits(&mut self) {
         while let Some(&(deadline, client)) = self.cross_core.blocking.deadlines.first() {
-            if deadline >= self.now.unix_ms {
+            if deadline >= self.now.unix_ms || self.pauses.halted {
                 return;
             }
             self.cross_core.blocking.deadlines.remove(&(deadline, client));

@@ -140,10 +140,7 @@ impl Borrows {
         };
         self.pending.values().any(|borrow| is_of(&borrow.purpose))
     }
-}
 
-#[cfg(any(test, fuzzing))]
-impl Borrows {
     /// Returns whether nothing is borrowed or wanted.
     pub(crate) fn is_empty(&self) -> bool {
         self.pending.is_empty() && self.waiting.is_empty() && self.late.is_empty()

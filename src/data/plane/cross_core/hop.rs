@@ -38,7 +38,7 @@ impl Away {
         self.counts[batch.period] -= 1;
     }
 
-    fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.counts == [0, 0]
     }
 

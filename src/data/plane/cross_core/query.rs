@@ -43,6 +43,11 @@ impl Asks {
         self.pending.get(&question).map(|pending| pending.client)
     }
 
+    /// Returns whether a data core is among those who are asked.
+    pub(crate) fn asks_data_cores(&self) -> bool {
+        self.pending.values().any(|pending| pending.asked != [ThreadId::BUS])
+    }
+
     /// Returns whether no question is under way.
     pub(crate) fn is_empty(&self) -> bool {
         self.pending.is_empty()
@@ -104,6 +109,11 @@ impl Plane {
         let watched = if let Query::Store(StoreQuery::Watch(db, keys)) = query { Some((db, keys)) } else { None };
         self.cross_core.queries.pending.insert(number, Pending { client, asked, answers, next, watched });
         Ok(Flow::Wait)
+    }
+
+    /// Returns whether a command can put one more question to stores: one that has begun can't be tried again.
+    pub(crate) fn can_ask_stores(&self, at: ClientSlot) -> bool {
+        self.transacting(at) || !self.is_store_wanted()
     }
 
     /// Asks the bus core to execute a command, and passes its reply on.
@@ -285,8 +295,9 @@ impl Plane {
             Message::Tell(notice) => self.told(notice),
             Message::Apply(batch) => self.apply(from, batch),
             Message::MigrateResult(number, report) => self.reported(number, report, bump),
+            Message::Reassign(step) => self.take_step(step, bump),
             // The driver, or the bus core, takes these.
-            Message::Adopt(_) | Message::Listen(_) | Message::MigrateRequest(..) => {}
+            Message::Attach(..) | Message::Adopt(_) | Message::Listen(_) | Message::MigrateRequest(..) => {}
             Message::Log(_) | Message::Applied(_) | Message::Snapshot(_) | Message::Depart(_) => {}
         }
         self.serve_ready(bump);
@@ -294,7 +305,8 @@ impl Plane {
 
     pub(crate) fn told(&mut self, notice: Notice) {
         match notice {
-            Notice::Unwatch(keys) => self.unwatch_here(&keys),
+            // Their slots may have gone to another core meanwhile.
+            Notice::Unwatch(keys) => self.unwatch(keys.into_iter()),
             Notice::Publish { channel, message, sharded } => {
                 self.deliver_message(&channel, &message, sharded);
             }
@@ -333,7 +345,7 @@ impl Plane {
             Notice::RedirectionBroke(client) => self.redirection_broke(client),
             // Those depend on who says them. The others the driver, or the bus core, takes.
             Notice::Readers(_) | Notice::HearOf(_) | Notice::MakeRoom | Notice::BusyScript(_) => {}
-            Notice::Said(_) | Notice::Written(_) | Notice::WasStopped(_) => {}
+            Notice::Load(_) | Notice::Said(_) | Notice::Written(_) | Notice::WasStopped(_) => {}
             Notice::Logged(_) | Notice::HoldWrites(_) | Notice::FlushedAll | Notice::PauseCron(_) => {}
             Notice::Stop
             | Notice::WaitNoMore(_)

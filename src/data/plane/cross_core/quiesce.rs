@@ -50,7 +50,7 @@ struct Quiet {
 
 impl Plane {
     /// Returns whether a script or transaction is under way that goes on in a later turn.
-    fn keeps_conditions(&self) -> bool {
+    pub(crate) fn keeps_conditions(&self) -> bool {
         self.scripts.has_store() || self.cross_core.quiesce.transaction.is_some() || self.cross_core.borrows.is_serving
     }
 

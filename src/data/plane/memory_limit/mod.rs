@@ -22,10 +22,10 @@ pub struct MemoryLimits {
 
 impl MemoryLimits {
     /// Returns the state of a core that has taken nothing yet.
-    pub fn new(shared: &usage::SharedState, core: CoreId) -> MemoryLimits {
+    pub fn new(shared: &usage::SharedState, core: CoreId, cores: usize) -> MemoryLimits {
         MemoryLimits {
             clients: client_eviction::ClientMemory::default(),
-            usage: usage::NodeUsage::new(shared, core),
+            usage: usage::NodeUsage::new(shared, core, cores),
             maxmemory: maxmemory::MaxmemoryState::default(),
         }
     }

@@ -6,6 +6,7 @@
 //! turn.
 
 use crate::base::ids::CoreId;
+use crate::base::limits::MAX_CORES;
 use crate::data::plane::Plane;
 use crate::data::plane::client::awaited::AwaitedSlots;
 use crate::mesh::shared_stats::{Sequence, SharedStats};
@@ -16,20 +17,27 @@ use std::ops::Add;
 pub struct SharedState {
     /// Numbers entries of the slow log.
     pub slow_commands: Sequence,
+    /// Numbers commands that begin to wait for keys.
+    pub waiters: Sequence,
     /// Where commands wait for keys of several cores.
     pub awaited: AwaitedSlots,
     /// What each core has taken.
     taken: SharedStats<FIGURES>,
 }
 
+impl Default for SharedState {
+    fn default() -> SharedState {
+        let (slow_commands, waiters, awaited) = Default::default();
+        SharedState { slow_commands, waiters, awaited, taken: SharedStats::new(MAX_CORES) }
+    }
+}
+
 impl SharedState {
-    /// For so many data cores.
-    pub fn new(cores: usize) -> SharedState {
-        SharedState {
-            slow_commands: Sequence::default(),
-            awaited: AwaitedSlots::default(),
-            taken: SharedStats::new(cores),
-        }
+    /// Shows the bytes of a store in the place of its core, which is halted.
+    pub(crate) fn correct_keys(&self, core: usize, bytes: u64) {
+        let mut figures = self.taken.see(core);
+        figures[0] = bytes;
+        self.taken.show(core, figures);
     }
 }
 
@@ -73,6 +81,8 @@ impl Add for Usage {
 pub struct NodeUsage {
     board: SharedStats<FIGURES>,
     core: CoreId,
+    /// How many cores there are.
+    pub(crate) cores: usize,
     shown: Usage,
     /// Bytes of this core when they were last noted. No limit is judged by them.
     noted: u64,
@@ -82,8 +92,8 @@ pub struct NodeUsage {
 
 impl NodeUsage {
     /// Of core `core`, which has taken nothing yet.
-    pub fn new(common: &SharedState, core: CoreId) -> NodeUsage {
-        NodeUsage { board: common.taken.clone(), core, shown: Usage::default(), noted: 0, others: None }
+    pub fn new(common: &SharedState, core: CoreId, cores: usize) -> NodeUsage {
+        NodeUsage { board: common.taken.clone(), core, cores, shown: Usage::default(), noted: 0, others: None }
     }
 
     /// Returns what core `core` shows.
@@ -94,7 +104,7 @@ impl NodeUsage {
 
     /// The other cores, and what they show.
     pub fn of_others(&self) -> impl Iterator<Item = (CoreId, Usage)> {
-        let cores = (0..self.board.rows() as u8).map(CoreId);
+        let cores = (0..self.cores as u8).map(CoreId);
         cores.filter(|core| *core != self.core).map(|core| (core, self.of(core)))
     }
 
@@ -126,7 +136,7 @@ impl NodeUsage {
             self.noted = bytes;
             self.publish();
         }
-        (0..self.board.rows()).map(|core| self.board.see(core)[FIGURES - 1]).sum()
+        (0..self.cores).map(|core| self.board.see(core)[FIGURES - 1]).sum()
     }
 
     fn publish(&self) {
@@ -172,8 +182,8 @@ mod tests {
 
     #[test]
     fn a_core_sees_what_the_others_have_taken_once_in_a_turn() {
-        let common = SharedState::new(3);
-        let mut cores: Vec<NodeUsage> = (0..3).map(|core| NodeUsage::new(&common, CoreId(core))).collect();
+        let common = SharedState::default();
+        let mut cores: Vec<NodeUsage> = (0..3).map(|core| NodeUsage::new(&common, CoreId(core), 3)).collect();
         let taken = |keys, evictable| Usage { keys, clients: 1, largest_client: keys, evictable };
         cores[1].show(taken(10, false));
         cores[2].show(taken(20, true));

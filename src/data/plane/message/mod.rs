@@ -5,6 +5,7 @@ pub mod hop;
 pub mod migrate;
 pub mod push;
 pub mod query;
+pub mod reassign;
 pub mod replication;
 pub mod script;
 pub mod stats;
@@ -20,15 +21,26 @@ use crate::data::plane::message::replication::{ApplyBatch, ReplicaHandoff, Snaps
 use crate::data::plane::message::script::{Change, LateBorrow, News};
 use crate::data::store::{Prefixes, Store};
 use crate::data::waiter::WaiterId;
-use crate::mesh::Cut;
+use crate::mesh::{Cut, Link};
 use crate::resp::Error;
+use crate::slot::Slot;
 use crate::slot::set::SlotSet;
-use std::os::fd::OwnedFd;
+use std::os::fd::{OwnedFd, RawFd};
 use std::sync::Arc;
 
-/// A thread of the node, by its place in the mesh: the data cores in order, then the bus core.
+/// A thread of the node: a data core by its number, or the bus core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ThreadId(pub u16);
+
+impl ThreadId {
+    /// The bus core.
+    pub const BUS: ThreadId = ThreadId(u16::MAX);
+
+    /// The thread at a place of the mesh. The bus core has the first, so that data cores can be added.
+    pub fn at(place: usize) -> ThreadId {
+        ThreadId((place as u16).wrapping_sub(1))
+    }
+}
 
 impl From<CoreId> for ThreadId {
     fn from(core: CoreId) -> ThreadId {
@@ -38,7 +50,7 @@ impl From<CoreId> for ThreadId {
 
 impl From<ThreadId> for usize {
     fn from(thread: ThreadId) -> usize {
-        thread.0.into()
+        thread.0.wrapping_add(1).into()
     }
 }
 
@@ -98,6 +110,10 @@ pub enum Message {
     Adopt(Box<NewClient>),
     /// What the receiver is to accept connections on from now on.
     Listen(Vec<ClientListener>),
+    /// A step by which slots go from core to core.
+    Reassign(reassign::Step),
+    /// There is one more data core: the receiver's link to it, and its ring.
+    Attach(Box<Link<Message>>, RawFd),
     /// Something to deliver or do; no answer.
     Tell(Notice),
 }
@@ -260,6 +276,8 @@ pub enum Notice {
     Written(u64),
     /// The sender did not run for a while, for the bus core; and its answer, which comes behind what follows from that.
     WasStopped(u64),
+    /// The slots of some of the commands that the sender has read lately, for the bus core.
+    Load(Vec<Slot>),
     /// DEBUG PAUSE-CRON, for the bus core.
     PauseCron(bool),
     /// Whether writes have to wait: the append-only log does not take them as fast as they come.

@@ -229,8 +229,8 @@ pub struct ScanPart {
     pub count: usize,
     /// TYPE.
     pub type_filter: Option<Box<[u8]>>,
-    /// The slot before which to end; none: the scan goes on with the next core's.
-    pub end: Option<usize>,
+    /// The slot before which to end.
+    pub end: usize,
 }
 
 /// What PUBSUB asks.

@@ -254,6 +254,12 @@ pub struct ScriptFacts {
 /// What only the bus core knows.
 #[derive(Clone, Debug, Default)]
 pub struct NodeReport {
+    /// Slots that are to go from core to core.
+    pub slots_to_move: usize,
+    /// Slots that have.
+    pub slots_moved: u64,
+    /// The longest time for which the cores were halted for that.
+    pub longest_halt_ns: u64,
     /// The fields of INFO replication.
     pub replication: String,
     /// Full, partial and refused synchronisations.

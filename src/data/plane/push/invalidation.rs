@@ -41,7 +41,7 @@ pub struct Invalidations {
     /// This core's clients that track.
     pub clients: BTreeSet<ClientRef>,
     /// For each core, what keys begin with that its clients want to hear of.
-    prefixes: Vec<Prefixes>,
+    pub(crate) prefixes: Vec<Prefixes>,
     /// The same of all cores together.
     every_prefix: Prefixes,
     /// For each core, how many keys of its store have readers, as last heard.
@@ -56,11 +56,15 @@ pub struct Invalidations {
 impl Invalidations {
     /// Returns what a core knows when the node starts.
     pub fn new(cores: usize) -> Invalidations {
-        Invalidations {
-            prefixes: (0..cores).map(|_| Prefixes::default()).collect(),
-            sizes: vec![0; cores],
-            ..Invalidations::default()
-        }
+        let mut invalidations = Invalidations::default();
+        invalidations.set_cores(cores);
+        invalidations
+    }
+
+    /// Sets how many cores there are.
+    pub fn set_cores(&mut self, cores: usize) {
+        self.prefixes.resize_with(cores, Prefixes::default);
+        self.sizes.resize(cores, 0);
     }
 
     /// Returns what keys begin with that clients of all cores want to hear of.

@@ -26,7 +26,7 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[("monitor", monitor)];
 #[derive(Default)]
 pub struct Monitors {
     /// The cores that have monitoring clients.
-    cores: Vec<CoreId>,
+    pub(crate) cores: Vec<CoreId>,
     /// The clients of this core that monitor, and whether they have been told OK.
     here: Vec<(ClientRef, bool)>,
     /// The lines that this core has made in this turn.

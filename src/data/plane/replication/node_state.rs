@@ -37,12 +37,6 @@ fn disk_error(error: &DiskError) -> Error {
 }
 
 impl Plane {
-    /// Serves nobody until the bus core has told how the node stands.
-    pub fn begin_start(&mut self) {
-        self.replication.state = Arc::new(NodeState::of_start());
-        self.refresh();
-    }
-
     /// Goes by `node_state` from now on.
     pub(crate) fn stand(&mut self, node_state: Arc<NodeState>) {
         if self.replication.state.log != node_state.log || self.replication.state.replica != node_state.replica {

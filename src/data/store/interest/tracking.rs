@@ -5,6 +5,7 @@
 //! Who wants to hear of every key that begins with some prefix is not known here, only the prefixes are.
 
 use crate::data::origin::Origin;
+use crate::slot::Slot;
 use indexmap::IndexMap;
 use std::sync::Arc;
 
@@ -14,17 +15,22 @@ pub type Prefixes = Arc<[Box<[u8]>]>;
 /// Keys of a table that is no longer needed which are freed in one step.
 const FREED: usize = 1000;
 
+/// For each key who has read it, ascending.
+type Readers = IndexMap<Box<[u8]>, Vec<Origin>>;
+
 /// The table of one store, and what has changed of late.
 #[derive(Default)]
 pub struct Tracking {
-    /// For each key who has read it, ascending.
-    readers: IndexMap<Box<[u8]>, Vec<Origin>>,
+    /// By slot, since a slot can go to another store. None is empty.
+    readers: IndexMap<Slot, Readers>,
+    /// Keys in the table.
+    keys: usize,
     /// Clients in the table, each as often as it is there.
     items: usize,
     prefixes: Prefixes,
     changes: Changes,
     /// Tables of keys that were all deleted, to be freed in small steps.
-    old: Vec<IndexMap<Box<[u8]>, Vec<Origin>>>,
+    old: Vec<Readers>,
 }
 
 /// What clients have to be told.
@@ -72,48 +78,66 @@ impl Tracking {
 
     /// Returns how many keys are in the table, and how many clients, each as often as it is there.
     pub fn counts(&self) -> (usize, usize) {
-        (self.readers.len(), self.items)
+        (self.keys, self.items)
     }
 
     fn remember(&mut self, key: &[u8], reader: Origin) {
-        let readers = match self.readers.get_mut(key) {
+        let table = self.readers.entry(Slot::of_key(key)).or_default();
+        let readers = match table.get_mut(key) {
             Some(readers) => readers,
-            None => self.readers.entry(key.into()).or_default(),
+            None => table.entry(key.into()).or_default(),
         };
+        self.keys += usize::from(readers.is_empty());
         if let Err(place) = readers.binary_search(&reader) {
             readers.insert(place, reader);
             self.items += 1;
         }
     }
 
+    /// Takes a key out of the table; returns its readers.
+    fn forget(&mut self, key: &[u8]) -> Option<Vec<Origin>> {
+        let (place, _, table) = self.readers.get_full_mut(&Slot::of_key(key))?;
+        let readers = table.swap_remove(key)?;
+        if table.is_empty() {
+            self.readers.swap_remove_index(place);
+        }
+        (self.keys, self.items) = (self.keys - 1, self.items - readers.len());
+        Some(readers)
+    }
+
+    /// Gives the readers of a slot to a table that has none of them.
+    pub fn give_slot(&mut self, slot: Slot, to: &mut Tracking) {
+        let Some(table) = self.readers.swap_remove(&slot) else { return };
+        let items: usize = table.values().map(Vec::len).sum();
+        (self.keys, self.items) = (self.keys - table.len(), self.items - items);
+        (to.keys, to.items) = (to.keys + table.len(), to.items + items);
+        to.readers.insert(slot, table);
+    }
+
     /// Notes that a key changes. What it is remembered for is over with that.
     pub fn changed(&mut self, key: &[u8], cause: Cause) {
         let heard = self.prefixes.iter().any(|prefix| key.starts_with(prefix));
-        let readers = self.readers.swap_remove(key).unwrap_or_default();
+        let readers = self.forget(key).unwrap_or_default();
         if heard || !readers.is_empty() {
-            self.items -= readers.len();
             self.changes.keys.push(Change { key: key.into(), readers, cause });
         }
     }
 
     /// Notes that every key may have changed.
     pub fn all_changed(&mut self) {
-        self.items = 0;
+        (self.keys, self.items) = (0, 0);
         self.changes.keys.clear();
         self.changes.all = true;
-        if !self.readers.is_empty() {
-            self.old.push(std::mem::take(&mut self.readers));
-        }
+        self.old.extend(std::mem::take(&mut self.readers).into_values());
     }
 
     /// Frees a part of what is no longer needed; false: there is nothing.
     pub fn free_some(&mut self) -> bool {
-        let Some(table) = self.old.last_mut() else { return false };
-        table.truncate(table.len().saturating_sub(FREED));
-        if table.is_empty() {
-            self.old.pop();
+        let mut left = FREED;
+        while let Some(table) = self.old.pop_if(|table| table.len() <= left) {
+            left -= table.len();
         }
-        true
+        self.old.last_mut().map(|table| table.truncate(table.len() - left)).is_some() || left < FREED
     }
 }
 
@@ -137,12 +161,12 @@ impl crate::data::store::Store {
 
     /// Forgets who has read some keys, drawn by lot, and has their readers told.
     pub fn forget_readers(&mut self, keys: usize) {
-        for _ in 0..keys.min(self.tracking.readers.len()) {
-            let place = self.random.index(self.tracking.readers.len());
-            if let Some((key, readers)) = self.tracking.readers.swap_remove_index(place) {
-                self.tracking.items -= readers.len();
-                self.tracking.changes.keys.push(Change { key: key.into(), readers, cause: Cause::Forgotten });
-            }
+        for _ in 0..keys.min(self.tracking.keys) {
+            let table = &self.tracking.readers[self.random.index(self.tracking.readers.len())];
+            let Some((key, _)) = table.get_index(self.random.index(table.len())) else { break };
+            let key: Arc<[u8]> = Arc::from(&**key);
+            let readers = self.tracking.forget(&key).unwrap_or_default();
+            self.tracking.changes.keys.push(Change { key, readers, cause: Cause::Forgotten });
         }
         self.refresh_observed();
     }

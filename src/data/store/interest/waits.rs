@@ -19,9 +19,7 @@ use std::sync::Arc;
 #[derive(Default)]
 pub struct Waits {
     keys: HashTable<Awaited>,
-    /// The place of each command in the queues of its keys.
-    places: HashMap<WaiterId, (u64, Arc<Waiter>)>,
-    last_place: u64,
+    waiters: HashMap<WaiterId, Arc<Waiter>>,
     /// How many of them need the stores of several cores.
     multi_core: usize,
     ready: VecDeque<Ready>,
@@ -62,7 +60,7 @@ impl Waits {
     /// Returns whether nobody waits for anything.
     #[inline(always)]
     pub fn is_empty(&self) -> bool {
-        self.places.is_empty()
+        self.waiters.is_empty()
     }
 
     fn find(&mut self, db: Db, key: &Key<'_>) -> Option<&mut Awaited> {
@@ -174,33 +172,36 @@ impl Store {
         }
     }
 
-    /// Puts a command at the end of the queues of those of its keys that are `here`.
+    /// Puts a command into the queues of those of its keys that are `here`.
     pub fn add_waiter(&mut self, waiter: &Arc<Waiter>, here: impl Fn(&Key<'_>) -> bool) {
-        self.waits.last_place += 1;
-        let place = self.waits.last_place;
-        self.waits.places.insert(waiter.id, (place, waiter.clone()));
+        self.waits.waiters.insert(waiter.id, waiter.clone());
         self.waits.multi_core += usize::from(waiter.is_multi_core());
         for bytes in &waiter.keys {
             let key = self.hasher.key(bytes);
             if here(&key) {
-                self.waits.enqueue(place, waiter, &key);
+                self.waits.enqueue(waiter.place, waiter, &key);
             }
         }
     }
 
     /// Takes a command out of all queues; none: it does not wait here any more.
     pub fn remove_waiter(&mut self, id: &WaiterId) -> Option<Arc<Waiter>> {
-        let (place, waiter) = self.waits.places.remove(id)?;
+        let waiter = self.waits.waiters.remove(id)?;
         self.waits.multi_core -= usize::from(waiter.is_multi_core());
         for bytes in &waiter.keys {
-            self.waits.dequeue(place, &waiter, &self.hasher.key(bytes));
+            self.waits.dequeue(waiter.place, &waiter, &self.hasher.key(bytes));
         }
         Some(waiter)
     }
 
+    /// Returns the commands that wait here.
+    pub fn waiters(&self) -> impl Iterator<Item = &Arc<Waiter>> {
+        self.waits.waiters.values()
+    }
+
     /// Returns whether that command waits here.
     pub fn has_waiter(&self, id: &WaiterId) -> bool {
-        self.waits.places.contains_key(id)
+        self.waits.waiters.contains_key(id)
     }
 
     /// Returns whether any command waits here that needs the stores of several cores.

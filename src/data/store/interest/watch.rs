@@ -52,6 +52,13 @@ impl Watches {
         }
     }
 
+    /// Gives the keys that `goes` says yes to, with their watchers, to a table that has none of them.
+    pub fn give(&mut self, to: &mut Watches, goes: impl Fn(&[u8]) -> bool) {
+        for watch in self.0.extract_if(|watch| goes(&watch.key)) {
+            to.0.insert_unique(watch.hash, watch, |watch| watch.hash);
+        }
+    }
+
     /// The writes so far.
     pub fn writes(&self, db: Db, key: &Key<'_>) -> u64 {
         self.0.find(key.hash, |watch| watch.is(db, key)).map_or(0, |watch| watch.writes)

@@ -12,8 +12,8 @@ pub(super) const ROWS: &[Directive] = &[
         MAX_CORES as i128,
         "0",
         "How many cores serve clients, each with its own part of the slots; 0 means every CPU but one.",
-    )
-    .immutable(),
+    ),
+    flag("core-balancing", "yes", "Move hot slots from a busy data core to others; not where clients are told core ports."),
     number(
         "core-port-base",
         0,

@@ -42,6 +42,9 @@ fn play(seed: u64, plain: bool) -> (Node, [usize; CLIENTS]) {
             bytes.extend(write(&mut node, &format!("@{client}:{}", sent[client]), plain));
         }
         node.post(clients[client], bytes, false);
+        if !plain && node.draw(6) == 0 {
+            node.reassign(&["s0", "s1", "s2", "l0"][..client]);
+        }
         if !plain {
             node.post(clients[CLIENTS], encode("BLPOP l0 l1 l2 l3 0"), false);
         }

@@ -71,7 +71,7 @@ pub(crate) fn spread(number: u64, window: Window, cores: usize) -> Vec<(ThreadId
 /// Makes the messages of window `number` a round, so that the node's own log has its commands in their order. None: one core
 /// executes them with all stores.
 pub(crate) fn make_round(number: u64, messages: &mut [(ThreadId, Message)]) -> Option<Share> {
-    let share = Share { sender: u16::MAX, round: number, of: messages.len() as u32 };
+    let share = Share { sender: ThreadId::BUS.0, round: number, of: messages.len() as u32 };
     for (_, message) in messages {
         let Message::Apply(batch) = message else { return None };
         batch.share = Some(share);

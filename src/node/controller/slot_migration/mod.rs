@@ -74,6 +74,13 @@ pub struct SlotMigrations {
     is_file_old: bool,
 }
 
+impl SlotMigrations {
+    /// Returns whether no slots leave or come.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.exports.is_empty() && self.imports.is_empty()
+    }
+}
+
 /// What is told of a move.
 #[derive(Clone, Debug)]
 struct Job {

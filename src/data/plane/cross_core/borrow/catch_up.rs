@@ -51,7 +51,7 @@ impl Plane {
     /// Executes what has stalled and is part of `cut`, though this core's store is reserved, and reserves it again. Returns false
     /// if that takes longer, or takes other stores: then it is not reserved any more.
     fn catch_up(&mut self, cut: &Cut, bump: &Bump) -> bool {
-        let is_due = |stalled: &Stalled| cut.has(stalled.from.0 as usize, stalled.stamp);
+        let is_due = |stalled: &Stalled| cut.has(stalled.from.into(), stalled.stamp);
         if !self.cross_core.stalled.iter().any(is_due) {
             return true;
         }

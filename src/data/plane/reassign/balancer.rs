@@ -1,0 +1,95 @@
+//! Which slots are to go to other cores, so that all have about the same number of commands.
+//!
+//! Slots are dealt out a few at a time, so any range of them is even already. What is left are a few hot slots that happen to
+//! share a core. Data cores note the slot of every [`PERIOD`]th command; the bus core judges each second.
+
+use crate::base::ids::CoreId;
+use crate::base::limits::SLOTS;
+use crate::data::plane::sampler::PERIOD;
+use crate::slot::Slot;
+use crate::slot::owner::OwnerMap;
+use std::collections::BTreeMap;
+
+/// Samples of the busiest core in a second below which it has time to spare, and chance has a say.
+const BUSY: u64 = 10_000 / PERIOD as u64;
+
+/// Slots that are moved after one look.
+const MOST_MOVES: usize = 64;
+
+/// The samples of all cores.
+#[derive(Default)]
+pub struct Balancer {
+    /// By slot; empty while there are none.
+    loads: Vec<u64>,
+    /// Whether a core had too much at the last look.
+    was_uneven: bool,
+}
+
+impl Balancer {
+    /// Takes a core's samples.
+    pub fn add(&mut self, samples: &[Slot]) {
+        self.loads.resize(SLOTS, 0);
+        samples.iter().for_each(|slot| self.loads[slot.index()] += 1);
+    }
+
+    /// Returns the moves that even out the last second, if a core has had a fifth more than its share for two.
+    pub fn judge(&mut self, owners: &OwnerMap, may_move: impl Fn(Slot) -> bool) -> Vec<(Slot, CoreId)> {
+        let counts = |(slot, load): &(Slot, u64)| *load > 0 && owners.of(*slot).index() < owners.active();
+        let mut loads: BTreeMap<Slot, u64> = Slot::all().zip(std::mem::take(&mut self.loads)).filter(counts).collect();
+        let mut sums = vec![0; owners.active()];
+        loads.iter().for_each(|(slot, load)| sums[owners.of(*slot).index()] += load);
+        let mean = sums.iter().sum::<u64>() / sums.len() as u64;
+        let busiest = |sums: &[u64]| (0..sums.len()).max_by_key(|core| sums[*core]).unwrap_or(0);
+        let is_uneven = sums[busiest(&sums)] > BUSY.max(mean + mean / 5);
+        if !std::mem::replace(&mut self.was_uneven, is_uneven) || !is_uneven {
+            return Vec::new();
+        }
+        // Beside one very hot slot, thousands of cool ones are not worth their moves.
+        loads.retain(|slot, load| *load > mean / 200 && may_move(*slot));
+        let mut moves = Vec::new();
+        while moves.len() < MOST_MOVES {
+            let (from, to) = (busiest(&sums), (0..sums.len()).min_by_key(|core| sums[*core]).unwrap_or(0));
+            let gap = sums[from] - sums[to];
+            // One that takes nearly the whole gap along would be sent back next time.
+            let fits =
+                |(slot, load): &(&Slot, &u64)| owners.of(**slot).index() == from && **load + mean / 10 <= gap * 3 / 4;
+            let Some((&slot, &load)) = loads.iter().filter(fits).max_by_key(|(_, load)| **load) else { break };
+            loads.remove(&slot);
+            (sums[from], sums[to]) = (sums[from] - load, sums[to] + load);
+            moves.push((slot, CoreId(to as u8)));
+        }
+        moves
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns how many of these slots each of two cores has after some seconds in which each has so many samples, and the moves.
+    fn balance(slots: &[u16], samples: usize) -> ([usize; 2], usize) {
+        let slots: Vec<Slot> = slots.iter().filter_map(|slot| Slot::new(*slot)).collect();
+        let (mut balancer, mut owners, mut moved) = (Balancer::default(), OwnerMap::even(2), 0);
+        for _ in 0..10 {
+            balancer.add(&slots.repeat(samples));
+            for (slot, core) in balancer.judge(&owners, |_| true) {
+                owners.give(slot, core);
+                moved += 1;
+            }
+        }
+        ([0, 1].map(|core| slots.iter().filter(|slot| owners.of(**slot).0 == core).count()), moved)
+    }
+
+    #[test]
+    fn hot_slots_of_one_core_are_spread_and_stay_then() {
+        assert_eq!(balance(&[1, 2, 3, 4], 1000), ([2, 2], 2));
+        assert_eq!(balance(&[1, 2, 3], 1000), ([2, 1], 1));
+    }
+
+    #[test]
+    fn nothing_moves_that_is_even_or_idle_or_would_only_burden_another_core() {
+        assert_eq!(balance(&[1, 2, 9000, 9001], 1000).1, 0);
+        assert_eq!(balance(&[1, 2, 3, 4], 10).1, 0);
+        assert_eq!(balance(&[1], 10_000).1, 0);
+    }
+}

@@ -1,0 +1,174 @@
+//! The bus core's part of one halt: it has all data cores stand still, holds their stores for a moment, and lets them go on.
+
+use crate::base::ids::CoreId;
+use crate::data::plane::memory_limit::usage::SharedState;
+use crate::data::plane::message::reassign::{Briefing, Changed, Holdings, Step};
+use crate::data::plane::message::{Message, Notice, ThreadId};
+use crate::data::store::Store;
+use crate::data::waiter::Waiter;
+use crate::slot::Slot;
+use crate::slot::owner::OwnerMap;
+use crate::slot::set::SlotSet;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+type Messages = Vec<(ThreadId, Message)>;
+
+/// A halt that is being brought about.
+pub struct Halt {
+    /// What each core has given.
+    holdings: Vec<Option<Box<Holdings>>>,
+    /// How many have not answered the last question.
+    missing: usize,
+    /// Whether all that have were still, and nothing was sent since that could change this.
+    is_still: bool,
+    /// Whether a core is to be added.
+    briefs: bool,
+}
+
+/// How far a halt is.
+pub enum Progress {
+    /// Answers are missing.
+    Waiting,
+    /// It was given up, and the cores go on.
+    GivenUp,
+    /// All stores are here.
+    Halted(Halted),
+}
+
+impl Halt {
+    /// Begins to halt so many cores.
+    pub fn begin(cores: usize, briefs: bool, out: &mut Messages) -> Halt {
+        let mut halt = Halt { holdings: (0..cores).map(|_| None).collect(), missing: 0, is_still: true, briefs };
+        halt.ask(out, |_| Step::Halt);
+        halt
+    }
+
+    fn ask(&mut self, out: &mut Messages, step: impl Fn(u16) -> Step) {
+        (self.missing, self.is_still) = (self.holdings.len(), true);
+        out.extend((0..self.missing as u16).map(|core| (ThreadId(core), Message::Reassign(step(core)))));
+    }
+
+    /// Takes note of all else that the bus core sends: most of it can set a core in motion, or is missed by a new one.
+    pub fn note_sent(&mut self, messages: &Messages) {
+        self.is_still &= messages.iter().all(|(_, message)| match message {
+            Message::Tell(notice) => matches!(notice, Notice::Logged(_) | Notice::Written(_) | Notice::Publish { .. }),
+            other => matches!(other, Message::Reassign(_)),
+        });
+    }
+
+    /// Takes a core's answer. Those who are not still are asked again while the halt `is_patient`.
+    pub fn answered(
+        &mut self,
+        from: ThreadId,
+        step: Step,
+        owners: &OwnerMap,
+        is_patient: bool,
+        out: &mut Messages,
+    ) -> Progress {
+        let collects = matches!(step, Step::Collected(_));
+        self.is_still &= matches!(step, Step::Halted(true) | Step::Collected(Some(_)));
+        if let Step::Collected(holdings) = step {
+            self.holdings[usize::from(from.0)] = holdings;
+        }
+        self.missing -= 1;
+        if self.missing > 0 {
+            return Progress::Waiting;
+        }
+        self.note_sent(out);
+        let briefs = self.briefs;
+        match (collects, self.is_still) {
+            (true, true) => {
+                let (holdings, owners) = (self.holdings.drain(..).flatten().collect(), owners.clone());
+                return Progress::Halted(Halted { holdings, owners, moved: SlotSet::default(), ways: BTreeSet::new() });
+            }
+            (false, true) => self.ask(out, |core| Step::Collect(briefs && core == 0)),
+            (false, false) if is_patient => self.ask(out, |_| Step::Halt),
+            (_, false) => {
+                resume(self.holdings.drain(..), None, out);
+                return Progress::GivenUp;
+            }
+        }
+        Progress::Waiting
+    }
+}
+
+fn resume(all: impl Iterator<Item = Option<Box<Holdings>>>, changed: Option<Arc<Changed>>, out: &mut Messages) {
+    out.extend((0..).map(ThreadId).zip(all.map(|holdings| Message::Reassign(Step::Resume(holdings, changed.clone())))));
+}
+
+/// A node that stands still.
+#[must_use = "the cores wait for their stores"]
+pub struct Halted {
+    #[expect(clippy::vec_box, reason = "they travel in boxes")]
+    holdings: Vec<Box<Holdings>>,
+    /// Who owns which slots from now on.
+    pub owners: OwnerMap,
+    moved: SlotSet,
+    /// From which cores slots have gone to which.
+    ways: BTreeSet<[usize; 2]>,
+}
+
+impl Halted {
+    /// Returns what a new core has to know, if that was asked for.
+    pub fn take_briefing(&mut self) -> Option<Briefing> {
+        self.holdings.first_mut()?.briefing.take()
+    }
+
+    /// Returns the store of a core.
+    pub fn store(&self, core: CoreId) -> &Store {
+        &self.holdings[core.index()].store
+    }
+
+    /// Gives a slot to a core, unless it has moved already.
+    pub fn give(&mut self, slot: Slot, core: CoreId) {
+        let way = [self.owners.of(slot).index(), core.index()];
+        if let (false, Ok([from, to])) = (self.moved.has(slot), self.holdings.get_disjoint_mut(way)) {
+            from.store.give_slot(slot, &mut to.store);
+            self.owners.give(slot, core);
+            self.moved.insert(slot);
+            self.ways.insert(way);
+        }
+    }
+
+    /// Shows all cores how large the stores are now: the first to go on would count twice what it has got, and evict keys for it.
+    pub fn show_usage(&self, shared: &SharedState) {
+        for core in self.ways.iter().flatten() {
+            shared.correct_keys(*core, self.holdings[*core].store.used_bytes() as u64);
+        }
+    }
+
+    /// Lets the cores go on. Returns the owners.
+    pub fn resume(mut self, out: &mut Messages) -> OwnerMap {
+        for way in &self.ways {
+            let Ok([from, to]) = self.holdings.get_disjoint_mut(*way) else { continue };
+            let has_got = |slot| self.owners.of(slot).index() == way[1];
+            from.store.give_watches(&mut to.store, has_got);
+            to.own_deadlines.extend(from.own_deadlines.extract_if(|(_, key)| has_got(Slot::of_key(key))));
+        }
+        let logged = self.holdings.iter().map(|holdings| holdings.logged).collect();
+        let changed = Changed { waiters: self.move_waiters(), owners: self.owners.clone(), logged };
+        resume(self.holdings.into_iter().map(Some), Some(Arc::new(changed)), out);
+        self.owners
+    }
+
+    /// Queues commands where their keys are now, at the places that they had. Returns them.
+    fn move_waiters(&mut self) -> Vec<Arc<Waiter>> {
+        let mut waiters: Vec<Arc<Waiter>> = Vec::new();
+        for (core, holdings) in self.holdings.iter().enumerate() {
+            let still_waiting = holdings.store.waiters().filter(|waiter| waiter.cores[0].index() == core);
+            waiters
+                .extend(still_waiting.filter(|waiter| waiter.slots.iter().any(|slot| self.moved.has(*slot))).cloned());
+        }
+        for waiter in &mut waiters {
+            for core in &waiter.cores {
+                self.holdings[core.index()].store.remove_waiter(&waiter.id);
+            }
+            Arc::make_mut(waiter).cores = self.owners.of_all(&waiter.slots);
+            for core in &waiter.cores {
+                self.holdings[core.index()].store.add_waiter(waiter, |key| self.owners.of(key.slot) == *core);
+            }
+        }
+        waiters
+    }
+}

@@ -1,0 +1,141 @@
+//! Slots that go from core to core while the node serves: for `CONFIG SET data-cores`, and to even out the load.
+//!
+//! Hops, borrows and questions are all routed by who owns a slot. So owners change only when none of these is under way, in
+//! *halts* of the whole node that take about as long as a turn. Clients are served between two of them.
+//!
+//! ```text
+//! bus core                          each data core
+//!   Halt, until all are still --->  begins no command, ends what has begun
+//!   Collect                   --->  gives its store away
+//!   moves some slots, or adds a core
+//!   Resume                    --->  goes on by the new owners
+//! ```
+//!
+//! This file is a data core's part, [`halt`] the bus core's, [`balancer`] says which slots are worth moving. A halt can be given up at
+//! any point, as it is for a long script. Only a client that leaves meanwhile still causes word by the old owners: keys to be
+//! watched no more, which is passed on, and commands that wait no more, which is said again.
+
+pub mod balancer;
+pub mod halt;
+
+#[cfg(test)]
+mod tests;
+
+use crate::base::ids::CoreId;
+use crate::data::plane::commands::stats::QUICKLY;
+use crate::data::plane::message::reassign::{Briefing, Changed, Holdings, Step};
+use crate::data::plane::message::script::Change;
+use crate::data::plane::message::{Message, Notice, ThreadId};
+use crate::data::plane::registry::Registry;
+use crate::data::plane::{Plane, PlaneOptions};
+use crate::data::store::{Store, StoreOptions};
+use bumpalo::Bump;
+
+impl Plane {
+    /// A core without keys or clients that knows what the others know.
+    pub fn briefed(options: PlaneOptions, registry: &'static Registry, briefing: Briefing) -> Plane {
+        let Briefing { settings, topology, users, state, pauses, scripts, functions, monitors, prefixes, debug } =
+            briefing;
+        let store =
+            Store::new(StoreOptions { databases: settings.databases, hasher: options.hasher, seed: options.seed });
+        let mut plane = Plane::new(options, settings, topology, registry, store);
+        (plane.access.users, plane.access.users_number) = users;
+        plane.replication.state = state;
+        (plane.pauses.client, plane.pauses.failover) = pauses;
+        [plane.cron.paused, plane.cron.keeps_expired, plane.scripts.may_all] = debug;
+        plane.push.monitors.cores = monitors;
+        scripts.into_iter().for_each(|body| plane.scripts.known.learn(body));
+        functions.into_iter().for_each(|code| plane.told(Notice::Functions(Change::Load(code.into(), false))));
+        (0..).map(CoreId).zip(prefixes).for_each(|(core, prefixes)| plane.note_prefixes(core, prefixes));
+        plane.refresh();
+        plane
+    }
+
+    fn briefing(&self) -> Briefing {
+        Briefing {
+            settings: self.settings.clone(),
+            topology: self.topology.clone(),
+            users: (self.access.users.clone(), self.access.users_number),
+            state: self.replication.state.clone(),
+            pauses: (self.pauses.client, self.pauses.failover),
+            scripts: self.scripts.known.bodies().collect(),
+            functions: self.scripts.libraries.libraries.values().map(|library| library.code.to_vec()).collect(),
+            monitors: self.push.monitors.cores.clone(),
+            prefixes: self.push.invalidations.prefixes.clone(),
+            debug: [self.cron.paused, self.cron.keeps_expired, self.scripts.may_all],
+        }
+    }
+
+    /// Does what the bus core asks for.
+    pub(crate) fn take_step(&mut self, step: Step, bump: &Bump) {
+        let answer = match step {
+            Step::Halt => {
+                self.pauses.halted = true;
+                Step::Halted(self.is_still())
+            }
+            Step::Collect(briefs) => Step::Collected(self.give_holdings(briefs)),
+            Step::Resume(holdings, changed) => return self.end_halt(holdings, changed.as_deref(), bump),
+            Step::Halted(_) | Step::Collected(_) => return,
+        };
+        self.refresh();
+        self.send(ThreadId::BUS, Message::Reassign(answer));
+    }
+
+    /// Returns whether nothing is under way here that goes by the owners of slots, or by the number of cores.
+    fn is_still(&self) -> bool {
+        let work = &self.cross_core;
+        !self.is_store_wanted()
+            && !work.has_hops
+            && work.away.is_empty()
+            && work.borrows.is_empty()
+            && !work.queries.asks_data_cores()
+            && work.migrations.under_way() == 0
+            && work.blocking.stalled_key.is_empty()
+            && !self.keeps_conditions()
+            && !self.scripts.is_busy()
+            && self.replication.paused_applies.is_empty()
+            && self.stores.home().can_transfer()
+    }
+
+    fn give_holdings(&mut self, briefs: bool) -> Option<Box<Holdings>> {
+        if !self.is_still() {
+            return None;
+        }
+        self.propagate_removed();
+        self.tell_changes();
+        self.flush_log();
+        self.look_at_store(QUICKLY);
+        let store = self.stores.take(self.core())?;
+        self.cross_core.locked = true;
+        self.cross_core.borrows.holder = Some((ThreadId::BUS, self.cross_core.borrows.next_id()));
+        let own_deadlines = std::mem::take(&mut self.replication.own_deadlines);
+        let logged = self.replication.log.seen()[self.core().index()];
+        Some(Box::new(Holdings { store, own_deadlines, logged, briefing: briefs.then(|| self.briefing()) }))
+    }
+
+    fn end_halt(&mut self, holdings: Option<Box<Holdings>>, changed: Option<&Changed>, bump: &Bump) {
+        self.pauses.halted = false;
+        if let Some(holdings) = holdings {
+            self.stores.put(self.core(), holdings.store);
+            self.replication.own_deadlines = holdings.own_deadlines;
+            self.unlock();
+        }
+        if let Some(changed) = changed {
+            self.adopt_owners(changed);
+        }
+        self.refresh();
+        self.after_unlock(bump);
+    }
+
+    fn adopt_owners(&mut self, Changed { owners, waiters, logged }: &Changed) {
+        let (me, cores) = (self.core(), owners.cores().count());
+        (self.options.cores, self.options.owners, self.memory.usage.cores) = (cores, owners.clone(), cores);
+        self.routes.set_owners(owners.clone());
+        self.stores.set_owners(owners.clone());
+        self.cross_core.hops.resize_with(cores, || None);
+        self.push.invalidations.set_cores(cores);
+        self.replication.log.set_cores(cores);
+        self.replication.log.learn(logged);
+        waiters.iter().filter(|waiter| waiter.id.home == me).for_each(|waiter| self.follow_waiter(waiter));
+    }
+}

@@ -1,0 +1,68 @@
+//! The bench's bus core moves slots from core to core, and adds cores.
+
+use super::{Node, REGISTRY};
+use crate::base::ids::CoreId;
+use crate::data::plane::message::ThreadId;
+use crate::data::plane::message::reassign::{Briefing, Step};
+use crate::data::plane::reassign::halt::{Halt, Progress};
+use crate::data::plane::{Plane, PlaneOptions};
+use crate::mesh::Mesh;
+use crate::slot::Slot;
+use crate::slot::owner::OwnerMap;
+
+/// What it has for that.
+pub(super) struct Reassigning {
+    mesh: Mesh,
+    owners: OwnerMap,
+    /// The halt that is under way, and the slots that go to the next core in it.
+    halt: Option<(Halt, Vec<Slot>)>,
+}
+
+impl Reassigning {
+    pub(super) fn new(mesh: Mesh, owners: OwnerMap) -> Reassigning {
+        Reassigning { mesh, owners, halt: None }
+    }
+}
+
+impl Node {
+    /// Begins a halt, unless one is under way, in which the slots of these keys go to the next core. Without any, a core is added.
+    pub fn reassign(&mut self, keys: &[impl AsRef<[u8]>]) {
+        if self.reassigning.halt.is_none() {
+            let (mut out, slots) = (Vec::new(), keys.iter().map(|key| Slot::of_key(key.as_ref())).collect());
+            self.reassigning.halt = Some((Halt::begin(self.planes.len(), keys.is_empty(), &mut out), slots));
+            self.say(self.planes.len(), out);
+        }
+    }
+
+    pub(super) fn halt_answered(&mut self, core: usize, step: Step) {
+        let Some((mut halt, slots)) = self.reassigning.halt.take() else { return };
+        let (mut out, is_patient) = (Vec::new(), self.draw(10) > 0);
+        match halt.answered(ThreadId(core as u16), step, &self.reassigning.owners, is_patient, &mut out) {
+            Progress::Waiting => self.reassigning.halt = Some((halt, slots)),
+            Progress::GivenUp => {}
+            Progress::Halted(mut halted) => {
+                for slot in slots {
+                    halted.give(slot, CoreId((halted.owners.of(slot).0 + 1) % self.planes.len() as u8));
+                }
+                if let Some(briefing) = halted.take_briefing() {
+                    self.add_core(&mut halted.owners, briefing);
+                }
+                self.reassigning.owners = halted.resume(&mut out);
+            }
+        }
+        self.say(self.planes.len(), out);
+    }
+
+    fn add_core(&mut self, owners: &mut OwnerMap, briefing: Briefing) {
+        let (core, cores) = (CoreId(self.planes.len() as u8), self.planes.len() + 1);
+        owners.set_cores(cores, cores);
+        let options = PlaneOptions { core, cores, owners: owners.clone(), ..self.planes[0].options.clone() };
+        self.planes.push(Plane::briefed(options, &REGISTRY, briefing));
+        self.planes[core.index()].now = self.planes[0].now;
+        let (endpoint, mut links) = self.reassigning.mesh.add_node();
+        links.rotate_left(1);
+        self.endpoints.iter_mut().zip(links).for_each(|(endpoint, link)| endpoint.attach(link));
+        self.endpoints.insert(core.index(), endpoint);
+        self.backlogs.insert(core.index(), Default::default());
+    }
+}

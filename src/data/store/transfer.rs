@@ -1,0 +1,89 @@
+//! Giving a slot to another core's store. Nobody can tell: deadlines, access clocks, watches, readers and SCAN's cursors stay.
+//!
+//! Collections, long strings and long keys change hands where they are. Cells and table lines are copied, since the slots of a
+//! store share its arena.
+
+use super::cells::arena::offset;
+use super::entry::{self, LONG_KEY, VOLATILE};
+use super::table::SlotTable;
+use super::{Handle, Store};
+use crate::base::ids::Db;
+use crate::base::prefetch::prefetch;
+use crate::data::types::value::Value;
+use crate::slot::Slot;
+
+/// How many entries ahead of the one that moves are fetched.
+const AHEAD: usize = 8;
+
+impl Store {
+    /// Returns whether slots may leave or come now.
+    pub fn can_transfer(&self) -> bool {
+        self.snapshot.is_none() && self.hidden.is_none() && !self.has_ready()
+    }
+
+    /// Returns how many keys a slot has in all databases.
+    pub fn slot_size(&self, slot: Slot) -> usize {
+        self.databases.iter().map(|database| database.slot_len(slot.index())).sum()
+    }
+
+    /// Gives the keys of a slot, and who has read them, to a store that has none of them.
+    pub fn give_slot(&mut self, slot: Slot, to: &mut Store) {
+        for db in Db::all(self.databases()) {
+            if self.slot_len(db, slot) == 0 {
+                continue;
+            }
+            let mut entries = Vec::with_capacity(self.slot_len(db, slot));
+            for table in self.databases[db.index()].give_tables(slot.index(), &mut to.databases[db.index()]) {
+                table.move_lines(&mut self.arena, &mut to.arena);
+                entries.extend(table.places(to.arena.memory()));
+            }
+            for (index, (place, handle)) in entries.iter().enumerate() {
+                if let Some((_, later)) = entries.get(index + AHEAD) {
+                    prefetch(&self.arena.memory()[offset(*later)]);
+                }
+                let moved = self.give_entry(db, *handle, to);
+                SlotTable::replace(to.arena.memory_mut(), *place, moved);
+            }
+        }
+        self.tracking.give_slot(slot, &mut to.tracking);
+        self.refresh_observed();
+        to.refresh_observed();
+    }
+
+    /// Gives the versions of watched keys to a store that has got their slots.
+    pub fn give_watches(&mut self, to: &mut Store, has_got: impl Fn(Slot) -> bool) {
+        self.watches.give(&mut to.watches, |key| has_got(Slot::of_key(key)));
+        self.refresh_observed();
+        to.refresh_observed();
+    }
+
+    /// Moves an entry; returns its handle in the other store.
+    fn give_entry(&mut self, db: Db, handle: u32, to: &mut Store) -> u32 {
+        let header = self.header(Handle(handle));
+        if matches!(self.value(Handle(handle)), Value::Hash(hash) if hash.expiring().is_some()) {
+            to.note_expiring(db, self.key_of(Handle(handle)));
+        }
+        let moved = to.arena.allocate(header.class());
+        let cell = &mut to.arena.memory_mut()[offset(moved)..][..header.size()];
+        cell.copy_from_slice(&self.arena.memory()[offset(handle)..][..header.size()]);
+        let mut heap = 0;
+        if let Some(at) = self.outside(Handle(handle)) {
+            let object = self.objects.remove(at);
+            heap += object.heap_bytes();
+            cell[header.value_start()..][..entry::NUMBER].copy_from_slice(&to.objects.insert(object).to_le_bytes());
+        }
+        if header.has(LONG_KEY) {
+            let key = self.long_keys.remove(entry::long_key_number(self.arena.memory(), handle, header));
+            heap += key.len();
+            cell[header.key_start()..][..entry::NUMBER].copy_from_slice(&to.long_keys.insert(key).to_le_bytes());
+        }
+        self.used.heap -= heap;
+        to.used.heap += heap;
+        if header.has(VOLATILE) {
+            self.remove_volatile(db, handle);
+            to.add_volatile(db, moved);
+        }
+        self.arena.free(handle, header.class());
+        moved
+    }
+}
