@@ -136,3 +136,14 @@ fn a_cluster_node_says_that_it_has_keys_of_a_slot_that_has_moved() {
     assert!(source.log().contains("the slot is assigned to another node. Setting it to importing state."));
     eventually("the other node's keys are not served", || from.run("GET b").starts_with(b"-MOVED"));
 }
+
+#[test]
+fn a_replica_says_that_it_is_one_while_it_loads() {
+    let (primary, mut node) = (start("1", &[]), start("1", &[]));
+    node.connect().call(&["EVAL", "for i=1,50000 do redis.call('set',i,redis.sha1hex(i)..redis.sha1hex(-i)) end", "0"]);
+    assert!(node.terminate().success());
+    let slowly = ["--key-load-delay", "200", "--loading-process-events-interval-bytes", "1024"];
+    start_again(&mut node, &[&slowly[..], &["--replicaof", "127.0.0.1", &primary.port().to_string()]].concat());
+    assert_eq!(node.connect().run("ROLE").strings()[0], "slave");
+    assert_eq!(["role", "master_link_status", "loading"].map(|field| info(&node, field)), ["slave", "down", "1"]);
+}

@@ -135,6 +135,8 @@ pub struct Replication {
     snapshots: u64,
     waiters: Vec<Waiter>,
     upstream: Option<Upstream>,
+    /// Whom a node that still loads its data is going to copy.
+    first_upstream: Option<Upstream>,
     failover: Option<Failover>,
     /// What the data cores were told last, and how many times they have not answered yet.
     node_state: NodeState,
@@ -223,6 +225,7 @@ impl Replication {
             snapshots: 0,
             waiters: Vec::new(),
             upstream: None,
+            first_upstream: None,
             failover: None,
             node_state: NodeState::of_start(),
             states_unconfirmed: 0,

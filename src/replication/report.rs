@@ -11,7 +11,7 @@ impl Replication {
         let mut out = String::new();
         let mut field = |name: &str, value: &dyn std::fmt::Display| _ = write!(out, "{name}:{value}\r\n");
         let offset = self.stream.end();
-        match self.upstream() {
+        match self.upstream().or(self.first_upstream.as_ref()) {
             None => field("role", &"master"),
             Some(upstream) => self.info_upstream(upstream, &mut field),
         }
@@ -68,7 +68,7 @@ impl Replication {
 
     /// The reply of ROLE.
     pub fn role(&self, reply: &mut Reply<'_>) {
-        match self.upstream() {
+        match self.upstream().or(self.first_upstream.as_ref()) {
             Some(upstream) => {
                 reply.array(5);
                 reply.bulk(b"slave");

@@ -218,6 +218,10 @@ impl Controller {
             replication.tick(now().mono_ms);
             replication.advance_failover(held);
         });
+        if !self.replication_driver.begun {
+            let primary = self.first_primary();
+            self.replication_driver.replication.foretell(primary);
+        }
         self.show_role();
     }
 
@@ -228,14 +232,10 @@ impl Controller {
 
     /// Takes the node's role and its place in the stream, when its data is there and before any client is served.
     pub(crate) fn begin_replication(&mut self, outgoing: &mut Outgoing) {
-        let cluster = self.part.as_ref().map(|part| &part.cluster);
-        let primary = match cluster {
-            Some(cluster) => cluster.primary_address(),
-            None => self.config.replica_of().map(|(host, port)| (String::from_utf8_lossy(host).into_owned(), port)),
-        };
+        let primary = self.first_primary();
         let replica = self.starts_as_replica();
         // A cluster's replica goes on from what it has itself, as one does that was a primary before.
-        let configured = primary.is_some() && cluster.is_none();
+        let configured = primary.is_some() && self.part.is_none();
         self.config.set_primary(primary.clone());
         let part = &mut self.replication_driver;
         part.begun = true;
@@ -250,6 +250,14 @@ impl Controller {
             }
         });
         self.show_role();
+    }
+
+    /// Returns whom this node copies from its start, by its configuration or by what its cluster knows of it.
+    fn first_primary(&self) -> Option<(String, u16)> {
+        match &self.part {
+            Some(part) => part.cluster.primary_address(),
+            None => self.config.replica_of().map(|(host, port)| (String::from_utf8_lossy(host).into_owned(), port)),
+        }
     }
 
     /// Returns whether this node is a replica by its configuration, or by what its cluster knows of it.

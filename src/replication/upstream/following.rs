@@ -7,8 +7,14 @@ use crate::replication::stream_splitter::StreamSplitter;
 use crate::replication::{Action, Replication, SnapshotFacts, TargetOf};
 
 impl Replication {
+    /// Has INFO and ROLE tell of this primary while the node loads its data: redis-sentinel and load balancers go by them.
+    pub fn foretell(&mut self, primary: Option<(String, u16)>) {
+        self.first_upstream = primary.map(|(host, port)| Upstream::new(host, port, self.now));
+    }
+
     /// Copies the node at this address from now on, or nobody.
     pub fn follow(&mut self, primary: Option<(String, u16)>) {
+        self.first_upstream = None;
         let before = self.upstream.take();
         let was_primary = before.is_none();
         self.upstream = match (before, primary) {
