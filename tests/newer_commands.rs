@@ -25,6 +25,10 @@ const WRITES: &str = r#"
     XADD s 3 f v
     XGROUP CREATE s g 0
     XREADGROUP GROUP g me COUNT 2 STREAMS s >
+    XNACK s g FATAL IDS 2 2 3 FORCE
+    GEOADD geo 1 1 in 9 9 out
+    GEOSEARCHSTORE found geo BYPOLYGON 3 0 0 4 0 0 4
+    ZUNIONSTORE counted 2 geo found WEIGHTS 2 3 AGGREGATE COUNT
     XACKDEL s g ACKED IDS 1 1
     XADD s DELREF MAXLEN 1 4 f v
     XDELEX s ACKED IDS 1 4
@@ -60,6 +64,7 @@ fn an_older_replica_and_the_log_have_the_same_data() {
         let digest = client.run("DEBUG DIGEST");
         assert_eq!(follower.run("DEBUG DIGEST"), digest, "the replica, {cores} cores");
         assert_eq!(follower.run("GET counter").strings(), ["5.05"]);
+        assert_eq!(follower.run("ZRANGE counted 0 -1 WITHSCORES").strings(), ["out", "2", "in", "5"]);
         node.signal("KILL");
         node.wait();
         node.restart(&args);
@@ -279,4 +284,50 @@ fn the_text_of_a_script_is_told_for_its_digest() {
         assert_eq!(client.call(&["SCRIPT", "SHOW", &digest]), "$12\r\nreturn 'a\0b'\r\n");
     }
     assert!(client.run("SCRIPT SHOW 0").starts_with(b"-NOSCRIPT "));
+}
+
+#[test]
+fn commandlog_has_large_requests_and_replies_of_every_core_and_kind_of_command() {
+    let node = Node::start(&[
+        "--data-cores",
+        "3",
+        "--commandlog-request-larger-than",
+        "1000",
+        "--commandlog-reply-larger-than",
+        "1000",
+    ]);
+    let long = "x".repeat(1000);
+    for mut client in [node.connect(), node.connect(), node.connect()] {
+        let all = format!(
+            "SET {long} {long};MGET a b;SET a {long};GET a;MGET a b c;KEYS *;EVAL return(redis.call('get','a')) 0;DEL a"
+        );
+        all.split(';').for_each(|line| _ = client.run(line));
+        assert_eq!(client.run("COMMANDLOG LEN large-request").int(), 2);
+        assert_eq!(client.run("COMMANDLOG LEN large-reply").int(), 4);
+        assert!(client.run("COMMANDLOG GET -1 large-reply").contains(":1009\r\n*2\r\n$3\r\nGET\r\n$1\r\na\r\n"));
+        ["large-request", "large-reply"].iter().for_each(|kind| _ = client.run(&format!("COMMANDLOG RESET {kind}")));
+    }
+}
+
+#[test]
+fn hotkeys_and_slot_stats_count_bytes_as_redis_8_8_does() {
+    let node = Node::start_cluster(&["--data-cores", "3", "--cluster-slot-stats-enabled", "yes"]);
+    let mut clients = [node.connect(), node.connect(), node.connect()];
+    assert_eq!(clients[0].run("HOTKEYS GET"), "$-1\r\n");
+    assert_eq!(clients[1].run("HOTKEYS START METRICS 2 CPU NET COUNT 1"), "+OK\r\n");
+    assert!(clients[2].run("HOTKEYS START METRICS 1 CPU").contains("already in progress"));
+    for (client, line) in [(0, "SET a 1"), (1, "GET a"), (2, "GET a"), (0, "GET b"), (1, "HOTKEYS STOP")] {
+        clients[client].run(line);
+    }
+    let client = &mut clients[2];
+    let stats = client.run("CLUSTER SLOT-STATS ORDERBY network-bytes-in LIMIT 1");
+    assert!(
+        stats.contains(":15495") && stats.contains("in\r\n:67\r\n$17\r\nnetwork-bytes-out\r\n:19\r\n"),
+        "{stats:?}"
+    );
+    client.run("GET a");
+    assert!(client.run("HOTKEYS GET").ends_with(b"by-net-bytes\r\n*2\r\n$1\r\na\r\n:86\r\n"));
+    assert!(client.run("TRIMSLOTS RANGES 1 15495 15495").contains("is served by this node"));
+    assert_eq!(client.run("CLUSTER FLUSHSLOT 15495"), "+OK\r\n");
+    assert_eq!(client.run("DBSIZE").int(), 0);
 }

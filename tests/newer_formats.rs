@@ -2,6 +2,7 @@
 
 mod common;
 
+use common::client::encode;
 use common::{Node, eventually};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -40,7 +41,9 @@ fn loads(name: &str, args: &[&str]) -> (Node, TempDir) {
 
 #[test]
 fn snapshots_of_redis_8_and_valkey_9_are_read_with_every_type() {
-    for name in ["redis-8.0-types", "valkey-9.1-types", "valkey-9.1-to-older-types"] {
+    for name in
+        ["redis-8.0-types", "redis-8.8-types", "redis-8.8-released", "valkey-9.1-types", "valkey-9.1-to-older-types"]
+    {
         loads(name, &["--data-cores", "2"]);
     }
 }
@@ -133,4 +136,29 @@ fn loading_refuses_or_skips_keys_of_unknown_types() {
     let (node, _folder) = loads("redis-8.0-vector-set", &["--rdb-skip-unsupported-keys", "yes"]);
     assert_eq!(node.connect().run("DBSIZE").int(), 3);
     eventually("the log counts them", || node.log().contains("1 keys were left out"));
+}
+
+#[test]
+fn arrays_are_refused_by_their_keys_or_skipped() {
+    let folder = folder_with("redis-8.8-array");
+    let (_, log) = Node::refused(&["--dir", folder.path().to_str().expect("a name")]);
+    assert!(log.contains("Key 'row' in DB 0 is an array"), "{log}");
+    loads("redis-8.8-array", &["--rdb-skip-unsupported-keys", "yes"]);
+}
+
+#[test]
+fn commands_are_read_as_redis_8_8_logs_them() {
+    // The second XADD is one that came again.
+    let logged = "xadd t idmp p i 5-0 a b;xadd t idmp p i * a b;xadd t idmpauto p 6-0 a b;xcfgset t idmp-duration 50;\
+        XIDMPRECORD t p i 5-0;arset row 0 x;hset h a b;HPEXPIREAT h 4000000000000 fields 1 a nx;set a 1;TRIMSLOTS RANGES 1 15495 15495";
+    let folder = tempfile::tempdir().expect("a folder");
+    let bytes: Vec<u8> = logged.split(';').flat_map(|line| encode(&line.split(' ').collect::<Vec<_>>())).collect();
+    fs::write(folder.path().join("appendonly.aof"), bytes).expect("a file");
+    let args = ["--dir", folder.path().to_str().expect("a name"), "--appendonly", "yes", "--data-cores", "2"];
+    let (_, log) = Node::refused(&args);
+    assert!(log.contains("Key 'row' is an array"), "{log}");
+    let node = Node::start(&[&args[..], &["--rdb-skip-unsupported-keys", "yes"]].concat());
+    let replies = ["XLEN t", "HPEXPIRETIME h FIELDS 1 a", "DBSIZE"].map(|line| node.connect().run(line).text());
+    assert_eq!(replies, [":2\r\n", "*1\r\n:4000000000000\r\n", ":2\r\n"]);
+    assert!(node.log().contains("1 commands on keys") && !node.log().contains("CRITICAL"), "{}", node.log());
 }

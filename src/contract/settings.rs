@@ -142,6 +142,12 @@ pub struct Settings {
     pub slowlog_log_slower_than: i64,
     /// Entries the slow log keeps.
     pub slowlog_max_len: usize,
+    /// Which requests COMMANDLOG keeps.
+    pub large_requests: LargeCommands,
+    /// Which replies.
+    pub large_replies: LargeCommands,
+    /// Whether the time of commands is counted for each slot, and whether their bytes are.
+    pub slot_stats: [bool; 2],
     /// Milliseconds from which the latency monitor records; 0: off.
     pub latency_monitor_threshold: u64,
     /// Whether LATENCY HISTOGRAM counts.
@@ -226,6 +232,15 @@ impl Settings {
     }
 }
 
+/// What one of COMMANDLOG's logs keeps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LargeCommands {
+    /// From how many bytes on.
+    pub from: usize,
+    /// How many entries.
+    pub max_len: usize,
+}
+
 impl Default for Settings {
     /// The defaults of the config table, which a test holds these to.
     fn default() -> Self {
@@ -262,6 +277,9 @@ impl Default for Settings {
             notify: Class::default(),
             slowlog_log_slower_than: 10_000,
             slowlog_max_len: 128,
+            large_requests: LargeCommands { from: 1 << 20, max_len: 128 },
+            large_replies: LargeCommands { from: 1 << 20, max_len: 128 },
+            slot_stats: [false; 2],
             latency_monitor_threshold: 0,
             latency_tracking: true,
             latency_percentiles: Box::new([50.0, 99.0, 99.9]),

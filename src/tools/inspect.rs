@@ -4,6 +4,7 @@ use crate::base::ids::Db;
 use crate::cluster::nodes_conf::NodesConf;
 use crate::contract::settings::EncodingLimits;
 use crate::contract::topology::NodeFlags;
+use crate::data::command::foreign::Foreign;
 use crate::data::key::KeyHasher;
 use crate::data::plane::registry::Registry;
 use crate::data::rdb::read::{Item, Leniency, Reader, Record};
@@ -190,7 +191,9 @@ fn log_file(path: &Path, registry: &Registry, is_last: bool) -> Finding {
     let (mut unit, mut units) = (Vec::new(), 0);
     let ended = loop {
         unit.clear();
-        match scan.next(&mut unit, |words| registry.find_logged(words).is_some()) {
+        match scan.next(&mut unit, |words| {
+            registry.find_logged(words).is_some() || Foreign::of(words[0]) == Some(Foreign::Producers)
+        }) {
             Ok(true) => units += 1,
             Ok(false) => break Ok(()),
             Err(fault) => break Err(fault),
@@ -205,8 +208,8 @@ fn log_file(path: &Path, registry: &Registry, is_last: bool) -> Finding {
             size - valid
         )),
         Err(Fault::Short | Fault::Unfinished) => Err(format!("it ends in the midst of a command, after byte {valid}")),
-        Err(Fault::Unknown(name)) => Err(format!(
-            "the command '{}' after byte {valid} is not known",
+        Err(Fault::Unknown(name, why)) => Err(format!(
+            "the command '{}' after byte {valid} is not known{why}",
             String::from_utf8_lossy(&name).escape_debug()
         )),
         Err(Fault::Format) => Err(format!("what follows byte {valid} is no command")),

@@ -9,6 +9,7 @@ use crate::base::number::parse_i64;
 use crate::contract::settings::Settings;
 use crate::data::store::{Store, Stretch};
 use crate::resp::{Error, Proto, Reply};
+use crate::slot::Slot;
 
 /// The most keys one SCAN step looks at, whatever COUNT says, so that no client can stall a core with it.
 pub const MAX_SCAN_COUNT: usize = 1 << 16;
@@ -127,6 +128,12 @@ pub fn parse_cursor(text: &[u8]) -> Result<u64, Error> {
     let digit = |value: u64, digit: &u8| value.checked_mul(10)?.checked_add(u64::from(digit - b'0'));
     let value = digits.iter().try_fold(0, digit).ok_or_else(invalid)?;
     Ok(if negative { value.wrapping_neg() } else { value })
+}
+
+/// Reads the number of a slot.
+pub fn parse_slot(text: &[u8]) -> Result<Slot, Error> {
+    let number = parse_i64(text).and_then(|number| u16::try_from(number).ok());
+    number.and_then(Slot::new).ok_or_else(|| Error::new("ERR Invalid or out of range slot"))
 }
 
 /// One step of SCAN over this store's slots from `cursor` on, before the slot `end`: the cursor to go on with and the keys found on the way.

@@ -4,9 +4,11 @@
 pub mod spec;
 
 pub mod bitmap;
+pub mod foreign;
 pub mod generic;
 pub mod geo;
 pub mod hash;
+pub mod hotkeys;
 pub mod hyperloglog;
 pub mod list;
 pub mod memory;

@@ -56,3 +56,15 @@ pub fn scan<C: Collection>(
     exec.reply.raw(&found);
     Ok(())
 }
+
+/// Returns such a command without an option of one word.
+pub fn without<'a>(args: &[&'a [u8]], option: &[u8]) -> Vec<&'a [u8]> {
+    let (mut words, mut rest) = (args[..3].to_vec(), &args[3..]);
+    // All other options have a value.
+    while let [word, ..] = rest {
+        let taken = if word.eq_ignore_ascii_case(option) { 0 } else { rest.len().min(2) };
+        words.extend(&rest[..taken]);
+        rest = &rest[taken.max(1)..];
+    }
+    words
+}

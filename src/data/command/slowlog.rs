@@ -1,4 +1,5 @@
-//! SLOWLOG: the latest commands that took longer than `slowlog-log-slower-than`.
+//! SLOWLOG: the latest commands that took longer than `slowlog-log-slower-than`. COMMANDLOG: the same, and those with large
+//! requests or replies.
 //!
 //! Each core keeps its own log; whoever is asked merges them. The cores number their entries from one sequence, so that
 //! the numbers tell their order, too.
@@ -24,8 +25,8 @@ pub struct Entry {
     pub id: u64,
     /// When it was logged, Unix milliseconds.
     pub at: u64,
-    /// How long it took.
-    pub microseconds: u64,
+    /// How many microseconds it took, or bytes.
+    pub amount: u64,
     /// The command, shortened.
     pub args: Box<[Box<[u8]>]>,
     /// The client's address.
@@ -51,18 +52,11 @@ impl SlowLog {
         u64::try_from(settings.slowlog_log_slower_than).is_ok_and(|threshold| microseconds >= threshold)
     }
 
-    /// Logs a command of the client at `peer`, and forgets the oldest entries beyond `slowlog-max-len`.
-    pub fn record(
-        &mut self,
-        args: &[&[u8]],
-        microseconds: u64,
-        (peer, name): (&str, &[u8]),
-        now: u64,
-        settings: &Settings,
-    ) {
+    /// Logs a command of the client at `peer`, and forgets the oldest entries beyond `most`.
+    pub fn record(&mut self, args: &[&[u8]], amount: u64, (peer, name): (&str, &[u8]), now: u64, most: usize) {
         let (args, id) = (shorten(args), self.numbers.take());
-        self.newest_first.push_front(Entry { id, at: now, microseconds, args, peer: peer.into(), name: name.into() });
-        self.newest_first.truncate(settings.slowlog_max_len);
+        self.newest_first.push_front(Entry { id, at: now, amount, args, peer: peer.into(), name: name.into() });
+        self.newest_first.truncate(most);
     }
 
     /// The newest `limit` entries, newest first.
@@ -93,11 +87,11 @@ fn shorten_arg(arg: &[u8]) -> Box<[u8]> {
     [&arg[..MAX_ARG_BYTES], rest.as_bytes()].concat().into()
 }
 
-/// The logs of all cores as one, newest first, no longer than `slowlog-max-len`.
-pub fn merge(logs: impl IntoIterator<Item = Vec<Entry>>, settings: &Settings) -> Vec<Entry> {
+/// The logs of all cores as one, newest first, no longer than `most`.
+pub fn merge(logs: impl IntoIterator<Item = Vec<Entry>>, most: usize) -> Vec<Entry> {
     let mut merged: Vec<Entry> = logs.into_iter().flatten().collect();
     merged.sort_by_key(|entry| std::cmp::Reverse(entry.id));
-    merged.truncate(settings.slowlog_max_len);
+    merged.truncate(most);
     merged
 }
 
@@ -122,7 +116,7 @@ pub fn write(entries: &[Entry], reply: &mut Reply<'_>) {
         reply.array(6);
         reply.int(entry.id as i64);
         reply.int((entry.at / 1000) as i64);
-        reply.int(entry.microseconds as i64);
+        reply.int(entry.amount as i64);
         reply.array(entry.args.len());
         entry.args.iter().for_each(|arg| reply.bulk(arg));
         reply.bulk(entry.peer.as_bytes());
@@ -135,12 +129,35 @@ pub fn write_help(reply: &mut Reply<'_>) {
     help::write(reply, "SLOWLOG", HELP);
 }
 
-/// Reads which of its logs COMMANDLOG is asked for, and returns whether it is that of slow commands.
-pub fn is_of_slow_commands(kind: &[u8]) -> Result<bool, Error> {
-    match kind.to_ascii_lowercase().as_slice() {
-        b"slow" => Ok(true),
-        b"large-request" | b"large-reply" => Ok(false),
-        _ => Err(Error::new("ERR type should be one of the following: slow, large-request, large-reply")),
+/// One of the logs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// Of slow commands.
+    Slow,
+    /// Of large requests.
+    LargeRequest,
+    /// Of large replies.
+    LargeReply,
+}
+
+impl Kind {
+    /// Reads which of them COMMANDLOG is asked for.
+    pub fn parse(word: &[u8]) -> Result<Kind, Error> {
+        match word.to_ascii_lowercase().as_slice() {
+            b"slow" => Ok(Kind::Slow),
+            b"large-request" => Ok(Kind::LargeRequest),
+            b"large-reply" => Ok(Kind::LargeReply),
+            _ => Err(Error::new("ERR type should be one of the following: slow, large-request, large-reply")),
+        }
+    }
+
+    /// Returns how many entries it keeps.
+    pub fn max_len(self, settings: &Settings) -> usize {
+        match self {
+            Kind::Slow => settings.slowlog_max_len,
+            Kind::LargeRequest => settings.large_requests.max_len,
+            Kind::LargeReply => settings.large_replies.max_len,
+        }
     }
 }
 
@@ -151,8 +168,8 @@ pub fn write_commandlog_help(reply: &mut Reply<'_>) {
 
 const COMMANDLOG_HELP: &[&str] = &[
     "GET <count> <type>",
-    "    Return the newest <count> entries of a log (-1 means all). Only that of type SLOW has any.",
-    "    Entries are those of SLOWLOG GET.",
+    "    Return the newest <count> entries of a log (-1 means all). Types: SLOW, LARGE-REQUEST, LARGE-REPLY.",
+    "    Entries are those of SLOWLOG GET; large ones have bytes in the place of microseconds.",
     "LEN <type>",
     "    Return the length of a log.",
     "RESET <type>",
@@ -178,10 +195,6 @@ mod tests {
 
     const CLIENT: (&str, &[u8]) = ("127.0.0.1:5", b"me");
 
-    fn settings(max_len: usize) -> Settings {
-        Settings { slowlog_max_len: max_len, ..Settings::default() }
-    }
-
     fn ids(entries: &[Entry]) -> Vec<u64> {
         entries.iter().map(|entry| entry.id).collect()
     }
@@ -198,9 +211,9 @@ mod tests {
     #[test]
     fn the_oldest_entries_go_when_the_log_is_full() {
         let mut log = SlowLog::new(Sequence::default());
-        (0..5).for_each(|time| log.record(&[b"GET"], 1, CLIENT, time, &settings(3)));
+        (0..5).for_each(|time| log.record(&[b"GET"], 1, CLIENT, time, 3));
         assert_eq!(ids(&log.entries(9).cloned().collect::<Vec<_>>()), [4, 3, 2]);
-        log.record(&[b"GET"], 1, CLIENT, 9, &settings(0));
+        log.record(&[b"GET"], 1, CLIENT, 9, 0);
         assert_eq!(log.entries(9).count(), 0);
     }
 
@@ -219,11 +232,11 @@ mod tests {
         let numbers = Sequence::default();
         let mut logs = [SlowLog::new(numbers.clone()), SlowLog::new(numbers)];
         for (core, time) in [(0, 10), (1, 20), (1, 20), (0, 20)] {
-            logs[core].record(&[b"GET"], 1, CLIENT, time, &settings(9));
+            logs[core].record(&[b"GET"], 1, CLIENT, time, 9);
         }
         let parts = || logs.iter().map(|log| log.entries(9).cloned().collect());
-        assert_eq!(ids(&merge(parts(), &settings(9))), [3, 2, 1, 0]);
-        assert_eq!(ids(&merge(parts(), &settings(2))), [3, 2]);
+        assert_eq!(ids(&merge(parts(), 9)), [3, 2, 1, 0]);
+        assert_eq!(ids(&merge(parts(), 2)), [3, 2]);
     }
 
     #[test]
@@ -242,9 +255,9 @@ mod tests {
     #[test]
     fn an_entry_is_written_as_six_fields() {
         let mut log = SlowLog::new(Sequence::default());
-        log.record(&[b"GET", b"k"], 7, CLIENT, 1_700_000_000_999, &settings(9));
+        log.record(&[b"GET", b"k"], 7, CLIENT, 1_700_000_000_999, 9);
         let mut out = Vec::new();
-        write(&merge([log.entries(10).cloned().collect()], &settings(9)), &mut Reply::new(&mut out, Proto::Resp2));
+        write(&merge([log.entries(10).cloned().collect()], 9), &mut Reply::new(&mut out, Proto::Resp2));
         let expected = "*1 *6 :0 :1700000000 :7 *2 $3 GET $1 k $11 127.0.0.1:5 $2 me ";
         assert_eq!(String::from_utf8(out).unwrap().replace("\r\n", " "), expected);
     }

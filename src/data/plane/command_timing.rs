@@ -2,7 +2,7 @@
 
 use crate::base::ids::ClientSlot;
 use crate::data::command::redact::redacted;
-use crate::data::command::slowlog::SlowLog;
+use crate::data::command::slowlog::{Kind, SlowLog};
 use crate::data::command::spec::flag;
 use crate::data::plane::Plane;
 use crate::data::plane::client::CommandTimer;
@@ -47,19 +47,23 @@ impl Plane {
     /// A command of client `at` begins to wait for others. One that waits for a command of its own (EXEC) does not: that
     /// one has the clock.
     pub(crate) fn start_timer(&mut self, at: ClientSlot, request: &Request<'_>) {
-        let logs = self.settings.slowlog_log_slower_than >= 0 || self.settings.latency_monitor_threshold > 0;
         let session = &mut self.clients[at].session;
         if let Some(command) = request.command
             && session.activity.timer.is_none()
         {
             request.outcome.set(Outcome::Later);
-            let args = request.args.iter().filter(|_| logs).map(|arg| arg.to_vec()).collect();
+            let args = request.args.iter().map(|arg| arg.to_vec()).collect();
             session.activity.timer = Some(Box::new(CommandTimer { command, args, began_ns: self.now.mono_ns }));
         }
     }
 
     /// It is done.
     pub(crate) fn stop_timer(&mut self, at: ClientSlot) {
+        self.stop_timer_after_reply(at, 0);
+    }
+
+    /// The same, where its reply may be large.
+    pub(crate) fn stop_timer_after_reply(&mut self, at: ClientSlot, bytes: usize) {
         let reference = self.clients.at(at).map(|client| client.reference);
         let Some(client) = reference.and_then(|client| self.clients.get_mut(client)) else { return };
         let Some(CommandTimer { command, args, began_ns }) = client.session.activity.timer.take().map(|timer| *timer)
@@ -69,10 +73,9 @@ impl Plane {
         let elapsed = (self.options.clock)().saturating_sub(began_ns);
         self.stats.counters.commands += 1;
         self.stats.commands.called(command.id(), 1, elapsed, false, self.settings.latency_tracking);
-        if !args.is_empty() {
-            let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-            self.note_slowness(at, command, &args, elapsed / 1000);
-        }
+        let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+        self.note_slowness(at, command, &args, elapsed / 1000);
+        self.log_if_large(at, command, &args, bytes);
     }
 
     /// Returns whether a command that took so long is worth a note.
@@ -86,11 +89,24 @@ impl Plane {
         let event = if command.spec.is(flag::FAST) { "fast-command" } else { "command" };
         let (now, threshold) = (self.now.unix_ms, self.settings.latency_monitor_threshold);
         self.stats.latency.record(event, microseconds / 1000, threshold, now);
-        let logged = SlowLog::is_slow(microseconds, &self.settings) && !command.spec.is(flag::SKIP_SLOWLOG);
-        if let (true, Some(client)) = (logged, self.clients.at(at)) {
+        if SlowLog::is_slow(microseconds, &self.settings) {
+            self.log_command(Kind::Slow, at, command, args, microseconds);
+        }
+    }
+
+    /// Adds a command of client `at` to one of the logs, without its secrets.
+    #[cold]
+    pub(crate) fn log_command(&mut self, kind: Kind, at: ClientSlot, command: &Command, args: &[&[u8]], amount: u64) {
+        if let Some(client) = self.clients.at(at).filter(|_| !command.spec.is(flag::SKIP_SLOWLOG)) {
             let peer = (client.session.ends.addr.as_str(), client.session.name.as_slice());
-            let shown = redacted(command.spec, args);
-            self.stats.slowlog.record(shown.as_deref().unwrap_or(args), microseconds, peer, now, &self.settings);
+            let (shown, most) = (redacted(command.spec, args), kind.max_len(&self.settings));
+            self.stats.logs[kind as usize].record(
+                shown.as_deref().unwrap_or(args),
+                amount,
+                peer,
+                self.now.unix_ms,
+                most,
+            );
         }
     }
 }

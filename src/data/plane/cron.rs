@@ -113,6 +113,7 @@ impl Plane {
             self.release_held(bump);
         }
         self.apply_after_pause();
+        self.refresh_profile();
         if !self.stats.sampler.samples.is_empty() {
             let samples = std::mem::take(&mut self.stats.sampler.samples);
             self.send(self.bus(), Message::Tell(Notice::Load(samples)));

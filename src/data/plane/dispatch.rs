@@ -210,14 +210,21 @@ impl Plane {
         self.reply(at).position()
     }
 
+    /// Returns how many bytes a client gets in this turn so far, if it is still there.
+    fn replied_to(&self, at: ClientSlot) -> usize {
+        self.clients.at(at).map_or(0, |client| self.output.replies.bytes_of(client))
+    }
+
     pub(super) fn session(&mut self, at: ClientSlot, request: &Request<'_>, handler: SessionHandler) -> Flow {
-        let before = self.out_position(at);
+        let (before, had) = (self.out_position(at), self.replied_to(at));
         request.outcome.set(Outcome::Done);
         self.clients[at].session.activity.executing = request.command;
         match handler(self, at, request) {
             Ok(flow) => {
                 if flow == Flow::Wait {
                     self.start_timer(at, request);
+                } else if let (Flow::Done, Some(command)) = (flow, request.command) {
+                    self.log_if_large(at, command, request.args, self.replied_to(at).saturating_sub(had));
                 }
                 self.serve_ready(request.bump);
                 flow
@@ -233,11 +240,11 @@ impl Plane {
 
     /// Goes on with a session command that waited; `next` writes its reply.
     pub(super) fn resume(&mut self, at: ClientSlot, next: impl FnOnce(&mut Plane) -> Result<Flow, Error>) -> Flow {
-        let before = self.out_position(at);
+        let (before, had) = (self.out_position(at), self.replied_to(at));
         match next(self) {
             Ok(flow) => {
                 if flow != Flow::Wait {
-                    self.stop_timer(at);
+                    self.stop_timer_after_reply(at, self.replied_to(at).saturating_sub(had));
                 }
                 flow
             }
@@ -331,9 +338,14 @@ impl Plane {
             hasher: self.options.hasher,
         };
         let call = Call { db, now, proto, key, bump, may_block, woken: None };
+        let start = out.len();
         if let Err(error) = surroundings.run(handler, request.args, call, out) {
             request.outcome.set(Outcome::Failed);
             self.stats.errors.replied(error.to_string().as_bytes());
+        }
+        let replied = out.len() - start;
+        if replied >= self.stats.profile.notable_reply {
+            self.note_reply(at, request, self.now.mono_ns, replied);
         }
         let origin = Origin { core: self.options.core, client: self.clients[at].reference };
         self.propagate_effects(db, request.args, Some(origin));

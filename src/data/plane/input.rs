@@ -146,7 +146,12 @@ impl Plane {
         let result = loop {
             self.parse_batch(at, input, &mut used, state, &mut spans, &mut batch);
             let requests = self.resolve_batch(at, input, &batch, &spans, bump);
-            let flow = match self.dispatch_batch(at, requests, &batch, input, &mut used) {
+            let flow = self.dispatch_batch(at, requests, &batch, input, &mut used);
+            if used >= self.settings.large_requests.from {
+                let executed = batch.ends[..batch.count].partition_point(|(end, _)| *end <= used);
+                self.log_large_requests(at, &requests[..executed]);
+            }
+            let flow = match flow {
                 Continue(()) => self.end_batch(at, &mut batch, input, &mut used, bump),
                 Break(end) => {
                     // What was parsed ahead is parsed again.

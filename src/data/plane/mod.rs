@@ -28,6 +28,7 @@ pub mod input;
 pub mod memory_limit;
 pub mod message;
 pub mod output;
+mod profile;
 pub mod push;
 pub mod reassign;
 pub mod registry;
@@ -198,12 +199,13 @@ impl Plane {
             pauses: Pauses::default(),
             push: Push::new(options.cores),
             memory: MemoryLimits::new(&options.common, options.core, options.cores),
-            stats: Stats::new(registry.len(), &settings, options.common.slow_commands.clone()),
+            stats: Stats::new(registry.len(), options.common.log_numbers.clone()),
             cron: cron::Cron::default(),
             settings,
             topology,
             options,
         };
+        plane.refresh_profile();
         plane.refresh();
         plane
     }

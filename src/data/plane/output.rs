@@ -93,6 +93,12 @@ impl Out {
         self.open = Some(client.segment);
     }
 
+    /// Returns how many bytes a client has of these replies.
+    pub fn bytes_of(&self, client: &Client) -> usize {
+        let end = |segment: &Segment| if self.open == Some(client.segment) { self.bytes.len() } else { segment.end };
+        self.segments.get(client.segment as usize).map_or(0, |segment| end(segment).saturating_sub(segment.start))
+    }
+
     /// Fixes the end of the segment being written.
     pub fn close(&mut self) {
         if let Some(open) = self.open.take() {

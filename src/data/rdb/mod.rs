@@ -87,6 +87,9 @@ mod kind {
     pub const HASH_EXPIRING: u8 = 24;
     pub const HASH_LISTPACK_EXPIRING: u8 = 25;
     pub const STREAM_4: u8 = 26;
+    /// These two as redis-server 8.8.0 writes them.
+    pub const STREAM_5: u8 = 27;
+    pub const ARRAY: u8 = 28;
     pub const VALKEY_HASH_2: u8 = 22 | OF_VALKEY;
 
     /// Valkey's own numbers, which mean something else to Redis, have this bit here.
@@ -116,6 +119,9 @@ pub(crate) fn shown(key: &[u8]) -> String {
     String::from_utf8_lossy(&key[..key.len().min(LONGEST)]).escape_debug().collect()
 }
 
+/// How the refusal of a key ends whose type is not here.
+pub const NOT_HERE: &str = "which coreslot does not have; 'rdb-skip-unsupported-keys yes' leaves such keys out";
+
 /// Why bytes are not what they should be.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -134,10 +140,7 @@ pub enum Error {
         got: u64,
     },
     /// A key that can't be held here.
-    #[error(
-        "Key '{}' in DB {db} is {what}, which coreslot does not have; 'rdb-skip-unsupported-keys yes' leaves such keys out",
-        shown(key)
-    )]
+    #[error("Key '{}' in DB {db} is {what}, {NOT_HERE}", shown(key))]
     Unsupported {
         /// The database.
         db: Db,

@@ -306,6 +306,7 @@ impl Reader {
 fn unsupported(kind: u8, input: &mut Input<'_>) -> Result<Option<String>, Fault> {
     let start = input.position();
     Ok(match kind {
+        kind::ARRAY => Some("an array".into()),
         kind::MODULE | kind::MODULE_2 => {
             let module = module_name(input.length()?);
             input.rewind(start);

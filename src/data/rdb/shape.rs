@@ -20,9 +20,13 @@ pub enum Part {
     Each(&'static [Part]),
     /// What a module wrote: parts with a mark before each, up to the mark 0.
     Marked,
+    /// An array: how many elements, perhaps where the next is inserted, then each with its index.
+    Array,
+    /// An element of an array: a mark, then a text or a number.
+    Element,
 }
 
-use Part::{Bytes, Each, Float, Lengths, Marked, Text};
+use Part::{Array, Bytes, Each, Element, Float, Lengths, Marked, Text};
 
 /// An id of a stream as it is in memory, and a time.
 const ID: Part = Bytes(16);
@@ -36,6 +40,8 @@ const GIVEN: Part = Each(&[ID, TIME, Lengths(1)]);
 const CONSUMERS: Part = Each(&[Text, TIME, Each(&[ID])]);
 const CONSUMERS_3: Part = Each(&[Text, TIME, TIME, Each(&[ID])]);
 const GROUPS_3: Part = Each(&[Text, Lengths(3), GIVEN, CONSUMERS_3]);
+/// Since Redis 8.8 also what was given back.
+const GROUPS_5: Part = Each(&[Text, Lengths(3), GIVEN, CONSUMERS_3, Each(&[ID])]);
 /// What producers sent last, by which a stream of Redis 8.6 knows entries that come again.
 const PRODUCERS: Part = Each(&[Text, Each(&[Text, Lengths(2)])]);
 
@@ -60,6 +66,8 @@ pub fn of(kind: u8) -> Option<&'static [Part]> {
         kind::STREAM_2 => &[NODES, Lengths(8), Each(&[Text, Lengths(3), GIVEN, CONSUMERS])],
         kind::STREAM_3 => &[NODES, Lengths(8), GROUPS_3],
         kind::STREAM_4 => &[NODES, Lengths(8), GROUPS_3, Lengths(2), PRODUCERS, Lengths(2)],
+        kind::STREAM_5 => &[NODES, Lengths(8), GROUPS_5, Lengths(2), PRODUCERS, Lengths(2)],
+        kind::ARRAY => &[Array],
         kind::MODULE_2 => &[Lengths(1), Marked],
         _ => return None,
     })
@@ -126,6 +134,18 @@ impl Passage {
                     self.rows.push(Row { parts, next: 0, left });
                 }
             }
+            Array => {
+                let left = input.length()?;
+                if input.length()? != 0 {
+                    input.length()?;
+                }
+                self.rows.extend((left > 0).then_some(Row { parts: &[Lengths(1), Element], next: 0, left }));
+            }
+            Element => match input.length()? {
+                0 | 3 => self.bytes = input.text_length()?,
+                1 | 2 => self.bytes = 8,
+                _ => return Err(Error::Corrupt("an element of an array with an unknown mark").into()),
+            },
             Marked => {
                 let parts: &[Part] = match input.length()? {
                     0 => return Ok(()),

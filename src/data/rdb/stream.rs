@@ -174,6 +174,11 @@ enum State {
         consumer: ConsumerNumber,
         left: u64,
     },
+    /// What consumers have given back (XNACK).
+    Released {
+        groups: u64,
+        left: u64,
+    },
     /// What producers have sent, by which Redis 8.6 knows entries that come again. Nothing of it is kept.
     Producers(u64),
     Sent {
@@ -209,7 +214,7 @@ impl Builder {
                 self.nodes.push((key, node.ok_or(Error::Corrupt("Stream listpack integrity check failed."))?));
                 State::Nodes(left - 1)
             }
-            State::Groups(0) if self.kind == kind::STREAM_4 => {
+            State::Groups(0) if self.kind >= kind::STREAM_4 => {
                 // For how long entries are known, and how many.
                 _ = (input.length()?, input.length()?);
                 State::Producers(input.length()?)
@@ -240,6 +245,13 @@ impl Builder {
                 State::Pending { groups, left: left - 1 }
             }
             State::Consumers { groups, left: 0 } => {
+                State::Released { groups, left: if self.kind == kind::STREAM_5 { input.length()? } else { 0 } }
+            }
+            State::Released { groups, left: left @ 1.. } => {
+                self.give(Id::from_bytes(input.array()?), None)?;
+                State::Released { groups, left: left - 1 }
+            }
+            State::Released { groups, left: 0 } => {
                 if !self.unclaimed.is_empty() {
                     return Err(Error::Corrupt("Stream CG PEL entry without consumer").into());
                 }
@@ -249,23 +261,29 @@ impl Builder {
             State::Consumers { groups, left } => self.consumer(input, groups, left - 1)?,
             State::Claims { groups, consumers, left: 0, .. } => State::Consumers { groups, left: consumers },
             State::Claims { groups, consumers, consumer, left } => {
-                let id = Id::from_bytes(input.array()?);
-                let Some((delivered, count)) = self.unclaimed.remove(&id) else {
-                    let taken = self.group.as_ref().is_some_and(|(_, group)| group.pending().contains_key(&id));
-                    return Err(Error::Corrupt(if taken {
-                        "Stream consumer PEL entry already has a consumer assigned"
-                    } else {
-                        "Consumer entry not found in group PEL"
-                    })
-                    .into());
-                };
-                if let Some((_, group)) = &mut self.group {
-                    group.give(id, Pending { consumer, delivered, count });
-                }
+                self.give(Id::from_bytes(input.array()?), Some(consumer))?;
                 State::Claims { groups, consumers, consumer, left: left - 1 }
             }
         };
         Ok(None)
+    }
+
+    /// Gives a pending entry to its consumer, or to nobody.
+    fn give(&mut self, id: Id, consumer: Option<ConsumerNumber>) -> Result<(), Fault> {
+        let Some((delivered, count)) = self.unclaimed.remove(&id) else {
+            let taken = self.group.as_ref().is_some_and(|(_, group)| group.pending().contains_key(&id));
+            return Err(Error::Corrupt(if taken {
+                "Stream consumer PEL entry already has a consumer assigned"
+            } else {
+                "Consumer entry not found in group PEL"
+            })
+            .into());
+        };
+        if let Some((_, group)) = &mut self.group {
+            let consumer = consumer.unwrap_or_else(|| group.nobody());
+            group.give(id, Pending { consumer, delivered, count });
+        }
+        Ok(())
     }
 
     /// Returns what is told of the stream as a whole.

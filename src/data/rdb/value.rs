@@ -55,10 +55,13 @@ impl Builder {
             kind::HASH_ZIPMAP | kind::LIST_ZIPLIST | kind::SET_INTSET => Object::string(Vec::new()),
             kind::ZSET_ZIPLIST | kind::HASH_ZIPLIST => Object::string(Vec::new()),
             kind::HASH_LISTPACK | kind::ZSET_LISTPACK | kind::SET_LISTPACK => Object::string(Vec::new()),
-            kind::STREAM | kind::STREAM_2 | kind::STREAM_3 | kind::STREAM_4 => Object::string(Vec::new()),
+            kind::STREAM | kind::STREAM_2 | kind::STREAM_3 | kind::STREAM_4 | kind::STREAM_5 => {
+                Object::string(Vec::new())
+            }
             _ => return Err(Error::Corrupt("Unknown RDB encoding type")),
         };
-        let is_stream = matches!(kind, kind::STREAM | kind::STREAM_2 | kind::STREAM_3 | kind::STREAM_4);
+        let is_stream =
+            matches!(kind, kind::STREAM | kind::STREAM_2 | kind::STREAM_3 | kind::STREAM_4 | kind::STREAM_5);
         let stream = is_stream.then(|| Box::new(stream::Builder::new(kind)));
         Ok(Builder { kind, left: None, start: 0, object, stream })
     }

@@ -35,7 +35,7 @@ impl Store {
     }
 
     /// Returns whether the keys of a slot are hidden.
-    pub(super) fn is_hidden(&self, slot: usize) -> bool {
+    pub fn is_hidden(&self, slot: usize) -> bool {
         let slot = Slot::new(slot as u16);
         self.hidden.as_ref().zip(slot).is_some_and(|(hidden, slot)| hidden.slots.has(slot))
     }

@@ -8,11 +8,13 @@ use super::scan::{Fault, Scan};
 use crate::base::ids::Db;
 use crate::contract::settings::Settings;
 use crate::cores::wake::Waker;
+use crate::data::command::foreign::Foreign;
 use crate::data::load::{Loaded, Loader, Plan};
 use crate::data::plane::registry::Registry;
 use crate::data::rdb::write;
 use crate::node::snapshot_file::load_from;
 use crate::replication::stream_splitter::{StreamSplitter, Target, Window};
+use std::cell::Cell;
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::sync::Arc;
@@ -172,9 +174,9 @@ impl LogFile<'_> {
         let (Err(fault), valid) = (ended, scan.valid()) else { return Ok(false) };
         match fault {
             Fault::Unreadable(error) => return Err(unreadable(error)),
-            Fault::Unknown(command) => {
+            Fault::Unknown(command, why) => {
                 let command = String::from_utf8_lossy(&command).into_owned();
-                return Err(format!("Unknown command '{command}' reading the append only file {name}"));
+                return Err(format!("Unknown command '{command}' reading the append only file {name}{why}"));
             }
             Fault::Format => {
                 return Err(format!(
@@ -228,7 +230,13 @@ impl LogFile<'_> {
 
     fn commands(&mut self, scan: &mut Scan<BufReader<File>>) -> Result<(), Fault> {
         let (registry, target) = (self.request.registry, &self.request.target);
-        let knows = |words: &[&[u8]]| registry.find_logged(words).is_some();
+        let (skips, passed) = (self.request.settings.rdb_skip_unsupported_keys, Cell::new(0));
+        let passes = |foreign: Foreign| {
+            passed.set(passed.get() + u64::from(skips && foreign != Foreign::Producers));
+            foreign.is_passed(skips)
+        };
+        let knows =
+            |words: &[&[u8]]| registry.find_logged(words).is_some() || Foreign::of(words[0]).is_some_and(passes);
         let (mut splitter, mut bytes) = (StreamSplitter::new(Db(0)), Vec::new());
         loop {
             let more = scan.next(&mut bytes, knows);
@@ -246,6 +254,9 @@ impl LogFile<'_> {
                 }
                 self.tell.event(Event::Progress(self.before + scan.valid()));
                 if over {
+                    if passed.get() > 0 {
+                        log::warn!("{} commands on keys of unsupported types were left out", passed.get());
+                    }
                     return more.map(drop);
                 }
             }

@@ -3,6 +3,7 @@
 //! A transaction is one unit: of one that lacks its EXEC nothing counts. What is not a file of commands is a [`Fault`],
 //! never a guess.
 
+use crate::data::command::foreign;
 use std::io::{self, BufRead, Read};
 
 /// The longest line. Source: Redis 7.0 `AOF_ANNOTATION_LINE_MAX_LEN`.
@@ -20,7 +21,7 @@ pub enum Fault {
     /// These are no commands.
     Format,
     /// There is no such command.
-    Unknown(Vec<u8>),
+    Unknown(Vec<u8>, String),
     /// It can't be read.
     Unreadable(io::Error),
 }
@@ -111,7 +112,7 @@ impl<R: BufRead> Scan<R> {
         let words = words.map(|(start, end)| &unit[start..end]);
         let words = &words[..words.len().min(count as usize)];
         if !knows(words) {
-            return Err(Fault::Unknown(words[0].to_vec()));
+            return Err(Fault::Unknown(words[0].to_vec(), foreign::explain(words)));
         }
         Ok(Some(match words[0].to_ascii_lowercase().as_slice() {
             b"multi" => Word::Multi,
@@ -188,7 +189,7 @@ mod tests {
         assert!(units.len() == 1 && valid == whole.len() as u64 && matches!(fault, Some(Fault::Short)));
         assert!(matches!(scan(&(whole.clone() + "!!!\r\n")).2, Some(Fault::Format)));
         assert!(matches!(scan("*1\r\n*1\r\n").2, Some(Fault::Format)));
-        assert!(matches!(scan(&encode("BAD 1")).2, Some(Fault::Unknown(name)) if name == b"BAD"));
+        assert!(matches!(scan(&encode("BAD 1")).2, Some(Fault::Unknown(name, _)) if name == b"BAD"));
     }
 
     proptest! {

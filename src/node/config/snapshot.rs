@@ -4,7 +4,7 @@ use super::Config;
 use super::value::Value;
 use crate::base::notify::Class;
 use crate::cluster::options::EndpointType;
-use crate::contract::settings::{EncodingLimits, EvictionPolicy, Fsync, OutputLimit, Settings};
+use crate::contract::settings::{EncodingLimits, EvictionPolicy, Fsync, LargeCommands, OutputLimit, Settings};
 
 impl Config {
     /// The settings for the data cores as of now.
@@ -43,6 +43,9 @@ impl Config {
             notify: self.notify(),
             slowlog_log_slower_than: self.number("slowlog-log-slower-than"),
             slowlog_max_len: self.number("slowlog-max-len"),
+            large_requests: self.large_commands("commandlog-request-larger-than", "commandlog-large-request-max-len"),
+            large_replies: self.large_commands("commandlog-reply-larger-than", "commandlog-large-reply-max-len"),
+            slot_stats: ["cpu", "net"].map(|metric| self.counts_by_slot(metric)),
             latency_monitor_threshold: self.number("latency-monitor-threshold"),
             latency_tracking: self.flag("latency-tracking"),
             latency_percentiles: self.latency_percentiles(),
@@ -73,6 +76,18 @@ impl Config {
             cluster_allow_reads_when_down: self.flag("cluster-allow-reads-when-down"),
             cluster_allow_pubsubshard_when_down: self.flag("cluster-allow-pubsubshard-when-down"),
         }
+    }
+
+    fn large_commands(&self, from: &str, max_len: &str) -> LargeCommands {
+        LargeCommands {
+            from: usize::try_from(self.number::<i64>(from)).unwrap_or(usize::MAX),
+            max_len: self.number(max_len),
+        }
+    }
+
+    fn counts_by_slot(&self, metric: &str) -> bool {
+        self.flag("cluster-enabled")
+            && self.words("cluster-slot-stats-enabled").iter().any(|word| ["yes", metric].contains(word))
     }
 
     /// The version that snapshots are written for; 0: the first one that can hold the data.

@@ -6,6 +6,7 @@
 
 pub mod cell;
 pub mod point;
+mod polygon;
 pub mod search;
 pub mod shape;
 

@@ -1,12 +1,13 @@
 //! Points around a place: GEOSEARCH, GEOSEARCHSTORE, and their older names GEORADIUS and GEORADIUSBYMEMBER.
 
 use super::cell::Cell;
+use super::polygon::Polygon;
 use super::shape::Shape;
 use super::{Point, unit, write_distance, write_point};
 use crate::base::double;
 use crate::base::number::parse_i64;
 use crate::data::command::collection::{missed, read};
-use crate::data::command::zset::{current, store_result};
+use crate::data::command::zset::{current, replicate_result, store_result};
 use crate::data::exec::Exec;
 use crate::data::types::listpack::Entry;
 use crate::data::types::zset::{Cut, Zset};
@@ -33,7 +34,7 @@ pub fn georadiusbymember_ro(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), E
 }
 
 /// `GEOSEARCH key FROMMEMBER member | FROMLONLAT longitude latitude BYRADIUS radius unit | BYBOX width height unit
-/// [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]`
+/// [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]`, or with `BYPOLYGON count longitude latitude ...`
 pub fn geosearch(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     search(exec, args, Form::Search { stores: false })
 }
@@ -57,6 +58,8 @@ struct Asked<'a> {
     from_member: bool,
     from_place: bool,
     shape: Option<Shape>,
+    /// What of the shape counts, if not all.
+    polygon: Option<Polygon>,
     /// Meters of the unit distances are told in.
     unit: f64,
     descending: Option<bool>,
@@ -106,6 +109,9 @@ fn search(exec: &mut Exec<'_>, args: &[&[u8]], form: Form) -> Result<(), Error> 
     exec.reply.int(count as i64);
     let destination = exec.key(destination);
     let event = if is_search_store { "geosearchstore" } else { "georadiusstore" };
+    if asked.polygon.is_some() {
+        replicate_result(exec, &destination, &result);
+    }
     store_result(exec, &destination, result, event);
     // Redis counts each point.
     exec.changed(count.saturating_sub(1) as u64);
@@ -136,6 +142,12 @@ impl<'a> Asked<'a> {
             }
         };
         asked.parse_options(options, form, zset)?;
+        if let Some(polygon) = &asked.polygon {
+            if asked.from_member || asked.from_place || asked.shape.is_some() {
+                return Err(Error::Syntax);
+            }
+            (asked.center, asked.shape, asked.from_place) = (Some(polygon.center()), Some(polygon.cover()), true);
+        }
         asked.check(args[0], form)?;
         Ok(asked)
     }
@@ -208,6 +220,11 @@ impl<'a> Asked<'a> {
                     self.set_box(width, height, unit)?;
                     rest
                 }
+                (b"bypolygon", [count, rest @ ..]) if is_search => {
+                    let (polygon, rest) = Polygon::parse(count, rest)?;
+                    self.polygon = Some(polygon);
+                    rest
+                }
                 _ => return Err(Error::Syntax),
             };
         }
@@ -268,7 +285,12 @@ impl<'a> Asked<'a> {
             let within = zset.range(start..end.max(start), false).filter_map(|(member, score)| {
                 let point = Cell::of_score(score).middle();
                 let distance = shape.reaches(center, point)?;
-                Some(Found { member, score, point, distance })
+                self.polygon.as_ref().is_none_or(|polygon| polygon.has(point)).then_some(Found {
+                    member,
+                    score,
+                    point,
+                    distance,
+                })
             });
             found.extend(within.take(enough - found.len()));
         }

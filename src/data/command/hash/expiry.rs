@@ -7,6 +7,7 @@ use crate::data::exec::Exec;
 use crate::data::key::Key;
 use crate::data::types::hash::Hash;
 use crate::resp::Error;
+use std::borrow::Cow;
 
 /// No deadline is later, in Unix milliseconds: Redis takes none.
 const LATEST: u64 = (1 << 46) - 1;
@@ -65,6 +66,22 @@ pub fn fields<'a, 'b>(words: &'a [&'b [u8]], wrong: &'static str) -> Result<&'a 
         Some(1..) => Err(Error::new("ERR The `numfields` parameter must match the number of arguments")),
         _ => Err(Error::new(wrong)),
     }
+}
+
+/// Returns a command with the options that follow its fields, as Redis allows since 8.4, in front of these. Each field takes
+/// `width` words.
+pub fn options_first<'a, 'b>(args: &'a [&'b [u8]], width: usize) -> Cow<'a, [&'b [u8]]> {
+    const OPTIONS: [&str; 8] = ["NX", "XX", "GT", "LT", "FNX", "FXX", "KEEPTTL", "PERSIST"];
+    let reordered = || {
+        let start = 2 + args[2..].iter().position(|word| word.eq_ignore_ascii_case(b"FIELDS"))?;
+        let count = usize::try_from(parse_i64(args.get(start + 1)?)?).ok()?;
+        let (fields, options) = args[start..].split_at_checked(count.checked_mul(width)?.checked_add(2)?)?;
+        let first = options.first()?;
+        let is_option =
+            Unit::of(first).is_some() || OPTIONS.iter().any(|word| first.eq_ignore_ascii_case(word.as_bytes()));
+        is_option.then(|| [&args[..start], options, fields].concat())
+    };
+    reordered().map_or(Cow::Borrowed(args), Cow::Owned)
 }
 
 /// What is said of a count of fields that is none, by all but HEXPIRE.
@@ -133,6 +150,7 @@ pub fn hpexpireat(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 fn expire(exec: &mut Exec<'_>, args: &[&[u8]], unit: Unit) -> Result<(), Error> {
     let deadline = unit.deadline(args[2], exec.now, args[0])?;
+    let args = &*options_first(args, 1);
     let (condition, words) = match Condition::of(args[3]) {
         Some(condition) => (condition, &args[4..]),
         None => (Condition::Always, &args[3..]),

@@ -47,13 +47,7 @@ pub const HANDLERS: &[(&str, Handler)] = &[
 
 /// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
 pub fn hscan(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let (now, mut words, mut rest) = (exec.now, args[..3].to_vec(), &args[3..]);
-    // All other options have a value.
-    while let [word, ..] = rest {
-        let taken = if word.eq_ignore_ascii_case(b"NOVALUES") { 0 } else { rest.len().min(2) };
-        words.extend(&rest[..taken]);
-        rest = &rest[taken.max(1)..];
-    }
+    let (now, words) = (exec.now, super::scan::without(args, b"NOVALUES"));
     let with_values = words.len() == args.len();
     super::scan::scan(exec, &words, |hash: &Hash, cursor, visit| {
         let living = hash.at(now);

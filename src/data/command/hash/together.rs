@@ -20,6 +20,7 @@ enum Change {
 
 /// `HGETEX key [EX seconds | PX milliseconds | EXAT ... | PXAT ... | PERSIST] FIELDS count field [field ...]`
 pub fn hgetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
+    let args = &*expiry::options_first(args, 1);
     let (change, words) = match Unit::of(args[2]) {
         Some(unit) => (Change::Set(unit.deadline(args[3], exec.now, args[0])?), &args[4..]),
         None if args[2].eq_ignore_ascii_case(b"PERSIST") => (Change::Clear, &args[3..]),
@@ -94,6 +95,8 @@ pub fn hgetdel(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 struct Options<'a, 'b> {
     /// Only if all fields are there, or none.
     all_there: Option<bool>,
+    /// Only if the key is there, or is not.
+    key_there: Option<bool>,
     change: Change,
     /// Fields and values.
     pairs: &'a [&'b [u8]],
@@ -103,7 +106,7 @@ impl<'a, 'b> Options<'a, 'b> {
     fn parse(args: &'a [&'b [u8]], now: u64) -> Result<Self, Error> {
         const CONDITIONS: &str = "ERR Only one of FXX or FNX arguments can be specified";
         const TIMES: &str = "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified";
-        let (mut all_there, mut change, mut words) = (None, None, &args[2..]);
+        let (mut all_there, mut key_there, mut change, mut words) = (None, None, None, &args[2..]);
         loop {
             words = match words {
                 [word, count, pairs @ ..] if word.eq_ignore_ascii_case(b"FIELDS") => {
@@ -113,11 +116,17 @@ impl<'a, 'b> Options<'a, 'b> {
                     if count.checked_mul(2) != Some(pairs.len()) {
                         return Err(Error::Arity("hsetex".into()));
                     }
-                    return Ok(Options { all_there, change: change.unwrap_or(Change::Clear), pairs });
+                    return Ok(Options { all_there, key_there, change: change.unwrap_or(Change::Clear), pairs });
                 }
                 [word, rest @ ..] if word.eq_ignore_ascii_case(b"FNX") || word.eq_ignore_ascii_case(b"FXX") => {
                     if all_there.replace(word.eq_ignore_ascii_case(b"FXX")).is_some() {
                         return Err(Error::new(CONDITIONS));
+                    }
+                    rest
+                }
+                [word, rest @ ..] if word.eq_ignore_ascii_case(b"NX") || word.eq_ignore_ascii_case(b"XX") => {
+                    if key_there.replace(word.eq_ignore_ascii_case(b"XX")).is_some() {
+                        return Err(Error::Syntax);
                     }
                     rest
                 }
@@ -145,13 +154,15 @@ impl<'a, 'b> Options<'a, 'b> {
     /// Returns whether the condition holds.
     fn allow(&self, hash: &Hash, now: u64) -> bool {
         let mut fields = self.pairs.iter().step_by(2);
-        self.all_there.is_none_or(|there| fields.all(|field| hash.at(now).contains(field) == there))
+        self.key_there != Some(hash.is_empty())
+            && self.all_there.is_none_or(|there| fields.all(|field| hash.at(now).contains(field) == there))
     }
 }
 
-/// `HSETEX key [FNX | FXX] [EX ... | PX ... | EXAT ... | PXAT ... | KEEPTTL] FIELDS count field value [field value ...]`
+/// `HSETEX key [NX | XX] [FNX | FXX] [EX ... | PX ... | EXAT ... | PXAT ... | KEEPTTL] FIELDS count field value [field value ...]`
 pub fn hsetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (key, encoding, now) = (exec.key(args[1]), exec.encoding(), exec.now);
+    let args = &*expiry::options_first(args, 2);
     let options = Options::parse(args, now)?;
     let Options { change, pairs, .. } = options;
     // Fields that were past their deadline are new: they have none to keep.

@@ -204,10 +204,10 @@ mod tests {
 
     #[test]
     fn there_are_the_commands_of_redis_7_0_and_those_of_newer_versions() {
-        // On deadlines of fields, on strings, on streams, CLUSTERSCAN, COMMANDLOG, WAITAOF.
-        let newer = 12 + 5 + 2 + 3;
-        // Of CLIENT, CLUSTER, COMMANDLOG and SCRIPT.
-        let subcommands = 3 + 7 + 4 + 1;
+        // On deadlines of fields, on strings, on streams, CLUSTERSCAN, COMMANDLOG, HOTKEYS, TRIMSLOTS, WAITAOF.
+        let newer = 12 + 5 + 3 + 5;
+        // Of CLIENT, CLUSTER, COMMANDLOG, HOTKEYS and SCRIPT.
+        let subcommands = 3 + 8 + 4 + 5 + 1;
         assert_eq!((TOP_LEVEL, COUNT), (240 + newer, 366 + newer + subcommands));
     }
 

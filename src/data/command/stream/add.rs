@@ -23,6 +23,14 @@ pub fn xadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         return Err(Error::new("ERR The ID specified in XADD must be greater than 0-0"));
     }
     let (key, now) = (exec.key(args[1]), exec.now);
+    // Only a primary's commands have time 0. It has given an id to each entry that it did not know yet.
+    match (options.has_producer, now, new) {
+        (true, 0, NewId::Auto) => return Ok(()),
+        (true, 1.., _) => {
+            return Err(Error::new("ERR IDMP and IDMPAUTO are not supported: give entries ids of their own"));
+        }
+        _ => {}
+    }
     if options.no_new && super::edit(exec, &key, |_, _| ((), false))?.is_none() {
         exec.reply.null();
         return Ok(());
@@ -47,7 +55,7 @@ pub fn xadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         exec.notify(Class::STREAM, "xtrim", &key);
     }
     let id = id.to_string();
-    if options.references.is_some() {
+    if options.references.is_some() || options.has_producer {
         exec.replicate_as(&[&[b"XADD", key.bytes, id.as_bytes()], pairs].concat());
         trimmed.replicate(exec, &key, length);
         return Ok(());

@@ -79,6 +79,8 @@ pub struct Options {
     pub no_new: bool,
     /// KEEPREF, DELREF, ACKED, if one is said.
     pub references: Option<References>,
+    /// Whether IDMP or IDMPAUTO names a producer.
+    pub has_producer: bool,
     /// XADD's id and its place.
     pub id: Option<(NewId, usize)>,
 }
@@ -128,6 +130,10 @@ pub fn options(args: &[&[u8]], adds: bool, node_entries: usize) -> Result<Option
                 let number = parse_i64(args[place]).ok_or(Error::NotAnInteger)?;
                 let number = u64::try_from(number);
                 limit = Some(number.map_err(|_| Error::new("ERR The LIMIT argument must be >= 0."))?);
+            }
+            word @ (b"idmp" | b"idmpauto") if adds && more > 2 => {
+                options.has_producer = true;
+                place += if word == b"idmp" { 2 } else { 1 };
             }
             b"nomkstream" if adds => options.no_new = true,
             word if references(word).is_some() => {

@@ -49,7 +49,7 @@ impl Claim<'_> {
         let (consumer, created) = group.consumer_named(self.consumer, now);
         self.created.set(self.created.get() || created);
         let before = old.map_or(0, |old| old.count);
-        let count = self.retries.unwrap_or(if self.just_id { before } else { before + 1 });
+        let count = self.retries.unwrap_or(if self.just_id { before } else { Pending::once_more(before) });
         // What XCLAIM makes by FORCE counts as given once, as in Redis.
         let count = if old.is_none() && self.retries.is_none() { count + 1 } else { count };
         group.give(id, Pending { consumer, delivered: self.delivered, count });

@@ -9,6 +9,7 @@ pub mod pending;
 pub mod range;
 pub mod read;
 pub mod references;
+pub mod release;
 pub mod trim;
 
 #[cfg(test)]
@@ -40,6 +41,7 @@ pub const HANDLERS: &[(&str, Handler)] = &[
     ("xinfo|help", info::help),
     ("xinfo|stream", info::stream),
     ("xlen", range::xlen),
+    ("xnack", release::xnack),
     ("xpending", pending::xpending),
     ("xrange", range::xrange),
     ("xread", read::xread),

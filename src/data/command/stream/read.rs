@@ -319,7 +319,7 @@ fn give_idle(
             ControlFlow::Break(())
         });
         if found {
-            group.give(id, Pending { consumer, delivered: now, count: count + 1 });
+            group.give(id, Pending { consumer, delivered: now, count: Pending::once_more(count) });
             written += 1;
         }
         given.claimed.extend(Claimed::of(group, id));
@@ -408,7 +408,7 @@ fn history(
             reply.null_array();
         } else if let Some(pending) = group.pending_mut(id) {
             pending.delivered = now;
-            pending.count += 1;
+            pending.count = Pending::once_more(pending.count);
         }
     }
     stream.groups.insert(name.to_vec(), group);

@@ -19,12 +19,12 @@ use bumpalo::Bump;
 use hashbrown::HashMap;
 use std::cmp::Ordering;
 
-/// `ZUNION numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]`
+/// `ZUNION numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]`
 pub fn zunion(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     reply_combined(exec, args, Operation::Union, "zunion")
 }
 
-/// `ZINTER numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]`
+/// `ZINTER numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]`
 pub fn zinter(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     reply_combined(exec, args, Operation::Intersection, "zinter")
 }
@@ -34,12 +34,12 @@ pub fn zdiff(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     reply_combined(exec, args, Operation::Difference, "zdiff")
 }
 
-/// `ZUNIONSTORE destination numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM | MIN | MAX]`
+/// `ZUNIONSTORE destination numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM | MIN | MAX | COUNT]`
 pub fn zunionstore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     store_combined(exec, args, Operation::Union, "zunionstore")
 }
 
-/// `ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM | MIN | MAX]`
+/// `ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM | MIN | MAX | COUNT]`
 pub fn zinterstore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     store_combined(exec, args, Operation::Intersection, "zinterstore")
 }
@@ -87,12 +87,18 @@ enum Aggregate {
     Sum,
     Min,
     Max,
+    /// The sum, where each score is 1.
+    Count,
 }
 
 impl Aggregate {
+    fn weigh(self, score: f64, weight: f64) -> f64 {
+        if matches!(self, Aggregate::Count) { weight } else { score * weight }
+    }
+
     fn of(self, one: f64, other: f64) -> f64 {
         match self {
-            Aggregate::Sum => no_nan(one + other),
+            Aggregate::Sum | Aggregate::Count => no_nan(one + other),
             Aggregate::Min => {
                 if other < one {
                     other
@@ -141,6 +147,9 @@ fn store_combined(exec: &mut Exec<'_>, args: &[&[u8]], operation: Operation, nam
     }
     exec.reply.int(zset.len() as i64);
     let key = exec.key(args[1]);
+    if matches!(options.aggregate, Aggregate::Count) {
+        super::replicate_result(exec, &key, &zset);
+    }
     store_result(exec, &key, zset, name);
     Ok(())
 }
@@ -169,6 +178,7 @@ impl Options {
                         b"sum" => Aggregate::Sum,
                         b"min" => Aggregate::Min,
                         b"max" => Aggregate::Max,
+                        b"count" => Aggregate::Count,
                         _ => return Err(Error::Syntax),
                     };
                     rest
@@ -299,7 +309,7 @@ fn combine<'s>(
             let mut scores = HashMap::new();
             for input in smallest_first(inputs) {
                 for (member, score) in input.source.iter() {
-                    let score = no_nan(input.weight * score);
+                    let score = no_nan(aggregate.weigh(score, input.weight));
                     let known = scores.entry(text(member));
                     known.and_modify(|known| *known = aggregate.of(*known, score)).or_insert(score);
                 }
@@ -329,9 +339,9 @@ fn intersect<'s>(inputs: &[Input<'s>], aggregate: Aggregate, mut visit: impl FnM
     let inputs = smallest_first(inputs);
     let Some((first, others)) = inputs.split_first() else { return };
     for (member, own) in first.source.iter() {
-        let combined = others.iter().try_fold(no_nan(first.weight * own), |score, other| {
+        let combined = others.iter().try_fold(no_nan(aggregate.weigh(own, first.weight)), |score, other| {
             let value = if other.source.is(first.source) { own } else { other.source.score(member)? };
-            Some(aggregate.of(score, value * other.weight))
+            Some(aggregate.of(score, aggregate.weigh(value, other.weight)))
         });
         if let Some(score) = combined
             && !visit(member, score)

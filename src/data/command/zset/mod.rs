@@ -82,6 +82,15 @@ fn edit<R>(
     Ok(exec.store(key.slot).edit(db, key, now, change)?)
 }
 
+/// Replicates the result of a command that Redis 7.0 could not work out.
+pub fn replicate_result(exec: &mut Exec<'_>, key: &Key<'_>, zset: &Zset) {
+    exec.replicate_as(&[b"DEL", key.bytes]);
+    for (member, score) in zset.iter() {
+        let (mut digits, mut text) = (crate::base::double::Buffer::new(), itoa::Buffer::new());
+        exec.replicate_as(&[b"ZADD", key.bytes, digits.format(score), member.text(&mut text)]);
+    }
+}
+
 /// Gives `key` the sorted set that is a command's result, or deletes it when that is empty.
 pub fn store_result(exec: &mut Exec<'_>, key: &Key<'_>, zset: Zset, event: &'static str) {
     let (db, now) = (exec.db, exec.now);

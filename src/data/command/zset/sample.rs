@@ -4,7 +4,7 @@ use super::{Shape, write_pair};
 use crate::base::double;
 use crate::data::command::collection::{read, write_entry};
 use crate::data::command::sample::{Wanted, draw_none, sample};
-use crate::data::command::scan::scan;
+use crate::data::command::scan::{scan, without};
 use crate::data::exec::Exec;
 use crate::data::types::zset::Zset;
 use crate::resp::Error;
@@ -36,17 +36,22 @@ pub fn zrandmember(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 /// `ZSCAN key cursor [MATCH pattern] [COUNT count]`
 pub fn zscan(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    scan(exec, args, |zset: &Zset, cursor, visit| match zset.listpack() {
+    let words = without(args, b"NOSCORES");
+    let with_scores = words.len() == args.len();
+    scan(exec, &words, |zset: &Zset, cursor, visit| match zset.listpack() {
         // Scores are shown as they are written there, as by Redis.
         Some(listpack) => {
             let mut entries = listpack.iter();
             while let (Some(member), Some(score)) = (entries.next(), entries.next()) {
-                visit(member.text(&mut itoa::Buffer::new()), Some(score.text(&mut itoa::Buffer::new())));
+                visit(
+                    member.text(&mut itoa::Buffer::new()),
+                    with_scores.then_some(score.text(&mut itoa::Buffer::new())),
+                );
             }
             0
         }
         None => zset.scan(cursor, 1, |(member, score)| {
-            visit(member.text(&mut itoa::Buffer::new()), Some(double::Buffer::new().format(score)));
+            visit(member.text(&mut itoa::Buffer::new()), with_scores.then_some(double::Buffer::new().format(score)));
         }),
     })
 }

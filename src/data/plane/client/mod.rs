@@ -531,7 +531,6 @@ pub struct Waiting {
 /// A command that waits for others.
 pub struct CommandTimer {
     pub(crate) command: &'static Command,
-    /// Empty if nobody wants to know them.
     pub(crate) args: Vec<Vec<u8>>,
     /// When it began.
     pub(crate) began_ns: u64,

@@ -1,12 +1,14 @@
-//! Commands that look into the node: COMMAND, SLOWLOG, LATENCY, MEMORY.
+//! Commands that look into the node: COMMAND, SLOWLOG, COMMANDLOG, HOTKEYS, LATENCY, MEMORY.
 
 use crate::base::ids::ClientSlot;
-use crate::data::command::{latency, slowlog, spec};
+use crate::data::command::slowlog::Kind;
+use crate::data::command::{hotkeys, latency, slowlog, spec};
 use crate::data::plane::Plane;
 use crate::data::plane::commands::info;
 use crate::data::plane::message::query::{Answer, Query, StatsQuery};
 use crate::data::plane::request::{Finish, Flow, Next, Request, SessionHandler};
 use crate::resp::{Error, Reply};
+use crate::slot::Slot;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
@@ -20,14 +22,19 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("command|help", command),
     ("command|info", command),
     ("command|list", command),
-    ("slowlog|get", slowlog_get),
-    ("slowlog|len", slowlog_len),
-    ("slowlog|reset", |plane, at, _| plane.tell_all_and_ok(at, Query::Stats(StatsQuery::SlowLogReset))),
+    ("slowlog|get", |plane, at, request| read_log(plane, at, Kind::Slow, Some(slowlog::parse_count(request.args)?))),
+    ("slowlog|len", |plane, at, _| read_log(plane, at, Kind::Slow, None)),
+    ("slowlog|reset", |plane, at, _| reset_log(plane, at, Kind::Slow)),
     ("slowlog|help", |plane, at, _| written(plane, at, slowlog::write_help)),
     ("commandlog|get", commandlog_get),
-    ("commandlog|len", commandlog_len),
-    ("commandlog|reset", commandlog_reset),
+    ("commandlog|len", |plane, at, request| read_log(plane, at, Kind::parse(request.args[2])?, None)),
+    ("commandlog|reset", |plane, at, request| reset_log(plane, at, Kind::parse(request.args[2])?)),
     ("commandlog|help", |plane, at, _| written(plane, at, slowlog::write_commandlog_help)),
+    ("hotkeys|start", hotkeys_start),
+    ("hotkeys|stop", |plane, at, _| order_hotkeys(plane, at, hotkeys::Order::Stop)),
+    ("hotkeys|reset", |plane, at, _| order_hotkeys(plane, at, hotkeys::Order::Reset)),
+    ("hotkeys|get", hotkeys_get),
+    ("hotkeys|help", |plane, at, _| written(plane, at, hotkeys::write_help)),
     ("latency|latest", |plane, at, request| latency_report(plane, at, request, Report::Latest)),
     ("latency|history", |plane, at, request| latency_report(plane, at, request, Report::History)),
     ("latency|graph", |plane, at, request| latency_report(plane, at, request, Report::Graph)),
@@ -63,54 +70,62 @@ fn command(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     Ok(Flow::Done)
 }
 
-fn merged_slowlog(plane: &Plane, answers: Vec<Answer>) -> Vec<slowlog::Entry> {
-    let logs =
-        answers.into_iter().map(|answer| if let Answer::SlowLog(entries) = answer { entries } else { Vec::new() });
-    slowlog::merge(logs, &plane.settings)
-}
-
-fn slowlog_get(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    let count = slowlog::parse_count(request.args)?;
-    write_slowlog(plane, at, count)
-}
-
-fn write_slowlog(plane: &mut Plane, at: ClientSlot, count: usize) -> Done {
+/// Replies the newest `count` entries of a log of commands, or how many it has.
+fn read_log(plane: &mut Plane, at: ClientSlot, kind: Kind, count: Option<usize>) -> Done {
     let finish: Finish = Box::new(move |plane, at, answers| {
-        let entries = merged_slowlog(plane, answers);
-        slowlog::write(&entries[..entries.len().min(count)], &mut plane.reply(at));
+        let logs =
+            answers.into_iter().map(|answer| if let Answer::SlowLog(entries) = answer { entries } else { Vec::new() });
+        let entries = slowlog::merge(logs, kind.max_len(&plane.settings));
+        match count {
+            Some(count) => slowlog::write(&entries[..entries.len().min(count)], &mut plane.reply(at)),
+            None => plane.reply(at).int(entries.len() as i64),
+        }
     });
-    plane.ask(at, plane.data_cores(), Query::Stats(StatsQuery::SlowLog), finish)
+    plane.ask(at, plane.data_cores(), Query::Stats(StatsQuery::SlowLog(kind)), finish)
 }
 
-fn slowlog_len(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
-    let finish: Finish = Box::new(|plane, at, answers| {
-        let count = merged_slowlog(plane, answers).len();
-        plane.reply(at).int(count as i64);
-    });
-    plane.ask(at, plane.data_cores(), Query::Stats(StatsQuery::SlowLog), finish)
+fn reset_log(plane: &mut Plane, at: ClientSlot, kind: Kind) -> Done {
+    plane.tell_all_and_ok(at, Query::Stats(StatsQuery::SlowLogReset(kind)))
 }
 
-/// `COMMANDLOG GET count SLOW | LARGE-REQUEST | LARGE-REPLY`. Only slow commands are logged.
+/// `COMMANDLOG GET count SLOW | LARGE-REQUEST | LARGE-REPLY`
 fn commandlog_get(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let count = slowlog::parse_count(&request.args[..3])?;
-    match slowlog::is_of_slow_commands(request.args[3])? {
-        true => write_slowlog(plane, at, count),
-        false => written(plane, at, |reply| reply.array(0)),
-    }
+    read_log(plane, at, Kind::parse(request.args[3])?, Some(count))
 }
 
-fn commandlog_len(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    match slowlog::is_of_slow_commands(request.args[2])? {
-        true => slowlog_len(plane, at, request),
-        false => written(plane, at, |reply| reply.int(0)),
-    }
+/// `HOTKEYS START`, `STOP` and `RESET`. The first core decides, so that of two administrators one is refused.
+fn order_hotkeys(plane: &mut Plane, at: ClientSlot, order: hotkeys::Order) -> Done {
+    let query = Query::Stats(StatsQuery::OrderHotkeys(order));
+    let for_others = query.clone();
+    let next: Next = Box::new(move |plane, at, mut answers| match answers.pop() {
+        Some(Answer::Reply(Err(error))) => Err(error),
+        Some(Answer::Count(0)) => written(plane, at, |reply| reply.null()),
+        _ => plane.ask(at, plane.data_cores().skip(1), for_others, Box::new(|plane, at, _| plane.reply(at).ok())),
+    });
+    plane.ask_then(at, plane.data_cores().take(1), query, next)
 }
 
-fn commandlog_reset(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    match slowlog::is_of_slow_commands(request.args[2])? {
-        true => plane.tell_all_and_ok(at, Query::Stats(StatsQuery::SlowLogReset)),
-        false => written(plane, at, |reply| reply.ok()),
+fn hotkeys_start(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
+    let plan = hotkeys::Plan::parse(&request.args[2..], plane.settings.cluster_enabled, plane.now.unix_ms)?;
+    if let Some(slot) = plan.slots.iter().flat_map(|slots| slots.iter()).find(|slot| !plane.has_slot(*slot)) {
+        return Err(Error::new(format!("ERR slot {} not handled by this node", slot.number())));
     }
+    order_hotkeys(plane, at, hotkeys::Order::Start(plan.into()))
+}
+
+fn hotkeys_get(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
+    let finish: Finish = Box::new(|plane, at, answers| {
+        let parts = answers
+            .into_iter()
+            .filter_map(|answer| if let Answer::Hotkeys(part) = answer { Some(*part) } else { None });
+        let served = Slot::all().filter(|slot| plane.has_slot(*slot)).collect();
+        match parts.reduce(hotkeys::Tracker::merge) {
+            Some(all) => all.write(&served, &mut plane.reply(at)),
+            None => plane.reply(at).null(),
+        }
+    });
+    plane.ask(at, plane.data_cores(), Query::Stats(StatsQuery::Hotkeys), finish)
 }
 
 #[derive(Clone, Copy)]

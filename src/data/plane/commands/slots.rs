@@ -1,27 +1,27 @@
-//! Commands of newer versions that go by slots: CLUSTERSCAN and CLUSTER SLOT-STATS.
+//! Commands of newer versions that go by slots: CLUSTERSCAN, CLUSTER SLOT-STATS and FLUSHSLOT, TRIMSLOTS.
 
 use crate::base::ids::{ClientSlot, CoreId};
 use crate::base::limits::SLOTS;
 use crate::base::number::parse_i64;
-use crate::data::command::keyspace::{KeyBatch, ScanOptions};
+use crate::data::command::keyspace::{FlushMode, KeyBatch, ScanOptions, parse_slot};
 use crate::data::plane::Plane;
 use crate::data::plane::commands::server::cluster_only;
 use crate::data::plane::message::query::{Answer, Query, ScanPart, StoreQuery};
-use crate::data::plane::request::{Finish, Flow, Next, Request, SessionHandler};
+use crate::data::plane::request::{Command, Finish, Flow, Next, Request, SessionHandler};
 use crate::data::store::{cursor_at, slot_of_cursor};
 use crate::resp::Error;
 use crate::slot::Slot;
+use std::sync::Arc;
 
 /// Handlers of this file; all wait for all earlier replies of their client.
-pub const NODE_HANDLERS: &[(&str, SessionHandler)] =
-    &[("clusterscan", clusterscan), ("cluster|slot-stats", slot_stats)];
+pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
+    ("clusterscan", clusterscan),
+    ("cluster|slot-stats", slot_stats),
+    ("cluster|flushslot", empty_slots),
+    ("trimslots", empty_slots),
+];
 
 type Done = Result<Flow, Error>;
-
-fn slot(text: &[u8]) -> Result<Slot, Error> {
-    let number = parse_i64(text).and_then(|number| u16::try_from(number).ok());
-    number.and_then(Slot::new).ok_or_else(|| Error::new("ERR Invalid or out of range slot"))
-}
 
 /// `CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]`
 ///
@@ -33,7 +33,7 @@ fn clusterscan(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done
     for pair in request.args[2..].chunks(2) {
         match pair {
             [word, number] if word.eq_ignore_ascii_case(b"SLOT") => {
-                if only.replace(slot(number)?).is_some() {
+                if only.replace(parse_slot(number)?).is_some() {
                     return Err(Error::new("ERR SLOT option can only be specified once"));
                 }
             }
@@ -97,8 +97,7 @@ fn scan_on(plane: &mut Plane, at: ClientSlot, part: ScanPart, steps: usize, mut 
     let start = slot_of_cursor(part.cursor);
     let core_of = |plane: &Plane, slot: usize| -> Option<CoreId> {
         let slot = Slot::new(slot as u16)?;
-        let is_served = plane.topology.is_mine(slot) || plane.topology.is_my_primarys(slot);
-        is_served.then(|| plane.routes.owners().of(slot))
+        plane.has_slot(slot).then(|| plane.routes.owners().of(slot))
     };
     let Some(core) = Slot::new(start as u16).map(|slot| plane.routes.owners().of(slot)) else {
         return Err(Error::Syntax);
@@ -148,28 +147,37 @@ fn write(plane: &mut Plane, at: ClientSlot, cursor: &str, found: &KeyBatch) {
 }
 
 impl Plane {
+    /// Returns whether this node has the keys of a slot, as its primary or as a replica.
+    pub(crate) fn has_slot(&self, slot: Slot) -> bool {
+        !self.settings.cluster_enabled || self.topology.is_mine(slot) || self.topology.is_my_primarys(slot)
+    }
+
     /// Returns what tells this process's cursors from those of others, where keys lie elsewhere.
     fn scan_fingerprint(&self) -> String {
         format!("{:08x}", self.options.hasher.hash(b"CLUSTERSCAN") as u32)
     }
 }
 
+/// What CLUSTER SLOT-STATS can tell of a slot.
+const METRICS: [&str; 4] = ["key-count", "cpu-usec", "network-bytes-in", "network-bytes-out"];
+
 /// Which slots CLUSTER SLOT-STATS is to tell of.
 #[derive(Clone, Copy)]
 enum Wanted {
     Range(Slot, Slot),
-    /// Those with the most or the fewest keys.
+    /// Those with the most or the least of one of the [`METRICS`].
     First {
+        metric: usize,
         count: usize,
         ascending: bool,
     },
 }
 
 impl Wanted {
-    fn parse(args: &[&[u8]]) -> Result<Wanted, Error> {
-        let options = match args {
+    fn parse(args: &[&[u8]], told: &[usize]) -> Result<Wanted, Error> {
+        let (metric, options) = match args {
             [word, first, last] if word.eq_ignore_ascii_case(b"SLOTSRANGE") => {
-                let (first, last) = (slot(first)?, slot(last)?);
+                let (first, last) = (parse_slot(first)?, parse_slot(last)?);
                 if first > last {
                     let (first, last) = (first.number(), last.number());
                     let text = format!("ERR Start slot number {first} is greater than end slot number {last}");
@@ -178,10 +186,8 @@ impl Wanted {
                 return Ok(Wanted::Range(first, last));
             }
             [word, metric, options @ ..] if word.eq_ignore_ascii_case(b"ORDERBY") => {
-                if !metric.eq_ignore_ascii_case(b"key-count") {
-                    return Err(Error::new("ERR Unrecognized sort metric for ORDERBY."));
-                }
-                options
+                let found = told.iter().find(|told| metric.eq_ignore_ascii_case(METRICS[**told].as_bytes()));
+                (*found.ok_or(Error::new("ERR Unrecognized sort metric for ORDERBY."))?, options)
             }
             _ => {
                 return Err(Error::new(
@@ -189,10 +195,10 @@ impl Wanted {
                 ));
             }
         };
-        Wanted::parse_order(options)
+        Wanted::parse_order(metric, options)
     }
 
-    fn parse_order(mut options: &[&[u8]]) -> Result<Wanted, Error> {
+    fn parse_order(metric: usize, mut options: &[&[u8]]) -> Result<Wanted, Error> {
         let (mut count, mut ascending) = (None, None);
         while let [word, rest @ ..] = options {
             let is_twice = match (word.to_ascii_lowercase().as_slice(), rest) {
@@ -214,16 +220,16 @@ impl Wanted {
                 return Err(Error::new("ERR Multiple filters of the same type are disallowed."));
             }
         }
-        Ok(Wanted::First { count: count.unwrap_or(SLOTS), ascending: ascending.unwrap_or(false) })
+        Ok(Wanted::First { metric, count: count.unwrap_or(SLOTS), ascending: ascending.unwrap_or(false) })
     }
 
-    /// Chooses among the slots of this shard, with the keys of each.
-    fn choose(self, mut slots: Vec<(Slot, u64)>) -> Vec<(Slot, u64)> {
+    /// Chooses among the slots of this shard, with the figures of each.
+    fn choose(self, mut slots: Vec<(Slot, [u64; 4])>) -> Vec<(Slot, [u64; 4])> {
         match self {
             Wanted::Range(first, last) => slots.retain(|(slot, _)| (first..=last).contains(slot)),
-            Wanted::First { count, ascending } => {
-                let order = |keys: u64| if ascending { keys } else { u64::MAX - keys };
-                slots.sort_by_key(|(slot, keys)| (order(*keys), *slot));
+            Wanted::First { metric, count, ascending } => {
+                let order = |figure: u64| if ascending { figure } else { u64::MAX - figure };
+                slots.sort_by_key(|(slot, figures)| (order(figures[metric]), *slot));
                 slots.truncate(count);
             }
         }
@@ -231,29 +237,72 @@ impl Wanted {
     }
 }
 
-/// `CLUSTER SLOT-STATS SLOTSRANGE first last | ORDERBY KEY-COUNT [LIMIT count] [ASC | DESC]`
+/// `CLUSTER SLOT-STATS SLOTSRANGE first last | ORDERBY metric [LIMIT count] [ASC | DESC]`
 fn slot_stats(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     cluster_only(plane)?;
-    let wanted = Wanted::parse(&request.args[2..])?;
+    let [cpu, net] = plane.settings.slot_stats;
+    let told: Vec<usize> = (0..METRICS.len()).filter(|metric| [true, cpu, net, net][*metric]).collect();
+    let wanted = Wanted::parse(&request.args[2..], &told)?;
     let finish: Finish = Box::new(move |plane, at, answers| {
-        let mut keys = vec![0; SLOTS];
+        let mut slots: Vec<(Slot, [u64; 4])> = Slot::all().map(|slot| (slot, [0; 4])).collect();
         for answer in answers {
-            if let Answer::Counts(counts) = answer {
-                keys.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
+            let Answer::SlotStats(counted) = answer else { continue };
+            for (slot, figures) in counted {
+                slots[slot.index()].1.iter_mut().zip(figures).for_each(|(sum, figure)| *sum += figure);
             }
         }
-        let topology = plane.topology.clone();
-        let ours = Slot::all().filter(|slot| topology.is_mine(*slot) || topology.is_my_primarys(*slot));
-        let chosen = wanted.choose(ours.map(|slot| (slot, keys[slot.index()])).collect());
-        let mut reply = plane.reply(at);
+        slots.retain(|(slot, _)| plane.has_slot(*slot));
+        let (chosen, mut reply) = (wanted.choose(slots), plane.reply(at));
         reply.array(chosen.len());
-        for (slot, keys) in chosen {
+        for (slot, figures) in chosen {
             reply.array(2);
             reply.int(slot.number().into());
-            reply.map(1);
-            reply.bulk(b"key-count");
-            reply.int(keys as i64);
+            reply.map(told.len());
+            for metric in &told {
+                reply.bulk(METRICS[*metric].as_bytes());
+                reply.int(figures[*metric] as i64);
+            }
         }
     });
-    plane.ask(at, plane.data_cores(), Query::Store(StoreQuery::SlotLengths), finish)
+    plane.ask(at, plane.data_cores(), Query::Store(StoreQuery::SlotStats), finish)
+}
+
+/// `CLUSTER FLUSHSLOT slot [ASYNC | SYNC]` and `TRIMSLOTS RANGES count first last ...`
+fn empty_slots(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
+    cluster_only(plane)?;
+    let command = request.command.ok_or(Error::Syntax)?;
+    let slots = slots_to_empty(command, request.args)?;
+    if command.is_subcommand {
+        FlushMode::parse(&request.args[3..], &plane.settings)?;
+    } else if let Some(slot) = slots.iter().find(|slot| plane.topology.is_mine(**slot)) {
+        return Err(Error::new(format!("ERR the slot {} is served by this node", slot.number())));
+    }
+    let work = Box::new(move |plane: &mut Plane, at| {
+        // The source of slots on their way here would not send their keys again.
+        if plane.stores.iter_mut().any(|(_, store)| slots.iter().any(|slot| store.is_hidden(slot.index()))) {
+            return plane.reply_error(at, &Error::new("TRYAGAIN The slot is being imported"));
+        }
+        plane.answer_for_all(&StoreQuery::DropSlots(slots));
+        plane.reply(at).ok();
+    });
+    Ok(plane.with_all_stores(at, request.bump, Plane::while_allowed(request, work)))
+}
+
+/// Returns the slots that one of these two names.
+pub(crate) fn slots_to_empty(command: &Command, args: &[&[u8]]) -> Result<Arc<[Slot]>, Error> {
+    if command.is_subcommand {
+        return Ok([parse_slot(args[2])?].into());
+    }
+    let (ranges, []) = args[3..].as_chunks::<2>() else { return Err(Error::Syntax) };
+    if !args[1].eq_ignore_ascii_case(b"RANGES") || parse_i64(args[2]) != Some(ranges.len() as i64) {
+        return Err(Error::Syntax);
+    }
+    let mut slots = Vec::new();
+    for [first, last] in ranges {
+        slots.extend((parse_slot(first)?.number()..=parse_slot(last)?.number()).filter_map(Slot::new));
+        if slots.len() > SLOTS {
+            return Err(Error::new("ERR Slots are specified multiple times"));
+        }
+    }
+    Ok(slots.into())
 }

@@ -1,7 +1,6 @@
 //! What a core counts, and the sum over all cores that INFO is made of.
 
 use crate::base::ids::{ClientSlot, CoreId};
-use crate::contract::settings::Settings;
 use crate::data::command::latency;
 use crate::data::command::slowlog::SlowLog;
 use crate::data::command::stats::{CommandStats, ErrorStats};
@@ -10,6 +9,7 @@ use crate::data::plane::message::query::Answer;
 use crate::data::plane::message::stats::{
     CoreShare, Counters, NodeReport, Rates, SaveFacts, ScriptFacts, StatsReport, StoreReport,
 };
+use crate::data::plane::profile::Profile;
 use crate::data::plane::request::StallReason;
 use crate::data::plane::sampler::Sampler;
 use crate::data::store::StoreStats;
@@ -26,11 +26,13 @@ pub struct Stats {
     pub commands: CommandStats,
     /// Error replies by code.
     pub errors: ErrorStats,
-    /// Slow commands.
-    pub slowlog: SlowLog,
+    /// Slow commands, large requests, large replies.
+    pub logs: [SlowLog; 3],
+    /// What commands cost, by slot and by key.
+    pub(crate) profile: Profile,
     /// Latency events.
     pub latency: latency::Monitor,
-    /// Whether every command is timed for itself (a sharp slow log), or quick ones together.
+    /// Whether every command is timed for itself (a sharp slow log, a profile), or quick ones together.
     pub time_each_command: bool,
     /// Clients of all cores together, as last heard.
     pub node_clients: usize,
@@ -40,24 +42,20 @@ pub struct Stats {
 
 impl Stats {
     /// Returns counters at zero for so many commands.
-    pub fn new(commands: usize, settings: &Settings, slow_commands: Sequence) -> Stats {
+    pub fn new(commands: usize, log_numbers: [Sequence; 3]) -> Stats {
         Stats {
             counters: Counters::default(),
             store_before: StoreBefore::default(),
             commands: CommandStats::new(commands as u16),
             errors: ErrorStats::default(),
-            slowlog: SlowLog::new(slow_commands),
+            logs: log_numbers.map(SlowLog::new),
+            profile: Profile::default(),
             latency: latency::Monitor::default(),
-            time_each_command: is_sharp(settings),
+            time_each_command: false,
             node_clients: 0,
             sampler: Sampler::default(),
         }
     }
-}
-
-/// Returns whether the slow log wants commands that are quicker than a turn.
-pub(crate) fn is_sharp(settings: &Settings) -> bool {
-    (0..1000).contains(&settings.slowlog_log_slower_than)
 }
 
 /// Adds a line of INFO: a field and its value.
@@ -191,6 +189,7 @@ impl Plane {
         self.stats.counters = Counters { changed: self.stats.counters.changed, ..Counters::default() };
         self.stats.commands.reset();
         self.stats.errors.reset();
+        self.stats.profile.slots.clear();
         let core = self.core();
         if let Some(store) = self.stores.at(core) {
             store.stats = StoreStats::default();

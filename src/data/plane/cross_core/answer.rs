@@ -86,9 +86,13 @@ impl Plane {
                 self.reset_stats();
                 Answer::Done
             }
-            StatsQuery::SlowLog => Answer::SlowLog(self.stats.slowlog.entries(usize::MAX).cloned().collect()),
-            StatsQuery::SlowLogReset => {
-                self.stats.slowlog.reset();
+            StatsQuery::SlowLog(kind) => {
+                Answer::SlowLog(self.stats.logs[*kind as usize].entries(usize::MAX).cloned().collect())
+            }
+            StatsQuery::Hotkeys => self.tell_hotkeys(),
+            StatsQuery::OrderHotkeys(order) => self.order_hotkeys(order),
+            StatsQuery::SlowLogReset(kind) => {
+                self.stats.logs[*kind as usize].reset();
                 Answer::Done
             }
             StatsQuery::Latency => Answer::Latency(Box::new(self.stats.latency.clone())),
@@ -139,6 +143,7 @@ impl Plane {
                 self.drop_slots(core, slots);
                 return Answer::Done;
             }
+            StoreQuery::SlotStats => return self.tell_slot_stats(core),
             StoreQuery::Debug(query) => return self.debug_store(core, query),
             _ => self.stores.at(core),
         };
@@ -184,10 +189,11 @@ impl Plane {
                 let populated = Slot::all().filter(|slot| store.slot_size(*slot) > 0);
                 Answer::Counts(populated.map(|slot| u64::from(slot.number())).collect())
             }
-            StoreQuery::SlotLengths => Answer::Counts(Slot::all().map(|slot| store.slot_size(slot) as u64).collect()),
-            StoreQuery::CheckKeys(..) | StoreQuery::Watch(..) | StoreQuery::DropSlots(_) | StoreQuery::Debug(_) => {
-                Answer::Done
-            }
+            StoreQuery::SlotStats
+            | StoreQuery::CheckKeys(..)
+            | StoreQuery::Watch(..)
+            | StoreQuery::DropSlots(_)
+            | StoreQuery::Debug(_) => Answer::Done,
         }
     }
 

@@ -216,6 +216,7 @@ impl Plane {
                 store.remove_waiter(&waiter.id);
             }
         }
+        self.note_cost(self.registry.by_id(waiter.command), args, self.now.mono_ns, out.len());
         let now = (self.options.clock)();
         let elapsed = now.saturating_sub(self.now.mono_ns);
         self.now.mono_ns = now;

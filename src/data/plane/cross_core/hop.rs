@@ -254,11 +254,12 @@ impl Plane {
                 self.replication.log.set_place(batch.place_of(entry));
             }
             outcomes.push(self.execute_hop(from, entry, args, &mut replies, bump));
-            ends.push(replies.len());
-            let took = if alone { (self.options.clock)().saturating_sub(began) / 1000 } else { 0 };
-            if alone && self.effects.block.is_none() && self.is_slow(took) {
-                slow.push((ends.len() - 1, took));
+            if alone && self.effects.block.is_none() {
+                let took = (self.options.clock)().saturating_sub(began) / 1000;
+                slow.extend(self.is_slow(took).then_some((ends.len(), took)));
+                self.note_cost(command, args, began, replies.len() - ends.last().unwrap_or(&0));
             }
+            ends.push(replies.len());
             if let Some(block) = self.effects.block.take() {
                 let (deadline, timeout_reply) = (block.deadline, block.timeout_reply);
                 deferred.push(Deferred { index: ends.len() - 1, deadline, timeout_reply });
@@ -387,8 +388,8 @@ impl Plane {
 
     /// Hands the replies of a batch that came back to its clients.
     pub(crate) fn batch_done(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
-        if !batch.slow.is_empty() {
-            self.note_slow_hops(&batch, bump);
+        if !batch.slow.is_empty() || batch.replies.len() >= self.settings.large_replies.from {
+            self.log_hops(&batch, bump);
         }
         let mut start = 0;
         let mut deferred = batch.deferred.iter().peekable();
@@ -454,21 +455,19 @@ impl Plane {
         allowed
     }
 
-    /// Logs commands of a batch that took long where they were executed.
+    /// Logs commands of a batch that took long where they were executed, or have large replies.
     #[cold]
-    fn note_slow_hops(&mut self, batch: &HopBatch, bump: &Bump) {
-        let args = batch.args(bump);
-        let mut first = 0;
+    fn log_hops(&mut self, batch: &HopBatch, bump: &Bump) {
+        let (mut rest, mut start) = (batch.args(bump), 0);
         let mut slow = batch.slow.iter().peekable();
-        for (index, entry) in batch.commands.iter().enumerate() {
-            let last = first + entry.argc as usize;
-            if let Some((_, took)) = slow.next_if(|(slow, _)| *slow == index)
-                && self.clients.get(entry.client).is_some()
-            {
-                let command = self.registry.by_id(entry.command);
-                self.note_slowness(entry.client.index, command, &args[first..last], *took);
+        for (index, (entry, end)) in batch.commands.iter().zip(&batch.ends).enumerate() {
+            let args = rest.split_off(..entry.argc as usize).unwrap_or_default();
+            let (slow, bytes) = (slow.next_if(|(slow, _)| *slow == index), end - std::mem::replace(&mut start, *end));
+            if self.clients.get(entry.client).is_some() {
+                let (at, command) = (entry.client.index, self.registry.by_id(entry.command));
+                slow.into_iter().for_each(|(_, took)| self.note_slowness(at, command, args, *took));
+                self.log_if_large(at, command, args, bytes);
             }
-            first = last;
         }
     }
 

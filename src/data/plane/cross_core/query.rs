@@ -9,7 +9,6 @@ use crate::contract::settings::Settings;
 use crate::contract::topology::Topology;
 use crate::data::plane::Plane;
 use crate::data::plane::client::SCRIPT_CLIENT;
-use crate::data::plane::commands::stats::is_sharp;
 use crate::data::plane::message::query::{Answer, BusCommand, Query, Scope, StoreQuery};
 use crate::data::plane::message::script::LateBorrow;
 use crate::data::plane::message::{Message, Notice, ThreadId};
@@ -231,7 +230,6 @@ impl Plane {
     /// Takes over new settings or a new topology.
     pub(crate) fn adopt(&mut self, settings: Option<Arc<Settings>>, topology: Option<Arc<Topology>>) {
         if let Some(settings) = settings {
-            self.stats.time_each_command = is_sharp(&settings);
             self.settings = settings;
             self.refresh();
             self.limit_readers();
@@ -248,6 +246,8 @@ impl Plane {
         if !was_replica && self.topology.myself().is_replica() {
             self.unblock_all();
         }
+        self.refresh_profile();
+        self.forget_costs_of_lost_slots();
         self.redirect_waiting();
         self.leave_lost_channels();
     }

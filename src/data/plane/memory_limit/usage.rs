@@ -15,8 +15,8 @@ use std::ops::Add;
 /// What the data cores of a node have in common.
 #[derive(Clone)]
 pub struct SharedState {
-    /// Numbers entries of the slow log.
-    pub slow_commands: Sequence,
+    /// Numbers entries of the logs of commands.
+    pub log_numbers: [Sequence; 3],
     /// Numbers commands that begin to wait for keys.
     pub waiters: Sequence,
     /// Where commands wait for keys of several cores.
@@ -27,8 +27,8 @@ pub struct SharedState {
 
 impl Default for SharedState {
     fn default() -> SharedState {
-        let (slow_commands, waiters, awaited) = Default::default();
-        SharedState { slow_commands, waiters, awaited, taken: SharedStats::new(MAX_CORES) }
+        let (log_numbers, waiters, awaited) = Default::default();
+        SharedState { log_numbers, waiters, awaited, taken: SharedStats::new(MAX_CORES) }
     }
 }
 

@@ -6,8 +6,8 @@ use crate::contract::node_state::NodeState;
 use crate::contract::settings::Settings;
 use crate::contract::topology::Topology;
 use crate::data::acl::{Entry, Users};
-use crate::data::command::digest;
 use crate::data::command::keyspace::KeyBatch;
+use crate::data::command::{digest, hotkeys, slowlog};
 use crate::data::key::KeyHasher;
 use crate::data::plane::message::client_filter::ClientFilter;
 use crate::data::plane::message::script::Kill;
@@ -142,8 +142,8 @@ pub enum StoreQuery {
     },
     /// The slots that hold keys.
     PopulatedSlots,
-    /// How many keys each slot has.
-    SlotLengths,
+    /// CLUSTER SLOT-STATS.
+    SlotStats,
     /// Delete the keys of these slots: they are another node's now.
     DropSlots(Arc<[Slot]>),
     /// Hide the keys of these slots, and of no others; 1: keys of those that were hidden may have been lost since.
@@ -194,9 +194,13 @@ pub enum StatsQuery {
     /// CONFIG RESETSTAT.
     ResetStats,
     /// SLOWLOG GET.
-    SlowLog,
+    SlowLog(slowlog::Kind),
     /// SLOWLOG RESET.
-    SlowLogReset,
+    SlowLogReset(slowlog::Kind),
+    /// HOTKEYS GET.
+    Hotkeys,
+    /// HOTKEYS START, STOP and RESET: whether there was something to do.
+    OrderHotkeys(hotkeys::Order),
     /// LATENCY in all its forms.
     Latency,
     /// LATENCY RESET of these events (none: of all).
@@ -301,7 +305,11 @@ pub enum Answer {
     /// The fields of INFO replication, and the full, partial and refused synchronisations, from the bus core.
     Replication(Box<(NodeReport, SaveFacts)>),
     /// Slow log entries.
-    SlowLog(Vec<crate::data::command::slowlog::Entry>),
+    SlowLog(Vec<slowlog::Entry>),
+    /// What a core has counted by key.
+    Hotkeys(Box<hotkeys::Tracker>),
+    /// Keys, microseconds, and bytes of requests and of replies, of the slots that have any.
+    SlotStats(Vec<(Slot, [u64; 4])>),
     /// What was denied.
     Denials(Vec<Entry>),
     /// Latency events.

@@ -5,6 +5,7 @@ use crate::contract::node_state::NodeState;
 use crate::contract::settings::Settings;
 use crate::contract::topology::Topology;
 use crate::data::acl::Users;
+use crate::data::command::hotkeys;
 use crate::data::plane::message::query::Pause;
 use crate::data::store::{Prefixes, Store};
 use crate::data::waiter::Waiter;
@@ -62,6 +63,7 @@ pub struct Briefing {
     pub(crate) functions: Vec<Vec<u8>>,
     pub(crate) monitors: Vec<CoreId>,
     pub(crate) prefixes: Vec<Prefixes>,
+    pub(crate) hotkeys: Option<Arc<hotkeys::Plan>>,
     /// What DEBUG has said: no cron, no active expiry, scripts may do all.
     pub(crate) debug: [bool; 3],
 }
@@ -69,8 +71,8 @@ pub struct Briefing {
 impl Briefing {
     /// Returns what the cores of a node know at its start: they serve nobody until the bus core has told how the node stands.
     pub fn of_start(settings: Arc<Settings>, topology: Arc<Topology>, users: Arc<Users>) -> Briefing {
-        let (pauses, scripts, functions, monitors, prefixes, debug) = Default::default();
+        let (pauses, scripts, functions, monitors, prefixes, hotkeys, debug) = Default::default();
         let (users, state) = ((users, 1), Arc::new(NodeState::of_start()));
-        Briefing { settings, topology, users, state, pauses, scripts, functions, monitors, prefixes, debug }
+        Briefing { settings, topology, users, state, pauses, scripts, functions, monitors, prefixes, hotkeys, debug }
     }
 }

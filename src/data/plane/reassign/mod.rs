@@ -22,6 +22,7 @@ pub mod halt;
 mod tests;
 
 use crate::base::ids::CoreId;
+use crate::data::command::hotkeys::Order;
 use crate::data::plane::commands::stats::QUICKLY;
 use crate::data::plane::message::reassign::{Briefing, Changed, Holdings, Step};
 use crate::data::plane::message::script::Change;
@@ -34,8 +35,19 @@ use bumpalo::Bump;
 impl Plane {
     /// A core without keys or clients that knows what the others know.
     pub fn briefed(options: PlaneOptions, registry: &'static Registry, briefing: Briefing) -> Plane {
-        let Briefing { settings, topology, users, state, pauses, scripts, functions, monitors, prefixes, debug } =
-            briefing;
+        let Briefing {
+            settings,
+            topology,
+            users,
+            state,
+            pauses,
+            scripts,
+            functions,
+            monitors,
+            prefixes,
+            hotkeys,
+            debug,
+        } = briefing;
         let store =
             Store::new(StoreOptions { databases: settings.databases, hasher: options.hasher, seed: options.seed });
         let mut plane = Plane::new(options, settings, topology, registry, store);
@@ -47,11 +59,13 @@ impl Plane {
         scripts.into_iter().for_each(|body| plane.scripts.known.learn(body));
         functions.into_iter().for_each(|code| plane.told(Notice::Functions(Change::Load(code.into(), false))));
         (0..).map(CoreId).zip(prefixes).for_each(|(core, prefixes)| plane.note_prefixes(core, prefixes));
+        hotkeys.into_iter().for_each(|plan| _ = plane.order_hotkeys(&Order::Start(plan)));
         plane.refresh();
         plane
     }
 
     fn briefing(&self) -> Briefing {
+        let tracker = self.stats.profile.hotkeys.as_ref().filter(|tracker| tracker.is_active);
         Briefing {
             settings: self.settings.clone(),
             topology: self.topology.clone(),
@@ -62,6 +76,7 @@ impl Plane {
             functions: self.scripts.libraries.libraries.values().map(|library| library.code.to_vec()).collect(),
             monitors: self.push.monitors.cores.clone(),
             prefixes: self.push.invalidations.prefixes.clone(),
+            hotkeys: tracker.map(|tracker| tracker.plan.clone()),
             debug: [self.cron.paused, self.cron.keeps_expired, self.scripts.may_all],
         }
     }

@@ -7,10 +7,11 @@
 use crate::base::ids::Db;
 use crate::contract::log::Place;
 use crate::contract::replica_info::FOR_SLOTS;
+use crate::data::command::foreign::{self, Foreign};
 use crate::data::command::keyspace;
 use crate::data::command::spec::flag;
 use crate::data::exec::Handler;
-use crate::data::plane::commands::function;
+use crate::data::plane::commands::{function, slots};
 use crate::data::plane::message::query::{Scope, StoreQuery};
 use crate::data::plane::message::replication::ApplyBatch;
 use crate::data::plane::message::{Message, Notice, ThreadId};
@@ -139,7 +140,11 @@ impl Plane {
                 Run::Session(_) | Run::Node(_) => self.apply_to_node(db, args, command),
                 Run::Script => self.apply_script(db, args, command),
             },
-            None => Err(self.registry.refusal(args)),
+            None => match Foreign::of(args[0]) {
+                Some(foreign) if foreign.is_passed(self.settings.rdb_skip_unsupported_keys) => Ok(()),
+                Some(_) => Err(Error::new(format!("ERR unknown command{}", foreign::explain(args)))),
+                None => Err(self.registry.refusal(args)),
+            },
         }
     }
 
@@ -195,6 +200,10 @@ impl Plane {
                 if self.settings.has_save_points && !self.replication.state.disk.loading {
                     self.count_anew(None);
                 }
+            }
+            "trimslots" | "cluster|flushslot" => {
+                self.answer_for_all(&StoreQuery::DropSlots(slots::slots_to_empty(command, args)?));
+                return Ok(());
             }
             "flushdb" => self.flush_stores(Scope::One(db)),
             "swapdb" => {

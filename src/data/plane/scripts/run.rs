@@ -119,6 +119,7 @@ impl Plane {
         let slot_access = self.script_slot_access(at, request.args, command);
         let (run_as, debugging) = (self.run_as(at), self.debugging(at));
         request.outcome.set(Outcome::Done);
+        let began = self.now.mono_ns;
         let call = Call { caller, args: request.args, command, db, proto, slot_access, run_as, borrowed, debugging };
         let (reply, failed) = match self.begin_script(call) {
             Ok(Some(ended)) => (ended.reply, ended.failed),
@@ -130,6 +131,9 @@ impl Plane {
         };
         if failed {
             request.outcome.set(Outcome::Failed);
+        }
+        if reply.len() >= self.stats.profile.notable_reply {
+            self.note_reply(at, request, began, reply.len());
         }
         self.reply(at).raw(&reply);
         self.recycle(reply);
@@ -178,6 +182,7 @@ impl Plane {
             Err((caller, error)) => (caller, self.error_reply(&error, entry.proto), true),
         };
         self.count_script(entry.command, began, failed);
+        self.note_cost(command, args, began, reply.len());
         self.serve_ready(bump);
         if let Caller::Batch(from, batch) = caller {
             self.return_script_batch(from, batch, &reply, bump);
@@ -416,6 +421,12 @@ impl Plane {
         let Ended { mut job, reply, failed } = ended;
         if !job.progress.begins_anew {
             self.count_script(job.command, job.began_ns, failed);
+            let args: Vec<&[u8]> = job.args.iter().map(Vec::as_slice).collect();
+            let command = self.registry.by_id(job.command);
+            self.note_cost(command, &args, job.began_ns, reply.len());
+            if let Caller::Client(client) = job.caller {
+                self.log_if_large(client.index, command, &args, reply.len());
+            }
         }
         self.give_back(&job.cores);
         if job.locked {

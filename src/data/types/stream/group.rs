@@ -15,6 +15,13 @@ pub struct Pending {
     pub count: u64,
 }
 
+impl Pending {
+    /// Returns the count behind this one. The highest, which XNACK FATAL sets, stays.
+    pub fn once_more(count: u64) -> u64 {
+        count.saturating_add(1).min(i64::MAX as u64)
+    }
+}
+
 /// A consumer's number within its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConsumerNumber(pub u32);
@@ -106,6 +113,11 @@ impl Group {
         self.consumers.insert(number, Consumer { name: name.to_vec(), seen: now, pending: BTreeSet::new() });
         self.by_name.insert(name.to_vec(), number);
         (number, true)
+    }
+
+    /// The consumer that has what others have given back. It has no name, and is one like any other to Redis 7.0.
+    pub fn nobody(&mut self) -> ConsumerNumber {
+        self.find(b"").unwrap_or_else(|| self.consumer_named(b"", 0).0)
     }
 
     /// Takes a consumer away with all that it has; how many entries that were.

@@ -9,6 +9,16 @@ pub(super) const ROWS: &[Directive] = &[
         .later_called("commandlog-execution-slower-than"),
     number("slowlog-max-len", 0, LONG, "128", "How many commands the slow log keeps.")
         .later_called("commandlog-slow-execution-max-len"),
+    number("commandlog-request-larger-than", -1, LONG, "1048576", "Log requests of as many bytes; 0 all, -1 none."),
+    number("commandlog-large-request-max-len", 0, LONG, "128", "How many large requests COMMANDLOG keeps."),
+    number("commandlog-reply-larger-than", -1, LONG, "1048576", "Log replies of as many bytes; 0 all, -1 none."),
+    number("commandlog-large-reply-max-len", 0, LONG, "128", "How many large replies COMMANDLOG keeps."),
+    special(
+        "cluster-slot-stats-enabled",
+        Kind::Choices(&["no", "yes", "cpu", "net", "mem"]),
+        "no",
+        "Count time and bytes of commands for each slot, for CLUSTER SLOT-STATS; memory is not counted.",
+    ),
     number("latency-monitor-threshold", 0, LONG, "0", "Record events that take as many milliseconds; 0 is off."),
     flag("latency-tracking", "yes", "Keep a histogram of the latency of every command."),
     special(

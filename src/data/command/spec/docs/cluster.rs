@@ -37,6 +37,12 @@ pub(in super::super) const DOCS: &[Doc] = &[
             doc("cluster|failover", "3.0.0", "Makes this replica take the place of its primary.")
                 .complexity("O(1)")
                 .args(&[one_of("options").optional().of(&[word("force", "FORCE"), word("takeover", "TAKEOVER")])]),
+            doc("cluster|flushslot", "9.0.0", "Deletes all keys of a slot.")
+                .complexity("O(N) where N is the number of keys in the slot")
+                .args(&[
+                    integer("slot"),
+                    one_of("flush-type").optional().of(&[word("async", "ASYNC"), word("sync", "SYNC")]),
+                ]),
             doc("cluster|flushslots", "3.0.0", "Makes this node forget who owns its slots.").complexity("O(1)"),
             doc("cluster|forget", "3.0.0", "Removes a node from this node's view of the cluster.")
                 .complexity("O(1)")

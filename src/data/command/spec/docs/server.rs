@@ -150,6 +150,23 @@ pub(in super::super) const DOCS: &[Doc] = &[
         .args(&[one_of("async")
             .optional()
             .of(&[word("async", "ASYNC").since("4.0.0"), word("sync", "SYNC").since("6.2.0")])]),
+    doc("hotkeys", "8.6.0", "Container of commands that find the keys which take most time or bytes.")
+        .complexity("Depends on subcommand.")
+        .subcommands(&[
+            doc("hotkeys|get", "8.6.0", "Tells the hottest keys so far.").complexity("O(K) for K keys"),
+            doc("hotkeys|help", "8.6.0", "Lists the subcommands.").complexity("O(1)"),
+            doc("hotkeys|reset", "8.6.0", "Forgets what was counted.").complexity("O(1)"),
+            doc("hotkeys|start", "8.6.0", "Begins to count.").complexity("O(1)").args(&[
+                integer("count").token("METRICS"),
+                word("cpu", "CPU").optional(),
+                word("net", "NET").optional(),
+                integer("k").token("COUNT").optional(),
+                integer("seconds").token("DURATION").optional(),
+                integer("ratio").token("SAMPLE").optional(),
+                block("slots").token("SLOTS").optional().of(&[integer("count"), integer("slot").multiple()]),
+            ]),
+            doc("hotkeys|stop", "8.6.0", "Ends counting.").complexity("O(1)"),
+        ]),
     doc("info", "1.0.0", "Tells the state of the server, and statistics.")
         .complexity("O(1)")
         .history(&[("7.0.0", "Added support for taking multiple section arguments.")])
@@ -273,4 +290,10 @@ pub(in super::super) const DOCS: &[Doc] = &[
         .args(&[integer("index1"), integer("index2")]),
     doc("sync", "1.0.0", "Asks a primary for its replication stream, the old way."),
     doc("time", "2.6.0", "Tells the server's time.").complexity("O(1)"),
+    doc("trimslots", "8.4.0", "Deletes the keys of slots that this node does not serve.")
+        .complexity("O(N) where N is the number of keys in the slots")
+        .args(&[
+            integer("numranges").token("RANGES"),
+            block("slots").multiple().of(&[integer("startslot"), integer("endslot")]),
+        ]),
 ];

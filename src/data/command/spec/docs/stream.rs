@@ -134,6 +134,16 @@ pub(in super::super) const DOCS: &[Doc] = &[
                 ]),
         ]),
     doc("xlen", "5.0.0", "Tells how many entries a stream has.").complexity("O(1)").args(&[key("key", 0)]),
+    doc("xnack", "8.8.0", "Gives pending messages back, so that any consumer can claim them at once.")
+        .complexity("O(log N) for each entry ID processed.")
+        .args(&[
+            key("key", 0),
+            string("group"),
+            one_of("mode").of(&[word("silent", "SILENT"), word("fail", "FAIL"), word("fatal", "FATAL")]),
+            IDS,
+            integer("count").token("RETRYCOUNT").optional(),
+            word("force", "FORCE").optional(),
+        ]),
     doc("xpending", "5.0.0", "Tells which messages of a consumer group are pending.")
         .complexity(
             "O(N) with N being the number of elements returned, so asking for a small fixed number of \

@@ -3,7 +3,7 @@
 use crate::data::command::spec::flags::access::NOT_KEY;
 use crate::data::command::spec::flags::acl;
 use crate::data::command::spec::flags::flag::{
-    ADMIN, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, READONLY, STALE,
+    ADMIN, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, READONLY, STALE, WRITE,
 };
 use crate::data::command::spec::row::{Row, at, container, row};
 
@@ -19,6 +19,7 @@ pub(crate) const ROWS: &[Row] = &[
         row("cluster|delslots", -3, ADMIN | STALE | NO_ASYNC_LOADING),
         row("cluster|delslotsrange", -4, ADMIN | STALE | NO_ASYNC_LOADING),
         row("cluster|failover", -2, ADMIN | STALE | NO_ASYNC_LOADING),
+        row("cluster|flushslot", -3, WRITE).acl(acl::KEYSPACE | acl::DANGEROUS),
         row("cluster|flushslots", 2, ADMIN | STALE | NO_ASYNC_LOADING),
         row("cluster|forget", 3, ADMIN | STALE | NO_ASYNC_LOADING),
         row("cluster|getkeysinslot", 4, STALE).tips(&["nondeterministic_output"]),

@@ -66,6 +66,17 @@ pub(crate) const ROWS: &[Row] = &[
     row("flushdb", -1, WRITE)
         .acl(acl::KEYSPACE | acl::DANGEROUS)
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
+    container("hotkeys").subcommands(&[
+        row("hotkeys|get", 2, ADMIN | NOSCRIPT).tips(&[
+            "nondeterministic_output",
+            "request_policy:special",
+            "response_policy:special",
+        ]),
+        row("hotkeys|help", 2, LOADING | STALE),
+        row("hotkeys|reset", 2, ADMIN | NOSCRIPT).tips(&["request_policy:special"]),
+        row("hotkeys|start", -2, ADMIN | NOSCRIPT).tips(&["request_policy:special"]),
+        row("hotkeys|stop", 2, ADMIN | NOSCRIPT).tips(&["request_policy:special"]),
+    ]),
     row("info", -1, LOADING | STALE).acl(acl::DANGEROUS).tips(&[
         "nondeterministic_output",
         "request_policy:all_shards",
@@ -153,4 +164,5 @@ pub(crate) const ROWS: &[Row] = &[
     row("swapdb", 3, WRITE | FAST).acl(acl::KEYSPACE | acl::DANGEROUS),
     row("sync", 1, ADMIN | NOSCRIPT | NO_ASYNC_LOADING | NO_MULTI),
     row("time", 1, LOADING | STALE | FAST).tips(&["nondeterministic_output"]),
+    row("trimslots", -5, WRITE).acl(acl::KEYSPACE | acl::DANGEROUS),
 ];

@@ -35,6 +35,7 @@ pub(crate) const ROWS: &[Row] = &[
         row("xinfo|stream", -3, READONLY).acl(acl::STREAM).keys(&[at(2, RO | ACCESS)]),
     ]),
     row("xlen", 2, READONLY | FAST).acl(acl::STREAM).keys(&[at(1, RO)]),
+    row("xnack", -7, WRITE | FAST).acl(acl::STREAM).keys(&[at(1, RW | UPDATE)]),
     row("xpending", -3, READONLY).acl(acl::STREAM).keys(&[at(1, RO | ACCESS)]).tips(&["nondeterministic_output"]),
     row("xrange", -4, READONLY).acl(acl::STREAM).keys(&[at(1, RO | ACCESS)]),
     row("xread", -4, READONLY | BLOCKING)

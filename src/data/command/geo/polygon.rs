@@ -1,0 +1,48 @@
+//! BYPOLYGON of GEOSEARCH: its sides are straight in longitudes and latitudes.
+
+use super::Point;
+use super::shape::{Shape, distance};
+use crate::base::number::parse_i64;
+use crate::resp::Error;
+
+/// Three corners or more.
+pub struct Polygon(Vec<Point>);
+
+impl Polygon {
+    /// Reads so many corners; returns what follows them, too.
+    pub fn parse<'a, 'b>(count: &[u8], words: &'a [&'b [u8]]) -> Result<(Polygon, &'a [&'b [u8]]), Error> {
+        let count = parse_i64(count).ok_or(Error::new("ERR invalid number of vertices"))?;
+        let split = (count >= 3).then(|| words.split_at_checked(2 * count as usize)).flatten();
+        let (corners, rest) = split.ok_or(Error::new("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices"))?;
+        let corners = corners.chunks_exact(2).map(|pair| Point::parse(pair[0], pair[1]));
+        Ok((Polygon(corners.collect::<Result<_, _>>()?), rest))
+    }
+
+    /// Returns the mean of the corners on the globe: distances count from there.
+    pub fn center(&self) -> Point {
+        let [x, y, z] = self.0.iter().fold([0.0; 3], |[x, y, z], corner| {
+            let (longitude, latitude) = (corner.longitude.to_radians(), corner.latitude.to_radians());
+            [x + latitude.cos() * longitude.cos(), y + latitude.cos() * longitude.sin(), z + latitude.sin()]
+        });
+        Point { longitude: y.atan2(x).to_degrees(), latitude: z.atan2(x.hypot(y)).to_degrees() }
+    }
+
+    /// Returns a circle around the center that covers it: no point is further than along a meridian and the equator.
+    pub fn cover(&self) -> Shape {
+        let center = self.center();
+        let degrees =
+            |corner: &Point| (corner.longitude - center.longitude).abs() + (corner.latitude - center.latitude).abs();
+        let on_meridian = |latitude| Point { longitude: 0.0, latitude };
+        Shape::Circle(distance(on_meridian(0.0), on_meridian(self.0.iter().map(degrees).fold(0.0, f64::max))))
+    }
+
+    /// Returns whether a point is inside: the way from it to the east crosses an odd number of sides.
+    pub fn has(&self, point: Point) -> bool {
+        let is_crossed = |(from, to): &(&Point, &Point)| {
+            let share = (point.latitude - from.latitude) / (to.latitude - from.latitude);
+            (from.latitude > point.latitude) != (to.latitude > point.latitude)
+                && point.longitude < from.longitude + share * (to.longitude - from.longitude)
+        };
+        self.0.iter().zip(self.0.iter().cycle().skip(1)).filter(is_crossed).count() % 2 == 1
+    }
+}

@@ -1,0 +1,282 @@
+//! HOTKEYS: which keys take most of the time of commands, and most bytes of requests and replies.
+//!
+//! Each core counts what it executes; whoever is asked merges that. A core keeps [`KEPT`] keys at most: when there are more, the
+//! lighter half is forgotten. So a figure can be too low, by what its key had when it was among those.
+
+use super::help;
+use crate::base::number::parse_i64;
+use crate::base::random::Random;
+use crate::resp::{Error, Reply};
+use crate::slot::Slot;
+use crate::slot::set::SlotSet;
+use hashbrown::HashMap;
+use std::sync::Arc;
+
+/// Keys that a core counts for, by each metric.
+pub const KEPT: usize = 2048;
+/// Keys that can be asked for.
+const MOST: usize = 64;
+/// Bytes of a key by which it is known.
+const NAME: usize = 1024;
+
+/// Nanoseconds, and bytes.
+pub type Cost = [u64; 2];
+
+/// What HOTKEYS START says.
+pub struct Plan {
+    /// Which parts of the cost are wanted.
+    metrics: [bool; 2],
+    count: usize,
+    /// One command in so many counts.
+    ratio: usize,
+    /// The slots that count; none: all.
+    pub slots: Option<SlotSet>,
+    /// Unix times in ms.
+    began: u64,
+    ends: u64,
+}
+
+/// What is to be done with tracking.
+#[derive(Clone)]
+pub enum Order {
+    /// Begin anew.
+    Start(Arc<Plan>),
+    /// End.
+    Stop,
+    /// Forget what was counted.
+    Reset,
+}
+
+fn positive(text: &[u8], most: usize, wrong: &'static str) -> Result<usize, Error> {
+    parse_i64(text).map(|number| number as usize).filter(|number| (1..=most).contains(number)).ok_or(Error::new(wrong))
+}
+
+impl Plan {
+    /// Reads `METRICS count [CPU] [NET] [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS count slot ...]`.
+    pub fn parse(words: &[&[u8]], in_cluster: bool, now: u64) -> Result<Plan, Error> {
+        let mut plan = Plan { metrics: [false; 2], count: 10, ratio: 1, slots: None, began: now, ends: u64::MAX };
+        let mut words = plan.read_metrics(words)?;
+        while let [word, value, rest @ ..] = words {
+            words = rest;
+            match word.to_ascii_lowercase().as_slice() {
+                b"count" => plan.count = positive(value, MOST, "ERR COUNT must be between 1 and 64")?,
+                b"sample" => plan.ratio = positive(value, i32::MAX as usize, "ERR SAMPLE ratio must be positive")?,
+                b"duration" => {
+                    plan.ends =
+                        now + 1000 * positive(value, 1_000_000, "ERR DURATION must be between 1 and 1000000")? as u64;
+                }
+                b"slots" if !in_cluster => {
+                    return Err(Error::new("ERR SLOTS parameter cannot be used in non-cluster mode"));
+                }
+                b"slots" if plan.slots.is_some() => return Err(Error::new("ERR SLOTS parameter already specified")),
+                b"slots" => words = plan.read_slots(value, rest)?,
+                _ => return Err(Error::Syntax),
+            }
+        }
+        if words.is_empty() { Ok(plan) } else { Err(Error::Syntax) }
+    }
+
+    fn read_metrics<'a, 'b>(&mut self, words: &'a [&'b [u8]]) -> Result<&'a [&'b [u8]], Error> {
+        let (count, rest) = match words {
+            [word, count, rest @ ..] if word.eq_ignore_ascii_case(b"METRICS") => (count, rest),
+            _ => return Err(Error::new("ERR METRICS parameter is required")),
+        };
+        let split = rest.split_at_checked(positive(count, 2, "ERR METRICS count must be > 0 and <= 2")?);
+        let (names, rest) =
+            split.ok_or(Error::new("ERR METRICS count does not match number of metric types provided"))?;
+        for (wanted, metric) in self.metrics.iter_mut().zip(["CPU", "NET"]) {
+            match names.iter().filter(|name| name.eq_ignore_ascii_case(metric.as_bytes())).count() {
+                2.. => return Err(Error::new(format!("ERR METRICS {metric} defined more than once!"))),
+                times => *wanted = times == 1,
+            }
+        }
+        self.metrics
+            .contains(&true)
+            .then_some(rest)
+            .ok_or(Error::new("ERR METRICS no valid metrics passed. Supported: CPU|NET"))
+    }
+
+    fn read_slots<'a, 'b>(&mut self, count: &[u8], words: &'a [&'b [u8]]) -> Result<&'a [&'b [u8]], Error> {
+        let split = words.split_at_checked(positive(count, 16384, "ERR SLOTS count must be between 1 and 16384")?);
+        let (numbers, rest) = split.ok_or(Error::new("ERR not enough slot numbers provided"))?;
+        for number in numbers {
+            if !self.slots.get_or_insert_default().insert(super::keyspace::parse_slot(number)?) {
+                return Err(Error::new("ERR duplicate slot number"));
+            }
+        }
+        Ok(rest)
+    }
+}
+
+/// What one core has counted, or several.
+pub struct Tracker {
+    /// What is to be counted.
+    pub plan: Arc<Plan>,
+    /// Whether it still is.
+    pub is_active: bool,
+    /// Up to when it was: Unix time in ms.
+    until: u64,
+    /// The CPU time of the core when it began, and what it has taken since.
+    cpu_ns: (u64, u64),
+    /// Of the sampled commands, of those of the selected slots, and of all.
+    sums: [Cost; 3],
+    keys: [HashMap<Box<[u8]>, u64>; 2],
+    random: Random,
+}
+
+impl Tracker {
+    /// Begins on a core that has taken so much CPU time.
+    pub fn new(plan: Arc<Plan>, cpu_ns: u64) -> Tracker {
+        let (sums, keys) = Default::default();
+        Tracker {
+            is_active: true,
+            until: plan.began,
+            cpu_ns: (cpu_ns, 0),
+            sums,
+            keys,
+            random: Random::new(cpu_ns),
+            plan,
+        }
+    }
+
+    /// Takes note of the time, and ends if that is over.
+    pub fn pass(&mut self, now: u64, cpu_clock: fn() -> u64) {
+        if self.is_active {
+            (self.until, self.cpu_ns.1) = (now.min(self.plan.ends), cpu_clock().saturating_sub(self.cpu_ns.0));
+            self.is_active = now < self.plan.ends;
+        }
+    }
+
+    /// Counts a command; its keys share the cost.
+    pub fn note(&mut self, slot: Slot, keys: &[&[u8]], cost: Cost) {
+        let is_selected = self.plan.slots.as_ref().is_none_or(|slots| slots.has(slot));
+        let is_sampled = is_selected && self.random.index(self.plan.ratio) == 0;
+        for (metric, amount) in cost.into_iter().enumerate() {
+            for (sum, counts) in self.sums.iter_mut().zip([is_sampled, is_selected, true]) {
+                sum[metric] += if counts { amount } else { 0 };
+            }
+            let counted = &mut self.keys[metric];
+            for key in keys.iter().filter(|_| is_sampled && self.plan.metrics[metric]) {
+                let (name, share) = (&key[..key.len().min(NAME)], amount / keys.len() as u64);
+                if let Some(sum) = counted.get_mut(name) {
+                    *sum += share;
+                    continue;
+                }
+                if counted.len() == KEPT {
+                    let mut all: Vec<_> = counted.drain().collect();
+                    all.select_nth_unstable_by_key(KEPT / 2, |(_, sum)| *sum);
+                    counted.extend(all.drain(KEPT / 2..));
+                }
+                counted.insert(name.into(), share);
+            }
+        }
+    }
+
+    /// Returns it with no more keys than can matter for the whole node.
+    pub fn summary(&self) -> Tracker {
+        let keys = [0, 1]
+            .map(|metric| self.hottest(metric, 4 * MOST).into_iter().map(|(key, sum)| (key.into(), sum)).collect());
+        Tracker { plan: self.plan.clone(), keys, random: Random::new(0), ..*self }
+    }
+
+    fn hottest(&self, metric: usize, count: usize) -> Vec<(&[u8], u64)> {
+        let mut keys: Vec<(&[u8], u64)> = self.keys[metric].iter().map(|(key, sum)| (&**key, *sum)).collect();
+        keys.sort_unstable_by_key(|(key, sum)| (std::cmp::Reverse(*sum), *key));
+        keys.truncate(count);
+        keys
+    }
+
+    /// Adds what another core has counted.
+    pub fn merge(mut self, other: Tracker) -> Tracker {
+        self.cpu_ns.1 += other.cpu_ns.1;
+        self.sums.as_flattened_mut().iter_mut().zip(other.sums.as_flattened()).for_each(|(sum, more)| *sum += more);
+        for (keys, others) in self.keys.iter_mut().zip(other.keys) {
+            others.into_iter().for_each(|(key, more)| *keys.entry(key).or_default() += more);
+        }
+        self
+    }
+
+    /// Writes the reply of HOTKEYS GET, for a node that serves these slots.
+    pub fn write(&self, served: &SlotSet, reply: &mut Reply<'_>) {
+        let (plan, [sampled, selected, all]) = (&*self.plan, self.sums);
+        let ([cpu, net], has_slots) = (plan.metrics, plan.slots.is_some());
+        let figures = [
+            ("tracking-active", u64::from(self.is_active), true),
+            ("sample-ratio", plan.ratio as u64, true),
+            ("sampled-commands-selected-slots-us", sampled[0] / 1000, has_slots && plan.ratio > 1),
+            ("all-commands-selected-slots-us", selected[0] / 1000, has_slots),
+            ("all-commands-all-slots-us", all[0] / 1000, true),
+            ("net-bytes-sampled-commands-selected-slots", sampled[1], has_slots && plan.ratio > 1),
+            ("net-bytes-all-commands-selected-slots", selected[1], has_slots),
+            ("net-bytes-all-commands-all-slots", all[1], true),
+            ("collection-start-time-unix-ms", plan.began, true),
+            ("collection-duration-ms", self.until.saturating_sub(plan.began), true),
+            // A core's clock does not tell the two apart.
+            ("total-cpu-time-user-ms", self.cpu_ns.1 / 1_000_000, cpu),
+            ("total-cpu-time-sys-ms", 0, cpu),
+            ("total-net-bytes", sampled[1], net),
+        ];
+        let figures = figures.into_iter().filter(|(.., is_told)| *is_told);
+        reply.array(1);
+        reply.map(figures.clone().count() + 1 + usize::from(cpu) + usize::from(net));
+        for (name, figure, _) in figures {
+            reply.bulk(name.as_bytes());
+            reply.int(figure as i64);
+            if name == "sample-ratio" {
+                write_slots(plan.slots.as_ref().unwrap_or(served), reply);
+            }
+        }
+        let lists = [(0, "by-cpu-time-us", 1000), (1, "by-net-bytes", 1)];
+        for (metric, name, unit) in lists.into_iter().filter(|(metric, ..)| plan.metrics[*metric]) {
+            let hottest = self.hottest(metric, plan.count);
+            reply.bulk(name.as_bytes());
+            reply.array(2 * hottest.len());
+            for (key, sum) in hottest {
+                reply.bulk(key);
+                reply.int(sum.div_ceil(unit) as i64);
+            }
+        }
+    }
+}
+
+fn write_slots(slots: &SlotSet, reply: &mut Reply<'_>) {
+    let ranges = slots.ranges();
+    reply.bulk(b"selected-slots");
+    reply.array(ranges.len());
+    for (first, last) in ranges {
+        let ends = &[first, last][usize::from(first == last)..];
+        reply.array(ends.len());
+        ends.iter().for_each(|slot| reply.int(slot.number().into()));
+    }
+}
+
+/// Writes HOTKEYS HELP's reply.
+pub fn write_help(reply: &mut Reply<'_>) {
+    const HELP: &[&str] = &[
+        "START METRICS <count> [CPU] [NET] [COUNT <k>] [DURATION <seconds>] [SAMPLE <ratio>] [SLOTS <n> <slot> ...]",
+        "    Begin to count time or bytes by key, of one command in <ratio>.",
+        "GET",
+        "    Return the <k> hottest keys so far (default: 10).",
+        "STOP",
+        "    End counting.",
+        "RESET",
+        "    Forget what was counted.",
+    ];
+    help::write(reply, "HOTKEYS", HELP);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hot_key_is_found_among_more_keys_than_are_kept() {
+        let mut tracker = Tracker::new(Plan::parse(&[b"METRICS", b"1", b"NET"], false, 0).unwrap().into(), 0);
+        for number in 0..20_000 {
+            let key = if number % 100 == 99 { "hot".to_owned() } else { number.to_string() };
+            tracker.note(Slot::of_key(b""), &[key.as_bytes()], [1, 10]);
+        }
+        assert!(tracker.keys[0].is_empty() && tracker.keys[1].len() <= KEPT);
+        assert_eq!(tracker.hottest(1, 1), [(&b"hot"[..], 2000)]);
+    }
+}

@@ -1,0 +1,84 @@
+//! XNACK: a consumer gives entries back, so that another can claim them at once.
+
+use super::pending::group_of;
+use super::{Claimed, Done, args, edit, no_group, replicate_claim};
+use crate::base::number::parse_i64;
+use crate::data::exec::Exec;
+use crate::data::types::stream::{Id, Pending, Stream};
+use crate::resp::Error;
+
+/// What XNACK is to do.
+struct Release {
+    ids: Vec<Id>,
+    /// Returns how often an entry counts as delivered from now on, by how often it did.
+    recount: fn(u64) -> u64,
+    retries: Option<u64>,
+    force: bool,
+}
+
+/// `XNACK key group SILENT | FAIL | FATAL IDS count id [id ...] [RETRYCOUNT count] [FORCE]`
+pub fn xnack(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
+    let key = exec.key(args[1]);
+    let released = edit(exec, &key, |stream, _| {
+        let release = group_of(stream, args).and_then(|_| Release::parse(args[3], &args[4..]));
+        let released: Result<Vec<Claimed>, Error> = release
+            .map(|release| release.ids.iter().filter_map(|id| release.give_back(stream, args[2], *id)).collect());
+        let is_changed = released.as_ref().is_ok_and(|released| !released.is_empty());
+        (released, is_changed)
+    })?;
+    let released = released.unwrap_or_else(|| Err(no_group(args[1], args[2])))?;
+    exec.reply.int(released.len() as i64);
+    released.iter().for_each(|claimed| replicate_claim(exec, args[1], args[2], claimed));
+    Ok(())
+}
+
+impl Release {
+    fn parse(mode: &[u8], mut words: &[&[u8]]) -> Result<Release, Error> {
+        let recount: fn(u64) -> u64 = match mode.to_ascii_lowercase().as_slice() {
+            b"silent" => |count| count.saturating_sub(1),
+            b"fail" => |count| count,
+            b"fatal" => |_| i64::MAX as u64,
+            _ => return Err(Error::new("ERR mode must be SILENT, FAIL, or FATAL")),
+        };
+        let mut release = Release { ids: Vec::new(), recount, retries: None, force: false };
+        while let [word, rest @ ..] = words {
+            words = match (word.to_ascii_lowercase().as_slice(), rest) {
+                (b"ids", [count, rest @ ..]) => {
+                    let count = parse_i64(count).filter(|count| *count > 0);
+                    let count = count.ok_or(Error::new("ERR numids must be a positive integer"))? as usize;
+                    let (ids, rest) =
+                        rest.split_at_checked(count).ok_or(Error::new("ERR number of IDs doesn't match numids"))?;
+                    release.ids = ids.iter().map(|id| args::id(id, 0)).collect::<Result<_, _>>()?;
+                    rest
+                }
+                (b"retrycount", [count, rest @ ..]) => {
+                    let count = u64::try_from(parse_i64(count).ok_or(Error::NotAnInteger)?);
+                    release.retries =
+                        Some(count.map_err(|_| Error::new("ERR Invalid RETRYCOUNT value, must be >= 0"))?);
+                    rest
+                }
+                (b"force", _) => {
+                    release.force = true;
+                    rest
+                }
+                _ => return Err(Error::Bytes([b"ERR Unrecognized XNACK option '", *word, b"'"].concat())),
+            };
+        }
+        if release.ids.is_empty() { Err(Error::new("ERR syntax error, expected IDS keyword")) } else { Ok(release) }
+    }
+
+    /// Gives one entry back, if it is pending or is to be made so.
+    fn give_back(&self, stream: &mut Stream, name: &[u8], id: Id) -> Option<Claimed> {
+        let is_there = stream.has(id);
+        let group = stream.groups.get_mut(name)?;
+        let before = group.pending().get(&id).map(|pending| pending.count).or((self.force && is_there).then_some(0))?;
+        if !is_there {
+            // XCLAIM, by which replicas hear of it, forgets a deleted entry; so would whoever claims it next.
+            return Claimed::of(group, id).inspect(|_| _ = group.acknowledge(id));
+        }
+        let count = self.retries.unwrap_or((self.recount)(before));
+        let consumer = group.nobody();
+        group.give(id, Pending { consumer, delivered: 0, count });
+        Claimed::of(group, id)
+    }
+}
