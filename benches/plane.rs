@@ -1,5 +1,5 @@
 //! What data cores spend on a command beside the kernel: pipelines of bytes in, replies out, on one plane; and on two, where each
-//! key is the other core's (`get_hop` and its kin), with the queues between them and all that both do.
+//! key is the other core's (`get_hop`) or every other one is (`get_half_hop`), with the queues between them and all that both do.
 //!
 //! `cargo bench --bench plane` tells wall time; `valgrind --tool=callgrind --toggle-collect='*measured*' BENCH get 100`
 //! counts instructions (BENCH: the program that `cargo bench --no-run` names).
@@ -95,6 +95,7 @@ impl Core {
     fn take_messages(&mut self, bump: &Bump) {
         self.endpoint.look();
         while let Some((from, message)) = self.endpoint.take() {
+            self.plane.set_stamp(self.endpoint.stamp());
             self.plane.message(ThreadId::at(from), message, bump);
         }
     }
@@ -102,7 +103,7 @@ impl Core {
 
 /// What is measured: its name, what each key holds beforehand (`K` is the key), and the command, with `K` a key, `V` a
 /// value of 64 bytes and `N` a small number. The last column is the number of keys.
-const SCENARIOS: [(&str, &str, &str, u64); 18] = [
+const SCENARIOS: [(&str, &str, &str, u64); 20] = [
     ("get", "SET K V", "GET K", 200_000),
     ("set", "SET K V", "SET K V", 200_000),
     ("incr", "SET K 1", "INCR K", 200_000),
@@ -121,6 +122,8 @@ const SCENARIOS: [(&str, &str, &str, u64); 18] = [
     ("expire", "SET K V", "EXPIRE K 1000", 200_000),
     ("get_hop", "SET K V", "GET K", HOP_KEYS),
     ("set_hop", "SET K V", "SET K V", HOP_KEYS),
+    ("get_half_hop", "SET K V", "GET K", HOP_KEYS),
+    ("set_half_hop", "SET K V", "SET K V", HOP_KEYS),
 ];
 
 /// The key with this number.
@@ -156,16 +159,18 @@ fn measured(plane: &mut Plane, client: ClientRef, pipelines: &[Vec<u8>], bump: &
     }
 }
 
-/// The same, where every key is the other core's.
+/// The same, where keys are the other core's.
 #[inline(never)]
 fn measured_hops(cores: &mut [Core], client: ClientRef, pipelines: &[Vec<u8>], bump: &mut Bump) {
     let [here, there] = cores else { unreachable!("two cores") };
     for bytes in pipelines {
         here.plane.received(client.index, bytes, bump);
-        here.hand_over();
-        there.take_messages(bump);
-        there.hand_over();
-        here.take_messages(bump);
+        while !here.plane.clients[client.index].queue.is_empty() {
+            here.hand_over();
+            there.take_messages(bump);
+            there.hand_over();
+            here.take_messages(bump);
+        }
         here.plane.output.replies.close();
         assert!(!here.plane.output.replies.bytes.is_empty());
         here.plane.output.replies.clear();
@@ -174,12 +179,12 @@ fn measured_hops(cores: &mut [Core], client: ClientRef, pipelines: &[Vec<u8>], b
     }
 }
 
-/// Runs a scenario on two cores whose client is served by the one that has none of its keys.
+/// Runs a scenario on two cores whose client is served by the one that has none of its keys, or half of them.
 fn run_hops(scenario: &(&str, &str, &str, u64), depth: usize, commands: usize) {
     let (name, fill, template, _) = *scenario;
     let owners = OwnerMap::even(2);
-    let keys: Vec<u64> =
-        (0..2 * HOP_KEYS).filter(|key| owners.of(Slot::of_key(name_of(*key).as_bytes())) == CoreId(1)).collect();
+    let owner = |key: u64| owners.of(Slot::of_key(name_of(key).as_bytes())).index();
+    let keys: Vec<u64> = (0..2 * HOP_KEYS).filter(|key| name.contains("half") || owner(*key) == 1).collect();
     let mut cores: Vec<Core> = planes(2)
         .into_iter()
         .zip(Mesh::new(1024, clock).begin(3).into_iter().skip(1))
@@ -191,7 +196,7 @@ fn run_hops(scenario: &(&str, &str, &str, u64), depth: usize, commands: usize) {
         core.plane.connected(client, Ends { local: true, ..Ends::default() }, 1);
     }
     for key in &keys {
-        prepared(&mut cores[1].plane, client, &command(fill, *key, &mut random), &mut bump);
+        prepared(&mut cores[owner(*key)].plane, client, &command(fill, *key, &mut random), &mut bump);
     }
     let mut each = || command(template, keys[random.next_u64() as usize % keys.len()], &mut random);
     let pipelines: Vec<_> = (0..commands / depth).map(|_| (0..depth).flat_map(|_| each()).collect()).collect();

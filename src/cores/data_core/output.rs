@@ -1,6 +1,7 @@
 //! What leaves a data core: the replies of a turn, and what slow sockets did not take of earlier ones.
 
 use super::DataCore;
+use crate::base::limits;
 use crate::cores::sockets::{client_of, socket_of};
 use crate::data::plane::output::Action;
 use crate::ring::{Completion, PlannedSend, Socket, Wait};
@@ -78,13 +79,23 @@ impl DataCore {
     }
 
     /// Plans to send a part of the outbox's bytes.
-    pub(super) fn plan_send(&mut self, socket: Socket, part: Range<usize>) {
-        if let Some(client) = self.plane.clients.get_mut(client_of(socket))
-            && client.in_flight > 0
-        {
-            client.unsent.extend_from_slice(&self.send_buffer.bytes[part]);
-            self.plane.weigh(client_of(socket).index);
-        } else if !part.is_empty() && self.sockets.is_usable(socket) && !self.sockets.is_sending(socket) {
+    pub(super) fn plan_send(&mut self, socket: Socket, mut part: Range<usize>) {
+        let bytes = &mut self.send_buffer.bytes;
+        if let Some(client) = self.plane.clients.get_mut(client_of(socket)) {
+            if client.in_flight > 0
+                || client.gets_more_soon() && client.unsent.len() + part.len() < limits::HELD_REPLIES
+            {
+                client.unsent.extend_from_slice(&bytes[part]);
+                return self.plane.weigh(client_of(socket).index);
+            }
+            if !client.unsent.is_empty() {
+                let start = bytes.len();
+                bytes.extend(std::mem::take(&mut client.unsent));
+                bytes.extend_from_within(part);
+                part = start..bytes.len();
+            }
+        }
+        if !part.is_empty() && self.sockets.is_usable(socket) && !self.sockets.is_sending(socket) {
             self.send_buffer.sends.push(PlannedSend { socket, start: part.start, end: part.end });
         }
     }

@@ -32,8 +32,7 @@ impl Plane {
         Request { command, args, key, bump, outcome: Cell::new(Outcome::Not) }
     }
 
-    /// Brings nearer what the requests will look at: tables, lines of tables, entries. (That of a key of another core
-    /// is looked for in vain, which harms nobody.)
+    /// Brings nearer what the requests will look at: tables, lines of tables, entries.
     pub(super) fn prefetch(&self, db: Db, requests: &[Request<'_>]) {
         let store = self.stores.home();
         let keys = || requests.iter().filter_map(|request| request.key.as_ref());

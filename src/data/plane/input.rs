@@ -235,7 +235,11 @@ impl Plane {
             self.request(command, args, bump)
         });
         if batch.count > 1 && !self.cross_core.locked {
-            self.prefetch(self.clients[at].session.db, requests);
+            // From the first that hops on, all do.
+            let hops =
+                |request: &Request<'_>| request.key.is_some_and(|key| self.routes.owners().of(key.slot) != self.core());
+            let first_hop = if self.options.cores > 1 { requests.iter().position(hops) } else { None };
+            self.prefetch(self.clients[at].session.db, &requests[..first_hop.unwrap_or(batch.count)]);
         }
         requests
     }

@@ -187,7 +187,7 @@ pub struct Client {
     pub segment: u32,
     /// When its last reply left: a time on the monotonic clock, in ns, by which all is logged that it is about.
     pub answered_ns: u64,
-    /// Bytes that its socket did not take yet.
+    /// Bytes that its socket did not take yet, or that wait to leave with more.
     pub unsent: Vec<u8>,
     /// Bytes of memory it took when it was last weighed.
     pub weight: Weight,
@@ -364,6 +364,12 @@ impl Client {
     #[inline(always)]
     pub fn has_hops(&self) -> bool {
         !self.queue.is_empty() && (self.hops.last.wrapping_sub(self.front) as usize) < self.queue.len()
+    }
+
+    /// Returns whether all that it has sent is of one round, which is still under way.
+    #[inline]
+    pub fn gets_more_soon(&self) -> bool {
+        self.has_hops() && self.hops.core.is_none() && self.stall.is_none()
     }
 
     /// Returns whether reply number `number` is still owed by others.

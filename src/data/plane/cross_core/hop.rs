@@ -55,7 +55,8 @@ impl Away {
 
 impl Plane {
     /// The batch of this turn for `core`.
-    pub(crate) fn batch_for(&mut self, core: CoreId) -> &mut HopBatch {
+    #[inline]
+    fn batch_for(&mut self, core: CoreId) -> &mut HopBatch {
         let (spare, allowed_by) = (&mut self.cross_core.spare_batches, self.access.users_number);
         self.cross_core.has_hops = true;
         self.cross_core.hops[core.index()].get_or_insert_with(|| {
@@ -236,15 +237,18 @@ impl Plane {
         let mut slow = std::mem::take(&mut batch.slow);
         let args = batch.args(bump);
         let mut outcomes = bumpalo::collections::Vec::with_capacity_in(batch.commands.len(), bump);
-        self.prefetch_batch(&batch, args);
+        if batch.commands.len() > 1 {
+            self.prefetch_batch(&batch, args);
+        }
         let done = ends.len();
         let mut first = batch.commands[..done].iter().map(|entry| entry.argc as usize).sum();
-        let mut wakes = false;
+        // Nobody begins to wait on several cores meanwhile: that takes a borrow.
+        let (mut wakes, may_wake) = (false, held.is_empty() && self.has_multi_core_waiters());
         for entry in &batch.commands[done..] {
             let last = first + entry.argc as usize;
             let args = &args[first..last];
             let command = self.registry.by_id(entry.command);
-            wakes = held.is_empty() && self.has_multi_core_waiters() && self.wakes_multi_core(entry.db, command, args);
+            wakes = may_wake && self.wakes_multi_core(entry.db, command, args);
             if wakes {
                 break;
             }
@@ -253,7 +257,7 @@ impl Plane {
             if self.replication.log.is_on() {
                 self.replication.log.set_place(batch.place_of(entry));
             }
-            outcomes.push(self.execute_hop(from, entry, args, &mut replies, bump));
+            outcomes.push((entry.command, self.execute_hop(from, entry, command, args, &mut replies, bump)));
             if alone && self.effects.block.is_none() {
                 let took = (self.options.clock)().saturating_sub(began) / 1000;
                 slow.extend(self.is_slow(took).then_some((ends.len(), took)));
@@ -265,7 +269,7 @@ impl Plane {
                 deferred.push(Deferred { index: ends.len() - 1, deadline, timeout_reply });
                 self.queue_hop(from, entry, args, block);
             }
-            if self.holds_ready(held) {
+            if !held.is_empty() && self.holds_ready(held) {
                 self.serve_held(held, bump);
             }
             self.serve_ready(bump);
@@ -279,10 +283,10 @@ impl Plane {
         let each = now.saturating_sub(self.now.mono_ns) / outcomes.len().max(1) as u64;
         self.now.mono_ns = now;
         let track = self.settings.latency_tracking;
-        for (entry, outcome) in batch.commands[done..].iter().zip(outcomes) {
-            if outcome != Outcome::Not {
-                self.stats.counters.commands += 1;
-                self.stats.commands.called(entry.command, 1, each, outcome == Outcome::Failed, track);
+        for run in outcomes.chunk_by(PartialEq::eq) {
+            if let (command, outcome @ (Outcome::Done | Outcome::Failed)) = run[0] {
+                self.stats.counters.commands += run.len() as u64;
+                self.stats.commands.called(command, run.len() as u64, each, outcome == Outcome::Failed, track);
             }
         }
         batch.replies = replies;
@@ -331,8 +335,13 @@ impl Plane {
     }
 
     /// Returns whether a command may be executed here.
-    pub(crate) fn admit_hop(&mut self, entry: &HopCommand, args: &[&[u8]]) -> Result<(), Error> {
-        let command = self.registry.by_id(entry.command);
+    #[inline(always)]
+    pub(crate) fn admit_hop(
+        &mut self,
+        entry: &HopCommand,
+        command: &'static Command,
+        args: &[&[u8]],
+    ) -> Result<(), Error> {
         if self.routes.core(entry.slot) != Some(self.options.core) {
             // The slot is open, or it went away while the command travelled.
             let service = self.routes.service(entry.slot, entry.slot_access, &self.topology)?;
@@ -348,11 +357,12 @@ impl Plane {
         &mut self,
         from: ThreadId,
         entry: &HopCommand,
+        command: &'static Command,
         args: &[&[u8]],
         replies: &mut Vec<u8>,
         bump: &Bump,
     ) -> Outcome {
-        let handler = match (self.admit_hop(entry, args), &self.registry.by_id(entry.command).run) {
+        let handler = match (self.admit_hop(entry, command, args), &command.run) {
             (Ok(()), Run::Keyed(handler)) => *handler,
             (Ok(()), _) => return Outcome::Not,
             (Err(error), _) => {
@@ -379,8 +389,7 @@ impl Plane {
         }
         let origin = Origin { core: CoreId(from.0 as u8), client: entry.client };
         self.propagate_effects(entry.db, args, Some(origin));
-        if entry.tracks && reads(self.registry.by_id(entry.command)) {
-            let command = self.registry.by_id(entry.command);
+        if entry.tracks && reads(command) {
             self.remember_reader(origin, command_keys(command, args).into_iter());
         }
         if self.effects.block.is_some() { Outcome::Not } else { outcome }
@@ -472,6 +481,7 @@ impl Plane {
     }
 
     /// Puts the reply number `number` of a client in its place; sends what has become ready.
+    #[inline]
     pub(crate) fn deliver(&mut self, to: ClientRef, number: u32, reply: &[u8]) {
         let Some(client) = self.clients.get_mut(to) else { return };
         let place = number.wrapping_sub(client.front) as usize;

@@ -80,6 +80,7 @@ pub struct HopBatch {
 
 impl HopBatch {
     /// Adds a command.
+    #[inline]
     pub fn push(&mut self, command: HopCommand, args: &[&[u8]]) {
         for arg in args {
             self.spans.push(Span { start: self.bytes.len(), len: arg.len() });

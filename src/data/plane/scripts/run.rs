@@ -156,7 +156,7 @@ impl Plane {
         let args: &[&[u8]] =
             bump.alloc_slice_fill_iter(batch.args(bump).iter().map(|arg| &*bump.alloc_slice_copy(arg)));
         let command = self.registry.by_id(entry.command);
-        if let Err(error) = self.admit_hop(&entry, args) {
+        if let Err(error) = self.admit_hop(&entry, command, args) {
             self.stats.commands.rejected(entry.command);
             let reply = self.error_reply(&error, entry.proto);
             self.return_script_batch(from, batch, &reply, bump);
