@@ -59,6 +59,8 @@
 //! | plane | the state and code of a core without its sockets, threads and clocks |
 //! | store | the data of one core, as a value that can be lent |
 //! | hop | a command that another core executes; a *batch* is all of them for one core in one turn |
+//! | round | all batches that a core sends off at the end of a turn; every core takes rounds in the same order |
+//! | halt | a moment in which no command is under way on any core, so that slots can change cores |
 //! | borrow | to have other cores' stores for a command or transaction; *late borrow*: while a script runs |
 //! | span | what lies in several cores, or on one stretch of a buffer |
 //! | query, notice, global op | what cores say to each other: with an answer, without one, at one moment for all (an *event* is one of a key, as in Redis) |
@@ -79,6 +81,8 @@
 //! | which commands are there? | one row each in `data/command/spec`, joined with their code by [`data::plane::registry`] |
 //! | where is MOVED, CROSSSLOT, CLUSTERDOWN decided? | [`data::route`] |
 //! | which core owns a slot? | [`slot::owner`] |
+//! | how do slots change cores while they are served? | `data/plane/reassign`; when: `node/controller/data_cores.rs` |
+//! | why does a pipeline to several cores keep its order? | `data/plane/cross_core/round.rs`; in the log: `replication/sequencer.rs` |
 //! | how do several cores answer one command (DBSIZE, PUBLISH)? | [`data::plane::cross_core::query`] |
 //! | how does MULTI span cores? | [`data::plane::cross_core::transaction`], [`data::plane::cross_core::borrow`] |
 //! | how do stores that are lent one after the other show one moment? | `data/plane/cross_core/borrow/catch_up.rs` |
@@ -134,7 +138,8 @@
 //!
 //! - No lock, no shared counter and no global on the way of a command. What two threads both know is immutable or moves,
 //!   but for a few figures that each core shows the others ([`mesh::shared_stats`]). The allocator ([`base::heap`]) has locks, each
-//!   core's its own; another core takes one when it frees what came from there.
+//!   core's its own; another core takes one when it frees what came from there. A round for several cores takes its
+//!   place among the others under a lock of the [`mesh`], once a turn, for as long as it takes to publish it.
 //! - No wait for another thread: a command that needs one leaves its client waiting, never its core.
 //! - No clock, no socket, no random source in the planes: the same calls make the same replies, which is how
 //!   `data/plane/tests.rs` tries thousands of interleavings of several cores on one thread.
@@ -147,10 +152,8 @@
 //!   and each block carries its proof.
 //!
 //! And what is weaker than in Redis, on a standalone node with several data cores: KEYS and DBSIZE take the cores one by
-//! one, and a command that spans cores may run between two parts. (FLUSHALL and SWAPDB borrow every store.) In a cluster,
-//! of two scripts that run at once and reach for keys of each other's cores which they have not named, the call of one is
-//! denied (TRYAGAIN), if both have written before and both kept to the keys that they named in all earlier runs. The merged
-//! log can have the second command of a pipeline to two cores before the first, if the first one's core was busy.
+//! one, and a command that spans cores may run between two parts. (FLUSHALL and SWAPDB borrow every store.) A batch whose
+//! replies take more than 8 MiB is executed in parts, and others are served between these.
 #![warn(missing_docs)]
 
 pub mod base;

@@ -46,6 +46,9 @@ pub const HOP_REPLIES: usize = if cfg!(test) { 16 } else { 8 << 20 };
 /// Bytes of replies that wait for the rest of their pipeline, which other cores execute: one send costs more than ten commands.
 pub const HELD_REPLIES: usize = 8 * 1024;
 
+/// Bytes of the longest script whose text is read to see whether it keeps to the keys that it names.
+pub const JUDGED_SCRIPT: usize = 32 * 1024;
+
 /// Output of a turn, in bytes, from which it is sent before the turn is over.
 pub const FLUSH_OUTPUT: usize = 1024 * 1024;
 

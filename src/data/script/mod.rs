@@ -27,6 +27,7 @@ pub mod functions;
 pub mod known;
 pub mod library;
 pub mod native;
+pub mod reach;
 pub mod registration;
 mod stack;
 

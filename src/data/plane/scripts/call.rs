@@ -221,8 +221,7 @@ impl Plane {
         for index in command.spec.key_indexes(request.args) {
             let slot = Slot::of_key(request.args[index]);
             let Some(job) = &mut self.scripts.job else { continue };
-            let across = job.script.flags.any(Flags::COMPATIBLE) || job.script.flags.any(Flags::ALLOW_CROSS_SLOT);
-            if !across && *job.slot.get_or_insert(slot) != slot {
+            if !job.may_cross_slots() && *job.slot.get_or_insert(slot) != slot {
                 return Err(Error::new("ERR Script attempted to access keys that do not hash to the same slot"));
             }
         }

@@ -32,7 +32,9 @@ pub struct Scripts {
     pub(crate) job: Option<Box<Job>>,
     /// Those that borrow all stores before they run.
     pub(crate) multi_core: ScriptNames,
-    /// Those that are known to use no keys but those that they name.
+    /// Those whose text does not show that they keep to the keys that they name.
+    pub(crate) unconfined: ScriptNames,
+    /// Those that are known to keep to the slot of the keys that they name.
     pub(crate) only_named: ScriptNames,
     /// The busy scripts of the node.
     pub(crate) slow: Vec<BusyScript>,
@@ -193,6 +195,11 @@ impl Job {
     /// Its SHA-1 or the function's name.
     pub(crate) fn name(&self) -> &[u8] {
         self.script.name.bytes()
+    }
+
+    /// Returns whether its flags let it use keys of several slots.
+    pub(crate) fn may_cross_slots(&self) -> bool {
+        self.script.flags.any(Flags::COMPATIBLE) || self.script.flags.any(Flags::ALLOW_CROSS_SLOT)
     }
 
     /// Returns whether it can be run again as if it never had been.

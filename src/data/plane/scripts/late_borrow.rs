@@ -17,19 +17,21 @@
 //! others, the one on the core with the lower number. A script that gives way before it has done anything begins anew,
 //! and borrows all stores, in their order, before it runs. Only if both have done something, the call of one fails, and what it
 //! has written stays. So a script has what it needs before it writes: one that was seen to borrow late is *multi-core*, and
-//! borrows all stores from the start; one that is not known yet borrows all before its first write; one that has used only keys
-//! that it names does without. What is left are scripts that have kept to these and suddenly reach further.
+//! borrows all stores from the start; one that is not known yet borrows all before its first write; only one that can't leave the slot
+//! of its keys does without: by its flags, or as [its text shows](crate::data::script::reach). What is left are those of the
+//! first kind that have never looked at all keys (`DBSIZE`, `KEYS`) and suddenly do.
 //!
 //! Why late borrows end: one waits only for what executes, which ends by itself, or for another late borrow. Whoever is the
 //! last to wait in a ring of them makes its holder hear of it while that waits, and then one of the two gives up.
 
 use crate::base::ids::{BorrowId, CoreId};
-use crate::data::command::spec::{acl, flag};
+use crate::data::command::spec::flag;
 use crate::data::plane::Plane;
 use crate::data::plane::message::script::LateBorrow;
 use crate::data::plane::message::{Message, Notice};
 use crate::data::plane::request::{Command, Request, Run, command_keys};
-use crate::data::plane::scripts::job::{Caller, Job, Reach};
+use crate::data::plane::scripts::job::{Caller, Job, Reach, Scripts};
+use crate::data::script::reach::{concerns_all_keys, keeps_to_keys};
 use crate::resp::{Error, Proto};
 use crate::slot::Slot;
 use bumpalo::Bump;
@@ -37,7 +39,7 @@ use bumpalo::Bump;
 impl Plane {
     /// Returns whether a script's command needs a store that is not here.
     pub(crate) fn lacks_stores(&mut self, request: &Request<'_>, command: &Command) -> bool {
-        if matches!(command.run, Run::Node(_)) && concerns_all_keys(command) {
+        if matches!(command.run, Run::Node(_)) && concerns_all_keys(command.spec) {
             return !self.cores_away().is_empty();
         }
         let keys = command_keys(command, request.args);
@@ -77,22 +79,35 @@ impl Plane {
     pub(crate) fn note_reach(&mut self, request: &Request<'_>, command: &Command) {
         let Some(job) = &mut self.scripts.job else { return };
         if let Reach::Named(named) = &job.progress.reach
+            && job.may_cross_slots()
             && command_keys(command, request.args).into_iter().any(|key| !named.iter().any(|named| **named == *key))
         {
             job.progress.reach = Reach::Further;
         }
     }
 
-    /// Takes note of whether the script that is over has used only keys that it has named.
+    /// Takes note of whether the script that is over keeps to the slot of the keys that it names.
     pub(crate) fn judge_reach(&mut self, job: &Job) {
         if matches!(job.progress.reach, Reach::Named(_))
             && !job.progress.begins_anew
+            && self.is_confined(job)
             && self.scripts.only_named.insert(job.name())
         {
             for peer in self.other_cores() {
                 self.send(peer, Message::Tell(Notice::NarrowScript(job.name().into())));
             }
         }
+    }
+
+    /// Returns whether no run of a script can use keys of other slots.
+    fn is_confined(&mut self, job: &Job) -> bool {
+        let Scripts { known, unconfined, .. } = &mut self.scripts;
+        let text = known.find(job.name()).filter(|_| !job.script.is_function && !unconfined.has(job.name()));
+        let is_confined = !job.may_cross_slots() || text.is_some_and(|(_, script)| keeps_to_keys(&script.body));
+        if !is_confined {
+            unconfined.insert(job.name());
+        }
+        is_confined
     }
 
     /// Takes note that the running script is a multi-core one.
@@ -166,11 +181,6 @@ impl Plane {
         };
         self.answer_call(reply, bump);
     }
-}
-
-/// Returns whether a command without keys depends on all keys of the node.
-fn concerns_all_keys(command: &Command) -> bool {
-    command.spec.categories() & acl::KEYSPACE != 0 || command.spec.full_name().starts_with("cluster|")
 }
 
 /// Returns what a script hears that is to end and begin anew.

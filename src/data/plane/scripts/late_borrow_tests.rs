@@ -134,3 +134,23 @@ fn a_script_alone_is_never_denied_and_borrows_all_stores_from_then_on() {
     assert_eq!(node.call(client, &format!("EVAL {COUNT} 1 c")), ":0\r\n");
     node.assert_at_rest();
 }
+
+#[test]
+fn scripts_that_kept_to_their_keys_so_far_are_not_left_half_done_when_they_reach_further() {
+    const SOMETIMES: &str = "redis.call('incr',KEYS[1])\nif\tARGV[1]then\tredis.call('incr',ARGV[1])end\nreturn\t1";
+    for seed in 0..40 {
+        let mut node = Node::new(3, seed, Settings { cluster_enabled: true, ..Settings::default() });
+        let clients: Vec<Connection> = (0..KEYS.len()).map(|at| node.connect(at % 3)).collect();
+        for (client, key) in clients.iter().zip(KEYS) {
+            assert_eq!(node.call(*client, &format!("EVAL {SOMETIMES} 1 {key}")), ":1\r\n");
+        }
+        for (at, client) in clients.iter().enumerate() {
+            node.send(*client, &encode(&format!("EVAL {SOMETIMES} 1 {} {}", KEYS[at], KEYS[(at + 1) % KEYS.len()])));
+        }
+        node.settle();
+        let reader = node.connect(0);
+        for key in KEYS {
+            assert_eq!(node.call(reader, &format!("GET {key}")), "$1\r\n3\r\n", "seed {seed}");
+        }
+    }
+}

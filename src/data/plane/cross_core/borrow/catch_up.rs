@@ -5,7 +5,7 @@
 //! producer, core 2: SET job (core 0), RPUSH queue (core 2)      script on core 1: LPOP queue, GET job
 //!   store 0 is lent                <- Borrow, Lent ->
 //!   SET job stalls at core 0
-//!   RPUSH is executed at core 2
+//!   RPUSH, of the same round, is executed at core 2
 //!   store 2 is lent, with its cut  <- Borrow, Lent ->           has the queue with the name, and no job
 //!   core 0 executes SET job        <- CatchUp, Lent ->          has both
 //! ```
