@@ -106,3 +106,13 @@ fn acl_setuser_does_not_reorder_commands_under_way() {
     let found: usize = workers.into_iter().map(|worker| worker.join().expect("a worker finds every job")).sum();
     assert_eq!(found, JOBS);
 }
+
+#[test]
+fn replies_that_have_waited_for_the_log_do_not_wait_for_a_tick_too() {
+    // A core that slept over a request would do so for a second each time, hundreds of times.
+    let node = Node::start(&["--data-cores", "2", "--appendonly", "yes", "--hz", "1"]);
+    let mut load = std::process::Command::new("timeout");
+    load.args("30 redis-benchmark -q -t set -r 1000 -c 8 -P 4 -n 40000 -p".split(' ')).arg(node.port().to_string());
+    let output = load.output().expect("timeout");
+    assert!(output.status.success(), "{output:?}");
+}

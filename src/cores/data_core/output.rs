@@ -38,7 +38,8 @@ impl DataCore {
 
     fn send(&mut self, wait: Wait) -> io::Result<()> {
         self.plan_sends();
-        self.ring.turn(&self.send_buffer, wait)?;
+        // An earlier send of this turn may have fetched the very completion that was to end the sleep.
+        self.ring.turn(&self.send_buffer, if self.completions.is_empty() { wait } else { Wait::Poll })?;
         self.sockets.turn_over();
         self.ring.completions(&mut self.fresh);
         for completion in std::mem::take(&mut self.fresh) {
