@@ -10,6 +10,7 @@ use crate::data::plane::request::{Command, Outcome, Request};
 
 impl Plane {
     /// Counts and times commands of client `at`, and notes one that was slow.
+    #[inline]
     pub(crate) fn record_time(&mut self, at: ClientSlot, requests: &[Request<'_>]) {
         if requests.is_empty() {
             return;
@@ -18,6 +19,7 @@ impl Plane {
         if let [request] = requests
             && let Some(command) = request.command
             && matches!(request.outcome.get(), Outcome::Done | Outcome::Failed)
+            && self.is_slow(elapsed / 1000)
         {
             self.note_slowness(at, command, request.args, elapsed / 1000);
         }
@@ -85,6 +87,7 @@ impl Plane {
     }
 
     /// Puts a slow command into the slow log and the latency monitor.
+    #[inline(never)]
     pub(crate) fn note_slowness(&mut self, at: ClientSlot, command: &Command, args: &[&[u8]], microseconds: u64) {
         let event = if command.spec.is(flag::FAST) { "fast-command" } else { "command" };
         let (now, threshold) = (self.now.unix_ms, self.settings.latency_monitor_threshold);

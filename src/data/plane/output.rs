@@ -73,11 +73,14 @@ impl Out {
     }
 
     /// Makes the end of `bytes` a part of the client's segment.
-    #[inline]
+    #[inline(always)]
     pub fn open(&mut self, client: &mut Client) {
-        if self.open == Some(client.segment) {
-            return;
+        if self.open != Some(client.segment) {
+            self.switch_to(client);
         }
+    }
+
+    fn switch_to(&mut self, client: &mut Client) {
         self.close();
         if client.segment == NO_SEGMENT {
             client.segment = self.segments.len() as u32;

@@ -61,7 +61,7 @@ impl Plane {
     }
 
     /// Returns whether there is no room for a command with these flags on the stores of `cores`, even after eviction.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn lacks_room(&mut self, flags: u32, cores: &[CoreId]) -> bool {
         flags & flag::DENYOOM != 0
             && (self.settings.maxmemory != 0 || self.is_nearly_full(cores))
@@ -73,6 +73,7 @@ impl Plane {
         cores.iter().any(|core| self.stores.at(*core).is_some_and(|store| store.is_nearly_full()))
     }
 
+    #[inline(never)]
     fn finds_room(&mut self, cores: &[CoreId]) -> bool {
         // What the command adds may be too much.
         self.evict_soon();
