@@ -3,8 +3,8 @@
 
 mod common;
 
-use common::Node;
 use common::client::{Client, encode};
+use common::{Node, eventually};
 use coreslot::base::ids::CoreId;
 use coreslot::slot::Slot;
 use coreslot::slot::owner::OwnerMap;
@@ -115,4 +115,21 @@ fn replies_that_have_waited_for_the_log_do_not_wait_for_a_tick_too() {
     load.args("30 redis-benchmark -q -t set -r 1000 -c 8 -P 4 -n 40000 -p".split(' ')).arg(node.port().to_string());
     let output = load.output().expect("timeout");
     assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
+fn what_a_client_has_sent_behind_its_busy_script_is_done_after_that() {
+    let node = Node::start_cluster(&["--data-cores", "3", "--busy-reply-threshold", "50"]);
+    let (mut client, mut other) = (node.connect(), node.connect());
+    for (key, tag) in [("a", ""), ("b", ""), ("c", ""), ("a", "{a}"), ("b", "{b}"), ("c", "{c}")] {
+        let script = format!("EVAL 'while ARGV[1] do end' 1 {key}");
+        client.send(format!("{script}\r\n").as_bytes());
+        assert_eq!(client.reply(), "$-1\r\n");
+        let behind: String = (0..9).map(|number| format!("INCR {tag}{key}{number}\r\n")).collect();
+        client.send(format!("{script} forever\r\n{behind}").as_bytes());
+        eventually("it is busy", || other.run("PING").starts_with(b"-BUSY"));
+        assert_eq!(other.run("SCRIPT KILL"), "+OK\r\n");
+        assert!(client.reply().contains("killed"));
+        (0..9).for_each(|_| assert_eq!(client.reply(), ":1\r\n"));
+    }
 }

@@ -162,7 +162,7 @@ impl Plane {
             behind.push(batch);
             return;
         }
-        if self.scripts.is_busy() && !self.scripts.is_ending() {
+        if self.scripts.refuses(from, &batch) {
             let error = self.scripts.busy_error();
             return self.refuse_batch(from, batch, &error, bump);
         }

@@ -33,6 +33,15 @@ impl Scripts {
         self.is_busy() && self.slow.iter().all(|known| known.ending)
     }
 
+    /// Returns whether a batch is told BUSY. One waits instead whose round may be done on other cores, and one with commands that
+    /// the script's own client has sent behind it.
+    pub(crate) fn refuses(&self, from: ThreadId, batch: &HopBatch) -> bool {
+        let is_behind = |job: &Job| {
+            from == job.origin.core.into() && batch.commands.iter().any(|entry| entry.client == job.origin.client)
+        };
+        self.is_busy() && !self.is_ending() && !batch.in_round && !self.job.as_deref().is_some_and(is_behind)
+    }
+
     /// Returns what those are told who want something of a node with a busy script.
     pub fn busy_error(&self) -> Error {
         let is_function = match &self.job {
@@ -147,9 +156,10 @@ impl Plane {
     fn script_is_busy(&mut self, core: ThreadId, slow: Arc<SlowScript>, bump: &Bump) {
         self.scripts.slow.push(BusyScript { core, slow, ending: false });
         self.refresh();
-        let (hops, others): (Vec<Stalled>, Vec<Stalled>) = std::mem::take(&mut self.cross_core.stalled)
-            .into_iter()
-            .partition(|stalled| matches!(stalled.message, Message::Hop(_)));
+        let (hops, others): (Vec<Stalled>, Vec<Stalled>) =
+            std::mem::take(&mut self.cross_core.stalled).into_iter().partition(
+                |stalled| matches!(&stalled.message, Message::Hop(batch) if self.scripts.refuses(stalled.from, batch)),
+            );
         self.cross_core.stalled = others;
         for Stalled { from, message, .. } in hops {
             if let Message::Hop(batch) = message {
