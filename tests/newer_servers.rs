@@ -185,3 +185,25 @@ fn slots_move_between_coreslot_and_newer_servers_of_one_cluster() {
         }
     }
 }
+
+#[test]
+fn a_replica_follows_valkey_while_slots_come_and_go() {
+    let start = || Node::newer("valkey-server", &CLUSTER);
+    let Some((other, primary)) = start().zip(start()) else { return };
+    let replica = Node::start(&[&CLUSTER[..], &["--data-cores", "2"]].concat());
+    Node::form_cluster(&[&other, &primary, &replica], 2);
+    let [other_id, primary_id] = [&other, &primary].map(|node| node.connect().run("CLUSTER MYID").strings().remove(0));
+    assert_eq!(replica.connect().run(&format!("CLUSTER REPLICATE {primary_id}")), "+OK\r\n");
+    eventually("it follows", || follows(&replica, &primary));
+    fill(&mut other.connect(), SLOT_0);
+    for state in [&format!("IMPORTING {other_id}"), "STABLE"] {
+        assert_eq!(primary.connect().run(&format!("CLUSTER SETSLOT 1 {state}")), "+OK\r\n");
+    }
+    for (from, to, keys) in [(&other, primary_id, NAMES.len()), (&primary, other_id, 0)] {
+        let mut client = from.connect();
+        assert_eq!(client.run(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 0 NODE {to}")), "+OK\r\n");
+        eventually("the slot has gone", || client.run("DBSIZE").int() == 0);
+        eventually("the replica has its primary's keys", || replica.connect().run("DBSIZE").int() == keys as i64);
+    }
+    assert_eq!(info(&replica, "unexpected_error_replies"), "0");
+}

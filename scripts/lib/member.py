@@ -3,8 +3,11 @@
 import os
 import ssl
 import sys
+import time
 
 from lib.node import Connection
+
+LOADING = 3600  # seconds for which a node that loads its data is waited for
 
 
 def add_options(parser):
@@ -65,13 +68,24 @@ class Member:
             try:
                 if self.connection is None or fresh:
                     self.connection = self.access.connect(self.host, self.port)
-                return self.connection.call(*args)
+                return self.call_when_loaded(*args)
             except OSError as error:
                 if fresh:
                     hint = "does it speak TLS there?" if self.access.tls else "does it want TLS there (--tls)?"
                     sys.exit(f"{self}: {error}" + (f"; {hint}" if isinstance(error, (ConnectionError, TimeoutError, ssl.SSLError)) else ""))
             except RuntimeError as error:
                 sys.exit(f"{self} answers {' '.join(map(str, args))} with {error}")
+
+    def call_when_loaded(self, *args: object) -> object:
+        """One command. Redis answers hardly any while it loads its primary's data."""
+        end = time.monotonic() + LOADING
+        while True:
+            try:
+                return self.connection.call(*args)
+            except RuntimeError as error:
+                if not str(error).startswith("LOADING") or time.monotonic() > end:
+                    raise
+            time.sleep(0.1)
 
     def field(self, section, name):
         """A field of INFO or CLUSTER INFO."""

@@ -205,6 +205,8 @@ impl Plane {
                 self.answer_for_all(&StoreQuery::DropSlots(slots::slots_to_empty(command, args)?));
                 return Ok(());
             }
+            // Newer servers tell their replicas of slots under way. Here the bus tells who has them in the end.
+            "cluster|setslot" | "cluster|syncslots" => return Ok(()),
             "flushdb" => self.flush_stores(Scope::One(db)),
             "swapdb" => {
                 let (first, second) = keyspace::parse_swapdb(args[1], args[2], &self.settings)?;
