@@ -184,7 +184,7 @@ impl Cluster {
         let Some(target) = self.nodes.find(target).filter(|_| self.myself().is_primary()) else { return };
         log::warn!(
             "Slots {slots} may have been granted to node {}: writes to them wait for its answer",
-            self.nodes[target].id
+            self.nodes[target].label()
         );
         let since = now.mono_ms;
         self.handover = Some(Handover { target, slots, is_granted: true, since, is_held: true, asked: None });
@@ -326,7 +326,7 @@ impl Cluster {
             log::warn!(
                 "Slots {} were granted to node {}, which has not claimed them yet: writes to them have to wait",
                 handover.slots,
-                self.nodes[handover.target].id
+                self.nodes[handover.target].label()
             );
             self.pending.publish = true;
             self.pending.outgoing.push(Action::PauseWrites(None));
@@ -352,7 +352,7 @@ impl Cluster {
         match self.nodes[sender].replicaof {
             Some(primary) if primary != self.me => self.redirect_handover(sender, primary),
             _ => {
-                log::warn!("Node {} has not taken the slots that were granted to it", self.nodes[sender].id);
+                log::warn!("Node {} has not taken the slots that were granted to it", self.nodes[sender].label());
                 self.end_handover(false);
             }
         }

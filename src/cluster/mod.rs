@@ -37,6 +37,7 @@ pub mod stats;
 pub mod strays;
 pub mod wire;
 
+use crate::contract::topology::DownReason;
 use crate::contract::topology::{Direction, NodeFlags, NodeId, Topology};
 use crate::slot::Slot;
 use epochs::Epochs;
@@ -346,6 +347,11 @@ impl Cluster {
     /// Returns whether this node copies another.
     pub fn is_replica(&self) -> bool {
         self.myself().replicaof.is_some()
+    }
+
+    /// Returns whether this node serves nothing for a few seconds more, while others may.
+    pub fn is_joining(&self) -> bool {
+        matches!(self.state.down(), Some(DownReason::Starting | DownReason::Rejoining))
     }
 
     /// Returns where the primary that this node copies is, if it copies one and that is known.

@@ -8,6 +8,7 @@
 pub mod client;
 pub mod differential;
 pub mod secure;
+pub mod writer;
 
 use client::Client;
 use secure::Certificates;

@@ -88,8 +88,8 @@ impl Cluster {
         if self.slots.redirect(old, successor) {
             log::warn!(
                 "Slots on their way from or to {} have {} for it now.",
-                self.nodes[old].id,
-                self.nodes[successor].id
+                self.nodes[old].label(),
+                self.nodes[successor].label()
             );
             self.config_changed();
         }

@@ -207,8 +207,11 @@ impl Controller {
 
     /// Goes on with imports of whose slots nothing is here any more.
     pub(super) fn look_after_imports(&mut self, outgoing: &mut Outgoing) {
+        // Clients that were sent here with the slots would hear CLUSTERDOWN.
+        let may_begin = !self.part.as_ref().is_some_and(|part| part.cluster.is_joining());
         let is_clean = |import: &&Import| {
-            let is_waiting = import.stage == Stage::Preparing || import.stage == Stage::CleaningUp && import.is_dropped;
+            let is_waiting =
+                import.stage == Stage::Preparing && may_begin || import.stage == Stage::CleaningUp && import.is_dropped;
             is_waiting && !self.slot_migrations.has_lost(&import.job.slots)
         };
         let clean: Vec<u64> =
@@ -467,6 +470,7 @@ impl Controller {
         if std::mem::take(&mut self.slot_migrations.is_file_old) {
             self.imports_changed();
         }
+        self.look_after_imports(outgoing);
         let mut late = Vec::new();
         let is_loading = self.is_loading();
         for import in &mut self.slot_migrations.imports {

@@ -123,7 +123,7 @@ impl Job {
     }
 
     fn enter(&mut self, state: &'static str) {
-        log::info!("Slot migration {} ({}): {} -> {state}", self.name, self.slots, self.state);
+        log::debug!("Slot migration {} ({}): {} -> {state}", self.name, self.slots, self.state);
         (self.state, self.updated) = (state, seconds());
     }
 
@@ -328,8 +328,10 @@ impl Controller {
     fn remember_migration(&mut self, mut job: Job, state: &'static str, message: &str) {
         job.enter(state);
         job.message = message.to_owned();
-        if !message.is_empty() {
-            log::warn!("Slot migration {}: {message}", job.name);
+        let way = if job.is_export { "from" } else { "to" };
+        match state {
+            "success" => log::info!("Slots {} have moved {way} this node (migration {})", job.slots, job.name),
+            _ => log::warn!("Slots {} have not moved {way} this node (migration {}): {message}", job.slots, job.name),
         }
         let kept = self.config.number::<usize>("cluster-slot-migration-log-max-len");
         let past = &mut self.slot_migrations.past;

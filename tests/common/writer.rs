@@ -1,0 +1,78 @@
+//! A client that writes to a cluster while something is done to that.
+
+use super::Node;
+use super::client::Client;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::thread::{self, JoinHandle};
+
+const KEYS: usize = 500;
+
+/// A client that follows redirects, and takes any other error for a failure.
+pub struct Writer {
+    connections: HashMap<u16, Client>,
+    /// Where each slot's commands went last; by key, as nobody asks for slots.
+    places: HashMap<String, u16>,
+    first: u16,
+}
+
+impl Writer {
+    pub fn new(first: &Node) -> Writer {
+        Writer { connections: HashMap::new(), places: HashMap::new(), first: first.port() }
+    }
+
+    pub fn run(&mut self, key: &str, line: &str) -> String {
+        let mut port = *self.places.get(key).unwrap_or(&self.first);
+        for _ in 0..20 {
+            let client = self.connections.entry(port).or_insert_with(|| Client::connect(port));
+            let reply = client.run(line).text();
+            let Some(target) = reply.strip_prefix("-MOVED ") else {
+                assert!(!reply.starts_with('-'), "{line}: {reply}");
+                self.places.insert(key.to_owned(), port);
+                return reply;
+            };
+            port = target.trim_end().rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
+        }
+        panic!("{line} is redirected for ever");
+    }
+
+    pub fn count(&mut self, key: &str) -> i64 {
+        let reply = self.run(key, &format!("INCR {key}"));
+        reply.trim_start_matches(':').trim_end().parse().expect("a number")
+    }
+}
+
+/// A writer that counts on its keys in turn. Each count must follow from the one before.
+pub struct Counting {
+    stop: Arc<AtomicBool>,
+    counts: JoinHandle<Vec<i64>>,
+}
+
+impl Counting {
+    pub fn start(first: &Node) -> Counting {
+        let (mut writer, stop) = (Writer::new(first), Arc::new(AtomicBool::new(false)));
+        let stopped = stop.clone();
+        let mut counts: Vec<i64> = (0..KEYS).map(|number| writer.count(&format!("counter:{number}"))).collect();
+        let counts = thread::spawn(move || {
+            while !stopped.load(Relaxed) {
+                count_once(&mut writer, &mut counts);
+            }
+            counts
+        });
+        Counting { stop, counts }
+    }
+
+    /// Stops it, and checks that the cluster of `node` has all its writes.
+    pub fn finish(self, node: &Node) {
+        self.stop.store(true, Relaxed);
+        count_once(&mut Writer::new(node), &mut self.counts.join().expect("the writer had no error"));
+    }
+}
+
+fn count_once(writer: &mut Writer, counts: &mut [i64]) {
+    for (number, count) in counts.iter_mut().enumerate() {
+        *count += 1;
+        assert_eq!(writer.count(&format!("counter:{number}")), *count);
+    }
+}
