@@ -146,6 +146,8 @@ fn who_asks_over_http_has_the_rights_of_the_user_that_he_names() {
     assert_eq!([status("/", default), status("/metrics", default), status("/slowlog", default)], ["200"; 3]);
     assert_eq!([status("/metrics", watcher), status("/slowlog", watcher)], ["200", "403"]);
     assert_eq!([status("/metrics", writer), status("/metrics", wrong), status("/info", "x")], ["403", "401", "401"]);
+    client.run("ACL SETUSER watcher off");
+    assert_eq!(status("/metrics", watcher), "401");
 }
 
 #[test]
@@ -190,4 +192,31 @@ fn what_is_no_request_for_a_page_is_refused() {
     assert!(get(port, "/etc/passwd").starts_with("HTTP/1.1 404 "));
     let head = request(port, "HEAD /metrics HTTP/1.1\r\n\r\n");
     assert!(head.starts_with("HTTP/1.1 200 ") && head.ends_with("\r\n\r\n"), "{head}");
+}
+
+#[test]
+fn a_browser_shows_the_cluster_and_the_words_of_users_as_text() {
+    let node = Node::start_cluster(&["--data-cores", "2", "--slowlog-log-slower-than", "0"]);
+    let (port, mut client) = (node.spare_port(0), node.connect());
+    assert_eq!(client.run(&format!("CONFIG SET http-port {port}")), "+OK\r\n");
+    client.call(&["CLIENT", "SETNAME", "<u>name</u>"]);
+    client.call(&["SET", "<img/src=key>", "1"]);
+    client.run("CONFIG SET slowlog-log-slower-than -1");
+    let browser = Command::new("chromium")
+        .args([
+            "--headless",
+            "--no-sandbox",
+            "--disable-background-networking",
+            "--virtual-time-budget=3000",
+            "--dump-dom",
+        ])
+        .arg(format!("--user-data-dir={}", node.folder().join("browser").display()))
+        .arg(format!("http://127.0.0.1:{port}/"))
+        .output();
+    let Ok(output) = browser else { return eprintln!("skipped: no chromium: apt-get install chromium") };
+    let page = String::from_utf8_lossy(&output.stdout);
+    for shown in ["&lt;u&gt;name&lt;/u&gt;", "&lt;img/src=key&gt;", &format!(":{}", node.port())] {
+        assert!(page.contains(shown), "no {shown} in {page}");
+    }
+    assert!(!page.contains("<img") && !page.contains("<u>"), "{page}");
 }

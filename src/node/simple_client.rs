@@ -79,28 +79,9 @@ impl SimpleClient {
     pub fn ask(&mut self, words: &[&[u8]]) -> io::Result<Reply> {
         let mut bytes = Vec::new();
         write_command(&mut bytes, words);
-        self.send(&bytes)
-    }
-
-    /// Has several commands executed, for which the node wakes up once.
-    ///
-    /// # Errors
-    /// When the node does not answer in time, or not all.
-    pub fn ask_all(&mut self, commands: &[&[&str]]) -> io::Result<Vec<Reply>> {
-        let mut bytes = Vec::new();
-        for words in commands {
-            write_command(&mut bytes, words);
-        }
-        let first = self.send(&bytes)?;
-        let rest = (1..commands.len()).map(|_| self.read_reply(0));
-        [Ok(first)].into_iter().chain(rest).collect()
-    }
-
-    /// Sends commands. Returns the first reply.
-    fn send(&mut self, bytes: &[u8]) -> io::Result<Reply> {
         self.end = Instant::now() + self.patience;
         self.stream.get_ref().set_write_timeout(Some(self.patience))?;
-        let sent = self.stream.get_mut().write_all(bytes);
+        let sent = self.stream.get_mut().write_all(&bytes);
         // A node that lets nobody in says why before it is asked, and does not listen any more.
         self.read_reply(0).map_err(|error| sent.err().unwrap_or(error))
     }

@@ -60,7 +60,7 @@ impl SlowLog {
     }
 
     /// The newest `limit` entries, newest first.
-    pub fn entries(&self, limit: usize) -> impl Iterator<Item = &Entry> {
+    pub fn entries(&self, limit: usize) -> impl ExactSizeIterator<Item = &Entry> {
         self.newest_first.iter().take(limit)
     }
 

@@ -61,6 +61,7 @@ use crate::data::plane::commands::stats::Stats;
 use crate::data::plane::cross_core::CrossCore;
 use crate::data::plane::memory_limit::MemoryLimits;
 use crate::data::plane::memory_limit::usage::SharedState;
+pub use crate::data::plane::message::stats::NodeFacts;
 use crate::data::plane::output::Output;
 use crate::data::plane::push::Push;
 use crate::data::plane::registry::Registry;
@@ -107,25 +108,6 @@ pub struct PlaneOptions {
     pub facts: Arc<NodeFacts>,
     /// What all cores share.
     pub common: SharedState,
-}
-
-/// Facts of the node that never change.
-#[derive(Debug)]
-pub struct NodeFacts {
-    /// 40 hex digits that differ at every start.
-    pub run_id: String,
-    /// The system, as `uname` tells it.
-    pub os: String,
-    /// Path of the program.
-    pub executable: String,
-    /// Path of the configuration file, empty without one.
-    pub config_file: String,
-    /// The process id.
-    pub pid: u32,
-    /// Unix time of the start, ms.
-    pub started: u64,
-    /// Total memory of the machine in bytes.
-    pub total_memory: u64,
 }
 
 /// One data core's clients, store and everything between them.

@@ -10,6 +10,7 @@ mod cluster;
 mod config;
 mod connections;
 pub mod data_cores;
+mod endpoint;
 mod failover;
 mod loading;
 mod memory;
@@ -283,9 +284,7 @@ impl ControlPlane for Controller {
         match message {
             Message::Ask(number, Query::Command(command)) => self.execute(from, number, command, outgoing),
             Message::Ask(number, Query::Stats(StatsQuery::Report { .. })) => {
-                self.note_buffers();
-                let info = Box::new((self.node_report(), self.save_facts()));
-                outgoing.push((from, Message::Answer(number, Answer::Replication(info))));
+                outgoing.push((from, Message::Answer(number, self.report())));
             }
             Message::Ask(number, Query::ClientList(filter)) => {
                 let lines = self.client_lines(&filter);
@@ -340,7 +339,7 @@ impl ControlPlane for Controller {
             Message::Tell(Notice::Broadcast { channel, message, sharded }) => {
                 self.broadcast(sharded, &channel, &message, outgoing);
             }
-            Message::Answer(number, answer) => self.core_answered(number, answer, outgoing),
+            Message::Answer(number, answer) => self.core_answered(from, number, answer, outgoing),
             _ => {}
         }
     }
@@ -375,7 +374,7 @@ impl ControlPlane for Controller {
         self.look_after_files(outgoing);
         self.look_after_loading(outgoing);
         self.look_after_log(outgoing);
-        outgoing.messages.extend(self.http.connections().map(|new| (ThreadId(0), Message::Adopt(Box::new(new)))));
+        self.serve_endpoint(outgoing);
         self.look_after_export(outgoing);
         for (to, number, report) in self.migrate_sender.reports() {
             outgoing.push((to, Message::MigrateResult(number, report)));

@@ -8,7 +8,9 @@ use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::replica_links::StreamCommand;
 use crate::data::plane::message::query::{Answer, BusCommand, Query};
 use crate::data::plane::message::{Message, Notice, ThreadId};
+use crate::node::http::Figures;
 use crate::replication::primary::DiskWait;
+use std::sync::mpsc::Sender;
 
 /// Something that goes on when all data cores have answered.
 pub(crate) struct Pending {
@@ -71,6 +73,8 @@ pub(crate) enum Then {
     CloseLog,
     /// The data cores have sent what they have logged: this goes on when that has left the sequencer.
     Logged(Box<Then>),
+    /// The data cores' figures are for the HTTP endpoint.
+    Scraped(Sender<Figures>, Figures),
     /// Nothing.
     Nothing,
 }
@@ -134,22 +138,21 @@ impl Controller {
                 self.behind_log.push_back((self.replication_driver.replication.sequencer().taken(), *then));
                 self.go_on_after_log(outgoing);
             }
+            Then::Scraped(to, figures) => _ = to.send(figures),
             Then::Nothing => {}
         }
     }
 
     /// Takes a data core's answer.
-    pub(super) fn core_answered(&mut self, number: QueryId, answer: Answer, outgoing: &mut Outgoing) {
+    pub(super) fn core_answered(&mut self, from: ThreadId, number: QueryId, answer: Answer, outgoing: &mut Outgoing) {
         let Some(pending) = self.pending.get_mut(&number) else { return };
         pending.missing -= 1;
-        pending.sum += match answer {
-            Answer::Count(count) | Answer::Scan(count, _) => count,
-            Answer::Counts(slots) => {
-                self.loading.populated.extend(slots);
-                0
-            }
-            _ => 0,
-        };
+        match (answer, &mut pending.then) {
+            (answer, Then::Scraped(_, figures)) => _ = figures.answers.insert(from, answer),
+            (Answer::Count(count) | Answer::Scan(count, _), _) => pending.sum += count,
+            (Answer::Counts(slots), _) => self.loading.populated.extend(slots),
+            _ => {}
+        }
         if pending.missing > 0 {
             return;
         }

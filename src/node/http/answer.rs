@@ -3,12 +3,15 @@
 use super::metrics;
 use super::refusal::Refusal;
 use super::request::{self, Request};
-use super::{Connector, TIME_TO_ASK, TIMEOUT};
+use super::{Connector, Figures, TIME_TO_ASK, TIMEOUT};
+use crate::data::plane::commands::info;
+use crate::data::plane::message::stats::StatsReport;
 use crate::node::log;
 use crate::node::simple_client::{Reply, SimpleClient};
 use crate::resp::quote::quote;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
 /// How many slow commands the page shows.
@@ -29,7 +32,7 @@ pub(super) fn answer(mut stream: &TcpStream, peer: SocketAddr, connector: &Conne
     let here = stream.local_addr()?;
     let request = request::read(stream, Instant::now() + TIME_TO_ASK)?;
     let head_only = request.as_ref().is_ok_and(|request| request.head_only);
-    let page = request.and_then(|request| page(&request, connector.in_cluster, || connector.connect(peer, here)));
+    let page = request.and_then(|request| page(&request, connector, peer, here));
     let (status, (kind, text)) = match page {
         Ok(page) => ("200 OK", page),
         Err(Refusal { status, reason }) => (status, (PLAIN, format!("{status}\n{reason}\n"))),
@@ -73,28 +76,30 @@ fn write_until(mut stream: &TcpStream, mut bytes: &[u8], end: Instant) -> io::Re
 }
 
 /// Makes the page that a request wants. All but the fixed parts of the status page take a user who may ask for it.
-fn page(
-    request: &Request,
-    in_cluster: bool,
-    connect: impl FnOnce() -> io::Result<SimpleClient>,
-) -> Result<Page, Refusal> {
+fn page(request: &Request, connector: &Connector, peer: SocketAddr, here: SocketAddr) -> Result<Page, Refusal> {
+    let user =
+        request.user.clone().map(|(name, password)| (if name.is_empty() { "default".into() } else { name }, password));
     match request.path.as_str() {
         "/page.css" => return Ok(("text/css; charset=utf-8", include_str!("page/page.css").into())),
         "/page.js" => return Ok(("text/javascript; charset=utf-8", include_str!("page/page.js").into())),
-        "/" | "/metrics" | "/healthz" | "/info" | "/nodes" | "/slowlog" | "/events" => {}
+        "/metrics" | "/info" => match connector.scrape(peer, user.clone()) {
+            Ok(figures) => return Ok(show(figures, request.path == "/metrics")),
+            Err(RecvTimeoutError::Timeout) => return Err(unanswered(io::ErrorKind::TimedOut.into())),
+            // As a client he is told why not, and ACL LOG has it.
+            Err(RecvTimeoutError::Disconnected) => {}
+        },
+        "/" | "/healthz" | "/nodes" | "/slowlog" | "/events" => {}
         _ => return Err(Refusal::UNKNOWN),
     }
-    let mut node = Node { client: connect().map_err(unanswered)?, in_cluster };
+    let mut node = Node { client: connector.connect(peer, here).map_err(unanswered)? };
     if request.path == "/healthz" {
         return node.health();
     }
-    if let Some((name, password)) = &request.user {
-        let name = if name.is_empty() { "default" } else { name };
+    if let Some((name, password)) = &user {
         node.ask(&["AUTH", name, password])?;
     }
     match request.path.as_str() {
-        "/metrics" => Ok(("text/plain; version=0.0.4; charset=utf-8", node.metrics()?)),
-        "/info" => Ok((PLAIN, node.ask(&["INFO", "everything"])?.text())),
+        "/metrics" | "/info" => Err(node.ask(&["INFO", "everything"]).err().unwrap_or(Refusal::PASSWORD)),
         "/nodes" => Ok((PLAIN, node.ask(&["CLUSTER", "NODES"])?.text())),
         "/slowlog" => Ok((PLAIN, node.slow_commands()?)),
         "/events" => Ok((PLAIN, node.events()?)),
@@ -106,6 +111,18 @@ fn page(
     }
 }
 
+/// Makes metrics of the figures, or the text of INFO.
+fn show(figures: Figures, as_metrics: bool) -> Page {
+    let report = StatsReport::merged(figures.answers.into_values().collect());
+    let info = info::text(&info::Sections::parse(&[b"everything"]), &report);
+    if !as_metrics {
+        return (PLAIN, info);
+    }
+    let text =
+        metrics::page(&info, &String::from_utf8_lossy(&figures.cluster), figures.with_slow_log.then_some(&report));
+    ("text/plain; version=0.0.4; charset=utf-8", text)
+}
+
 fn unanswered(error: io::Error) -> Refusal {
     Refusal { status: Refusal::UNAVAILABLE, reason: format!("The node does not answer: {error}") }
 }
@@ -113,7 +130,6 @@ fn unanswered(error: io::Error) -> Refusal {
 /// The node, as it answers one request.
 struct Node {
     client: SimpleClient,
-    in_cluster: bool,
 }
 
 impl Node {
@@ -132,21 +148,6 @@ impl Node {
             Err(refusal) if refusal.status != Refusal::PASSWORD.status => Err(refusal),
             _ => Ok((PLAIN, "ok\n".into())),
         }
-    }
-
-    fn metrics(&mut self) -> Result<String, Refusal> {
-        let mut commands: Vec<&[&str]> = vec![&["INFO", "everything"], &["SLOWLOG", "LEN"], &["SLOWLOG", "GET", "1"]];
-        if self.in_cluster {
-            commands.push(&["CLUSTER", "INFO"]);
-        }
-        let mut replies = self.client.ask_all(&commands).map_err(unanswered)?.into_iter();
-        let info = match replies.next() {
-            Some(Reply::Error(error)) => return Err(Refusal::of(&error)),
-            info => info.map(|info| info.text()).unwrap_or_default(),
-        };
-        // Who may ask for INFO only gets what that tells: errors are no figures.
-        let (slow_commands, last, cluster) = (replies.next(), replies.next(), replies.next());
-        Ok(metrics::page(&info, &cluster.map(|reply| reply.text()).unwrap_or_default(), slow_commands, last))
     }
 
     /// Returns what the log last told of failures and elections, a line each: Unix time in ms, and the text. It is for those who may see

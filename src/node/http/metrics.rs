@@ -2,7 +2,8 @@
 //!
 //! Names are those of redis_exporter, which dashboards and alerts know; what only this program has begins with `coreslot_`.
 
-use crate::node::simple_client::Reply;
+use crate::data::command::slowlog::Kind::Slow;
+use crate::data::plane::message::stats::StatsReport;
 use indexmap::IndexMap;
 use std::fmt::{Display, Write};
 
@@ -233,8 +234,8 @@ impl Metrics {
     }
 }
 
-/// Makes a page of metrics out of the replies to INFO, CLUSTER INFO (empty outside of a cluster), SLOWLOG LEN and SLOWLOG GET 1.
-pub(super) fn page(info: &str, cluster: &str, slow_commands: Option<Reply>, last: Option<Reply>) -> String {
+/// Makes a page of metrics out of the replies to INFO and CLUSTER INFO (empty outside of a cluster), and the slow logs.
+pub(super) fn page(info: &str, cluster: &str, slow_logs: Option<&StatsReport>) -> String {
     let mut metrics = Metrics::default();
     metrics.add("up", Gauge, "Whether the node answers.", &[], 1);
     let fields: IndexMap<&str, &str> = info.lines().filter_map(|line| line.trim_end().split_once(':')).collect();
@@ -250,12 +251,13 @@ pub(super) fn page(info: &str, cluster: &str, slow_commands: Option<Reply>, last
             metrics.add(&name.replace('-', "_"), kind, &format!("{field} of CLUSTER INFO."), &[], value);
         }
     }
-    if let Some(Reply::Number(count)) = slow_commands {
+    if let Some(StatsReport { cores, state, .. }) = slow_logs {
+        let count = cores.iter().map(|core| core.slow_commands).sum::<usize>().min(Slow.max_len(&state.settings));
         metrics.add("slowlog_length", Gauge, "SLOWLOG LEN.", &[], count);
     }
-    if let [id, _, took, ..] = last.as_ref().and_then(|last| last.list().first()).map(Reply::list).unwrap_or_default() {
-        metrics.add("slowlog_last_id", Gauge, "The number of the last slow command.", &[], id.text());
-        let seconds = took.text().parse::<f64>().unwrap_or_default() / 1e6;
+    if let Some((id, took)) = slow_logs.and_then(|report| report.cores.iter().filter_map(|core| core.last_slow).max()) {
+        metrics.add("slowlog_last_id", Gauge, "The number of the last slow command.", &[], id);
+        let seconds = took as f64 / 1e6;
         metrics.add("last_slow_execution_duration_seconds", Gauge, "How long it took.", &[], seconds);
     }
     metrics.print()

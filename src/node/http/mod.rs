@@ -2,7 +2,8 @@
 //!
 //! It has threads of its own, which run where the bus core does. What they tell they ask of the node by Redis commands, over a
 //! connection that a data core adopts, like a client's: with the rights of the user whom the request names, or of the default
-//! user. So nobody sees more here than by redis-cli, and nothing is counted twice.
+//! user. So nobody sees more here than by redis-cli, and nothing is counted twice. Figures, which are asked for all day, come by
+//! the bus core under the same rights: that costs each data core one message, and they become text here.
 //!
 //! Each listener is served by eight threads, each of which deals with one request at a time: that, and the time that a
 //! request may take, bounds what strangers can make the node do.
@@ -13,15 +14,17 @@ mod refusal;
 mod request;
 
 use crate::cores::wake::Waker;
-use crate::data::plane::message::{Ends, NewClient};
+use crate::data::plane::message::query::Answer;
+use crate::data::plane::message::{Ends, NewClient, ThreadId};
 use crate::node::config::Config;
 use crate::node::listeners;
 use crate::node::simple_client::SimpleClient;
 use crate::node::start_error::StartError;
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{Shutdown, SocketAddr, TcpListener};
 use std::os::unix::net::UnixStream;
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
 /// Requests of one listener that are answered at a time.
@@ -37,32 +40,49 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub struct HttpServer {
     listeners: Vec<TcpListener>,
     connector: Connector,
-    /// Connections of the threads, for data cores.
-    new: Receiver<NewClient>,
+    wishes: Receiver<Wish>,
+}
+
+/// What a thread of the endpoint wants of the bus core.
+pub(crate) enum Wish {
+    /// That a data core adopts this connection.
+    Connection(NewClient),
+    /// The node's figures.
+    Figures(Scrape),
+}
+
+/// Who wants the figures.
+pub(crate) struct Scrape {
+    /// Name and password.
+    pub user: Option<(String, String)>,
+    pub is_local: bool,
+    /// Dropped if he may not have them.
+    pub to: Sender<Figures>,
+}
+
+/// What INFO and metrics are made of.
+pub(crate) struct Figures {
+    pub answers: BTreeMap<ThreadId, Answer>,
+    /// The reply to CLUSTER INFO, if there is one.
+    pub cluster: Vec<u8>,
+    pub with_slow_log: bool,
 }
 
 /// Connects the endpoint's threads with the node.
 struct Connector {
-    new: Sender<NewClient>,
+    wishes: Sender<Wish>,
     waker: Waker,
-    /// Whether the node is one of a cluster.
-    in_cluster: bool,
 }
 
 impl HttpServer {
-    /// Listens where the configuration says; [`serve`](HttpServer::serve) answers. It rings `waker` when there are connections
-    /// to adopt.
+    /// Listens where the configuration says; [`serve`](HttpServer::serve) answers. It rings `waker` when it wants something.
     ///
     /// # Errors
     /// Names the address that can't be had.
     pub fn open(config: &Config, waker: Waker) -> Result<HttpServer, StartError> {
-        let (sender, new) = channel();
+        let (sender, wishes) = channel();
         let listeners = listeners::bind_http(config, listeners::PREDECESSOR)?;
-        Ok(HttpServer {
-            listeners,
-            connector: Connector { new: sender, waker, in_cluster: config.flag("cluster-enabled") },
-            new,
-        })
+        Ok(HttpServer { listeners, connector: Connector { wishes: sender, waker }, wishes })
     }
 
     /// Starts the threads, on the CPU of the calling one.
@@ -98,27 +118,41 @@ impl HttpServer {
         result
     }
 
-    /// Takes the connections that data cores are to adopt.
-    pub fn connections(&mut self) -> impl Iterator<Item = NewClient> + '_ {
-        self.new.try_iter()
+    /// Takes the next thing that a thread wants.
+    pub(crate) fn next_wish(&mut self) -> Option<Wish> {
+        self.wishes.try_recv().ok()
     }
 }
 
 impl Connector {
     fn try_clone(&self) -> io::Result<Connector> {
-        Ok(Connector { new: self.new.clone(), waker: self.waker.try_clone()?, in_cluster: self.in_cluster })
+        Ok(Connector { wishes: self.wishes.clone(), waker: self.waker.try_clone()? })
     }
 
     /// Opens a connection to the node for a request that came from `peer`.
     fn connect(&self, peer: SocketAddr, here: SocketAddr) -> io::Result<SimpleClient> {
         let (ours, theirs) = UnixStream::pair()?;
-        let local = peer.ip().to_canonical().is_loopback();
-        let ends = Ends { addr: peer.to_string(), laddr: here.to_string(), tls: false, local };
-        // The node ends if nobody takes it.
-        let _ = self.new.send(NewClient { fd: theirs.into(), ends });
-        self.waker.ring();
+        let ends = Ends { addr: peer.to_string(), laddr: here.to_string(), tls: false, local: is_local(peer) };
+        self.send(Wish::Connection(NewClient { fd: theirs.into(), ends }));
         Ok(SimpleClient::new(ours.into(), TIMEOUT))
     }
+
+    /// Asks for the node's figures. `Disconnected`: the user may not have them.
+    fn scrape(&self, peer: SocketAddr, user: Option<(String, String)>) -> Result<Figures, RecvTimeoutError> {
+        let (to, figures) = channel();
+        self.send(Wish::Figures(Scrape { user, is_local: is_local(peer), to }));
+        figures.recv_timeout(TIMEOUT)
+    }
+
+    fn send(&self, wish: Wish) {
+        // The node ends if nobody takes it.
+        let _ = self.wishes.send(wish);
+        self.waker.ring();
+    }
+}
+
+fn is_local(peer: SocketAddr) -> bool {
+    peer.ip().to_canonical().is_loopback()
 }
 
 /// Answers requests until the listener is shut.

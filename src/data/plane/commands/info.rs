@@ -1,14 +1,13 @@
 //! The text of INFO: Redis's sections and fields, made of the figures of all cores, and a section of our
-//! own (`coreslot`) with what Redis has no field for. Owned by the core that was asked.
+//! own (`coreslot`) with what Redis has no field for.
 
 use crate::base::ids::Db;
 use crate::base::limits::REDIS_VERSION;
 use crate::contract::topology::NO_NODE;
 use crate::data::command::spec;
-use crate::data::plane::Plane;
 use crate::data::plane::commands::memory;
 use crate::data::plane::commands::stats::field;
-use crate::data::plane::message::stats::{CoreShare, ProcessFacts, StatsReport};
+use crate::data::plane::message::stats::{CoreShare, NodeState, ProcessFacts, StatsReport};
 use crate::slot::Slot;
 use std::fmt::Write;
 
@@ -54,7 +53,7 @@ impl Sections {
     }
 }
 
-type Section = fn(&mut String, &Plane, &StatsReport);
+type Section = fn(&mut String, &NodeState, &StatsReport);
 
 const SECTIONS: &[(&str, &str, Section)] = &[
     ("server", "Server", server),
@@ -67,23 +66,23 @@ const SECTIONS: &[(&str, &str, Section)] = &[
     ("modules", "Modules", |_, _, _| {}),
     ("commandstats", "Commandstats", |out, _, report| report.commands.info(command_name, out)),
     ("errorstats", "Errorstats", |out, _, report| report.errors.info(out)),
-    ("latencystats", "Latencystats", |out, plane, report| {
-        report.commands.info_latency(&plane.settings.latency_percentiles, command_name, out);
+    ("latencystats", "Latencystats", |out, node, report| {
+        report.commands.info_latency(&node.settings.latency_percentiles, command_name, out);
     }),
-    ("cluster", "Cluster", |out, plane, _| field(out, "cluster_enabled", u8::from(plane.settings.cluster_enabled))),
+    ("cluster", "Cluster", |out, node, _| field(out, "cluster_enabled", u8::from(node.settings.cluster_enabled))),
     ("keyspace", "Keyspace", keyspace),
     ("coreslot", "Coreslot", coreslot),
 ];
 
 /// The text of INFO with these sections.
-pub fn text(plane: &Plane, sections: &Sections, report: &StatsReport) -> String {
+pub fn text(sections: &Sections, report: &StatsReport) -> String {
     let mut out = String::new();
     for (_, title, section) in SECTIONS.iter().filter(|(name, ..)| sections.has(name)) {
         if !out.is_empty() {
             out.push_str("\r\n");
         }
         let _ = write!(out, "# {title}\r\n");
-        section(&mut out, plane, report);
+        section(&mut out, &report.state, report);
     }
     out
 }
@@ -93,14 +92,14 @@ pub(crate) fn command_name(id: u16) -> &'static str {
     spec::all()[id as usize].full_name()
 }
 
-fn server(out: &mut String, plane: &Plane, report: &StatsReport) {
-    let facts = &plane.options.facts;
-    let uptime = plane.now.unix_ms.saturating_sub(facts.started) / 1000;
+fn server(out: &mut String, node: &NodeState, report: &StatsReport) {
+    let facts = &node.facts;
+    let uptime = (node.unix_us / 1000).saturating_sub(facts.started) / 1000;
     field(out, "redis_version", REDIS_VERSION);
     field(out, "redis_git_sha1", "00000000");
     field(out, "redis_git_dirty", 0);
     field(out, "redis_build_id", "c0de5107");
-    field(out, "redis_mode", if plane.settings.cluster_enabled { "cluster" } else { "standalone" });
+    field(out, "redis_mode", if node.settings.cluster_enabled { "cluster" } else { "standalone" });
     field(out, "coreslot_version", env!("CARGO_PKG_VERSION"));
     field(out, "os", &facts.os);
     field(out, "arch_bits", 64);
@@ -111,13 +110,13 @@ fn server(out: &mut String, plane: &Plane, report: &StatsReport) {
     field(out, "process_id", facts.pid);
     field(out, "process_supervised", "no");
     field(out, "run_id", &facts.run_id);
-    field(out, "tcp_port", plane.settings.port);
-    field(out, "server_time_usec", (plane.options.wall_clock)());
+    field(out, "tcp_port", node.settings.port);
+    field(out, "server_time_usec", node.unix_us);
     field(out, "uptime_in_seconds", uptime);
     field(out, "uptime_in_days", uptime / 86_400);
-    field(out, "hz", plane.settings.hz);
-    field(out, "configured_hz", plane.settings.hz);
-    field(out, "lru_clock", (plane.now.unix_ms / 1000) & 0xff_ffff);
+    field(out, "hz", node.settings.hz);
+    field(out, "configured_hz", node.settings.hz);
+    field(out, "lru_clock", (node.unix_us / 1_000_000) & 0xff_ffff);
     field(out, "executable", &facts.executable);
     field(out, "config_file", &facts.config_file);
     field(out, "io_threads_active", 0);
@@ -126,10 +125,10 @@ fn server(out: &mut String, plane: &Plane, report: &StatsReport) {
     }
 }
 
-fn clients(out: &mut String, plane: &Plane, report: &StatsReport) {
+fn clients(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "connected_clients", report.clients);
     field(out, "cluster_connections", 0);
-    field(out, "maxclients", plane.settings.maxclients);
+    field(out, "maxclients", node.settings.maxclients);
     field(out, "client_recent_max_input_buffer", report.longest_input);
     field(out, "client_recent_max_output_buffer", report.longest_output);
     field(out, "blocked_clients", report.blocked + report.node.waiting);
@@ -137,15 +136,15 @@ fn clients(out: &mut String, plane: &Plane, report: &StatsReport) {
     field(out, "clients_in_timeout_table", 0);
 }
 
-fn persistence(out: &mut String, plane: &Plane, report: &StatsReport) {
+fn persistence(out: &mut String, node: &NodeState, report: &StatsReport) {
     let (saves, log) = (report.saves, report.saves.log);
-    let now = plane.now.unix_ms / 1000;
+    let now = node.unix_us / 1_000_000;
     let result = |failed: bool| if failed { "err" } else { "ok" };
     let progress = |for_log: bool| saves.progress.filter(|progress| progress.for_log == for_log);
     let seconds = |for_log| progress(for_log).map_or(-1, |progress| now.saturating_sub(progress.began) as i64);
     let (keys, of) = saves.progress.map_or((0, 0), |progress| (progress.keys, progress.of));
-    field(out, "loading", u8::from(plane.replication.state.loading));
-    field(out, "async_loading", u8::from(plane.replication.state.loading_beside));
+    field(out, "loading", u8::from(node.loading));
+    field(out, "async_loading", u8::from(node.loading_beside));
     // Nothing forks here, so nothing is copied.
     field(out, "current_cow_peak", 0);
     field(out, "current_cow_size", 0);
@@ -196,7 +195,7 @@ fn persistence(out: &mut String, plane: &Plane, report: &StatsReport) {
     }
 }
 
-fn stats(out: &mut String, plane: &Plane, report: &StatsReport) {
+fn stats(out: &mut String, node: &NodeState, report: &StatsReport) {
     let counters = &report.counters;
     field(out, "total_connections_received", counters.connections);
     field(out, "total_commands_processed", counters.commands);
@@ -238,7 +237,7 @@ fn stats(out: &mut String, plane: &Plane, report: &StatsReport) {
     field(out, "current_active_defrag_time", 0);
     field(out, "tracking_total_keys", report.store.read.0);
     field(out, "tracking_total_items", report.store.read.1);
-    field(out, "tracking_total_prefixes", plane.push.invalidations.every_prefix().len());
+    field(out, "tracking_total_prefixes", node.prefixes);
     field(out, "unexpected_error_replies", report.node.unexpected_errors);
     field(out, "total_error_replies", report.errors.total());
     field(out, "dump_payload_sanitizations", 0);
@@ -256,11 +255,11 @@ fn stats(out: &mut String, plane: &Plane, report: &StatsReport) {
     field(out, "reply_buffer_expands", 0);
 }
 
-fn replication(out: &mut String, _: &Plane, report: &StatsReport) {
+fn replication(out: &mut String, _: &NodeState, report: &StatsReport) {
     out.push_str(&report.node.replication);
 }
 
-fn cpu(out: &mut String, _: &Plane, report: &StatsReport) {
+fn cpu(out: &mut String, _: &NodeState, report: &StatsReport) {
     let ProcessFacts { cpu, main_thread, .. } = report.node.process;
     field(out, "used_cpu_sys", format!("{:.6}", cpu.0));
     field(out, "used_cpu_user", format!("{:.6}", cpu.1));
@@ -270,24 +269,24 @@ fn cpu(out: &mut String, _: &Plane, report: &StatsReport) {
     field(out, "used_cpu_user_main_thread", format!("{:.6}", main_thread.1));
 }
 
-fn keyspace(out: &mut String, _: &Plane, report: &StatsReport) {
+fn keyspace(out: &mut String, _: &NodeState, report: &StatsReport) {
     Db::all(report.store.databases.len()).zip(&report.store.databases).for_each(|(db, counts)| counts.info(db, out));
 }
 
 /// Returns how many slots of this node, or of the primary that it copies, each core has.
-fn slots_of_cores(plane: &Plane) -> Vec<usize> {
-    let (topology, is_alone) = (&plane.topology, !plane.settings.cluster_enabled);
+fn slots_of_cores(node: &NodeState) -> Vec<usize> {
+    let (topology, is_alone) = (&node.topology, !node.settings.cluster_enabled);
     let primary = Some(topology.myself().replicaof).filter(|primary| *primary != NO_NODE).unwrap_or(topology.me);
-    let mut slots = vec![0; plane.options.cores];
+    let mut slots = vec![0; node.owners.cores().count()];
     for (slot, owner) in Slot::all().zip(topology.owners.iter()) {
         let is_here = is_alone || *owner == topology.me || *owner == primary;
-        slots[plane.options.owners.of(slot).index()] += usize::from(is_here);
+        slots[node.owners.of(slot).index()] += usize::from(is_here);
     }
     slots
 }
 
-fn coreslot(out: &mut String, plane: &Plane, report: &StatsReport) {
-    field(out, "data_cores", plane.options.owners.active());
+fn coreslot(out: &mut String, node: &NodeState, report: &StatsReport) {
+    field(out, "data_cores", node.owners.active());
     field(out, "core_slots_to_move", report.node.slots_to_move);
     field(out, "core_slots_moved", report.node.slots_moved);
     field(out, "longest_halt_usec", report.node.longest_halt_ns / 1000);
@@ -296,9 +295,9 @@ fn coreslot(out: &mut String, plane: &Plane, report: &StatsReport) {
     field(out, "longest_turn_usec", report.counters.longest_turn_ns / 1000);
     field(out, "longest_turn_cpu_usec", report.counters.longest_turn_cpu_ns / 1000);
     field(out, "longest_upkeep_usec", report.counters.longest_cron_ns / 1000);
-    let slots = slots_of_cores(plane);
+    let slots = slots_of_cores(node);
     for (core, (share, slots)) in report.cores.iter().zip(slots).enumerate() {
-        let CoreShare { clients, commands, keys, bytes, turns, hops, cpu_ns } = share;
+        let CoreShare { clients, commands, keys, bytes, turns, hops, cpu_ns, .. } = share;
         let cpu = cpu_ns / 1000;
         let share = format!(
             "clients={clients},commands={commands},keys={keys},bytes={bytes},slots={slots},turns={turns},hops={hops},\

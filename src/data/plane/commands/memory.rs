@@ -11,7 +11,7 @@ use crate::contract::settings::EvictionPolicy;
 use crate::data::plane::Plane;
 use crate::data::plane::commands::stats::field;
 use crate::data::plane::message::query::{Query, StatsQuery};
-use crate::data::plane::message::stats::StatsReport;
+use crate::data::plane::message::stats::{NodeState, StatsReport};
 use crate::data::plane::request::{Finish, Flow, Request, SessionHandler};
 use crate::resp::Error;
 use std::fmt::Display;
@@ -74,13 +74,13 @@ fn human(bytes: u64) -> String {
 }
 
 /// The fields of INFO memory.
-pub fn info(out: &mut String, plane: &Plane, report: &StatsReport) {
+pub fn info(out: &mut String, node: &NodeState, report: &StatsReport) {
     let sums = Sums::of(report);
     let Sums { used, peak, resident, scripts, interpreters, overhead, .. } = sums;
     // Scripts and functions share an interpreter, which counts as that of functions if there is nothing else for it.
     let functions_alone = report.scripts.scripts == 0 && report.scripts.libraries > 0;
     let (of_scripts, of_functions) = if functions_alone { (0, interpreters) } else { (interpreters, 0) };
-    let (total, maxmemory) = (plane.options.facts.total_memory, plane.settings.maxmemory);
+    let (total, maxmemory) = (node.facts.total_memory, node.settings.maxmemory);
     both(out, "used_memory", used);
     both(out, "used_memory_rss", resident);
     both(out, "used_memory_peak", peak);
@@ -109,7 +109,7 @@ pub fn info(out: &mut String, plane: &Plane, report: &StatsReport) {
     field(out, "number_of_libraries", report.scripts.libraries);
     field(out, "used_memory_vm_functions", of_functions);
     field(out, "used_memory_functions", 0);
-    field(out, "maxmemory_policy", policy_name(plane.settings.maxmemory_policy));
+    field(out, "maxmemory_policy", policy_name(node.settings.maxmemory_policy));
     field(out, "mem_fragmentation_ratio", format!("{:.2}", sums.fragmentation()));
     field(out, "mem_fragmentation_bytes", sums.fragmented_bytes());
     // `maxmemory` is for data and clients.

@@ -195,7 +195,7 @@ fn info(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let commands = sections.has("commandstats") || sections.has("latencystats");
     let finish: Finish = Box::new(move |plane, at, answers| {
         let report = plane.sum_reports(at, answers);
-        let text = info::text(plane, &sections, &report);
+        let text = info::text(&sections, &report);
         plane.reply(at).verbatim(text.as_bytes());
     });
     plane.ask(at, plane.everybody(), Query::Stats(StatsQuery::Report { commands }), finish)

@@ -2,12 +2,12 @@
 
 use crate::base::ids::{ClientSlot, CoreId};
 use crate::data::command::latency;
-use crate::data::command::slowlog::SlowLog;
+use crate::data::command::slowlog::{Kind, SlowLog};
 use crate::data::command::stats::{CommandStats, ErrorStats};
 use crate::data::plane::Plane;
 use crate::data::plane::message::query::Answer;
 use crate::data::plane::message::stats::{
-    CoreShare, Counters, NodeReport, Rates, SaveFacts, ScriptFacts, StatsReport, StoreReport,
+    CoreShare, Counters, NodeReport, NodeState, Rates, SaveFacts, ScriptFacts, StatsReport, StoreReport,
 };
 use crate::data::plane::profile::Profile;
 use crate::data::plane::request::StallReason;
@@ -144,6 +144,7 @@ impl Plane {
             self.look_at_store(usize::MAX);
         }
         let [lately, input, output] = self.cron.rates();
+        let slow = &self.stats.logs[Kind::Slow as usize];
         let mut report = StatsReport {
             counters: self.stats.counters.clone(),
             rates: Rates { commands: lately, input, output },
@@ -169,7 +170,22 @@ impl Plane {
             errors: self.stats.errors.clone(),
             node: NodeReport::default(),
             saves: SaveFacts::default(),
-            cores: vec![CoreShare { cpu_ns: (self.options.cpu_clock)(), ..CoreShare::default() }],
+            cores: vec![CoreShare {
+                cpu_ns: (self.options.cpu_clock)(),
+                slow_commands: slow.entries(usize::MAX).len(),
+                last_slow: slow.entries(1).next().map(|entry| (entry.id, entry.amount)),
+                ..CoreShare::default()
+            }],
+            state: NodeState {
+                facts: self.options.facts.clone(),
+                settings: self.settings.clone(),
+                topology: self.topology.clone(),
+                owners: self.options.owners.clone(),
+                unix_us: (self.options.wall_clock)(),
+                loading: self.replication.state.loading,
+                loading_beside: self.replication.state.loading_beside,
+                prefixes: self.push.invalidations.every_prefix().len(),
+            },
         };
         for client in self.clients.iter() {
             report.subscribers += u64::from(client.session.subscriptions.is_some());

@@ -1,9 +1,13 @@
 //! What cores tell of themselves for INFO and its kin.
 
 use crate::base::ids::Db;
+use crate::contract::settings::Settings;
+use crate::contract::topology::Topology;
 use crate::data::command::keyspace::KeyspaceCounts;
 use crate::data::command::stats::{CommandStats, ErrorStats};
 use crate::data::store::{Store, StoreStats};
+use crate::slot::owner::OwnerMap;
+use std::sync::Arc;
 
 /// Counters of one core since the start or CONFIG RESETSTAT.
 #[derive(Clone, Debug, Default)]
@@ -134,6 +138,48 @@ pub struct StatsReport {
     pub saves: SaveFacts,
     /// Each core's share.
     pub cores: Vec<CoreShare>,
+    /// What is the same on all cores.
+    pub state: NodeState,
+}
+
+/// What each core knows of the whole node.
+#[derive(Clone, Debug)]
+pub struct NodeState {
+    /// What never changes.
+    pub facts: Arc<NodeFacts>,
+    /// The settings.
+    pub settings: Arc<Settings>,
+    /// The cluster.
+    pub topology: Arc<Topology>,
+    /// The cores' slots.
+    pub owners: OwnerMap,
+    /// The time of day.
+    pub unix_us: u64,
+    /// Whether data is being loaded.
+    pub loading: bool,
+    /// Whether that is beside old data, which is served.
+    pub loading_beside: bool,
+    /// Prefixes that clients track.
+    pub prefixes: usize,
+}
+
+/// Facts of the node that never change.
+#[derive(Debug)]
+pub struct NodeFacts {
+    /// 40 hex digits that differ at every start.
+    pub run_id: String,
+    /// The system, as `uname` tells it.
+    pub os: String,
+    /// Path of the program.
+    pub executable: String,
+    /// Path of the configuration file, empty without one.
+    pub config_file: String,
+    /// The process id.
+    pub pid: u32,
+    /// Unix time of the start, ms.
+    pub started: u64,
+    /// Total memory of the machine in bytes.
+    pub total_memory: u64,
 }
 
 /// A core's share of the node's clients, data and work.
@@ -153,16 +199,20 @@ pub struct CoreShare {
     pub hops: u64,
     /// CPU time of its thread, ns.
     pub cpu_ns: u64,
+    /// Entries of its slow log.
+    pub slow_commands: usize,
+    /// The number of the last of them, and its microseconds.
+    pub last_slow: Option<(u64, u64)>,
 }
 
 impl StatsReport {
     /// Says again what is this core's share.
     pub(crate) fn tell_share(&mut self) {
-        let cpu_ns = self.cores.first().map_or(0, |share| share.cpu_ns);
+        let known = self.cores.first().copied().unwrap_or_default();
         let (clients, bytes) = (self.clients, self.store.used_bytes);
         let Counters { commands, turns, hops, .. } = self.counters;
         let keys = self.store.databases.iter().map(|database| database.keys).sum();
-        self.cores = vec![CoreShare { clients, commands, keys, bytes, turns, hops, cpu_ns }];
+        self.cores = vec![CoreShare { clients, commands, keys, bytes, turns, hops, ..known }];
     }
 
     pub(crate) fn add(&mut self, other: StatsReport) {
