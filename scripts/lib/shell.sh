@@ -3,6 +3,7 @@
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 node= # the program to start; set by build_node
+profile=release # by which of Cargo.toml's profiles that builds it
 
 die() {
   echo "${0##*/}: $*" >&2
@@ -43,8 +44,13 @@ build_node() {
     return
   fi
   install_compilers
-  (cd "$root" && cargo build --release --locked)
-  node=${CARGO_TARGET_DIR:-$root/target}/release/coreslot
+  node=${CARGO_TARGET_DIR:-$root/target}/$profile/coreslot
+  (
+    cd "$root" || exit
+    # jemalloc asks for debugging information by itself, which takes time.
+    [[ $profile != first ]] || export CFLAGS="-g0 ${CFLAGS:-}"
+    cargo build --profile "$profile" --locked
+  )
 }
 
 # ask PORT WORD...: sends one command, prints the raw reply. Fails if nobody listens. $REDISCLI_AUTH is the password, if it is set.
