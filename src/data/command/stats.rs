@@ -11,7 +11,8 @@ use std::fmt::Write;
 /// The counts of all commands.
 #[derive(Clone, Debug)]
 pub struct CommandStats {
-    rows: Box<[Row]>,
+    /// Few commands are ever used, and whoever asks gets a copy.
+    rows: Box<[Option<Box<Row>>]>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -26,12 +27,16 @@ struct Row {
 impl CommandStats {
     /// Nothing counted yet, for ids below `commands`.
     pub fn new(commands: u16) -> CommandStats {
-        CommandStats { rows: vec![Row::default(); usize::from(commands)].into_boxed_slice() }
+        CommandStats { rows: vec![None; usize::from(commands)].into_boxed_slice() }
+    }
+
+    fn row(&mut self, id: u16) -> &mut Row {
+        self.rows[usize::from(id)].get_or_insert_default()
     }
 
     /// Counts `calls` of command `id` that took `nanoseconds` each; `track` is the setting `latency-tracking`.
     pub fn called(&mut self, id: u16, calls: u64, nanoseconds: u64, failed: bool, track: bool) {
-        let row = &mut self.rows[usize::from(id)];
+        let row = self.row(id);
         row.calls += calls;
         row.nanoseconds += calls * nanoseconds;
         row.failed += if failed { calls } else { 0 };
@@ -42,17 +47,18 @@ impl CommandStats {
 
     /// Notes that a call that was counted turned out to fail.
     pub fn failed(&mut self, id: u16) {
-        self.rows[usize::from(id)].failed += 1;
+        self.row(id).failed += 1;
     }
 
     /// Counts a command that was refused before it ran.
     pub fn rejected(&mut self, id: u16) {
-        self.rows[usize::from(id)].rejected += 1;
+        self.row(id).rejected += 1;
     }
 
     /// Adds another core's counts.
     pub fn merge(&mut self, other: &CommandStats) {
-        for (mine, theirs) in self.rows.iter_mut().zip(&other.rows) {
+        for (id, theirs) in other.numbered() {
+            let mine = self.row(id);
             mine.calls += theirs.calls;
             mine.nanoseconds += theirs.nanoseconds;
             mine.rejected += theirs.rejected;
@@ -65,7 +71,7 @@ impl CommandStats {
 
     /// Forgets everything: CONFIG RESETSTAT.
     pub fn reset(&mut self) {
-        self.rows.fill(Row::default());
+        self.rows.fill(None);
     }
 
     /// Appends INFO's commandstats lines. `name` gives the full name of an id, as in `config|get`.
@@ -114,7 +120,7 @@ impl CommandStats {
     }
 
     fn numbered(&self) -> impl Iterator<Item = (u16, &Row)> {
-        (0..).zip(self.rows.iter())
+        (0..).zip(&self.rows).filter_map(|(id, row)| Some((id, row.as_deref()?)))
     }
 }
 

@@ -225,6 +225,9 @@ impl Plane {
             }
         }
         self.count_weights();
+        if self.stats.is_scraped {
+            self.take_census();
+        }
         self.note_memory(self.memory.clients.total);
         self.evict_clients();
     }

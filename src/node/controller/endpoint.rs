@@ -48,7 +48,7 @@ impl Controller {
             cluster,
             with_slow_log: may(&[b"slowlog", b"get"]),
         };
-        self.ask_all(&Query::Stats(StatsQuery::Report { commands: true }), Then::Scraped(scrape.to, figures), outgoing);
+        self.ask_all(&Query::Stats(StatsQuery::Scrape), Then::Scraped(scrape.to, figures), outgoing);
     }
 
     fn authenticate(&self, scrape: &Scrape) -> Option<Arc<User>> {

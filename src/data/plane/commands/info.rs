@@ -129,9 +129,9 @@ fn clients(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "connected_clients", report.clients);
     field(out, "cluster_connections", 0);
     field(out, "maxclients", node.settings.maxclients);
-    field(out, "client_recent_max_input_buffer", report.longest_input);
-    field(out, "client_recent_max_output_buffer", report.longest_output);
-    field(out, "blocked_clients", report.blocked + report.node.waiting);
+    field(out, "client_recent_max_input_buffer", report.census.longest_input);
+    field(out, "client_recent_max_output_buffer", report.census.longest_output);
+    field(out, "blocked_clients", report.census.blocked + report.node.waiting);
     field(out, "tracking_clients", report.trackers);
     field(out, "clients_in_timeout_table", 0);
 }

@@ -40,7 +40,7 @@ impl Sums {
     fn of(report: &StatsReport) -> Sums {
         let (scripts, interpreters) = (report.scripts.bytes, report.scripts.interpreter_bytes);
         let (log, node) = (report.saves.log.buffer, &report.node);
-        let overhead = report.client_bytes + node.stream_bytes + node.link_bytes + log + scripts;
+        let overhead = report.census.bytes + node.stream_bytes + node.link_bytes + log + scripts;
         let (used, resident) = (report.store.used_bytes + overhead, node.process.resident);
         let peak = used.max(report.peak_bytes + node.peak_buffers + scripts);
         // Some of what the process took at its start may be given back: that is no sign of swapping.
@@ -117,7 +117,7 @@ pub fn info(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "mem_replication_backlog", report.node.backlog_bytes);
     field(out, "mem_total_replication_buffers", report.node.stream_bytes);
     field(out, "mem_clients_slaves", report.node.replica_bytes);
-    field(out, "mem_clients_normal", report.client_bytes);
+    field(out, "mem_clients_normal", report.census.bytes);
     field(out, "mem_cluster_links", report.node.link_bytes);
     field(out, "mem_aof_buffer", report.saves.log.buffer);
     field(out, "mem_allocator", "slots");
@@ -188,7 +188,7 @@ fn memory_stats(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
             ("startup.allocated", 0),
             ("replication.backlog", report.node.backlog_bytes),
             ("clients.slaves", report.node.replica_bytes),
-            ("clients.normal", report.client_bytes),
+            ("clients.normal", report.census.bytes),
             ("cluster.links", report.node.link_bytes),
             ("aof.buffer", report.saves.log.buffer),
             ("lua.caches", scripts),

@@ -7,7 +7,7 @@ use crate::data::command::stats::{CommandStats, ErrorStats};
 use crate::data::plane::Plane;
 use crate::data::plane::message::query::Answer;
 use crate::data::plane::message::stats::{
-    CoreShare, Counters, NodeReport, NodeState, Rates, SaveFacts, ScriptFacts, StatsReport, StoreReport,
+    Census, CoreShare, Counters, NodeReport, NodeState, Rates, SaveFacts, ScriptFacts, StatsReport, StoreReport,
 };
 use crate::data::plane::profile::Profile;
 use crate::data::plane::request::StallReason;
@@ -36,6 +36,10 @@ pub struct Stats {
     pub time_each_command: bool,
     /// Clients of all cores together, as last heard.
     pub node_clients: usize,
+    /// Its clients, at the last look.
+    pub(crate) census: Census,
+    /// Whether the HTTP endpoint has ever asked for figures.
+    pub(crate) is_scraped: bool,
     /// Slots of some commands, for the balancer.
     pub(crate) sampler: Sampler,
 }
@@ -53,6 +57,8 @@ impl Stats {
             latency: latency::Monitor::default(),
             time_each_command: false,
             node_clients: 0,
+            census: Census::default(),
+            is_scraped: false,
             sampler: Sampler::default(),
         }
     }
@@ -138,6 +144,19 @@ impl Plane {
         }
     }
 
+    /// Looks at all clients: for who asks by a command, and at each tick for the HTTP endpoint.
+    pub(crate) fn take_census(&mut self) {
+        self.stats.census = Census::default();
+        for client in self.clients.iter() {
+            self.stats.census.add(Census {
+                blocked: u64::from(client.stall == Some(StallReason::Pause) || client.waiting.is_some()),
+                bytes: client.memory() as u64,
+                longest_input: client.input.len() as u64,
+                longest_output: client.output_bytes() as u64,
+            });
+        }
+    }
+
     /// This core's figures, with those of each command if they are wanted.
     pub(crate) fn report(&mut self, commands: bool) -> StatsReport {
         if !self.cross_core.locked {
@@ -149,7 +168,7 @@ impl Plane {
             counters: self.stats.counters.clone(),
             rates: Rates { commands: lately, input, output },
             clients: self.clients.len() as u64,
-            subscribers: 0,
+            census: self.stats.census,
             own_deadlines: self.replication.own_deadlines.len() as u64,
             scripts: ScriptFacts {
                 scripts: self.scripts.known.len() as u64,
@@ -159,11 +178,7 @@ impl Plane {
                 functions: self.scripts.libraries.count() as u64,
             },
             trackers: self.push.invalidations.clients.len() as u64,
-            blocked: 0,
-            client_bytes: 0,
             peak_bytes: 0,
-            longest_input: 0,
-            longest_output: 0,
             store: self.stats.store_before.report.clone(),
             pubsub: self.push.pubsub.counts(),
             commands: if commands { self.stats.commands.clone() } else { CommandStats::new(0) },
@@ -187,14 +202,7 @@ impl Plane {
                 prefixes: self.push.invalidations.every_prefix().len(),
             },
         };
-        for client in self.clients.iter() {
-            report.subscribers += u64::from(client.session.subscriptions.is_some());
-            report.blocked += u64::from(client.stall == Some(StallReason::Pause) || client.waiting.is_some());
-            report.client_bytes += client.memory() as u64;
-            report.longest_input = report.longest_input.max(client.input.len() as u64);
-            report.longest_output = report.longest_output.max(client.output_bytes() as u64);
-        }
-        self.note_memory(report.client_bytes);
+        self.note_memory(report.census.bytes);
         report.peak_bytes = self.cron.peak_memory;
         report.tell_share();
         report

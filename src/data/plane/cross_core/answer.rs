@@ -80,7 +80,16 @@ impl Plane {
     /// Answers from what this core has counted.
     fn answer_from_stats(&mut self, query: &StatsQuery) -> Answer {
         match query {
-            StatsQuery::Report { commands } => Answer::StatsReport(Box::new(self.report(*commands))),
+            StatsQuery::Report { commands } => {
+                self.take_census();
+                Answer::StatsReport(Box::new(self.report(*commands)))
+            }
+            StatsQuery::Scrape => {
+                if !std::mem::replace(&mut self.stats.is_scraped, true) {
+                    self.take_census();
+                }
+                Answer::StatsReport(Box::new(self.report(true)))
+            }
             StatsQuery::Changes => Answer::Count(self.stats.counters.changed),
             StatsQuery::ResetStats => {
                 self.reset_stats();

@@ -189,6 +189,8 @@ pub enum StatsQuery {
         /// Also what each command has cost, which is by far the most of it.
         commands: bool,
     },
+    /// All of them, with clients as they were at the last tick.
+    Scrape,
     /// How much this core's commands have changed so far.
     Changes,
     /// CONFIG RESETSTAT.

@@ -106,24 +106,16 @@ pub struct StatsReport {
     pub rates: Rates,
     /// Connected clients.
     pub clients: u64,
-    /// Subscribers among them.
-    pub subscribers: u64,
+    /// What they wait for and take.
+    pub census: Census,
     /// Those that track keys.
     pub trackers: u64,
     /// Keys whose deadlines clients of a writable replica have set.
     pub own_deadlines: u64,
     /// What there is for scripts.
     pub scripts: ScriptFacts,
-    /// Those that wait for the end of a pause.
-    pub blocked: u64,
-    /// Bytes of clients' buffers.
-    pub client_bytes: u64,
     /// The most bytes that the data and clients of all cores have had together, as far as it has seen.
     pub peak_bytes: u64,
-    /// The largest input buffer.
-    pub longest_input: u64,
-    /// The largest output buffer.
-    pub longest_output: u64,
     /// Its store.
     pub store: StoreReport,
     /// Channels, patterns and shard channels with subscribers.
@@ -140,6 +132,28 @@ pub struct StatsReport {
     pub cores: Vec<CoreShare>,
     /// What is the same on all cores.
     pub state: NodeState,
+}
+
+/// What it takes a look at each client to know.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Census {
+    /// Those that wait for a key, or for the end of a pause.
+    pub blocked: u64,
+    /// Bytes of their buffers.
+    pub bytes: u64,
+    /// The largest input buffer.
+    pub longest_input: u64,
+    /// The largest output buffer.
+    pub longest_output: u64,
+}
+
+impl Census {
+    pub(crate) fn add(&mut self, other: Census) {
+        self.blocked += other.blocked;
+        self.bytes += other.bytes;
+        self.longest_input = self.longest_input.max(other.longest_input);
+        self.longest_output = self.longest_output.max(other.longest_output);
+    }
 }
 
 /// What each core knows of the whole node.
@@ -221,17 +235,13 @@ impl StatsReport {
         self.rates.input += other.rates.input;
         self.rates.output += other.rates.output;
         self.clients += other.clients;
-        self.subscribers += other.subscribers;
-        self.blocked += other.blocked;
+        self.census.add(other.census);
         self.own_deadlines += other.own_deadlines;
         // Every core has the same scripts and functions, each with an interpreter of its own: the largest is told.
         self.scripts.bytes += other.scripts.bytes;
         self.scripts.interpreter_bytes = self.scripts.interpreter_bytes.max(other.scripts.interpreter_bytes);
         self.trackers += other.trackers;
-        self.client_bytes += other.client_bytes;
         self.peak_bytes = self.peak_bytes.max(other.peak_bytes);
-        self.longest_input = self.longest_input.max(other.longest_input);
-        self.longest_output = self.longest_output.max(other.longest_output);
         self.store.add(&other.store);
         let (a, b, c) = other.pubsub;
         self.pubsub = (self.pubsub.0 + a, self.pubsub.1 + b, self.pubsub.2 + c);
