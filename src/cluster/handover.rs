@@ -73,6 +73,8 @@ pub(super) struct Handover {
     is_held: bool,
     /// When the target was last asked.
     asked: Option<u64>,
+    /// Whether a target was replaced, and this node has not taken a newer epoch since.
+    must_outbid: bool,
 }
 
 impl Cluster {
@@ -145,7 +147,8 @@ impl Cluster {
         }
         let Some(target) = self.nodes.find(target) else { return Err("Unknown node".to_owned()) };
         let (slots, since) = (slots.clone(), now.mono_ms);
-        self.handover = Some(Handover { target, slots, is_granted: false, since, is_held: false, asked: None });
+        self.handover =
+            Some(Handover { target, slots, is_granted: false, since, is_held: false, asked: None, must_outbid: false });
         self.pending.save = true;
         Ok(self.settle(now))
     }
@@ -187,7 +190,8 @@ impl Cluster {
             self.nodes[target].label()
         );
         let since = now.mono_ms;
-        self.handover = Some(Handover { target, slots, is_granted: true, since, is_held: true, asked: None });
+        self.handover =
+            Some(Handover { target, slots, is_granted: true, since, is_held: true, asked: None, must_outbid: false });
     }
 
     /// What nodes.conf has to say of it.
@@ -201,6 +205,9 @@ impl Cluster {
     /// Says why not: then everything is as before.
     pub fn take(&mut self, slots: &SlotSet, source: NodeId, now: Now) -> Result<Vec<Action>, &'static str> {
         self.may_come_from(slots, source)?;
+        if self.has_failed(source) {
+            return Err("The source node counts as failed: a replica may be taking its place");
+        }
         let source = self.nodes.find(source).ok_or("Unknown source node")?;
         for slot in slots.iter() {
             self.assign(slot, self.me);
@@ -300,9 +307,17 @@ impl Cluster {
             return self.end_handover(false);
         }
         if let Some(handover) = self.handover.as_mut().filter(|handover| handover.target == old) {
-            (handover.target, handover.asked) = (successor, None);
-            // The old target may have claimed the slots with its last breath, and come back with that. Whoever has them by then
-            // is to have the newer epoch.
+            (handover.target, handover.asked, handover.must_outbid) = (successor, None, true);
+        }
+    }
+
+    /// Takes a newer epoch than a target can have that was replaced: it may have claimed the slots with its last breath, and come
+    /// back with that. Not while this node may have been replaced itself, as it would win all its slots back.
+    pub(super) fn outbid_old_target(&mut self, now: Now) {
+        if let Some(handover) = self.handover.as_mut().filter(|handover| handover.must_outbid)
+            && self.state.is_in_touch(&self.options, now)
+        {
+            handover.must_outbid = false;
             self.epochs.outbid(&mut self.nodes, self.me);
             self.config_changed();
         }
@@ -333,7 +348,7 @@ impl Cluster {
         }
         let Some(handover) = &mut self.handover else { return };
         let is_due = handover.asked.is_none_or(|asked| now.mono_ms >= asked + ASK_EVERY_MS);
-        if age >= ASK_AFTER_MS && is_due {
+        if age >= ASK_AFTER_MS && is_due && !handover.must_outbid {
             let target = handover.target;
             if handover.asked.replace(now.mono_ms).is_none() {
                 self.nodes[target].doubt_answers();

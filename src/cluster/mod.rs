@@ -513,6 +513,7 @@ impl Cluster {
     /// Turns what is pending into actions, in the order they have to be done.
     fn settle(&mut self, now: Now) -> Vec<Action> {
         self.follow_primary();
+        self.outbid_old_target(now);
         if std::mem::take(&mut self.pending.contested) {
             self.defend_arrivals(now);
         }

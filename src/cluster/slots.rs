@@ -64,6 +64,13 @@ pub fn slots_in(bits: &SlotBits) -> impl Iterator<Item = Slot> {
     slots.filter(|slot| has_slot(bits, *slot))
 }
 
+/// Returns the bitmap of these slots.
+pub fn bits_of(slots: impl Iterator<Item = Slot>) -> SlotBits {
+    let mut bits = *NO_SLOTS;
+    slots.for_each(|slot| bits[slot.index() / 8] |= bit_of(slot));
+    bits
+}
+
 fn bit_of(slot: Slot) -> u8 {
     1 << (slot.index() % 8)
 }

@@ -259,6 +259,18 @@ fn moving_slots(seed: u64, as_whole: bool) -> Outcome {
 }
 
 #[test]
+fn rare_moves_lose_no_key() {
+    for (seed, as_whole, what) in [
+        (20144, true, "a source comes back when both ends were replaced"),
+        (25032, true, "a source grants a slot while its replica is elected"),
+        (25160, true, "a replaced node is cut off from the owner of a slot that it has kept"),
+        (20292, false, "a source's claim is overtaken by one under a newer epoch"),
+    ] {
+        assert_eq!(moving_slots(seed, as_whole).err(), None, "{what}");
+    }
+}
+
+#[test]
 fn a_slot_that_moves_loses_no_key() {
     let times = number("SIM_HOURS").map_or(6, |_| 400);
     trials(times * TRIAL_MS, |seed| moving_slots(seed, false));

@@ -2,7 +2,7 @@
 
 use crate::cluster::nodes::NodeIx;
 use crate::cluster::now::Now;
-use crate::cluster::slots::{has_slot, slots_in};
+use crate::cluster::slots::{bits_of, has_slot, slots_in};
 use crate::cluster::wire::{Body, Header, SlotBits};
 use crate::cluster::{Action, Cluster};
 use crate::contract::topology::{Direction, NodeFlags, NodeId};
@@ -82,14 +82,34 @@ impl Cluster {
             return;
         }
         if owner == Some(sender) {
-            self.claim(sender, header.config_epoch, &header.slots, None);
+            self.claim(sender, header.config_epoch, &self.believed_slots(sender, header), None);
         }
         self.correct_stale_claim(sender, header);
+    }
+
+    /// Returns what counts of a primary's claim. One that was overtaken by a claim under a newer epoch takes no slot from anybody:
+    /// the slot would go by that epoch from then on, also in what this node tells its true owner.
+    fn believed_slots(&self, sender: NodeIx, header: &Header) -> SlotBits {
+        if header.config_epoch >= self.nodes[sender].config_epoch {
+            return *header.slots;
+        }
+        let is_harmless =
+            |slot: &Slot| self.slots.owner(*slot).is_none() || self.slots.claimed_owner(*slot) == Some(sender);
+        bits_of(slots_in(&header.slots).filter(is_harmless))
     }
 
     /// A newer configuration of a node than the one known, by the word of another.
     pub(super) fn hear_update(&mut self, id: NodeId, config_epoch: u64, slots: &SlotBits) -> Option<()> {
         let node = self.nodes.find(id).filter(|node| *node != self.me && !self.nodes[*node].is_in_handshake())?;
+        if self.nodes[node].config_epoch == config_epoch
+            && config_epoch > self.myself().config_epoch
+            && self.nodes[node].is_primary()
+        {
+            // This node knows that epoch, but has kept slots against it. Cut off from their owner, it would serve them for ever.
+            let mine = slots_in(slots).filter(|slot| self.slots.owner(*slot) == Some(self.me));
+            let claimed = bits_of(slots_in(&self.slots.claimed_bits(node)).chain(mine));
+            self.claim(node, config_epoch, &claimed, None);
+        }
         if self.nodes[node].config_epoch >= config_epoch {
             return None;
         }
