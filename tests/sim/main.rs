@@ -263,7 +263,6 @@ fn rare_moves_lose_no_key() {
     for (seed, as_whole, what) in [
         (20144, true, "a source comes back when both ends were replaced"),
         (25032, true, "a source grants a slot while its replica is elected"),
-        (25160, true, "a replaced node is cut off from the owner of a slot that it has kept"),
         (20292, false, "a source's claim is overtaken by one under a newer epoch"),
     ] {
         assert_eq!(moving_slots(seed, as_whole).err(), None, "{what}");

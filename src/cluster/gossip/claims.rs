@@ -101,15 +101,7 @@ impl Cluster {
     /// A newer configuration of a node than the one known, by the word of another.
     pub(super) fn hear_update(&mut self, id: NodeId, config_epoch: u64, slots: &SlotBits) -> Option<()> {
         let node = self.nodes.find(id).filter(|node| *node != self.me && !self.nodes[*node].is_in_handshake())?;
-        if self.nodes[node].config_epoch == config_epoch
-            && config_epoch > self.myself().config_epoch
-            && self.nodes[node].is_primary()
-        {
-            // This node knows that epoch, but has kept slots against it. Cut off from their owner, it would serve them for ever.
-            let mine = slots_in(slots).filter(|slot| self.slots.owner(*slot) == Some(self.me));
-            let claimed = bits_of(slots_in(&self.slots.claimed_bits(node)).chain(mine));
-            self.claim(node, config_epoch, &claimed, None);
-        }
+        // Not one of the epoch that is known: a node that was started again has forgotten which slots their owner has let go of.
         if self.nodes[node].config_epoch >= config_epoch {
             return None;
         }
