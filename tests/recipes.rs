@@ -4,6 +4,7 @@ mod common;
 
 use common::writer::{Counting, Writer};
 use common::{Node, eventually};
+use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 
 const ARGS: [&str; 8] =
@@ -65,6 +66,7 @@ fn the_append_only_file_is_turned_on_for_good() {
     node.connect().run("SET a 1");
     follow("Persistence", 0, &node, &[]);
     assert!(std::fs::read_to_string(file.path()).expect("the file").contains("appendonly yes"));
+    assert_eq!(file.path().metadata().expect("the file").mode() & 0o777, 0o600, "as secret as it was");
     await_reply(&node, "INFO persistence", "aof_rewrite_in_progress:0\r\naof_rewrite_scheduled:0");
     node.signal("KILL");
     node.wait();

@@ -39,7 +39,8 @@ const QUEUE: usize = 4096;
 /// Records on what happens between nodes that are kept for [`recent`].
 const RECENT: usize = 40;
 /// The modules that tell of it.
-const BETWEEN_NODES: [&str; 2] = ["coreslot::cluster", "coreslot::replication"];
+const BETWEEN_NODES: [&str; 3] =
+    ["coreslot::cluster", "coreslot::node::controller::slot_migration", "coreslot::replication"];
 
 thread_local! {
     /// Records this thread dropped since its last one that found room.

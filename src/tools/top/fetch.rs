@@ -77,8 +77,8 @@ fn part(line: &str, name: &str) -> f64 {
 pub struct Picture {
     /// The nodes: primaries by their slots, each before its replicas.
     pub nodes: Vec<Sight>,
-    /// Slots of the chosen node with the most keys, and how many.
-    pub slots: Vec<(String, String)>,
+    /// Hot slots of the chosen node, their keys, and the microseconds of their commands.
+    pub slots: Vec<[String; 3]>,
     /// Its clients, those with the most memory first: address, name, last command, bytes.
     pub clients: Vec<[String; 4]>,
 }
@@ -242,15 +242,20 @@ fn see(member: Member, client: Option<SimpleClient>, login: &Login) -> (Sight, O
     }
 }
 
-fn hot_slots(client: &mut SimpleClient) -> io::Result<Vec<(String, String)>> {
+/// Returns the slots whose commands have taken the most time, or with the most keys where the node does not count time.
+fn hot_slots(client: &mut SimpleClient) -> io::Result<Vec<[String; 3]>> {
     let most = MOST.to_string();
-    let words: [&[u8]; 6] = [b"CLUSTER", b"SLOT-STATS", b"ORDERBY", b"KEY-COUNT", b"LIMIT", most.as_bytes()];
-    let reply = client.ask(&words)?;
-    let slots = reply.list().iter().filter_map(|entry| match entry.list() {
-        [slot, figures] => Some((slot.text(), figures.list().get(1)?.text())),
-        _ => None,
+    let mut ask =
+        |metric: &[u8]| client.ask(&[b"CLUSTER", b"SLOT-STATS", b"ORDERBY", metric, b"LIMIT", most.as_bytes()]);
+    let by_time = ask(b"CPU-USEC")?;
+    let reply = if by_time.list().is_empty() { ask(b"KEY-COUNT")? } else { by_time };
+    let slots = reply.list().iter().filter_map(|entry| {
+        let [slot, figures] = entry.list() else { return None };
+        let figure =
+            |name| figures.list().chunks_exact(2).find(|pair| pair[0].text() == name).map(|pair| pair[1].text());
+        Some([slot.text(), figure("key-count")?, figure("cpu-usec").unwrap_or_default()])
     });
-    Ok(slots.filter(|(_, keys)| keys != "0").collect())
+    Ok(slots.filter(|[_, keys, time]| keys != "0" || !matches!(time.as_str(), "" | "0")).collect())
 }
 
 fn large_clients(client: &mut SimpleClient) -> io::Result<Vec<[String; 4]>> {

@@ -14,7 +14,7 @@ const HEADS: [&str; 10] =
 pub fn draw(frame: &mut Frame<'_>, picture: &Picture, chosen: usize, trouble: Option<&str>) {
     let [top, nodes, below] =
         Layout::vertical([Constraint::Length(1), Constraint::Min(4), Constraint::Percentage(40)]).areas(frame.area());
-    let [slots, clients] = Layout::horizontal([Constraint::Length(24), Constraint::Min(40)]).areas(below);
+    let [slots, clients] = Layout::horizontal([Constraint::Length(32), Constraint::Min(40)]).areas(below);
     let line = match trouble {
         Some(trouble) => Line::styled(format!("No answer: {trouble}"), Style::new().fg(Color::Red)),
         None => Line::styled(summary(picture), Style::new().add_modifier(Modifier::BOLD)),
@@ -32,10 +32,14 @@ pub fn draw(frame: &mut Frame<'_>, picture: &Picture, chosen: usize, trouble: Op
     frame.render_stateful_widget(table, nodes, &mut TableState::new().with_selected(Some(chosen)));
 
     let address = picture.nodes.get(chosen).map_or("", |node| &node.address);
-    let rows = picture.slots.iter().map(|(slot, keys)| Row::new([slot.clone(), keys.clone()]));
-    let table = Table::new(rows, [Constraint::Length(8), Constraint::Min(8)])
-        .header(Row::new(["slot", "keys"]).style(Style::new().add_modifier(Modifier::DIM)))
-        .block(Block::bordered().title("largest slots"));
+    let rows = picture.slots.iter().map(|slot| Row::new(slot.clone()));
+    let is_timed = picture.slots.iter().any(|[.., time]| !time.is_empty());
+    let table = Table::new(rows, [Constraint::Length(5), Constraint::Length(10), Constraint::Min(6)])
+        .header(
+            Row::new(["slot", "keys", if is_timed { "CPU us" } else { "" }])
+                .style(Style::new().add_modifier(Modifier::DIM)),
+        )
+        .block(Block::bordered().title(if is_timed { "hottest slots" } else { "largest slots" }));
     frame.render_widget(table, slots);
     let rows = picture.clients.iter().map(|client| Row::new(client.clone()));
     let table = Table::new(rows, [24, 20, 16, 10].map(Constraint::Min))

@@ -105,6 +105,10 @@ impl Job {
     fn new(name: String, is_export: bool, slots: SlotSet, source: NodeId, target: NodeId) -> Job {
         let now = seconds();
         let (state, message) = (if is_export { "connecting" } else { "waiting-for-ack" }, String::new());
+        log::info!(
+            "Slots {slots} begin to move {} this node (migration {name})",
+            if is_export { "from" } else { "to" }
+        );
         let slots = Arc::new(slots);
         Job {
             name,
