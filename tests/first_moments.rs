@@ -143,7 +143,8 @@ fn a_replica_says_that_it_is_one_while_it_loads() {
     node.connect().call(&["EVAL", "for i=1,50000 do redis.call('set',i,redis.sha1hex(i)..redis.sha1hex(-i)) end", "0"]);
     assert!(node.terminate().success());
     let slowly = ["--key-load-delay", "200", "--loading-process-events-interval-bytes", "1024"];
-    start_again(&mut node, &[&slowly[..], &["--replicaof", "127.0.0.1", &primary.port().to_string()]].concat());
+    node.launch_again(&[&slowly[..], &["--replicaof", "127.0.0.1", &primary.port().to_string()]].concat());
+    eventually("it listens", || std::net::TcpStream::connect(("127.0.0.1", node.port())).is_ok());
     assert_eq!(node.connect().run("ROLE").strings()[0], "slave");
     assert_eq!(["role", "master_link_status", "loading"].map(|field| info(&node, field)), ["slave", "down", "1"]);
 }

@@ -141,8 +141,13 @@ impl Node {
 
     /// Starts this package's program again, which has ended, with `args`, in the same folder and on the same ports.
     pub fn restart(&mut self, args: &[&str]) {
-        self.child = launch(&program(), &[], self.port(), args, self.folder.path());
+        self.launch_again(args);
         self.await_ready();
+    }
+
+    /// The same, without waiting for it.
+    pub fn launch_again(&mut self, args: &[&str]) {
+        self.child = launch(&program(), &[], self.port(), args, self.folder.path());
     }
 
     fn ready(mut self) -> Node {
