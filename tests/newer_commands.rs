@@ -331,3 +331,22 @@ fn hotkeys_and_slot_stats_count_bytes_as_redis_8_8_does() {
     assert_eq!(client.run("CLUSTER FLUSHSLOT 15495"), "+OK\r\n");
     assert_eq!(client.run("DBSIZE").int(), 0);
 }
+
+#[test]
+fn who_comes_upon_an_expired_field_deletes_it_for_the_log_too() {
+    let node = Node::start(&["--data-cores", "2", "--appendonly", "yes", "--enable-debug-command", "yes"]);
+    let mut client = node.connect();
+    client.run("DEBUG SET-ACTIVE-EXPIRE 0");
+    assert_eq!(client.run("HSETEX h PX 1 FIELDS 6 a 1 b 1 c 1 d 1 e 1 f 1").int(), 1);
+    assert!(client.run("INFO keyspace").contains(",subexpiry=1\r\n"));
+    client.run("DEBUG SLEEP 0.01");
+    let reads =
+        ["HGET h a", "HMGET h b", "HEXISTS h c", "HGETEX h FIELDS 1 d", "HSETEX h FXX FIELDS 1 e 2", "HRANDFIELD h"];
+    for (line, left) in reads.into_iter().zip((0..6).rev()) {
+        client.run(line);
+        assert_eq!(client.run("HLEN h").int(), left, "{line}");
+    }
+    assert!(client.run("INFO stats").contains("expired_subkeys:6\r\n"));
+    assert_eq!(client.run("DEBUG LOADAOF"), "+OK\r\n");
+    assert_eq!(client.run("DBSIZE").int(), 0);
+}

@@ -217,6 +217,8 @@ pub fn parse_swapdb(first: &[u8], second: &[u8], settings: &Settings) -> Result<
 /// What INFO tells of one database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyspaceCounts {
+    /// Hashes that have fields with deadlines.
+    pub expiring_hashes: u64,
     /// Keys.
     pub keys: u64,
     /// Keys with a deadline.
@@ -230,12 +232,13 @@ impl KeyspaceCounts {
     pub fn of(store: &Store, db: Db) -> KeyspaceCounts {
         let expires = store.volatile_len(db) as u64;
         let ttl_sum = store.average_ttl(db).saturating_mul(expires);
-        KeyspaceCounts { keys: store.len(db) as u64, expires, ttl_sum }
+        KeyspaceCounts { keys: store.len(db) as u64, expires, ttl_sum, expiring_hashes: store.expiring_len(db) as u64 }
     }
 
     /// Adds another core's part.
     pub fn merge(&mut self, other: KeyspaceCounts) {
         self.keys += other.keys;
+        self.expiring_hashes += other.expiring_hashes;
         self.expires += other.expires;
         self.ttl_sum = self.ttl_sum.saturating_add(other.ttl_sum);
     }
@@ -244,7 +247,12 @@ impl KeyspaceCounts {
     pub fn info(&self, db: Db, text: &mut String) {
         if self.keys > 0 {
             let average = self.ttl_sum.checked_div(self.expires).unwrap_or(0);
-            text.push_str(&format!("db{db}:keys={},expires={},avg_ttl={average}\r\n", self.keys, self.expires));
+            text.push_str(&format!("db{db}:keys={},expires={},avg_ttl={average}", self.keys, self.expires));
+            // Who uses none gets the line of Redis 7.0.
+            if self.expiring_hashes > 0 {
+                text.push_str(&format!(",subexpiry={}", self.expiring_hashes));
+            }
+            text.push_str("\r\n");
         }
     }
 }
@@ -396,8 +404,8 @@ mod tests {
 
     #[test]
     fn the_keyspace_line_averages_over_all_cores_and_skips_an_empty_database() {
-        let mut counts = KeyspaceCounts { keys: 3, expires: 1, ttl_sum: 100 };
-        counts.merge(KeyspaceCounts { keys: 4, expires: 3, ttl_sum: 700 });
+        let mut counts = KeyspaceCounts { keys: 3, expires: 1, ttl_sum: 100, expiring_hashes: 0 };
+        counts.merge(KeyspaceCounts { keys: 4, expires: 3, ttl_sum: 700, expiring_hashes: 0 });
         let mut text = String::new();
         counts.info(Db(2), &mut text);
         KeyspaceCounts::default().info(Db(3), &mut text);

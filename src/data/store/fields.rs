@@ -4,8 +4,9 @@
 //! [`Store::expire_fields`] walks over it, drops those, and deletes fields. It goes on while more than a tenth of what it
 //! sees is one of the two.
 
-use super::{Removed, Store};
+use super::{Handle, Removed, Store};
 use crate::base::ids::Db;
+use crate::data::key::Key;
 use crate::data::types::dict::Dict;
 use crate::data::types::hash::{Hash, expiring::Expiring};
 use crate::data::types::set::Set;
@@ -58,7 +59,14 @@ impl Store {
         self.used.bookkeeping = self.used.bookkeeping + names.bytes() - before;
     }
 
-    fn forget_expiring(&mut self, db: Db, name: &[u8]) {
+    /// Returns how many hashes have fields with deadlines. One that was deleted counts until the walk has come to it.
+    pub fn expiring_len(&self, db: Db) -> usize {
+        self.databases[db.index()].expiring.as_ref().map_or(0, |names| names.names.len())
+    }
+
+    /// Notes that the key `name` has no fields with deadlines any more.
+    #[cold]
+    pub fn forget_expiring(&mut self, db: Db, name: &[u8]) {
         let Some(names) = &mut self.databases[db.index()].expiring else { return };
         let before = names.bytes();
         names.names.remove(name);
@@ -104,9 +112,33 @@ impl Store {
         if earliest > now || self.policy.keep_expired {
             return 0;
         }
+        self.delete_fields(db, &key, handle, |hash| hash.expire_some(now, budget))
+    }
+
+    /// Deletes those of `fields` that are past their deadline, as a command has come upon them; with none named, a stretch of any.
+    #[cold]
+    pub fn expire_lazily(&mut self, db: Db, key: &Key<'_>, fields: &[&[u8]], now: u64) {
+        let Some(handle) = self.peek(db, key, now).filter(|_| !self.policy.keep_expired) else { return };
+        self.delete_fields(db, key, handle, |hash| match fields {
+            [] => hash.expire_some(now, STRETCH),
+            _ => (
+                fields.iter().filter(|field| hash.drop_dead(field, now)).map(|field| Box::from(*field)).collect(),
+                fields.len(),
+            ),
+        });
+    }
+
+    /// Lets `delete` take fields out of a hash, and reports them as expired. Returns how many it has looked at.
+    fn delete_fields(
+        &mut self,
+        db: Db,
+        key: &Key<'_>,
+        handle: Handle,
+        delete: impl FnOnce(&mut Hash) -> (Vec<Box<[u8]>>, usize),
+    ) -> usize {
         let clock = self.header(handle).clock();
-        let edited = self.edit(db, &key, 0, |hash: &mut Hash| {
-            let (fields, seen) = hash.expire_some(now, budget);
+        let edited = self.edit(db, key, 0, |hash: &mut Hash| {
+            let (fields, seen) = delete(hash);
             let is_changed = !fields.is_empty();
             ((fields, seen, hash.is_empty()), is_changed)
         });
@@ -114,10 +146,11 @@ impl Store {
         // That was no use of it.
         self.header(handle).with_clock(clock).write(self.arena.memory_mut(), handle.0);
         if emptied {
-            self.remove(db, &key, 0);
+            self.remove(db, key, 0);
         }
+        self.stats.expired_fields += fields.len() as u64;
         if self.policy.record_removed && !fields.is_empty() {
-            self.removed.push(Removed { db, key: name.into(), evicted: false, fields, emptied });
+            self.removed.push(Removed { db, key: key.bytes.into(), evicted: false, fields, emptied });
         }
         seen.max(1)
     }

@@ -109,6 +109,8 @@ pub struct StoreStats {
     pub misses: u64,
     /// Keys deleted because they were past their deadline.
     pub expired: u64,
+    /// Fields of hashes deleted for the same reason.
+    pub expired_fields: u64,
     /// Keys evicted.
     pub evicted: u64,
 }

@@ -95,6 +95,13 @@ pub fn replicate(exec: &mut Exec<'_>, words: &[&[u8]], fields: &[&[u8]]) {
     }
 }
 
+/// Deletes those of `fields` that are past their deadline; with none named, some that are.
+#[cold]
+pub fn expire_lazily(exec: &mut Exec<'_>, key: &Key<'_>, fields: &[&[u8]]) {
+    let (db, now) = (exec.db, exec.now);
+    exec.store(key.slot).expire_lazily(db, key, fields, now);
+}
+
 /// Which fields get the deadline.
 #[derive(Clone, Copy)]
 enum Condition {

@@ -1,5 +1,6 @@
 //! Reading hashes: HGET, HMGET, HGETALL, HKEYS, HVALS, HLEN, HSTRLEN and HEXISTS.
 
+use super::expiry::expire_lazily;
 use crate::data::command::collection::{missed, read, write_entry};
 use crate::data::exec::Exec;
 use crate::data::types::hash::Hash;
@@ -10,7 +11,15 @@ use crate::resp::{Error, Reply};
 pub fn hget(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (key, now) = (exec.key(args[1]), exec.now);
     match read::<Hash>(exec.stores, exec.db, &key, now)? {
-        Some(hash) => write_or_null(&mut exec.reply, hash.at(now).get(args[2])),
+        Some(hash) => match hash.at(now).get(args[2]) {
+            Some(value) => write_entry(&mut exec.reply, value),
+            None => {
+                exec.reply.null();
+                if hash.has_dead(now) {
+                    expire_lazily(exec, &key, &args[2..]);
+                }
+            }
+        },
         None => {
             exec.reply.null();
             missed(exec, &key);
@@ -22,14 +31,17 @@ pub fn hget(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 /// `HMGET key field [field ...]`
 pub fn hmget(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let key = exec.key(args[1]);
-    let hash = read::<Hash>(exec.stores, exec.db, &key, exec.now)?.map(|hash| hash.at(exec.now));
+    let hash = read::<Hash>(exec.stores, exec.db, &key, exec.now)?;
     let is_missing = hash.is_none();
+    let (has_dead, hash) = (hash.is_some_and(|hash| hash.has_dead(exec.now)), hash.map(|hash| hash.at(exec.now)));
     exec.reply.array(args.len() - 2);
     for field in &args[2..] {
         write_or_null(&mut exec.reply, hash.and_then(|hash| hash.get(field)));
     }
     if is_missing {
         missed(exec, &key);
+    } else if has_dead {
+        expire_lazily(exec, &key, &args[2..]);
     }
     Ok(())
 }
@@ -87,29 +99,32 @@ fn one_of_each_pair(
 /// `HLEN key`
 pub fn hlen(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     // With those past their deadline that are still there, as Redis and Valkey count.
-    number_of(exec, args[1], Hash::len)
+    number_of(exec, args, Hash::len)
 }
 
 /// `HSTRLEN key field`
 pub fn hstrlen(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let now = exec.now;
-    number_of(exec, args[1], |hash| hash.at(now).get(args[2]).map_or(0, Entry::text_len))
+    number_of(exec, args, |hash| hash.at(now).get(args[2]).map_or(0, Entry::text_len))
 }
 
 /// `HEXISTS key field`
 pub fn hexists(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let now = exec.now;
-    number_of(exec, args[1], |hash| usize::from(hash.at(now).contains(args[2])))
+    number_of(exec, args, |hash| usize::from(hash.at(now).contains(args[2])))
 }
 
 /// Replies a number that a hash has, 0 for none.
-fn number_of(exec: &mut Exec<'_>, key: &[u8], number: impl FnOnce(&Hash) -> usize) -> Result<(), Error> {
-    let key = exec.key(key);
+fn number_of(exec: &mut Exec<'_>, args: &[&[u8]], number: impl FnOnce(&Hash) -> usize) -> Result<(), Error> {
+    let key = exec.key(args[1]);
     let hash = read::<Hash>(exec.stores, exec.db, &key, exec.now)?;
     let is_missing = hash.is_none();
+    let has_dead = args.len() > 2 && hash.is_some_and(|hash| hash.has_dead(exec.now));
     exec.reply.int(hash.map_or(0, number) as i64);
     if is_missing {
         missed(exec, &key);
+    } else if has_dead {
+        expire_lazily(exec, &key, &args[2..]);
     }
     Ok(())
 }

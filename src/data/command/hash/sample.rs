@@ -1,5 +1,6 @@
 //! HRANDFIELD: random fields.
 
+use super::expiry::expire_lazily;
 use crate::base::random::Random;
 use crate::data::command::collection::{read, write_entry};
 use crate::data::command::sample::{Source, Wanted, draw_none, sample};
@@ -16,7 +17,10 @@ pub fn hrandfield(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     match read::<Hash>(exec.stores, exec.db, &key, exec.now)? {
         Some(hash) => match hash.at(exec.now).living() {
             None => draw(&mut exec.reply, hash, wanted, end?, &mut random),
-            Some(living) => draw(&mut exec.reply, &Living(living), wanted, end?, &mut random),
+            Some(living) => {
+                draw(&mut exec.reply, &Living(living), wanted, end?, &mut random);
+                expire_lazily(exec, &key, &[]);
+            }
         },
         None => draw_none(exec, &key, wanted.is_some()),
     }

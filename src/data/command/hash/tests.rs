@@ -31,6 +31,8 @@ fn commands_on_deadlines_answer_announce_and_replicate_as_recorded_from_redis_8(
 fn a_field_past_its_deadline_is_gone_for_clients_and_new_for_writes() {
     for fields in [3, 200] {
         let bench = &mut bench();
+        // So that the reads leave them for the writes.
+        bench.stores.home_mut().policy.keep_expired = true;
         (0..fields).for_each(|field| _ = run(bench, &format!("HSET h {field} {field}")));
         check(bench, &[("HPEXPIRE h 100 FIELDS 3 0 1 2", "*3 :1 :1 :1"), ("HSTRLEN h 0", ":1")]);
         bench.now += 100;

@@ -31,6 +31,7 @@ pub fn hgetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     }
     let fields = fields(words, NO_COUNT)?;
     let (key, db, now, hasher) = (exec.key(args[1]), exec.db, exec.now, exec.hasher);
+    expiry::expire_lazily(exec, &key, fields);
     let found = exec.store(key.slot).edit(db, &key, now, |hash: &mut Hash| {
         let values: Vec<Option<Vec<u8>>> =
             fields.iter().map(|field| hash.at(now).get(field).map(Entry::to_vec)).collect();
@@ -76,9 +77,12 @@ pub fn hgetdel(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
             value
         };
         let values: Vec<Option<Vec<u8>>> = fields.iter().map(|field| take(field)).collect();
-        ((values, deleted, hash.is_empty()), deleted > 0)
+        ((values, deleted, hash.is_empty(), hash.expiring().is_none()), deleted > 0)
     })?;
-    let (values, deleted, is_empty) = found.unwrap_or_else(|| (vec![None; fields.len()], 0, false));
+    let (values, deleted, is_empty, is_plain) = found.unwrap_or_else(|| (vec![None; fields.len()], 0, false, false));
+    if is_plain {
+        exec.store(key.slot).forget_expiring(db, key.bytes);
+    }
     if deleted > 0 {
         exec.notify(Class::HASH, "hdel", &key);
         exec.replicate_as(&[&[&b"HDEL"[..], key.bytes], fields].concat());
@@ -181,6 +185,7 @@ pub fn hsetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     })?;
     exec.reply.int(i64::from(is_set));
     if !is_set {
+        expiry::expire_lazily(exec, &key, &pairs.iter().step_by(2).copied().collect::<Vec<_>>());
         return Ok(());
     }
     exec.changed(pairs.len() as u64 / 2);

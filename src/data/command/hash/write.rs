@@ -67,11 +67,15 @@ pub fn hdel(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let key = exec.key(args[1]);
     let (db, now) = (exec.db, exec.now);
     let removed = exec.store(key.slot).edit(db, &key, now, |hash: &mut Hash| {
+        let had_deadlines = hash.expiring().is_some();
         let dead = args[2..].iter().filter(|field| hash.drop_dead(field, now)).count() as u64;
         let removed = args[2..].iter().filter(|field| hash.remove(field)).count() as u64;
-        ((removed, dead, hash.is_empty()), removed + dead > 0)
+        ((removed, dead, hash.is_empty(), had_deadlines && hash.expiring().is_none()), removed + dead > 0)
     })?;
-    let (removed, dead, is_empty) = removed.unwrap_or((0, 0, false));
+    let (removed, dead, is_empty, has_lost_deadlines) = removed.unwrap_or_default();
+    if has_lost_deadlines {
+        exec.store(key.slot).forget_expiring(db, key.bytes);
+    }
     if removed > 0 {
         exec.notify(Class::HASH, "hdel", &key);
     }

@@ -213,6 +213,7 @@ fn stats(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "sync_partial_ok", report.node.syncs[1]);
     field(out, "sync_partial_err", report.node.syncs[2]);
     field(out, "expired_keys", report.store.stats.expired);
+    field(out, "expired_subkeys", report.store.stats.expired_fields);
     field(out, "expired_stale_perc", "0.00");
     field(out, "expired_time_cap_reached_count", 0);
     field(out, "expire_cycle_cpu_milliseconds", 0);

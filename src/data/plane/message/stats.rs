@@ -289,6 +289,7 @@ impl StoreReport {
         self.stats.hits += other.stats.hits;
         self.stats.misses += other.stats.misses;
         self.stats.expired += other.stats.expired;
+        self.stats.expired_fields += other.stats.expired_fields;
         self.stats.evicted += other.stats.evicted;
         for (mine, theirs) in self.databases.iter_mut().zip(&other.databases) {
             mine.merge(*theirs);

@@ -146,6 +146,12 @@ impl Hash {
         had
     }
 
+    /// Returns whether a field may be past its deadline.
+    #[inline]
+    pub fn has_dead(&self, now: u64) -> bool {
+        self.at(now).expiring.is_some()
+    }
+
     /// Takes `field` out if it is past its deadline; whether it was.
     pub fn drop_dead(&mut self, field: &[u8], now: u64) -> bool {
         let Some(expiring) = self.at(now).expiring else { return false };
