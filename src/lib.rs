@@ -140,7 +140,7 @@
 //!   but for a few figures that each core shows the others ([`mesh::shared_stats`]). The allocator ([`base::heap`]) has locks, each
 //!   core's its own; another core takes one when it frees what came from there. A round for several cores takes its
 //!   place among the others under a lock of the [`mesh`], once a turn, for as long as it takes to publish it.
-//! - No wait for another thread: a command that needs one leaves its client waiting, never its core.
+//! - No wait for another thread, but for that lock: a command that needs one leaves its client waiting, never its core.
 //! - No clock, no socket, no random source in the planes: the same calls make the same replies, which is how
 //!   `data/plane/tests.rs` tries thousands of interleavings of several cores on one thread.
 //! - No reply out of order: each client has one queue of places, taken when its commands are read.
@@ -153,7 +153,8 @@
 //!
 //! And what is weaker than in Redis, on a standalone node with several data cores: KEYS and DBSIZE take the cores one by
 //! one, and a command that spans cores may run between two parts. (FLUSHALL and SWAPDB borrow every store.) A batch whose
-//! replies take more than 8 MiB is executed in parts, and others are served between these.
+//! replies take more than 8 MiB is executed in parts, and others are served between these. In a cluster, a function or `#!lua`
+//! script that looks at all keys for the first time, after a write, can be denied that call (TRYAGAIN).
 #![warn(missing_docs)]
 
 pub mod base;
