@@ -53,6 +53,8 @@ pub struct DataCore {
     fresh: Vec<Completion>,
     /// Messages that found a full queue.
     backlog: VecDeque<(ThreadId, Message)>,
+    /// Whether a round is among the messages that have not left: a full queue or the gate can keep it for some turns.
+    has_round: bool,
     /// Whether the append-only log is far behind.
     log_full: bool,
     reply_gate: ReplyGate,
@@ -116,6 +118,7 @@ impl DataCore {
             completions: VecDeque::new(),
             fresh: Vec::new(),
             backlog: VecDeque::new(),
+            has_round: false,
             log_full: false,
             reply_gate: ReplyGate::default(),
             next_tick_ns: 0,
@@ -463,16 +466,17 @@ impl DataCore {
     /// Messages to others: into the queues, and a wake-up for those who sleep.
     fn hand_over(&mut self) {
         self.heed_words();
-        let has_round = self.plane.end_turn();
+        self.has_round |= self.plane.end_turn();
         if self.reply_gate.must_wait(self.plane.awaited_batch()) {
             self.plane.pass_on_awaited();
         }
         let bus = self.plane.bus();
         self.reply_gate.messages(self.plane.output.messages.drain(..), bus, &mut self.backlog);
-        if has_round {
+        if self.has_round {
             self.port.order_next_flush();
         }
         self.port.push_all(&mut self.backlog);
+        self.has_round &= !self.backlog.is_empty() || self.reply_gate.has_messages();
         let (ring, rings, waker) = (&mut self.ring, &self.rings, &self.bus_waker);
         self.port.flush(|peer| match rings.get(usize::from(ThreadId::at(peer).0)) {
             Some(target) => ring.wake(*target),

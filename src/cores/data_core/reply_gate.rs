@@ -64,6 +64,11 @@ impl ReplyGate {
         self.replies.iter().any(|(_, out)| out.segments.iter().any(|segment| segment.client == client))
     }
 
+    /// Returns whether messages wait.
+    pub(crate) fn has_messages(&self) -> bool {
+        !self.messages.is_empty()
+    }
+
     /// Returns whether there is so much that no more is to be made.
     pub(crate) fn is_full(&self) -> bool {
         self.bytes > limits::GATED_REPLIES
