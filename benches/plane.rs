@@ -1,5 +1,6 @@
 //! What data cores spend on a command beside the kernel: pipelines of bytes in, replies out, on one plane; and on two, where each
 //! key is the other core's (`get_hop`) or every other one is (`get_half_hop`), with the queues between them and all that both do.
+//! There one client sends in a turn, or many (`get_busy_hop`).
 //!
 //! `cargo bench --bench plane` tells wall time; `valgrind --tool=callgrind --toggle-collect='*measured*' BENCH get 100`
 //! counts instructions (BENCH: the program that `cargo bench --no-run` names).
@@ -103,7 +104,7 @@ impl Core {
 
 /// What is measured: its name, what each key holds beforehand (`K` is the key), and the command, with `K` a key, `V` a
 /// value of 64 bytes and `N` a small number. The last column is the number of keys.
-const SCENARIOS: [(&str, &str, &str, u64); 20] = [
+const SCENARIOS: [(&str, &str, &str, u64); 23] = [
     ("get", "SET K V", "GET K", 200_000),
     ("set", "SET K V", "SET K V", 200_000),
     ("incr", "SET K 1", "INCR K", 200_000),
@@ -122,6 +123,9 @@ const SCENARIOS: [(&str, &str, &str, u64); 20] = [
     ("expire", "SET K V", "EXPIRE K 1000", 200_000),
     ("get_hop", "SET K V", "GET K", HOP_KEYS),
     ("set_hop", "SET K V", "SET K V", HOP_KEYS),
+    ("get_busy_hop", "SET K V", "GET K", HOP_KEYS),
+    ("set_busy_hop", "SET K V", "SET K V", HOP_KEYS),
+    ("get_half_busy_hop", "SET K V", "GET K", HOP_KEYS),
     ("get_half_hop", "SET K V", "GET K", HOP_KEYS),
     ("set_half_hop", "SET K V", "SET K V", HOP_KEYS),
 ];
@@ -159,22 +163,20 @@ fn measured(plane: &mut Plane, client: ClientRef, pipelines: &[Vec<u8>], bump: &
     }
 }
 
-/// The same, where keys are the other core's.
+/// The same, where keys are the other core's, and so many clients send in each turn.
 #[inline(never)]
-fn measured_hops(cores: &mut [Core], client: ClientRef, pipelines: &[Vec<u8>], bump: &mut Bump) {
+fn measured_hops(cores: &mut [Core], clients: usize, pipelines: &[Vec<u8>], bump: &mut Bump) {
     let [here, there] = cores else { unreachable!("two cores") };
-    for bytes in pipelines {
-        here.plane.received(client.index, bytes, bump);
-        while !here.plane.clients[client.index].queue.is_empty() {
-            here.hand_over();
-            there.take_messages(bump);
-            there.hand_over();
-            here.take_messages(bump);
-        }
+    for turn in pipelines.chunks(clients) {
+        turn.iter().zip(0..).for_each(|(bytes, client)| here.plane.received(ClientSlot(client), bytes, bump));
+        here.hand_over();
+        there.take_messages(bump);
+        there.hand_over();
+        here.take_messages(bump);
         here.plane.output.replies.close();
-        assert!(!here.plane.output.replies.bytes.is_empty());
+        assert!(here.plane.output.replies.segments.len() == turn.len() && !here.plane.awaits_others());
         here.plane.output.replies.clear();
-        here.plane.clients.get_mut(client).expect("it stays").segment = NO_SEGMENT;
+        (0..turn.len()).for_each(|client| here.plane.clients[ClientSlot(client as u32)].segment = NO_SEGMENT);
         bump.reset();
     }
 }
@@ -192,8 +194,15 @@ fn run_hops(scenario: &(&str, &str, &str, u64), depth: usize, commands: usize) {
         .collect();
     let (mut random, mut bump) = (Xoshiro256PlusPlus::seed_from_u64(7), Bump::new());
     let client = ClientRef { index: ClientSlot(0), generation: 1 };
-    for core in &mut cores {
-        core.plane.connected(client, Ends { local: true, ..Ends::default() }, 1);
+    // Half of scripts/bench's clients, which is what each of two saturated cores has.
+    let clients = match depth {
+        _ if !name.contains("busy") => 1,
+        1 => 25,
+        2..100 => 10,
+        _ => 5,
+    };
+    for (core, index) in (0..2).flat_map(|core| (0..clients).map(move |index| (core, ClientSlot(index as u32)))) {
+        cores[core].plane.connected(ClientRef { index, ..client }, Ends { local: true, ..Ends::default() }, 1);
     }
     for key in &keys {
         prepared(&mut cores[owner(*key)].plane, client, &command(fill, *key, &mut random), &mut bump);
@@ -201,7 +210,7 @@ fn run_hops(scenario: &(&str, &str, &str, u64), depth: usize, commands: usize) {
     let mut each = || command(template, keys[random.next_u64() as usize % keys.len()], &mut random);
     let pipelines: Vec<_> = (0..commands / depth).map(|_| (0..depth).flat_map(|_| each()).collect()).collect();
     let started = Instant::now();
-    measured_hops(&mut cores, client, &pipelines, &mut bump);
+    measured_hops(&mut cores, clients, &pipelines, &mut bump);
     let each = started.elapsed().as_nanos() as f64 / (pipelines.len() * depth) as f64;
     println!("{name:10} pipeline {depth:3}: {each:8.1} ns a command");
 }

@@ -126,6 +126,7 @@ fn from_me(bus_port: u16, kind: GossipKind) -> Packet {
             slots: Box::new([0; 2048]),
             replicaof: None,
             down: false,
+            extras: None,
             message_flags: MessageFlags::default(),
         },
         body: Body::Gossip { kind, entries: Vec::new(), hostname: Some("player.example".into()) },

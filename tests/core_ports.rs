@@ -71,3 +71,18 @@ fn a_connection_to_a_core_port_is_served_by_that_core() {
         assert!(info.contains(&format!(" laddr=127.0.0.1:{} ", node.core_port(core))), "{info}");
     }
 }
+
+#[test]
+fn every_node_tells_the_same_ports_and_redirects_to_them() {
+    let args = ["--cluster-enabled", "yes", "--data-cores", "3"];
+    let mut nodes = [(); 3].map(|()| Node::start(&args));
+    nodes[0].terminate();
+    let base = nodes[0].core_port(0).to_string();
+    nodes[0].restart(&[&args[..], &["--core-port-base", &base]].concat());
+    Node::form_cluster(&nodes.each_ref(), 3);
+    let slots = nodes.each_ref().map(|node| node.connect().run("CLUSTER SLOTS").text());
+    assert!(slots[0] == slots[1] && slots[0] == slots[2], "{slots:?}");
+    // Slot 3300 is of the 26th stripe.
+    let moved = format!("-MOVED 3300 127.0.0.1:{}\r\n", nodes[0].core_port(1));
+    assert_eq!(nodes[1].connect().run("GET b").text(), moved);
+}

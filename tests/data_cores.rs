@@ -139,3 +139,38 @@ fn a_killed_node_and_its_replica_have_no_command_of_a_pipeline_without_those_bef
         }
     }
 }
+
+#[test]
+fn connections_move_to_the_core_of_their_keys_and_are_listed_once_meanwhile() {
+    let node = Node::start(&["--data-cores", "2", "--appendonly", "yes"]);
+    let mut admin = node.connect();
+    let mut clients: Vec<Client> = (0..4).map(|_| node.connect()).collect();
+    let ids: Vec<i64> = clients.iter_mut().map(|client| client.run("CLIENT ID").int()).collect();
+    clients.iter_mut().for_each(|client| assert_eq!(client.run("SELECT 3"), "+OK\r\n"));
+    let owners = OwnerMap::new(2, false);
+    let elsewhere = |id: &i64| {
+        let mut keys = (0..).map(|number| format!("{id}:{number}"));
+        keys.find(|key| i64::from(owners.of(Slot::of_key(key.as_bytes())).0) != id % 2).unwrap()
+    };
+    let (keys, mut counted) = (ids.iter().map(elsewhere).collect::<Vec<_>>(), 0);
+    let mut count_up = |admin: &mut Client| {
+        clients.iter_mut().zip(&keys).for_each(|(client, key)| client.send(&encode(&["INCR", key]).repeat(50)));
+        assert_eq!(admin.run("CLIENT LIST").text().matches(" db=3 ").count(), 4);
+        for _ in 0..50 {
+            counted += 1;
+            clients.iter_mut().for_each(|client| assert_eq!(client.reply().int(), counted));
+        }
+    };
+    eventually("all have moved", || {
+        count_up(&mut admin);
+        admin.run("INFO coreslot").contains("core_clients_moved:4\r\n")
+    });
+    let hops = of_cores(&mut admin, "hops");
+    count_up(&mut admin);
+    assert_eq!(of_cores(&mut admin, "hops"), hops);
+    clients[0].begin("BLPOP nothing 0");
+    eventually("it is found by its id", || admin.run(&format!("CLIENT UNBLOCK {}", ids[0])).int() == 1);
+    assert_eq!(admin.run(&format!("CLIENT TRACKING ON REDIRECT {}", ids[1])), "+OK\r\n");
+    assert_eq!(admin.run(&format!("CLIENT KILL ID {}", ids[2])).int(), 1);
+    assert!(clients[2].try_reply().is_err());
+}

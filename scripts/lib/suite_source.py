@@ -21,7 +21,7 @@ VERSION = "7.0.15"
 CERTIFICATES = "utils/gen-test-certs.sh"
 COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 # Our directives that redis-server does not know and that can't be changed while a node runs.
-IMMUTABLE = ["cluster-databases", "core-port-base", "pin-cores", "cpu-list", "bus-cpu", "rdb-version"]
+IMMUTABLE = ["cluster-databases", "core-port-base", "tls-core-port-base", "pin-cores", "cpu-list", "bus-cpu", "rdb-version"]
 
 
 def within_time(work):

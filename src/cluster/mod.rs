@@ -40,6 +40,7 @@ pub mod wire;
 use crate::contract::topology::DownReason;
 use crate::contract::topology::{Direction, NodeFlags, NodeId, Topology};
 use crate::slot::Slot;
+use crate::slot::owner::CorePorts;
 use epochs::Epochs;
 use failover::Failover;
 use gossip::Bus;
@@ -364,6 +365,7 @@ impl Cluster {
     fn announce(&mut self) {
         let (options, myself) = (&self.options, &mut self.nodes[self.me]);
         (myself.port, myself.plain_port) = options.client_ports();
+        myself.core_ports = options.core_ports();
         myself.bus_port = options.announced_bus_port();
         if let Some(ip) = &options.announce_ip {
             myself.ip.clone_from(ip);
@@ -376,9 +378,9 @@ impl Cluster {
     }
 
     /// Returns what others are told of our own entry.
-    fn announcement(&self) -> (String, String, [u16; 3], NodeFlags) {
-        let Node { ip, hostname, port, plain_port, bus_port, flags, .. } = self.myself();
-        (ip.clone(), hostname.clone(), [*port, *plain_port, *bus_port], *flags)
+    fn announcement(&self) -> (String, String, [u16; 3], CorePorts, NodeFlags) {
+        let Node { ip, hostname, port, plain_port, bus_port, core_ports, flags, .. } = self.myself();
+        (ip.clone(), hostname.clone(), [*port, *plain_port, *bus_port], *core_ports, *flags)
     }
 
     fn myself(&self) -> &Node {

@@ -8,6 +8,7 @@ use super::LinkId;
 use super::now::Now;
 use super::options::EndpointType;
 use crate::contract::topology::{NO_NODE, NodeFlags, NodeId};
+use crate::slot::owner::CorePorts;
 use foldhash::fast::RandomState;
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::Rng;
@@ -72,6 +73,8 @@ pub struct Node {
     pub ip: String,
     /// Its announced host name; empty for none.
     pub hostname: String,
+    /// The ports of its data cores, as it last told.
+    pub core_ports: CorePorts,
     /// Its configuration epoch. For a replica, the greatest it told of, which is one of its primary; what counts is
     /// its primary's own, see [`NodeTable::effective_epoch`].
     pub config_epoch: u64,
@@ -178,6 +181,7 @@ impl Node {
             port: 0,
             bus_port: 0,
             plain_port: 0,
+            core_ports: CorePorts::default(),
             replicaof: None,
             config_epoch: 0,
             created: None,

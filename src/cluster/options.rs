@@ -1,6 +1,6 @@
 //! The directives of the configuration that the control plane obeys.
 
-use crate::slot::owner::OwnerMap;
+use crate::slot::owner::{CorePorts, OwnerMap};
 
 /// How far the bus port is above the client port. Source: the cluster specification.
 pub const BUS_PORT_OFFSET: u16 = 10000;
@@ -69,6 +69,8 @@ pub struct Options {
     pub fast_failover: bool,
     /// `core-port-base`: data core i also listens on this + i.
     pub core_port_base: Option<u16>,
+    /// `tls-core-port-base`.
+    pub tls_core_port_base: Option<u16>,
     /// Which data core serves which slots.
     pub cores: OwnerMap,
 }
@@ -97,6 +99,7 @@ impl Default for Options {
             migration_barrier: 1,
             fast_failover: true,
             core_port_base: None,
+            tls_core_port_base: None,
             cores: OwnerMap::even(1),
         }
     }
@@ -149,7 +152,7 @@ impl Options {
             return Err(OptionsError::AnnounceIp);
         }
         let lacks_port = |base: u16| self.cores.cores().any(|core| base.checked_add(core.0.into()).is_none());
-        if self.core_port_base.is_some_and(lacks_port) {
+        if self.core_port_base.max(self.tls_core_port_base).is_some_and(lacks_port) {
             return Err(OptionsError::CorePorts);
         }
         Ok(())
@@ -169,6 +172,14 @@ impl Options {
             (0, _) => (self.main_port(), plain),
             (announced, _) => (announced, plain),
         }
+    }
+
+    /// Returns the core ports that clients are told. None where other ports are announced: those of the cores are not mapped.
+    pub fn core_ports(&self) -> CorePorts {
+        let real = [0, self.port, self.tls_port];
+        let is_mapped = !real.contains(&self.announce_port) || !real.contains(&self.announce_tls_port);
+        let bases = [self.core_port_base, self.tls_core_port_base].map(|base| base.filter(|_| !is_mapped).unwrap_or(0));
+        CorePorts { bases, cores: if bases == [0, 0] { 0 } else { self.cores.active() as u8 } }
     }
 
     /// The bus port other nodes are told.

@@ -43,6 +43,7 @@ impl Cluster {
             port: node.port,
             bus_port: node.bus_port,
             flags: node.flags,
+            core_ports: node.core_ports,
             replicaof,
             config_epoch: self.nodes.effective_epoch(node),
             endpoint: endpoint(node.port),

@@ -460,21 +460,32 @@ fn the_preferred_endpoint_is_what_clients_are_told() {
     assert_eq!(target, ":7000");
 }
 
-/// Two data cores that share the slots in halves, with ports of their own.
+/// Two data cores with ports of their own.
 fn core_ports() -> Options {
-    Options { core_port_base: Some(7100), cores: OwnerMap::even(2), ..Options::default() }
+    Options { core_port_base: Some(7100), cores: OwnerMap::new(2, true), ..Options::default() }
 }
 
 #[test]
 fn with_core_ports_each_cores_slots_name_its_port() {
     let mut node = Node::with(core_ports());
-    node.says("CLUSTER ADDSLOTSRANGE 0 16383");
+    node.says("CLUSTER ADDSLOTSRANGE 0 200");
     let slots = node.says("CLUSTER SLOTS").replace(&node.id(), "ID");
-    assert_eq!(slots, "*2|*3|:0|:8191|*4|$0||:7100|$40|ID|*0|*3|:8192|:16383|*4|$0||:7101|$40|ID|*0|");
+    assert_eq!(slots, "*2|*3|:0|:127|*4|$0||:7100|$40|ID|*0|*3|:128|:200|*4|$0||:7101|$40|ID|*0|");
     let shards = node.says("CLUSTER SHARDS");
-    assert!(shards.starts_with("*2|*4|$5|slots|*2|:0|:8191|"));
+    assert!(shards.starts_with("*2|*4|$5|slots|*2|:0|:127|"));
     assert!(shards.contains("|$4|port|:7100|") && shards.contains("|$4|port|:7101|"));
-    assert!(node.text_of("CLUSTER NODES").contains(" :7000@17000 myself,master - 0 0 0 connected 0-16383"));
+    assert!(node.text_of("CLUSTER NODES").contains(" :7000@17000 myself,master - 0 0 0 connected 0-200"));
+}
+
+#[test]
+fn core_ports_are_told_by_the_kind_of_the_client_and_not_where_ports_are_mapped() {
+    for (announce_port, tls, told) in [(0, true, 8101), (7000, false, 7101), (30_000, false, 30_000)] {
+        let mut node = Node::with(Options { announce_port, tls_core_port_base: Some(8100), ..core_ports() });
+        node.facts.tls = tls;
+        node.says("CLUSTER ADDSLOTS 128");
+        assert!(node.says("CLUSTER SLOTS").contains(&format!("|:{told}|")));
+        assert_eq!(node.cluster.topology().myself().redirection(slot(128), tls), format!("128 :{told}"));
+    }
 }
 
 #[test]
@@ -490,7 +501,7 @@ fn in_a_cluster_with_tls_every_client_is_told_ports_like_its_own() {
     node.says("CLUSTER ADDSLOTSRANGE 0 16383");
     assert!(node.cluster.nodes_conf().contains(" :8000@18000 myself"));
     assert!(node.text_of("CLUSTER NODES").contains(" :7000@18000 myself"));
-    assert!(node.says("CLUSTER SLOTS").contains(":8191|*4|$0||:7100|"));
+    assert!(node.says("CLUSTER SLOTS").contains(":127|*4|$0||:7100|"));
     assert!(node.says("CLUSTER SHARDS").contains("|$4|port|:7100|$8|tls-port|:8000|"));
     node.facts.tls = true;
     assert!(node.text_of("CLUSTER NODES").contains(" :8000@18000 myself"));

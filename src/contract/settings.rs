@@ -192,8 +192,8 @@ pub struct Settings {
     pub min_replicas_to_write: usize,
     /// Seconds of silence up to which a replica is good.
     pub min_replicas_max_lag: u64,
-    /// First port of the core ports: data core i also listens on this + i; 0: off.
-    pub core_port_base: u16,
+    /// Whether connections move to the cores that own their keys.
+    pub core_balancing: bool,
     /// Microseconds a core that waits for hops looks at its queues before it sleeps.
     pub hop_spin_us: u32,
     /// Microseconds a fully busy core waits for more requests before it serves those it has; 0: none.
@@ -302,7 +302,7 @@ impl Default for Settings {
             replica_ignore_maxmemory: true,
             min_replicas_to_write: 0,
             min_replicas_max_lag: 10,
-            core_port_base: 0,
+            core_balancing: true,
             hop_spin_us: 5,
             batch_wait_us: 500,
             busy_poll_us: 0,

@@ -9,6 +9,7 @@
 
 use crate::base::limits::SLOTS;
 use crate::slot::Slot;
+use crate::slot::owner::CorePorts;
 use std::fmt;
 
 /// Stands for "nobody" wherever a node index is expected.
@@ -134,16 +135,27 @@ pub struct NodeView {
     pub replicaof: u16,
     /// Its configuration epoch; a replica's is its primary's.
     pub config_epoch: u64,
-    /// `host:port` as MOVED and ASK name it: the preferred endpoint, and the canonical port.
+    /// `host:port` for clients: the preferred endpoint, and the canonical port.
     pub endpoint: Box<str>,
     /// The same for clients without TLS, where that is another.
     pub plain_endpoint: Option<Box<str>>,
+    /// The ports of its data cores.
+    pub core_ports: CorePorts,
 }
 
 impl NodeView {
     /// Returns whether it is a replica.
     pub fn is_replica(&self) -> bool {
         self.flags.any(NodeFlags::REPLICA)
+    }
+
+    /// Returns `slot host:port` as MOVED and ASK say it: with the port that CLUSTER SLOTS names for the slot.
+    pub fn redirection(&self, slot: Slot, tls: bool) -> String {
+        let endpoint = self.endpoint_for(tls);
+        match self.core_ports.port_of(slot, tls).zip(endpoint.rsplit_once(':')) {
+            Some((port, (host, _))) => format!("{} {host}:{port}", slot.number()),
+            None => format!("{} {endpoint}", slot.number()),
+        }
     }
 
     /// `host:port` for a client that came over TLS, or without.
@@ -250,6 +262,7 @@ mod tests {
             config_epoch: 0,
             endpoint: endpoint.into(),
             plain_endpoint: None,
+            core_ports: Default::default(),
         }
     }
 

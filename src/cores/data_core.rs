@@ -10,10 +10,10 @@ use super::clock;
 use super::sockets::{Sockets, client_of, socket_of};
 use super::wake::{WakeSocket, Waker};
 use crate::base::limits;
-use crate::cores::acceptor::{Acceptor, Way};
+use crate::cores::acceptor::Acceptor;
 use crate::cores::log_barrier;
 use crate::data::plane::Plane;
-use crate::data::plane::message::{ClientListener, Ends, Message, NewClient, Notice, ThreadId};
+use crate::data::plane::message::{ClientListener, Message, Notice, ThreadId};
 use crate::data::plane::output::Action;
 use crate::mesh::Endpoint;
 use crate::ring::{Completion, Ring, SendBuffer, Socket, Wait};
@@ -21,7 +21,7 @@ use crate::tls::Identity;
 use bumpalo::Bump;
 use std::collections::VecDeque;
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::os::fd::RawFd;
 use std::time::Duration;
 
 /// The watch number of the bell.
@@ -227,7 +227,9 @@ impl DataCore {
             Completion::ReceiveEnded(socket, result) => {
                 self.sockets.receive_ended(&mut self.ring, socket);
                 match result {
-                    _ if self.handoffs.has(socket) => self.ring.install(socket),
+                    _ if self.handoffs.has(socket) || self.plane.is_relocating(client_of(socket)) => {
+                        self.ring.install(socket)
+                    }
                     // Buffers ran out, or a pause is over or beginning: the socket decides whether to go on.
                     Err(error) if matches!(error.raw_os_error(), Some(libc::ENOBUFS | libc::ECANCELED)) => {
                         self.sockets.receive(&mut self.ring, socket);
@@ -254,7 +256,8 @@ impl DataCore {
                     }
                 }
             }
-            Completion::Installed(socket, fd) => self.departed(socket, fd),
+            Completion::Installed(socket, fd) if self.handoffs.has(socket) => self.departed(socket, fd),
+            Completion::Installed(socket, fd) => self.send_connection(socket, fd),
             Completion::Readable(DOORS) => self.open_doors(),
             Completion::Readable(_) => {
                 self.wake_socket.hush();
@@ -272,84 +275,6 @@ impl DataCore {
             self.plane.silence(client.index);
             self.plane.input_ended(client.index);
         }
-    }
-
-    /// Nobody is let in while the data is being loaded, unless that takes long: then they are told so.
-    fn unlock_doors(&mut self) {
-        let disk = &self.plane.replication.state.disk;
-        if self.doors_shut && (!disk.loading || disk.loads_long) {
-            self.doors_shut = false;
-            self.ring.watch(self.doors.raw_fd(), DOORS);
-        }
-    }
-
-    /// Takes the connections that wait.
-    fn open_doors(&mut self) {
-        let mut new = Vec::new();
-        match self.doors.open(|fd, way| new.push((fd, way))) {
-            Ok(()) => self.ring.watch(self.doors.raw_fd(), DOORS),
-            Err(error) => {
-                // The next tick tries again; until then the kernel keeps who waits.
-                log::warn!("Accepting client connection: {error}");
-                self.doors_stuck = true;
-            }
-        }
-        new.into_iter().for_each(|(fd, way)| self.accepted(way, fd));
-    }
-
-    /// Takes a connection, or hands it to the core whose turn it is.
-    fn accepted(&mut self, way: Way, fd: OwnedFd) {
-        let new = Box::new(describe(fd, way.tls));
-        let me = self.plane.core().0 as u16;
-        let core = if way.handed_out { self.next_core % self.plane.options.owners.active() as u16 } else { me };
-        if way.handed_out {
-            self.next_core = core + 1;
-            let clients: usize = self.connections.iter().sum();
-            self.connections[core as usize] += 1;
-            if clients >= self.plane.settings.maxclients {
-                self.plane.stats.counters.rejected_connections += 1;
-                self.connections[core as usize] -= 1;
-                refuse(*new, "-ERR max number of clients reached\r\n");
-                return;
-            }
-        }
-        if core == me {
-            self.adopt(*new);
-        } else {
-            self.plane.output.messages.push((ThreadId(core), Message::Adopt(new)));
-        }
-    }
-
-    fn adopt(&mut self, new: NewClient) {
-        // With TLS, it has to be greeted before it can be told.
-        if !new.ends.tls && is_protected(&self.plane, new.ends.local) {
-            refuse(new, PROTECTED);
-            return;
-        }
-        let settings = &self.plane.settings;
-        let room = self.plane.clients.len() < settings.maxclients;
-        let Some(socket) = room.then(|| self.sockets.open()).flatten() else {
-            self.plane.stats.counters.rejected_connections += 1;
-            refuse(new, "-ERR max number of clients reached\r\n");
-            return;
-        };
-        let number = new.fd.as_raw_fd();
-        let keepalive = settings.tcp_keepalive;
-        prepare(&new.fd, keepalive);
-        if !self.ring.can_install() {
-            self.handoffs.keep(socket, &new.fd);
-        }
-        if let Err(error) = self.ring.adopt(socket, new.fd) {
-            log::warn!("A connection could not be taken over: {error}");
-            self.sockets.close(&mut self.ring, socket);
-            return;
-        }
-        if new.ends.tls && !self.secure.accept(socket) {
-            self.sockets.close(&mut self.ring, socket);
-            return;
-        }
-        self.plane.connected(client_of(socket), new.ends, number);
-        self.sockets.receive(&mut self.ring, socket);
     }
 
     /// Takes what other threads sent, a bounded number of messages. Returns whether clients' bytes may be read next: not while
@@ -375,6 +300,7 @@ impl DataCore {
                     // Core 0 has counted it in advance: it must be told, also if it was refused.
                     self.clients_told = usize::MAX;
                 }
+                Message::Relocate(connection) => self.take_connection(from, *connection),
                 Message::Attach(link, ring) => {
                     self.port.attach(*link);
                     self.rings.push(ring);
@@ -425,6 +351,9 @@ impl DataCore {
             return self.plane.idle_work();
         }
         self.next_tick_ns = now + 1_000_000_000 / u64::from(self.plane.settings.hz.max(1));
+        if std::mem::take(&mut self.doors_stuck) {
+            self.ring.watch(self.doors.raw_fd(), DOORS);
+        }
         self.plane.tick(&self.bump)
     }
 
@@ -520,7 +449,9 @@ impl DataCore {
     }
 }
 
+mod admission;
 mod output;
+mod relocation;
 mod replica_handoff;
 mod reply_gate;
 mod secure;
@@ -538,50 +469,3 @@ fn hear(plane: &mut Plane, handoffs: &mut ReplicaHandoffs, bump: &Bump, socket: 
         plane.received(client_of(socket).index, bytes, bump);
     }
 }
-
-/// Returns whether a client that comes from this machine, or does not, is kept out.
-fn is_protected(plane: &Plane, local: bool) -> bool {
-    plane.settings.protected_mode && plane.access.users.default_user().is_without_password() && !local
-}
-
-/// Closes a connection that is not taken, with the reason. One with TLS would take that for nonsense.
-fn refuse(new: NewClient, reason: &str) {
-    use std::io::Write;
-    if new.ends.tls {
-        return;
-    }
-    let mut stream = std::net::TcpStream::from(new.fd);
-    let _ = stream.set_nonblocking(true);
-    let _ = stream.write_all(reason.as_bytes());
-}
-
-fn prepare(fd: &OwnedFd, keepalive: u32) {
-    let socket = socket2::SockRef::from(fd);
-    let _ = socket.set_tcp_nodelay(true);
-    if keepalive > 0 {
-        // As Redis: probes after the interval, then every third of it, three times.
-        let interval = Duration::from_secs(u64::from(keepalive));
-        let keepalive = socket2::TcpKeepalive::new()
-            .with_time(interval)
-            .with_interval((interval / 3).max(Duration::from_secs(1)))
-            .with_retries(3);
-        let _ = socket.set_tcp_keepalive(&keepalive);
-    }
-}
-
-/// Returns who is at the other end.
-fn describe(fd: OwnedFd, tls: bool) -> NewClient {
-    let socket = socket2::SockRef::from(&fd);
-    let name = |address: io::Result<socket2::SockAddr>| address.ok().and_then(|address| address.as_socket());
-    let (peer, here) = (name(socket.peer_addr()), name(socket.local_addr()));
-    let local = peer.is_none_or(|peer| peer.ip().to_canonical().is_loopback());
-    let unix = socket.local_addr().ok().and_then(|address| Some(address.as_pathname()?.display().to_string()));
-    let text = |address: Option<std::net::SocketAddr>| match address {
-        Some(address) => std::net::SocketAddr::new(address.ip().to_canonical(), address.port()).to_string(),
-        None => format!("{}:0", unix.as_deref().unwrap_or("?")),
-    };
-    let (addr, laddr) = (text(peer), text(here));
-    NewClient { fd, ends: Ends { addr, laddr, tls, local } }
-}
-
-const PROTECTED: &str = "-DENIED Redis is running in protected mode because protected mode is enabled and no password is set for the default user. In this mode connections are only accepted from the loopback interface. If you want to connect from external computers to Redis you may adopt one of the following solutions: 1) Just disable protected mode sending the command 'CONFIG SET protected-mode no' from the loopback interface by connecting to Redis from the same host the server is running, however MAKE SURE Redis is not publicly accessible from internet if you do so. Use CONFIG REWRITE to make this change permanent. 2) Alternatively you can just disable the protected mode by editing the Redis configuration file, and setting the protected mode option to 'no', and then restarting the server. 3) If you started the server manually just for testing, restart it with the '--protected-mode no' option. 4) Setup a an authentication password for the default user. NOTE: You only need to do one of the above things in order for the server to start accepting connections from the outside.\r\n";

@@ -63,7 +63,7 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
     let cpus = core_affinity::get_core_ids().unwrap_or_default();
     let usable = std::thread::available_parallelism().map_or(1, NonZero::get).min(cpus.len()).max(1);
     let cores = config.data_cores(usable);
-    let owners = OwnerMap::new(cores, config.number::<u16>("core-port-base") != 0);
+    let owners = OwnerMap::new(cores, config.has_core_ports());
     let mut random = Xoshiro256PlusPlus::seed_from_u64(os_seed()?);
     open_files::raise_limits(&mut config);
     let identity = identity(&config)?;

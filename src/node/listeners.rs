@@ -2,7 +2,7 @@
 //!
 //! Owned by the bus core, which binds them. The data cores accept on duplicates: core 0 on the canonical port and the
 //! Unix socket, whose connections are handed out to all cores in turn; each core on its own port, if core ports are on.
-//! Core ports take plain text only: `port 0`, which shuts plain text out, closes them as well.
+//! `port 0`, which shuts plain text out, closes the core ports without TLS as well.
 //!
 //! CONFIG SET of `port`, `tls-port` and `bind`: the old listeners are shut first, since new ones may want the same
 //! addresses, and listen again if the new ones can't be had. Whatever comes of it, every core is told what to accept on
@@ -139,9 +139,8 @@ pub fn bind_http(config: &Config, patience: Duration) -> Result<Vec<TcpListener>
 fn bind_all(config: &Config, cores: usize, patience: Duration) -> Result<Vec<Listener>, StartError> {
     let canonical: [(u16, bool); 2] = [(config.number("port"), false), (config.number("tls-port"), true)];
     let backlog: i32 = config.number("tcp-backlog");
-    let base = config.core_port_base();
-    if base.is_none() && config.number::<u16>("core-port-base") != 0 {
-        log::warn!("No core ports are open: they take plain text, which port 0 shuts out");
+    if config.core_port_base(false).is_none() && config.number::<u16>("core-port-base") != 0 {
+        log::warn!("No core ports are open for plain text, which port 0 shuts out");
     }
     let mut all = Vec::new();
     for address in config.addresses("bind") {
@@ -159,14 +158,14 @@ fn bind_all(config: &Config, cores: usize, patience: Duration) -> Result<Vec<Lis
 
 fn bind_core_ports(config: &Config, cores: Range<usize>, patience: Duration) -> Result<Vec<Listener>, StartError> {
     let mut all = Vec::new();
-    let Some(base) = config.core_port_base() else { return Ok(all) };
-    for core in cores {
+    for (core, tls) in cores.flat_map(|core| [(core, false), (core, true)]) {
+        let Some(base) = config.core_port_base(tls) else { continue };
         let port = base.checked_add(core as u16).ok_or("core-port-base is too high for this many data cores")?;
         for address in config.addresses("bind") {
             if let Some(socket) = bind(&String::from_utf8_lossy(address), port, config.number("tcp-backlog"), patience)?
             {
                 put_mark(&socket, config)?;
-                all.push(Listener { socket, core, handed_out: false, tls: false });
+                all.push(Listener { socket, core, handed_out: false, tls });
             }
         }
     }

@@ -16,6 +16,29 @@ const STRIPE: usize = 4;
 /// The same where cores have ports of their own: clients are told each stripe.
 const STRIPE_WITH_PORTS: usize = 128;
 
+/// The ports of a node's data cores, as all nodes tell them to clients.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CorePorts {
+    /// The port of core 0 without TLS, and with; 0: none.
+    pub bases: [u16; 2],
+    /// How many cores there are.
+    pub cores: u8,
+}
+
+impl CorePorts {
+    /// Returns the port of the core that owns `slot`, if there is one of this kind.
+    pub fn port_of(self, slot: Slot, tls: bool) -> Option<u16> {
+        let core = (slot.index() / STRIPE_WITH_PORTS).checked_rem(self.cores.into())?;
+        Some(self.bases[usize::from(tls)]).filter(|base| *base != 0)?.checked_add(core as u16)
+    }
+
+    /// Returns the last slot up to which all from `slot` on have its port.
+    pub fn end_of_stripe(self, slot: Slot, tls: bool) -> usize {
+        let stripe = if self.cores > 1 && self.port_of(slot, tls).is_some() { STRIPE_WITH_PORTS } else { SLOTS };
+        (slot.index() + 1).next_multiple_of(stripe) - 1
+    }
+}
+
 /// The owner of every slot. Clones share the map.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnerMap {

@@ -1,20 +1,17 @@
 //! SLOTS and SHARDS: where clients find each slot.
 //!
-//! With core ports, a range of slots that this node serves is cut where its data core changes, and each piece names
-//! this node with that core's port, so that a client that knows the cluster talks to the owning core without a hop.
-//! CLUSTER NODES, which other nodes' operators read, keeps the canonical port; the slots are the same in all three. Core
-//! ports speak no TLS: clients who do are told the canonical port.
+//! The slots of a primary with core ports are cut where its data core changes, and each piece names that core's port, so that a
+//! client that knows the cluster needs no hop. Every node tells the same. CLUSTER NODES, which redis-cli goes by, keeps the
+//! canonical ports. So do replicas everywhere: some clients look up there whether an address is a replica's.
 
 use super::{Call, Facts};
-use crate::base::ids::CoreId;
 use crate::cluster::Cluster;
 use crate::cluster::nodes::{Node, NodeIx};
-use crate::cluster::options::{EndpointType, Options};
+use crate::cluster::options::EndpointType;
 use crate::cluster::slots::Run;
 use crate::resp::{Error, Reply};
 use crate::slot::Slot;
 use std::collections::BTreeMap;
-use std::ops::Range;
 
 /// CLUSTER SLOTS
 pub(super) fn slots(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
@@ -31,7 +28,7 @@ pub(super) fn slots(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_
         reply.int(i64::from(piece.end.number()));
         teller.write_endpoint(reply, owner, piece.port);
         for replica in replicas {
-            teller.write_endpoint(reply, *replica, piece.port);
+            teller.write_endpoint(reply, *replica, None);
         }
     }
     Ok(())
@@ -62,9 +59,8 @@ pub(super) fn shards(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'
         reply.bulk(b"nodes");
         let replicas = replicas.get(&primary).into_iter().flatten();
         reply.array(1 + replicas.clone().count());
-        for node in std::iter::once(&primary).chain(replicas) {
-            teller.write_details(reply, *node, port);
-        }
+        teller.write_details(reply, primary, port);
+        replicas.for_each(|replica| teller.write_details(reply, *replica, None));
     }
     Ok(())
 }
@@ -74,18 +70,8 @@ pub(super) fn shards(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'
 struct Piece {
     start: Slot,
     end: Slot,
-    /// The port at which this node serves them, when it is not its canonical one.
+    /// The port at which their owner serves them, when it is not its canonical one.
     port: Option<u16>,
-}
-
-fn cut_by_core(options: &Options, base: u16, start: Slot, end: Slot) -> Vec<Piece> {
-    let stripes = options.cores.ranges();
-    let cut = |(stripe, core): (Range<usize>, CoreId)| {
-        let (first, last) = (stripe.start.max(start.index()), (stripe.end - 1).min(end.index()));
-        let (start, end) = (Slot::new(first as u16)?, Slot::new(last as u16)?);
-        (start <= end).then(|| Piece { start, end, port: base.checked_add(core.0.into()) })
-    };
-    stripes.filter_map(cut).collect()
 }
 
 /// A shard without slots is still a shard.
@@ -117,14 +103,14 @@ struct Teller<'c> {
 }
 
 impl Teller<'_> {
-    /// Cuts a run of slots at this node's core borders, if this node serves it: as its owner or as a replica of it.
+    /// Cuts a run of slots where its owner's core port changes.
     fn pieces(&self, run: &Run) -> Vec<Piece> {
-        let Run { owner, start, end } = *run;
-        let served_here = owner == self.cluster.me || self.cluster.myself().replicaof == Some(owner);
-        match self.cluster.options.core_port_base {
-            Some(base) if served_here && !self.facts.tls => cut_by_core(&self.cluster.options, base, start, end),
-            _ => vec![Piece { start, end, port: None }],
-        }
+        let (ports, tls) = (self.cluster.nodes[run.owner].core_ports, self.facts.tls);
+        let from = |start: Slot| {
+            let end = Slot::new(ports.end_of_stripe(start, tls) as u16)?.min(run.end);
+            (start <= end).then(|| Piece { start, end, port: ports.port_of(start, tls) })
+        };
+        std::iter::successors(from(run.start), |last| from(Slot::new(last.end.number() + 1)?)).collect()
     }
 
     fn ip<'n>(&'n self, node: &'n Node) -> &'n str {
@@ -143,16 +129,18 @@ impl Teller<'_> {
     }
 
     fn port_of(&self, ix: NodeIx, core_port: Option<u16>) -> u16 {
-        let own = core_port.filter(|_| ix == self.cluster.me);
-        own.unwrap_or_else(|| self.cluster.nodes[ix].port_for(self.facts.tls))
+        core_port.unwrap_or_else(|| self.cluster.nodes[ix].port_for(self.facts.tls))
     }
 
-    /// The port without TLS, which may be that of a core, and the one with; 0 for none.
+    /// Returns the port without TLS and the one with; 0 for none. That of the client's kind may be a core's.
     fn ports_of(&self, ix: NodeIx, core_port: Option<u16>) -> [(&'static str, u16); 2] {
         let node = &self.cluster.nodes[ix];
         let (plain, tls) = if self.cluster.options.tls_cluster { (node.plain_port, node.port) } else { (node.port, 0) };
-        let own = core_port.filter(|_| ix == self.cluster.me);
-        [("port", own.unwrap_or(plain)), ("tls-port", tls)]
+        let mut ports = [("port", plain), ("tls-port", tls)];
+        if let Some(port) = core_port {
+            ports[usize::from(self.facts.tls)].1 = port;
+        }
+        ports
     }
 
     /// Returns whether a replica has data to read: clients need not hear of it before.

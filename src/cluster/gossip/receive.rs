@@ -119,6 +119,8 @@ impl Cluster {
         let is_newer = node.learn_epoch(header.config_epoch);
         // nodes.conf does not have this port, and the node is where it was.
         let has_new_port = std::mem::replace(&mut node.plain_port, header.plain_port) != header.plain_port;
+        let core_ports = header.extras.unwrap_or_default().core_ports;
+        self.pending.publish |= std::mem::replace(&mut node.core_ports, core_ports) != core_ports;
         if header.current_epoch > self.epochs.current {
             self.epochs.current = header.current_epoch;
             // Nothing was promised in it: a vote or a candidacy is saved by itself.

@@ -4,7 +4,7 @@ use super::links::Peer;
 use crate::base::limits::MAX_SUSPECTS_TOLD;
 use crate::cluster::nodes::{Node, NodeIx};
 use crate::cluster::now::Now;
-use crate::cluster::wire::{Body, GossipEntry, GossipKind, Header, Ip, MessageFlags, Packet};
+use crate::cluster::wire::{Body, Extras, GossipEntry, GossipKind, Header, Ip, MessageFlags, Packet};
 use crate::cluster::{Action, Cluster, LinkId};
 use crate::contract::topology::NodeFlags;
 use rand_xoshiro::rand_core::Rng;
@@ -39,6 +39,7 @@ impl Cluster {
             replicaof: myself.replicaof.map(|primary| self.nodes[primary].id),
             down: self.state.down().is_some(),
             message_flags: MessageFlags { extensions: true, ..self.failover_flags() },
+            extras: Some(Extras { core_ports: myself.core_ports }),
         }
     }
 

@@ -86,6 +86,7 @@ fn an_overtaken_claim_of_slots_that_were_the_targets_before_is_not_believed() {
     let mut claimed = Box::new([0; 2048]);
     claimed[0] = 1 << 7;
     let header = Header {
+        extras: None,
         sender: network.id(1),
         flags: NodeFlags::PRIMARY,
         port: 7000,

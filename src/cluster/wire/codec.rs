@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! 0 "RCmb" | totlen 4 | version 2, port 2 | type 2, count 2 | current epoch 8, config epoch 8, offset 8
-//! 40 sender | 80 slots 2048 | 2128 replica of 40 | 2168 ip 46 | 2214 extensions 2 | 30 reserved
+//! 40 sender | 80 slots 2048 | 2128 replica of 40 | 2168 ip 46 | 2214 extensions 2 | 10 reserved
+//! 2226 extras: "cs", core port 2, with TLS 2, cores 1, 13 reserved (all zero from Redis and Valkey)
 //! 2246 plain port 2, bus port 2, flags 2, state 1, message flags 3 | 2256 body
 //! ```
 //!
@@ -11,12 +12,13 @@
 //!
 //! Invariant: nothing is read or kept that was not checked: lengths, counts, names, addresses.
 
-use super::{Body, GossipEntry, GossipKind, Header, Ip, MessageFlags, OpenSlot, Packet, SlotBits};
+use super::{Body, Extras, GossipEntry, GossipKind, Header, Ip, MessageFlags, OpenSlot, Packet, SlotBits};
 use crate::base::limits;
 use crate::cluster::options::{MAX_HOSTNAME_LENGTH, is_hostname, is_ip_text};
 use crate::cluster::stats::MessageKind;
 use crate::contract::topology::{Direction, NodeFlags, NodeId};
 use crate::slot::Slot;
+use crate::slot::owner::CorePorts;
 
 /// Bytes from the beginning of a packet to its body.
 const HEADER: usize = 2256;
@@ -37,6 +39,9 @@ const HOSTNAME: u16 = 0;
 const MODULE: &[u8; 8] = b"coreslot";
 const OPEN_SLOTS: u8 = 0;
 const TAKE_OVER: u8 = 1;
+
+/// What the extras of a header begin with.
+const EXTRAS: &[u8; 2] = b"cs";
 
 /// Bytes of an open slot: its number 2, its direction 1, reserved 1, the other node's name.
 const OPEN_SLOT: usize = 4 + NodeId::LENGTH;
@@ -133,7 +138,8 @@ pub fn decode(frame: &[u8]) -> Result<Packet, Malformed> {
     let replicaof = reader.optional_name()?;
     let ip = reader.ip()?.to_string();
     let extensions = reader.u16()?;
-    let _reserved: [u8; 30] = reader.array()?;
+    let _reserved: [u8; 10] = reader.array()?;
+    let extras = reader.extras()?;
     let (plain_port, bus_port) = (reader.u16()?, reader.u16()?);
     let flags = reader.flags()?;
     let [state, message_flags, _, _] = reader.array()?;
@@ -163,6 +169,7 @@ pub fn decode(frame: &[u8]) -> Result<Packet, Malformed> {
             replicaof,
             down,
             message_flags,
+            extras,
         },
         body,
     })
@@ -214,6 +221,13 @@ impl<'p> Reader<'p> {
 
     fn flags(&mut self) -> Result<NodeFlags, Malformed> {
         self.u16().map(|flags| NodeFlags(flags & KNOWN_FLAGS))
+    }
+
+    fn extras(&mut self) -> Result<Option<Extras>, Malformed> {
+        let mark: [u8; 2] = self.array()?;
+        let (bases, [cores]) = ([self.u16()?, self.u16()?], self.array()?);
+        self.take(13)?;
+        Ok((&mark == EXTRAS).then_some(Extras { core_ports: CorePorts { bases, cores } }))
     }
 
     /// An address, or a host name in place of one, as some announce it.
@@ -341,13 +355,22 @@ pub fn encode(packet: &Packet, out: &mut Vec<u8>) {
     put_padded(out, header.replicaof.as_ref().map_or(&[], NodeId::as_bytes), NodeId::LENGTH);
     put_padded(out, header.ip.as_bytes(), IP);
     out.extend_from_slice(&extensions.to_be_bytes());
-    out.extend_from_slice(&[0; 30]);
+    out.extend_from_slice(&[0; 10]);
+    put_extras(out, header.extras);
     put_u16s(out, [header.plain_port, header.bus_port, header.flags.0]);
     out.extend_from_slice(&[u8::from(header.down), message_flags(header, extensions), 0, 0]);
     debug_assert_eq!(out.len() - start, HEADER);
     put_body(out, body);
     let length = u32::try_from(out.len() - start).expect("commands are shorter than 4 GiB");
     out[start + 4..start + 8].copy_from_slice(&length.to_be_bytes());
+}
+
+fn put_extras(out: &mut Vec<u8>, extras: Option<Extras>) {
+    out.extend_from_slice(if extras.is_some() { EXTRAS } else { &[0; 2] });
+    let Extras { core_ports } = extras.unwrap_or_default();
+    put_u16s(out, core_ports.bases);
+    out.push(core_ports.cores);
+    out.extend_from_slice(&[0; 13]);
 }
 
 fn message_flags(header: &Header, extensions: u16) -> u8 {

@@ -9,6 +9,7 @@ use super::options::MAX_IP_LENGTH;
 use super::stats::MessageKind;
 use crate::contract::topology::{Direction, NodeFlags, NodeId};
 use crate::slot::Slot;
+use crate::slot::owner::CorePorts;
 use arrayvec::ArrayString;
 
 /// A slot map as it travels: bit `n % 8` of byte `n / 8` is slot `n`.
@@ -52,6 +53,15 @@ pub struct Header {
     pub down: bool,
     /// `mflags[0]`.
     pub message_flags: MessageFlags,
+    /// What only nodes of this project say.
+    pub extras: Option<Extras>,
+}
+
+/// What a node of this project says in bytes of the header that Redis and Valkey leave unread.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Extras {
+    /// The ports of its data cores.
+    pub core_ports: CorePorts,
 }
 
 /// `mflags[0]` of a packet.

@@ -50,6 +50,7 @@ impl DataCore {
         }
         self.send_buffer.sends.clear();
         self.close_finished();
+        self.begin_relocations();
         Ok(())
     }
 
@@ -166,7 +167,7 @@ impl DataCore {
                 self.to_close.push(socket);
                 continue;
             }
-            self.handoffs.forget(socket);
+            self.handoffs.take_spare(socket);
             self.end_session(socket);
             self.sockets.close(&mut self.ring, socket);
         }

@@ -43,9 +43,9 @@ impl ReplicaHandoffs {
         }
     }
 
-    /// A socket is being closed.
-    pub fn forget(&mut self, socket: Socket) {
-        self.spares.remove(&socket);
+    /// Takes the second descriptor of a socket that leaves or is closed.
+    pub fn take_spare(&mut self, socket: Socket) -> Option<OwnedFd> {
+        self.spares.remove(&socket)
     }
 }
 
@@ -61,7 +61,7 @@ impl DataCore {
     /// The descriptor is here, or can't be had.
     pub(crate) fn departed(&mut self, socket: Socket, fd: io::Result<OwnedFd>) {
         let Some(mut handoff) = self.handoffs.leaving.remove(&socket) else { return };
-        let spare = self.handoffs.spares.remove(&socket);
+        let spare = self.handoffs.take_spare(socket);
         match fd.or_else(|error| spare.ok_or(error)) {
             Ok(fd) => {
                 handoff.fd = Some(fd);

@@ -4,7 +4,8 @@
 //! Invariants: what a session has to say leaves in the order in which it was encrypted; a client without TLS costs one look
 //! at a table, which is empty on a node without such clients.
 
-use super::{DataCore, PROTECTED, hear, is_protected};
+use super::admission::{PROTECTED, is_protected};
+use super::{DataCore, hear};
 use crate::base::limits;
 use crate::cores::sockets::client_of;
 use crate::ring::{BufferId, Socket};
@@ -38,15 +39,18 @@ impl Secure {
 
     /// A connection was accepted; whether it can be served.
     pub(super) fn accept(&mut self, socket: Socket) -> bool {
-        let place = socket.slot as usize;
-        if self.sessions.len() <= place {
-            self.sessions.resize_with(place + 1, || None);
-        }
         match self.identity.accept() {
-            Ok(session) => self.sessions[place] = Some(Box::new(session)),
+            Ok(session) => self.put(socket, Box::new(session)),
             Err(error) => log::warn!("Error accepting a client connection: {error}"),
         }
-        self.sessions[place].is_some()
+        self.has(socket)
+    }
+
+    /// Gives a socket its session.
+    pub(super) fn put(&mut self, socket: Socket, session: Box<Session>) {
+        let place = socket.slot as usize;
+        self.sessions.resize_with(self.sessions.len().max(place + 1), || None);
+        self.sessions[place] = Some(session);
     }
 
     /// The session of a socket that is given away or closed.

@@ -15,7 +15,7 @@ impl Plane {
         if requests.is_empty() {
             return;
         }
-        let elapsed = self.count(requests);
+        let elapsed = self.count(Some(at), requests);
         if let [request] = requests
             && let Some(command) = request.command
             && matches!(request.outcome.get(), Outcome::Done | Outcome::Failed)
@@ -27,13 +27,14 @@ impl Plane {
 
     /// Counts and times commands that were executed one after the other since the last reading of the clock; how many
     /// nanoseconds ago that was.
-    pub(crate) fn count(&mut self, requests: &[Request<'_>]) -> u64 {
+    pub(crate) fn count(&mut self, of: Option<ClientSlot>, requests: &[Request<'_>]) -> u64 {
         let now = (self.options.clock)();
         let elapsed = now.saturating_sub(self.now.mono_ns);
         self.now.mono_ns = now;
         let each = elapsed / requests.len().max(1) as u64;
         if self.options.cores > 1 {
-            self.stats.sampler.note(requests);
+            let client = || of.and_then(|at| self.clients.at(at)).map(|client| client.reference);
+            self.stats.sampler.note(client, requests);
         }
         let track = self.settings.latency_tracking;
         let kind = |request: &Request<'_>| (request.command.map(Command::id), request.outcome.get());

@@ -63,6 +63,7 @@ impl Plane {
     /// Forgets a client.
     pub(crate) fn forget_client(&mut self, at: ClientSlot) {
         self.leave_debugger(at);
+        self.close_at_next_core(at);
         self.leave_queues(at);
         self.end_transaction(at);
         self.forget_watches(at);

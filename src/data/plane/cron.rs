@@ -114,9 +114,10 @@ impl Plane {
         }
         self.apply_after_pause();
         self.refresh_profile();
-        if !self.stats.sampler.samples.is_empty() {
-            let samples = std::mem::take(&mut self.stats.sampler.samples);
-            self.send(self.bus(), Message::Tell(Notice::Load(samples)));
+        let samples = std::mem::take(&mut self.stats.sampler.samples);
+        self.choose_relocations(&samples);
+        if !samples.is_empty() {
+            self.send(self.bus(), Message::Tell(Notice::Load(samples.into_iter().map(|(_, slot)| slot).collect())));
         }
         if self.cron.paused {
             return self.idle_work();

@@ -10,7 +10,7 @@ use crate::base::limits;
 use crate::data::plane::output::Action;
 use crate::data::plane::request::{Command, Flow, Request, StallReason};
 use crate::resp::Error;
-use crate::resp::parse::{self, Args, Limits, ParseState, Parsed};
+use crate::resp::parse::{self, Args, Limits, ParseState, Parsed, Span};
 use bumpalo::Bump;
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::SeedableRng;
@@ -32,6 +32,22 @@ struct Batch {
     position: usize,
     /// What came in the place of another command.
     interruption: Option<Parsed>,
+}
+
+impl Batch {
+    /// Returns the bytes of each command from number `first` on, and where its arguments lie in them.
+    #[inline(always)]
+    fn texts<'a>(
+        &'a self,
+        first: usize,
+        input: &'a [u8],
+        spans: &'a [Span],
+    ) -> impl Iterator<Item = (&'a [u8], &'a [Span])> {
+        let mut next = first.checked_sub(1).map_or(0, |before| self.ends[before].1);
+        let places = self.starts[first..].iter().zip(&self.ends[first..]);
+        places
+            .map(move |(start, (end, last))| (&input[*start..*end], &spans[std::mem::replace(&mut next, *last)..*last]))
+    }
 }
 
 /// What the plane keeps of clients' input.
@@ -145,8 +161,8 @@ impl Plane {
         let mut batch = Batch { starts: [0; BATCH], ends: [(0, 0); BATCH], count: 0, position: 0, interruption: None };
         let result = loop {
             self.parse_batch(at, input, &mut used, state, &mut spans, &mut batch);
-            let requests = self.resolve_batch(at, input, &batch, &spans, bump);
-            let flow = self.dispatch_batch(at, requests, &batch, input, &mut used);
+            let requests = self.resolve_batch(input, &batch, &spans, bump);
+            let flow = self.dispatch_batch(at, requests, &batch, (input, &spans), &mut used);
             if used >= self.settings.large_requests.from {
                 let executed = batch.ends[..batch.count].partition_point(|(end, _)| *end <= used);
                 self.log_large_requests(at, &requests[..executed]);
@@ -212,19 +228,12 @@ impl Plane {
         }
     }
 
-    /// Finds out what the commands of a batch are: arguments, command, first key. Fetches the tables' lines.
+    /// Finds out what the commands of a batch are: arguments, command, first key.
     #[inline(always)]
-    fn resolve_batch<'b>(
-        &self,
-        at: ClientSlot,
-        input: &'b [u8],
-        batch: &Batch,
-        spans: &Args,
-        bump: &'b Bump,
-    ) -> &'b [Request<'b>] {
+    fn resolve_batch<'b>(&self, input: &'b [u8], batch: &Batch, spans: &Args, bump: &'b Bump) -> &'b [Request<'b>] {
         let mut first = 0;
         let mut like: Option<&'static Command> = None;
-        let requests = bump.alloc_slice_fill_with(batch.count, |index| {
+        bump.alloc_slice_fill_with(batch.count, |index| {
             let (_, last) = batch.ends[index];
             let bytes = &input[batch.starts[index]..];
             let args: &[&[u8]] = bump.alloc_slice_fill_iter(spans[first..last].iter().map(|span| span.of(bytes)));
@@ -233,15 +242,23 @@ impl Plane {
             let command = like.filter(|command| command.is_called(args[0])).or_else(|| self.registry.find(args));
             like = command.filter(|command| !command.is_subcommand);
             self.request(command, args, bump)
-        });
-        if batch.count > 1 && !self.cross_core.locked {
-            // From the first that hops on, all do.
-            let hops =
-                |request: &Request<'_>| request.key.is_some_and(|key| self.routes.owners().of(key.slot) != self.core());
-            let first_hop = if self.options.cores > 1 { requests.iter().position(hops) } else { None };
-            self.prefetch(self.clients[at].session.db, &requests[..first_hop.unwrap_or(batch.count)]);
+        })
+    }
+
+    /// Returns the place of the first command that hops, from which on all do. Fetches the tables' lines for those before it.
+    #[inline(always)]
+    fn prefetch_local(&self, at: ClientSlot, requests: &[Request<'_>]) -> usize {
+        let hops =
+            |request: &Request<'_>| request.key.is_some_and(|key| self.routes.owners().of(key.slot) != self.core());
+        let local = match self.options.cores {
+            1 => requests.len(),
+            _ if self.clients[at].has_hops() => 0,
+            _ => requests.iter().position(hops).unwrap_or(requests.len()),
+        };
+        if local > 1 && !self.cross_core.locked {
+            self.prefetch(self.clients[at].session.db, &requests[..local]);
         }
-        requests
+        local
     }
 
     /// Executes the commands of a batch. Breaks off where the client has to wait, or is gone. Quick commands are timed
@@ -252,11 +269,20 @@ impl Plane {
         at: ClientSlot,
         requests: &[Request<'_>],
         batch: &Batch,
-        input: &[u8],
+        (input, spans): (&[u8], &Args),
         used: &mut usize,
     ) -> ControlFlow<Option<usize>> {
-        let mut timed = 0;
-        for (index, request) in requests.iter().enumerate() {
+        let (mut index, mut timed, local) = (0, 0, self.prefetch_local(at, requests));
+        while let Some(request) = requests.get(index) {
+            if index == local {
+                self.record_time(at, &requests[timed..index]);
+                index += self.hop_simple(at, &requests[index..], batch.texts(index, input, spans));
+                timed = index;
+                if index > local {
+                    *used = batch.ends[index - 1].0;
+                    continue;
+                }
+            }
             let alone = self.stats.time_each_command || !request.is_quick();
             if alone {
                 self.record_time(at, &requests[timed..index]);
@@ -282,6 +308,7 @@ impl Plane {
                 self.record_time(at, &requests[timed..=index]);
                 timed = index + 1;
             }
+            index += 1;
         }
         self.record_time(at, &requests[timed..]);
         Continue(())

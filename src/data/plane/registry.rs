@@ -37,6 +37,7 @@ impl Registry {
             let quick = spec.is(flag::FAST) || QUICK.contains(&name);
             commands[spec.id()] = Some(Command {
                 spec,
+                is_simple: matches!(run, Run::Keyed(_)) && spec.single_key() > 0 && !spec.is(flag::BLOCKING),
                 run,
                 quick,
                 is_subcommand: spec.container().is_some(),

@@ -18,6 +18,8 @@ pub struct Command {
     pub run: Run,
     /// Whether it takes about the same short time whatever its arguments.
     pub quick: bool,
+    /// Whether it has one key, needs nothing but that key's store, and never waits.
+    pub is_simple: bool,
     /// Whether it is called by two words.
     pub is_subcommand: bool,
     /// Its only key's index, when it has exactly one at a fixed place; 0 otherwise.
@@ -143,6 +145,8 @@ pub enum StallReason {
     Pause,
     /// The turn has made so much output that it is to be sent first.
     Output,
+    /// It is on its way to another core.
+    Relocation,
 }
 
 /// What to do with the answers; they are in the order of those asked.

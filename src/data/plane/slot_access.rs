@@ -163,7 +163,7 @@ impl Plane {
         let several = rest.iter().any(|key| key != first);
         match (service, self.topology.migrating_to(slot)) {
             (SlotService::Migrating { tls }, Some(target)) if existing == 0 => {
-                Err(Error::new(format!("ASK {} {}", slot.number(), target.endpoint_for(tls))))
+                Err(Error::new(format!("ASK {}", target.redirection(slot, tls))))
             }
             (SlotService::Migrating { .. }, _) if existing < all => Err(try_again()),
             (SlotService::Importing, _) if several && existing < all => Err(try_again()),

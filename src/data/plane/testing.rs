@@ -513,6 +513,7 @@ fn topology() -> Topology {
         config_epoch: 0,
         endpoint: "127.0.0.1:7000".into(),
         plain_endpoint: None,
+        core_ports: Default::default(),
     };
     Topology {
         me: 0,

@@ -255,7 +255,7 @@ impl Routes {
         if mine || reads && topology.is_my_primarys(slot) {
             return Ok(SlotService::Full);
         }
-        Err(Error::new(format!("MOVED {} {}", slot.number(), owner.endpoint_for(slot_access.tls))))
+        Err(Error::new(format!("MOVED {}", owner.redirection(slot, slot_access.tls))))
     }
 
     fn service_when_down(&self, slot_access: SlotAccess) -> Result<(), Error> {

@@ -31,6 +31,7 @@ fn node(letter: u8, port: u16) -> NodeView {
         config_epoch: 0,
         endpoint: format!("h:{port}").into(),
         plain_endpoint: None,
+        core_ports: Default::default(),
     }
 }
 

@@ -32,7 +32,8 @@ pub fn cluster_options(config: &Config, cores: OwnerMap) -> Options {
         repl_ping_period_ms: config.number::<u64>("repl-ping-replica-period").saturating_mul(1000),
         migration_barrier: config.number("cluster-migration-barrier"),
         fast_failover: config.flag("cluster-fast-failover"),
-        core_port_base: config.core_port_base(),
+        core_port_base: config.core_port_base(false),
+        tls_core_port_base: config.core_port_base(true),
         cores,
     }
 }

@@ -68,7 +68,7 @@ impl Config {
             replica_ignore_maxmemory: self.flag("replica-ignore-maxmemory"),
             min_replicas_to_write: self.number("min-replicas-to-write"),
             min_replicas_max_lag: self.number("min-replicas-max-lag"),
-            core_port_base: self.core_port_base().unwrap_or(0),
+            core_balancing: self.balances_cores(),
             hop_spin_us: self.number("hop-spin-us"),
             batch_wait_us: self.number("batch-wait-us"),
             busy_poll_us: self.number("busy-poll-us"),
@@ -103,11 +103,20 @@ impl Config {
         }
     }
 
-    /// Returns the port of data core 0, if each core has a port of its own. Core ports take plain text, so there are none
-    /// while `port` is 0.
-    pub fn core_port_base(&self) -> Option<u16> {
-        let base = self.number("core-port-base");
-        (base != 0 && self.number::<u16>("port") != 0).then_some(base)
+    /// Returns the port of data core 0 with or without TLS, if each core has one. There are none of a kind whose main port is 0.
+    pub fn core_port_base(&self, tls: bool) -> Option<u16> {
+        let (base, main) = if tls { ("tls-core-port-base", "tls-port") } else { ("core-port-base", "port") };
+        Some(self.number(base)).filter(|base| *base != 0 && self.number::<u16>(main) != 0)
+    }
+
+    /// Returns whether core ports are asked for.
+    pub fn has_core_ports(&self) -> bool {
+        ["core-port-base", "tls-core-port-base"].iter().any(|name| self.number::<u16>(name) != 0)
+    }
+
+    /// Returns whether slots and connections move between cores by load. With core ports, clients choose the core.
+    pub fn balances_cores(&self) -> bool {
+        self.flag("core-balancing") && !self.has_core_ports()
     }
 
     fn encodings(&self) -> EncodingLimits {

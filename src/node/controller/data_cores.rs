@@ -90,7 +90,7 @@ impl Controller {
     /// Begins to deal the slots out to these.
     pub(super) fn resize_cores(&mut self) {
         let wanted = self.config.data_cores(self.data_cores.cpus);
-        let goal = OwnerMap::new(wanted, self.config.number::<u16>("core-port-base") != 0);
+        let goal = OwnerMap::new(wanted, self.config.has_core_ports());
         let moves = Slot::all().map(|slot| (slot, goal.of(slot))).filter(|(slot, core)| self.owners.of(*slot) != *core);
         let state = &mut self.data_cores;
         (state.resizing, state.moves, state.next_at) = (Some(wanted), moves.collect(), Some(now().mono_ms));
@@ -104,8 +104,7 @@ impl Controller {
         if now >= state.judged_at + 1000 {
             state.judged_at = now;
             let moves = state.balancer.judge(&self.owners, |slot| !state.too_large.has(slot));
-            // Clients would go on sending to the port of a slot's former core.
-            let balances = self.config.flag("core-balancing") && self.config.core_port_base().is_none();
+            let balances = self.config.balances_cores();
             if state.resizing.is_none() {
                 state.moves = moves.into_iter().filter(|_| balances && may_halt).collect();
             }

@@ -292,7 +292,7 @@ impl ControlPlane for Controller {
             }
             Message::Ask(number, Query::ClientKill(filter)) => {
                 let killed = self.kill_clients(&filter, outgoing);
-                outgoing.push((from, Message::Answer(number, Answer::Count(killed))));
+                outgoing.push((from, Message::Answer(number, Answer::Counts(killed))));
             }
             Message::Ask(number, Query::Stats(StatsQuery::ResetStats)) => {
                 self.replication_driver.replication.counters = Default::default();

@@ -426,11 +426,12 @@ impl Controller {
         self.replication_driver.connections.lines(filter)
     }
 
-    /// CLIENT KILL: closes connections of replication; how many there were.
-    pub(crate) fn kill_clients(&mut self, filter: &ClientFilter, outgoing: &mut Outgoing) -> u64 {
+    /// CLIENT KILL: closes connections of replication; returns their ids.
+    pub(crate) fn kill_clients(&mut self, filter: &ClientFilter, outgoing: &mut Outgoing) -> Vec<u64> {
+        let ids = self.client_lines(filter).into_iter().map(|(id, _)| id.0).collect();
         let links = self.replication_driver.connections.matching(filter);
         self.close_streams(&links, outgoing);
-        links.len() as u64
+        ids
     }
 
     /// Closes the connections of replicas whose user is no more.

@@ -23,6 +23,7 @@ fn header(sender: NodeId) -> Header {
         slots: Box::new([0; 2048]),
         replicaof: None,
         down: false,
+        extras: None,
         message_flags: MessageFlags::default(),
     }
 }
@@ -211,6 +212,7 @@ fn packets(ids: Vec<NodeId>) -> impl Strategy<Value = Packet> {
                     replicaof,
                     bus_port,
                     slots: slots.clone(),
+                    extras: None,
                     message_flags: MessageFlags { paused, force_ack, extensions },
                     ..header(sender)
                 })

@@ -24,6 +24,7 @@ fn packet(body: Body) -> Packet {
         slots,
         replicaof: Some(id(b'b')),
         down: true,
+        extras: None,
         message_flags: MessageFlags { paused: true, ..MessageFlags::default() },
     };
     Packet { header, body }
@@ -232,6 +233,7 @@ fn any_packet() -> impl Strategy<Value = Packet> {
                 slots,
                 replicaof,
                 down,
+                extras: None,
                 message_flags,
             };
             Packet { header, body }

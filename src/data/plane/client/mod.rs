@@ -177,6 +177,8 @@ pub struct Client {
     pub front: u32,
     /// Its last commands that have hopped.
     pub hops: Hops,
+    /// The core that most of its commands go to.
+    pub affinity: Affinity,
     /// Why its input waits, if it does.
     pub stall: Option<StallReason>,
     /// How its last command waits for a key, if it does.
@@ -214,6 +216,17 @@ pub struct Hops {
     pub turn: u64,
 }
 
+/// The core that owns the keys of most of a client's commands lately.
+#[derive(Clone, Copy, Default)]
+pub struct Affinity {
+    /// The core.
+    pub core: CoreId,
+    /// By how many samples it leads.
+    pub lead: u8,
+    /// Whether the client stays where it is: others know it by its place.
+    pub is_pinned: bool,
+}
+
 /// `segment` of a client that has none.
 pub const NO_SEGMENT: u32 = u32::MAX;
 
@@ -242,6 +255,21 @@ impl Session {
             subscriptions: None,
             tracking: None,
             debugging: None,
+        }
+    }
+
+    /// Returns a session that looks like this plain one in CLIENT LIST.
+    pub fn copy_for_listing(&self) -> Session {
+        Session {
+            name: self.name.clone(),
+            library: self.library.clone(),
+            ends: self.ends.clone(),
+            db: self.db,
+            proto: self.proto,
+            activity: Activity { timer: None, ..self.activity },
+            no_evict: self.no_evict,
+            readonly: self.readonly,
+            ..Session::new(self.id, 0, self.login.user.clone())
         }
     }
 
@@ -303,6 +331,7 @@ impl Client {
             queue: VecDeque::new(),
             front: 0,
             hops: Hops { last: u32::MAX, core: None, turn: 0 },
+            affinity: Affinity::default(),
             stall: None,
             waiting: None,
             fast_path: false,

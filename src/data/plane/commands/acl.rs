@@ -1,6 +1,7 @@
 //! ACL on a data core: whether a client may use a command, whose rights a script has, what the ACL commands tell of the
 //! table of users, and what follows when that changes. The bus core makes the changes.
 
+use crate::base::ids::ClientRef;
 use crate::base::ids::{ClientId, ClientSlot};
 use crate::base::number;
 use crate::data::acl::{Context, DenialLog, Denied, Entry, Reason, Selector, User, Users, sort_refusal};
@@ -356,30 +357,33 @@ impl Plane {
     pub fn adopt_users(&mut self, users: Arc<Users>, asked_by: Option<ClientId>) {
         self.access.users = users;
         self.access.users_number += 1;
+        self.clients.references().into_iter().for_each(|client| self.renew_login(client, asked_by));
+    }
+
+    /// Has a client go by what has become of its user, or closes it.
+    pub(crate) fn renew_login(&mut self, reference: ClientRef, asked_by: Option<ClientId>) {
         let open = self.access.users.default_user().is_open();
-        for reference in self.clients.references() {
-            let Some(client) = self.clients.get_mut(reference) else { continue };
-            let session = &mut client.session;
-            let stays = match self.access.users.successor(&session.login.user) {
-                None => false,
-                Some(user) => {
-                    let lost = user.may_lose_channels_of(&session.login.user)
-                        && session.subscriptions.as_ref().is_some_and(|heard| !heard.all_allowed(user));
-                    session.login.user = user.clone();
-                    !lost
-                }
-            };
-            session.login.authenticated = session.login.identified || open;
-            let asked = asked_by == Some(session.id);
-            if let Some(transaction) = session.multi.as_mut().filter(|_| asked) {
-                transaction.user = None;
+        let Some(client) = self.clients.get_mut(reference) else { return };
+        let session = &mut client.session;
+        let stays = match self.access.users.successor(&session.login.user) {
+            None => false,
+            Some(user) => {
+                let lost = user.may_lose_channels_of(&session.login.user)
+                    && session.subscriptions.as_ref().is_some_and(|heard| !heard.all_allowed(user));
+                session.login.user = user.clone();
+                !lost
             }
-            client.refresh_fast_path();
-            match (stays, asked) {
-                (true, _) => {}
-                (false, true) => self.close_after_reply(reference.index),
-                (false, false) => self.close(reference.index),
-            }
+        };
+        session.login.authenticated = session.login.identified || open;
+        let asked = asked_by == Some(session.id);
+        if let Some(transaction) = session.multi.as_mut().filter(|_| asked) {
+            transaction.user = None;
+        }
+        client.refresh_fast_path();
+        match (stays, asked) {
+            (true, _) => {}
+            (false, true) => self.close_after_reply(reference.index),
+            (false, false) => self.close(reference.index),
         }
     }
 }

@@ -8,11 +8,11 @@ use crate::data::command::help;
 use crate::data::plane::Plane;
 use crate::data::plane::client::tracking::Mode;
 use crate::data::plane::client::{Client, ReplyMode};
-use crate::data::plane::message::ThreadId;
 use crate::data::plane::message::client_filter::{Asker, ClientFilter, ClientType, Seen};
 use crate::data::plane::message::query::{Answer, Pause, Query};
 use crate::data::plane::request::{Finish, Flow, Next, Request, SessionHandler, StallReason};
 use crate::resp::{Error, Proto};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Handlers of this file.
@@ -305,6 +305,7 @@ fn client_list(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done
             .flat_map(|answer| if let Answer::Clients(lines) = answer { lines } else { Vec::new() })
             .collect();
         lines.sort();
+        lines.dedup_by_key(|(id, _)| *id);
         let text: String = lines.into_iter().map(|(_, line)| line + "\n").collect();
         plane.reply(at).verbatim(text.as_bytes());
     });
@@ -314,7 +315,10 @@ fn client_list(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done
 fn client_kill(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let (filter, old_style) = ClientFilter::for_kill(&request.args[2..], plane.asker(at))?;
     let next: Next = Box::new(move |plane, at, answers| {
-        let killed: u64 = answers.iter().map(|answer| if let Answer::Count(count) = answer { *count } else { 0 }).sum();
+        // One that is between two cores is killed on both.
+        let ids =
+            answers.into_iter().flat_map(|answer| if let Answer::Counts(ids) = answer { ids } else { Vec::new() });
+        let killed = ids.collect::<BTreeSet<u64>>().len();
         let mut reply = plane.reply(at);
         match (old_style, killed) {
             (true, 0) => return Err(Error::new("ERR No such client")),
@@ -365,12 +369,11 @@ fn client_unblock(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> D
     };
     let id = number::parse_i64(request.args[2]).ok_or(Error::NotAnInteger)?;
     let id = ClientId(id as u64);
-    let core = Some(id.core()).filter(|core| core.index() < plane.options.cores);
     let finish: Finish = Box::new(|plane, at, answers| {
-        let found = matches!(answers[..], [Answer::Count(1)]);
+        let found = answers.iter().any(|answer| matches!(answer, Answer::Count(1)));
         plane.reply(at).int(i64::from(found));
     });
-    plane.ask(at, core.map(ThreadId::from).into_iter(), Query::Unblock { id, with_error }, finish)
+    plane.ask(at, plane.data_cores(), Query::Unblock { id, with_error }, finish)
 }
 
 fn client_help(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
@@ -525,9 +528,11 @@ impl Plane {
             .collect()
     }
 
-    pub(crate) fn kill_clients(&mut self, filter: &ClientFilter) -> u64 {
+    /// Closes the clients that match. Returns their ids.
+    pub(crate) fn kill_clients(&mut self, filter: &ClientFilter) -> Vec<u64> {
         let victims: Vec<_> =
             self.clients.iter().filter(|client| self.matches(filter, client)).map(|client| client.reference).collect();
+        let ids = victims.iter().map(|victim| self.clients[victim.index].session.id.0).collect();
         for victim in &victims {
             if filter.asked_by == Some(self.clients[victim.index].session.id) {
                 // The killer is told how many died before it goes itself.
@@ -536,7 +541,7 @@ impl Plane {
                 self.close(victim.index);
             }
         }
-        victims.len() as u64
+        ids
     }
 }
 

@@ -292,6 +292,7 @@ fn coreslot(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "core_slots_moved", report.node.slots_moved);
     field(out, "longest_halt_usec", report.node.longest_halt_ns / 1000);
     field(out, "hops", report.counters.hops);
+    field(out, "core_clients_moved", report.counters.relocations);
     field(out, "loop_turns", report.counters.turns);
     field(out, "longest_turn_usec", report.counters.longest_turn_ns / 1000);
     field(out, "longest_turn_cpu_usec", report.counters.longest_turn_cpu_ns / 1000);

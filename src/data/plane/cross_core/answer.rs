@@ -21,7 +21,7 @@ impl Plane {
             Query::Receivers { channel, sharded } => Answer::Count(self.count_receivers(channel, *sharded) as u64),
             Query::PubSub(question) => self.push.pubsub.answer(question),
             Query::ClientList(filter) => Answer::Clients(self.client_lines(filter)),
-            Query::ClientKill(filter) => Answer::Count(self.kill_clients(filter)),
+            Query::ClientKill(filter) => Answer::Counts(self.kill_clients(filter)),
             Query::AdoptUsers(users, asked_by) => {
                 self.adopt_users(users.clone(), *asked_by);
                 Answer::Done
@@ -56,10 +56,10 @@ impl Plane {
                 Answer::Done
             }
             Query::Unblock { id, with_error } => Answer::Count(u64::from(self.unblock_client(*id, *with_error))),
-            Query::FindClient(id) => {
-                let found = self.clients.iter().find(|client| client.session.id == *id);
-                Answer::Client(found.map(|client| client.reference))
-            }
+            Query::FindClient(id) => match self.find_client(*id) {
+                Some(client) if self.is_relocating(client) => Answer::Done,
+                found => Answer::Client(found.inspect(|client| self.clients[client.index].affinity.is_pinned = true)),
+            },
             Query::HearOf(core, prefixes) => {
                 self.note_prefixes(*core, prefixes.clone());
                 Answer::Done

@@ -5,9 +5,11 @@
 //! within a queue, so two commands of a client for one core are executed in the order they were sent. Those for
 //! several cores: see [`round`](super::round).
 
-use crate::base::ids::{ClientRef, ClientSlot, CoreId};
+use super::CrossCore;
+use crate::base::ids::{ClientSlot, CoreId};
 use crate::base::limits;
 use crate::data::command::spec::flag;
+use crate::data::key::Key;
 use crate::data::origin::Origin;
 use crate::data::plane::Plane;
 use crate::data::plane::client::PendingReply;
@@ -18,8 +20,12 @@ use crate::data::plane::push::tracking::reads;
 use crate::data::plane::request::{Command, Flow, Outcome, Request, Run, StallReason, command_keys};
 use crate::data::plane::scripts::job::Borrowed;
 use crate::data::route::SlotAccess;
+use crate::resp::parse::Span;
 use crate::resp::{Error, Reply};
 use bumpalo::Bump;
+
+/// Bytes of input that take less time to send off than the clock to be read: that time counts for the next command.
+const UNTIMED_INPUT: usize = 256;
 
 /// How many batches are on other cores: those of the current period, and those of the one before it.
 #[derive(Default)]
@@ -53,19 +59,19 @@ impl Away {
     }
 }
 
-impl Plane {
-    /// The batch of this turn for `core`.
-    #[inline]
-    fn batch_for(&mut self, core: CoreId) -> &mut HopBatch {
-        let (spare, allowed_by) = (&mut self.cross_core.spare_batches, self.access.users_number);
-        self.cross_core.has_hops = true;
-        self.cross_core.hops[core.index()].get_or_insert_with(|| {
-            let mut batch = spare.pop().unwrap_or_default();
-            batch.allowed_by = allowed_by;
+impl CrossCore {
+    /// Returns the batch of this turn for `core`.
+    #[inline(always)]
+    fn batch_for(&mut self, core: CoreId, allowed_by: u64) -> &mut HopBatch {
+        self.hops[core.index()].get_or_insert_with(|| {
+            let mut batch = self.spare_batches.pop().unwrap_or_default();
+            (batch.allowed_by, self.has_hops) = (allowed_by, true);
             batch
         })
     }
+}
 
+impl Plane {
     /// Returns whether other cores owe this one replies or answers.
     pub fn awaits_others(&self) -> bool {
         !self.cross_core.away.is_empty() || !self.cross_core.queries.is_empty() || self.cross_core.locked
@@ -126,11 +132,64 @@ impl Plane {
         if entry.slot_access.no_touch {
             self.send_alone(core, entry, request.args, None);
         } else {
-            let batch = self.batch_for(core);
+            let batch = self.cross_core.batch_for(core, self.access.users_number);
             batch.flags |= command.spec.flags();
             batch.push(entry, request.args);
         }
         if command.spec.is(flag::BLOCKING) { Flow::Blocked } else { Flow::Done }
+    }
+
+    /// Does as [`hop`](Self::hop) with the first of these commands, as far as they and their client are of the common kind.
+    /// Returns how many these are.
+    #[inline(never)]
+    pub(crate) fn hop_simple<'a>(
+        &mut self,
+        at: ClientSlot,
+        requests: &[Request<'_>],
+        texts: impl Iterator<Item = (&'a [u8], &'a [Span])>,
+    ) -> usize {
+        let (client, cross_core) = (&mut self.clients[at], &mut self.cross_core);
+        let has_room = client.queue.len() + requests.len() <= limits::MAX_OWED_REPLIES;
+        let is_common = self.input.fast_path && client.fast_path && !self.options.common.awaited.may_have(None);
+        let Some(first) = requests[0].key.filter(|_| has_room && is_common) else { return 0 };
+        if !client.has_hops() {
+            cross_core.round.begin(&mut client.hops, self.routes.owners().of(first.slot));
+        }
+        let (number, mut count) = (client.front.wrapping_add(client.queue.len() as u32), 0);
+        for (request, (text, spans)) in requests.iter().zip(texts) {
+            let (Some(command), Some(key)) = (request.command, &request.key) else { break };
+            let is_simple = command.is_simple && command.spec.arity_fits(spans.len());
+            let Some(core) = self.routes.core(key.slot).filter(|_| is_simple) else { break };
+            let Some(order) = cross_core.round.join(&mut client.hops, core) else { break };
+            let entry = HopCommand {
+                client: client.reference,
+                number: number.wrapping_add(count as u32),
+                order,
+                command: command.id(),
+                db: client.session.db,
+                argc: spans.len() as u32,
+                slot: key.slot,
+                hash: key.hash,
+                key: command.single_key.into(),
+                proto: client.session.proto,
+                tracks: false,
+                slot_access: client.session.plain_slot_access(command.spec),
+            };
+            let batch = cross_core.batch_for(core, self.access.users_number);
+            batch.flags |= command.spec.flags();
+            batch.push_text(entry, text, spans);
+            count += 1;
+        }
+        if let Some(last) = requests[..count].last() {
+            (0..count).for_each(|_| client.queue.push_back(PendingReply::Waiting));
+            client.hops.last = number.wrapping_add(count as u32 - 1);
+            client.session.activity.last = last.command.map(|command| command.spec);
+            self.stats.sampler.note(|| Some(client.reference), &requests[..count]);
+        }
+        if client.reading > UNTIMED_INPUT {
+            self.now.mono_ns = (self.options.clock)();
+        }
+        count
     }
 
     /// Sends off this turn's batches.
@@ -238,7 +297,7 @@ impl Plane {
         let args = batch.args(bump);
         let mut outcomes = bumpalo::collections::Vec::with_capacity_in(batch.commands.len(), bump);
         if batch.commands.len() > 1 {
-            self.prefetch_batch(&batch, args);
+            self.prefetch_batch(&batch);
         }
         let done = ends.len();
         let mut first = batch.commands[..done].iter().map(|entry| entry.argc as usize).sum();
@@ -317,19 +376,11 @@ impl Plane {
         }
     }
 
-    fn prefetch_batch(&self, batch: &HopBatch, args: &[&[u8]]) {
+    fn prefetch_batch(&self, batch: &HopBatch) {
         let store = self.stores.home();
-        for entry in &batch.commands {
-            store.prefetch_slot(entry.db, entry.slot);
-        }
-        let keys = || {
-            let mut first = 0;
-            batch.commands.iter().map(move |entry| {
-                let key = HopBatch::key(entry, &args[first..]);
-                first += entry.argc as usize;
-                (entry.db, key)
-            })
-        };
+        let keys =
+            || batch.commands.iter().map(|entry| (entry.db, Key { bytes: &[], slot: entry.slot, hash: entry.hash }));
+        keys().for_each(|(db, key)| store.prefetch_slot(db, key.slot));
         keys().for_each(|(db, key)| store.prefetch_line(db, &key));
         keys().for_each(|(db, key)| store.prefetch_entry(db, &key));
     }
@@ -353,6 +404,7 @@ impl Plane {
         Ok(())
     }
 
+    #[inline(always)]
     fn execute_hop(
         &mut self,
         from: ThreadId,
@@ -400,18 +452,10 @@ impl Plane {
         if !batch.slow.is_empty() || batch.replies.len() >= self.settings.large_replies.from {
             self.log_hops(&batch, bump);
         }
-        let mut start = 0;
-        let mut deferred = batch.deferred.iter().peekable();
-        for (index, (entry, end)) in batch.commands.iter().zip(&batch.ends).enumerate() {
-            match deferred.next_if(|deferred| deferred.index == index) {
-                Some(deferred) => self.deferred(from, entry, deferred),
-                None => self.deliver(entry.client, entry.number, &batch.replies[start..*end]),
+        if self.deliver_batch(from, &batch) {
+            for of_one_client in batch.commands.chunk_by(|one, next| one.client == next.client) {
+                self.replies_came(of_one_client[0].client, bump);
             }
-            start = *end;
-        }
-        for of_one_client in batch.commands.chunk_by(|one, next| one.client == next.client) {
-            let [entry, ..] = of_one_client else { continue };
-            self.replies_came(entry.client, bump);
         }
         if !batch.is_done() {
             batch.forget_answered();
@@ -477,28 +521,6 @@ impl Plane {
                 slow.into_iter().for_each(|(_, took)| self.note_slowness(at, command, args, *took));
                 self.log_if_large(at, command, args, bytes);
             }
-        }
-    }
-
-    /// Puts the reply number `number` of a client in its place; sends what has become ready.
-    #[inline]
-    pub(crate) fn deliver(&mut self, to: ClientRef, number: u32, reply: &[u8]) {
-        let Some(client) = self.clients.get_mut(to) else { return };
-        let place = number.wrapping_sub(client.front) as usize;
-        let Some(owed) = client.queue.get_mut(place) else { return };
-        let reply = if matches!(owed, PendingReply::Unwanted) { b"" } else { reply };
-        if place > 0 {
-            *owed = PendingReply::Ready(reply.to_vec());
-            return;
-        }
-        self.output.replies.open(client);
-        self.output.replies.bytes.extend_from_slice(reply);
-        client.queue.pop_front();
-        client.front = client.front.wrapping_add(1);
-        while let Some(PendingReply::Ready(bytes)) = client.queue.front() {
-            self.output.replies.bytes.extend_from_slice(bytes);
-            client.queue.pop_front();
-            client.front = client.front.wrapping_add(1);
         }
     }
 }

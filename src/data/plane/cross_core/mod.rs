@@ -6,6 +6,7 @@
 mod answer;
 pub mod blocking;
 pub mod borrow;
+mod delivery;
 pub mod hop;
 pub mod migrate;
 pub mod query;
@@ -18,6 +19,7 @@ mod blocking_tests;
 #[cfg(test)]
 mod quiesce_tests;
 
+use crate::base::ids::ClientRef;
 use crate::base::limits;
 use crate::data::plane::cross_core::migrate::Migrations;
 use crate::data::plane::message::hop::HopBatch;
@@ -55,6 +57,8 @@ pub struct CrossCore {
     pub(crate) quiesce: quiesce::Begun,
     /// Commands that wait for keys.
     pub(crate) blocking: blocking::Blocking,
+    /// Clients that are to move to other cores.
+    pub(crate) relocating: Vec<ClientRef>,
     /// Keys on their way to other nodes.
     pub(crate) migrations: Migrations,
 }
@@ -82,6 +86,7 @@ impl CrossCore {
             borrows: borrow::Borrows::default(),
             quiesce: quiesce::Begun::default(),
             blocking: blocking::Blocking::default(),
+            relocating: Vec::new(),
             migrations: Migrations::default(),
         }
     }

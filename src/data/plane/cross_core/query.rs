@@ -297,7 +297,11 @@ impl Plane {
             Message::MigrateResult(number, report) => self.reported(number, report, bump),
             Message::Reassign(step) => self.take_step(step, bump),
             // The driver, or the bus core, takes these.
-            Message::Attach(..) | Message::Adopt(_) | Message::Listen(_) | Message::MigrateRequest(..) => {}
+            Message::Attach(..)
+            | Message::Adopt(_)
+            | Message::Relocate(_)
+            | Message::Listen(_)
+            | Message::MigrateRequest(..) => {}
             Message::Log(_) | Message::Applied(_) | Message::Snapshot(_) | Message::Depart(_) => {}
         }
         self.serve_ready(bump);
@@ -319,6 +323,8 @@ impl Plane {
                     self.close(client.index);
                 }
             }
+            Notice::Relocated(former) => self.end_relocation(former),
+            Notice::CloseRelocated(id) => self.find_client(id).into_iter().for_each(|client| self.close(client.index)),
             Notice::Functions(change) => {
                 if let Err(error) = self.change_functions(&change) {
                     log::error!("Core {} can't follow a change of functions: {error}", self.core().0);

@@ -21,6 +21,7 @@ use crate::base::ids::{ClientSlot, CoreId};
 use crate::contract::log::Share;
 use crate::data::command::spec::flag;
 use crate::data::plane::Plane;
+use crate::data::plane::client::Hops;
 use crate::data::plane::message::Message;
 use crate::data::plane::message::hop::HopBatch;
 use crate::data::plane::request::Command;
@@ -40,6 +41,27 @@ pub struct Round {
     is_needed: bool,
 }
 
+impl Round {
+    /// Takes note that the first command hops of a client that has none under way.
+    #[inline(always)]
+    pub(super) fn begin(&self, hops: &mut Hops, core: CoreId) {
+        (hops.core, hops.turn) = (Some(core), self.turn);
+    }
+
+    /// Returns the number in this turn of a command that follows `hops` to `core`. None: it has to wait for them.
+    #[inline(always)]
+    pub(super) fn join(&mut self, hops: &mut Hops, core: CoreId) -> Option<u32> {
+        if hops.core != Some(core) {
+            if hops.turn != self.turn {
+                return None;
+            }
+            (hops.core, self.is_needed) = (None, true);
+        }
+        self.commands += 1;
+        Some(self.commands)
+    }
+}
+
 impl Plane {
     /// Takes note that a client's command hops to `core`, and returns its number in this turn. None: it has to wait for the
     /// earlier ones.
@@ -49,18 +71,12 @@ impl Plane {
             && self.options.common.awaited.may_have((command.single_key > 0).then_some(slot));
         let (round, client) = (&mut self.cross_core.round, &mut self.clients[at]);
         if !client.has_hops() {
-            (client.hops.core, client.hops.turn) = (Some(core), round.turn);
-        } else if client.hops.core != Some(core) {
-            if is_alone || client.hops.turn != round.turn {
-                return None;
-            }
-            (client.hops.core, round.is_needed) = (None, true);
+            round.begin(&mut client.hops, core);
         }
         if is_alone {
             client.hops.turn = NEVER;
         }
-        round.commands += 1;
-        Some(round.commands)
+        round.join(&mut client.hops, core)
     }
 
     /// Lets no command follow those that a client has under way.

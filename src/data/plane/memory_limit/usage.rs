@@ -9,6 +9,7 @@ use crate::base::ids::CoreId;
 use crate::base::limits::MAX_CORES;
 use crate::data::plane::Plane;
 use crate::data::plane::client::awaited::AwaitedSlots;
+use crate::mesh::shared_stats::Counts;
 use crate::mesh::shared_stats::{Sequence, SharedStats};
 use std::ops::Add;
 
@@ -21,6 +22,8 @@ pub struct SharedState {
     pub waiters: Sequence,
     /// Where commands wait for keys of several cores.
     pub awaited: AwaitedSlots,
+    /// How many clients each core has, about.
+    pub clients: Counts,
     /// What each core has taken.
     taken: SharedStats<FIGURES>,
 }
@@ -28,7 +31,13 @@ pub struct SharedState {
 impl Default for SharedState {
     fn default() -> SharedState {
         let (log_numbers, waiters, awaited) = Default::default();
-        SharedState { log_numbers, waiters, awaited, taken: SharedStats::new(MAX_CORES) }
+        SharedState {
+            log_numbers,
+            waiters,
+            awaited,
+            clients: Counts::new(MAX_CORES),
+            taken: SharedStats::new(MAX_CORES),
+        }
     }
 }
 

@@ -46,7 +46,7 @@ pub struct HopCommand {
 pub struct HopBatch {
     /// The commands, in order.
     pub commands: Vec<HopCommand>,
-    /// All arguments one after the other.
+    /// The bytes that all arguments lie in.
     pub(crate) bytes: Vec<u8>,
     /// Where each argument lies.
     pub(crate) spans: Vec<Span>,
@@ -87,6 +87,15 @@ impl HopBatch {
             self.bytes.extend_from_slice(arg);
         }
         self.commands.push(command);
+    }
+
+    /// Adds a command as it was read, by one copy: `spans` are its arguments within `text`.
+    #[inline(always)]
+    pub fn push_text(&mut self, command: HopCommand, text: &[u8], spans: &[Span]) {
+        self.commands.push(command);
+        let base = self.bytes.len();
+        spans.iter().for_each(|span| self.spans.push(Span { start: base + span.start, len: span.len }));
+        self.bytes.extend_from_slice(text);
     }
 
     /// Bytes of arguments it holds.

@@ -25,6 +25,7 @@ use crate::mesh::{Cut, Link};
 use crate::resp::Error;
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
+use std::any::Any;
 use std::os::fd::{OwnedFd, RawFd};
 use std::sync::Arc;
 
@@ -108,6 +109,8 @@ pub enum Message {
     MigrateResult(u64, MigrateResult),
     /// An accepted connection for the receiver to serve.
     Adopt(Box<NewClient>),
+    /// A connection that the sender has served so far.
+    Relocate(Box<Relocated>),
     /// What the receiver is to accept connections on from now on.
     Listen(Vec<ClientListener>),
     /// A step by which slots go from core to core.
@@ -152,6 +155,18 @@ pub struct NewClient {
     pub fd: OwnedFd,
     /// What is known of it.
     pub ends: Ends,
+}
+
+/// A connection on its way from one data core to another.
+pub struct Relocated {
+    /// The socket.
+    pub fd: OwnedFd,
+    /// Its TLS session, which only the drivers know.
+    pub tls: Option<Box<dyn Any + Send>>,
+    /// Its session and input, which only the planes know.
+    pub client: Box<dyn Any + Send>,
+    /// Its place on the sender.
+    pub former: ClientRef,
 }
 
 /// The two ends of a client's connection.
@@ -292,6 +307,10 @@ pub enum Notice {
     MonitorsNoMore(CoreId),
     /// A client, to be closed.
     Close(ClientRef),
+    /// The sender serves this client of the receiver now.
+    Relocated(ClientRef),
+    /// A client that the sender has sent, to be closed.
+    CloseRelocated(ClientId),
     /// The reply of a command that waited for a key of the sender.
     Answered {
         /// Whose command it was.

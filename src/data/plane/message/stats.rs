@@ -16,6 +16,8 @@ pub struct Counters {
     pub commands: u64,
     /// Commands sent to other cores.
     pub hops: u64,
+    /// Connections that have come from other cores.
+    pub relocations: u64,
     /// Pieces of input received.
     pub reads: u64,
     /// Pieces of output sent.
@@ -58,6 +60,7 @@ impl Counters {
     pub(crate) fn add(&mut self, other: &Counters) {
         self.commands += other.commands;
         self.hops += other.hops;
+        self.relocations += other.relocations;
         self.reads += other.reads;
         self.writes += other.writes;
         self.net_input += other.net_input;

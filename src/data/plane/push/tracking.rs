@@ -2,6 +2,7 @@
 //! client's session, on the core that has it; what follows from it is done in
 //! [`invalidation`](crate::data::plane::push::invalidation).
 
+use crate::base::ids::CoreId;
 use crate::base::ids::{ClientId, ClientSlot};
 use crate::base::{limits, number};
 use crate::data::command::spec::flag;
@@ -10,7 +11,7 @@ use crate::data::plane::Plane;
 use crate::data::plane::client::Session;
 use crate::data::plane::client::tracking::{Caching, Mode, Redirect, TrackedCommands, Tracking};
 use crate::data::plane::message::query::{Answer, Query};
-use crate::data::plane::message::{Message, Notice, ThreadId};
+use crate::data::plane::message::{Message, Notice};
 use crate::data::plane::request::{Command, Flow, Next, Outcome, Request, Run, SessionHandler, command_keys};
 use crate::data::store::Prefixes;
 use crate::resp::Error;
@@ -128,16 +129,23 @@ fn tracking(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         return Err(Error::Syntax);
     }
     let Some(id) = wanted.redirect else { return plane.track(at, on.then_some(wanted), None) };
-    let id = ClientId(id as u64);
-    let core = Some(id.core()).filter(|core| core.index() < plane.options.cores);
-    let next: Next = Box::new(move |plane, at, answers| match answers[..] {
-        [Answer::Client(Some(client))] => {
-            let redirect = Redirect { id, to: Origin { core: id.core(), client }, broken: false };
-            plane.track(at, on.then_some(wanted), Some(redirect))
+    redirect_to(plane, at, on.then_some(wanted), ClientId(id as u64))
+}
+
+/// Finds the client that is to be told, and tracks. One that is between two cores is looked for again.
+fn redirect_to(plane: &mut Plane, at: ClientSlot, wanted: Option<TrackingArgs>, id: ClientId) -> Done {
+    let next: Next = Box::new(move |plane, at, answers| {
+        let found = answers.iter().zip(0..).find_map(|(answer, core)| match answer {
+            Answer::Client(Some(client)) => Some(Origin { core: CoreId(core), client: *client }),
+            _ => None,
+        });
+        match found {
+            Some(to) => plane.track(at, wanted, Some(Redirect { id, to, broken: false })),
+            None if answers.iter().any(|answer| matches!(answer, Answer::Done)) => redirect_to(plane, at, wanted, id),
+            None => Err(Error::new("ERR The client ID you want redirect to does not exist")),
         }
-        _ => Err(Error::new("ERR The client ID you want redirect to does not exist")),
     });
-    plane.ask_then(at, core.map(ThreadId::from).into_iter(), Query::FindClient(id), next)
+    plane.ask_then(at, plane.data_cores(), Query::FindClient(id), next)
 }
 
 fn caching(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {

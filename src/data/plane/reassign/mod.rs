@@ -17,6 +17,7 @@
 
 pub mod balancer;
 pub mod halt;
+pub mod relocation;
 
 #[cfg(test)]
 mod tests;

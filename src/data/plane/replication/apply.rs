@@ -101,19 +101,19 @@ impl Plane {
                 }
                 let alone = !request.is_quick();
                 if alone {
-                    self.count(&requests[timed..index]);
+                    self.count(None, &requests[timed..index]);
                     timed = index;
                 }
                 self.apply_or_tell(batch.window, *db, request);
                 if alone {
-                    self.count(&requests[timed..=index]);
+                    self.count(None, &requests[timed..=index]);
                     timed = index + 1;
                 }
                 if !goes_on {
                     self.replication.log.end_unit();
                 }
             }
-            self.count(&requests[timed..]);
+            self.count(None, &requests[timed..]);
         }
         self.replication.log.set_place(None);
         self.replication.applying = false;

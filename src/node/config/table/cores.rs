@@ -13,7 +13,7 @@ pub(super) const ROWS: &[Directive] = &[
         "0",
         "How many cores serve clients, each with its own part of the slots; 0 means every CPU but one.",
     ),
-    flag("core-balancing", "yes", "Move hot slots from a busy data core to others; not where clients are told core ports."),
+    flag("core-balancing", "yes", "Move hot slots off a busy data core, and connections to the core of their keys; not with core ports."),
     number(
         "core-port-base",
         0,
@@ -23,6 +23,8 @@ pub(super) const ROWS: &[Directive] = &[
          take plain text: there are none while port is 0.",
     )
     .immutable(),
+    number("tls-core-port-base", 0, PORT, "0", "The same as core-port-base for clients with TLS; there are none while tls-port is 0.")
+        .immutable(),
     flag("pin-cores", "yes", "Pin each core to a CPU of its own; unasked, only where no other node has it and nothing forbids it.")
         .immutable(),
     special(

@@ -1,0 +1,145 @@
+//! New connections: which core serves them, and who is turned away.
+
+use super::{DOORS, DataCore};
+use crate::cores::acceptor::Way;
+use crate::cores::sockets::client_of;
+use crate::data::plane::Plane;
+use crate::data::plane::message::{Ends, Message, NewClient, ThreadId};
+use crate::ring::Socket;
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::time::Duration;
+
+impl DataCore {
+    /// Nobody is let in while the data is being loaded, unless that takes long: then they are told so.
+    pub(super) fn unlock_doors(&mut self) {
+        let disk = &self.plane.replication.state.disk;
+        if self.doors_shut && (!disk.loading || disk.loads_long) {
+            self.doors_shut = false;
+            self.ring.watch(self.doors.raw_fd(), DOORS);
+        }
+    }
+
+    /// Takes the connections that wait.
+    pub(super) fn open_doors(&mut self) {
+        let mut new = Vec::new();
+        match self.doors.open(|fd, way| new.push((fd, way))) {
+            Ok(()) => self.ring.watch(self.doors.raw_fd(), DOORS),
+            Err(error) => {
+                // The next tick tries again; until then the kernel keeps who waits.
+                log::warn!("Accepting client connection: {error}");
+                self.doors_stuck = true;
+            }
+        }
+        new.into_iter().for_each(|(fd, way)| self.accepted(way, fd));
+    }
+
+    /// Takes a connection, or hands it to the core whose turn it is.
+    fn accepted(&mut self, way: Way, fd: OwnedFd) {
+        let new = Box::new(describe(fd, way.tls));
+        let me = self.plane.core().0 as u16;
+        let core = if way.handed_out { self.next_core % self.plane.options.owners.active() as u16 } else { me };
+        if way.handed_out {
+            self.next_core = core + 1;
+            let clients: usize = self.connections.iter().sum();
+            self.connections[core as usize] += 1;
+            if clients >= self.plane.settings.maxclients {
+                self.plane.stats.counters.rejected_connections += 1;
+                self.connections[core as usize] -= 1;
+                refuse(*new, "-ERR max number of clients reached\r\n");
+                return;
+            }
+        }
+        if core == me {
+            self.adopt(*new);
+        } else {
+            self.plane.output.messages.push((ThreadId(core), Message::Adopt(new)));
+        }
+    }
+
+    pub(super) fn adopt(&mut self, new: NewClient) {
+        // With TLS, it has to be greeted before it can be told.
+        if !new.ends.tls && is_protected(&self.plane, new.ends.local) {
+            refuse(new, PROTECTED);
+            return;
+        }
+        let settings = &self.plane.settings;
+        let room = self.plane.clients.len() < settings.maxclients;
+        let Some(socket) = room.then(|| self.sockets.open()).flatten() else {
+            self.plane.stats.counters.rejected_connections += 1;
+            refuse(new, "-ERR max number of clients reached\r\n");
+            return;
+        };
+        let number = new.fd.as_raw_fd();
+        let keepalive = settings.tcp_keepalive;
+        prepare(&new.fd, keepalive);
+        if !self.put_into_ring(socket, new.fd) {
+            return;
+        }
+        if new.ends.tls && !self.secure.accept(socket) {
+            self.sockets.close(&mut self.ring, socket);
+            return;
+        }
+        self.plane.connected(client_of(socket), new.ends, number);
+        self.sockets.receive(&mut self.ring, socket);
+    }
+
+    /// Puts a descriptor into the ring. Returns whether that has worked; if not, the socket is closed.
+    pub(super) fn put_into_ring(&mut self, socket: Socket, fd: OwnedFd) -> bool {
+        if !self.ring.can_install() {
+            self.handoffs.keep(socket, &fd);
+        }
+        let Err(error) = self.ring.adopt(socket, fd) else { return true };
+        log::warn!("A connection could not be taken over: {error}");
+        self.handoffs.take_spare(socket);
+        self.sockets.close(&mut self.ring, socket);
+        false
+    }
+}
+
+/// Returns whether a client that comes from this machine, or does not, is kept out.
+pub(super) fn is_protected(plane: &Plane, local: bool) -> bool {
+    plane.settings.protected_mode && plane.access.users.default_user().is_without_password() && !local
+}
+
+/// Closes a connection that is not taken, with the reason. One with TLS would take that for nonsense.
+fn refuse(new: NewClient, reason: &str) {
+    use std::io::Write;
+    if new.ends.tls {
+        return;
+    }
+    let mut stream = std::net::TcpStream::from(new.fd);
+    let _ = stream.set_nonblocking(true);
+    let _ = stream.write_all(reason.as_bytes());
+}
+
+fn prepare(fd: &OwnedFd, keepalive: u32) {
+    let socket = socket2::SockRef::from(fd);
+    let _ = socket.set_tcp_nodelay(true);
+    if keepalive > 0 {
+        // As Redis: probes after the interval, then every third of it, three times.
+        let interval = Duration::from_secs(u64::from(keepalive));
+        let keepalive = socket2::TcpKeepalive::new()
+            .with_time(interval)
+            .with_interval((interval / 3).max(Duration::from_secs(1)))
+            .with_retries(3);
+        let _ = socket.set_tcp_keepalive(&keepalive);
+    }
+}
+
+/// Returns who is at the other end.
+fn describe(fd: OwnedFd, tls: bool) -> NewClient {
+    let socket = socket2::SockRef::from(&fd);
+    let name = |address: io::Result<socket2::SockAddr>| address.ok().and_then(|address| address.as_socket());
+    let (peer, here) = (name(socket.peer_addr()), name(socket.local_addr()));
+    let local = peer.is_none_or(|peer| peer.ip().to_canonical().is_loopback());
+    let unix = socket.local_addr().ok().and_then(|address| Some(address.as_pathname()?.display().to_string()));
+    let text = |address: Option<std::net::SocketAddr>| match address {
+        Some(address) => std::net::SocketAddr::new(address.ip().to_canonical(), address.port()).to_string(),
+        None => format!("{}:0", unix.as_deref().unwrap_or("?")),
+    };
+    let (addr, laddr) = (text(peer), text(here));
+    NewClient { fd, ends: Ends { addr, laddr, tls, local } }
+}
+
+pub(super) const PROTECTED: &str = "-DENIED Redis is running in protected mode because protected mode is enabled and no password is set for the default user. In this mode connections are only accepted from the loopback interface. If you want to connect from external computers to Redis you may adopt one of the following solutions: 1) Just disable protected mode sending the command 'CONFIG SET protected-mode no' from the loopback interface by connecting to Redis from the same host the server is running, however MAKE SURE Redis is not publicly accessible from internet if you do so. Use CONFIG REWRITE to make this change permanent. 2) Alternatively you can just disable the protected mode by editing the Redis configuration file, and setting the protected mode option to 'no', and then restarting the server. 3) If you started the server manually just for testing, restart it with the '--protected-mode no' option. 4) Setup a an authentication password for the default user. NOTE: You only need to do one of the above things in order for the server to start accepting connections from the outside.\r\n";

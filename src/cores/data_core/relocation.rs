@@ -1,0 +1,47 @@
+//! The sockets of connections that move to another data core ([`relocation`](crate::data::plane::reassign::relocation)). They
+//! leave the ring as those of replicas do (`replica_handoff.rs`).
+
+use super::DataCore;
+use crate::cores::sockets::{client_of, socket_of};
+use crate::data::plane::message::{Message, Notice, Relocated, ThreadId};
+use crate::ring::Socket;
+use crate::tls::Session;
+use std::any::Any;
+use std::io;
+use std::os::fd::OwnedFd;
+
+impl DataCore {
+    /// Stops reading from clients that are to move, and whose replies have all left.
+    pub(super) fn begin_relocations(&mut self) {
+        while let Some(client) = self.plane.begin_relocation(|client| !self.reply_gate.has_replies_for(client)) {
+            if self.sockets.stop(&mut self.ring, socket_of(client)) {
+                self.ring.install(socket_of(client));
+            }
+        }
+    }
+
+    /// Sends a connection off with its descriptor. Without one it stays.
+    pub(super) fn send_connection(&mut self, socket: Socket, fd: io::Result<OwnedFd>) {
+        let client = client_of(socket);
+        if !self.plane.is_relocating(client) {
+            return;
+        }
+        let Some(fd) = fd.ok().or_else(|| self.handoffs.take_spare(socket)) else {
+            self.sockets.pause(&mut self.ring, socket, false);
+            return self.plane.cancel_relocation(client.index, &self.bump);
+        };
+        let tls = self.secure.take(socket).map(|session| session as Box<dyn Any + Send>);
+        self.plane.send_client(client.index, fd, tls);
+    }
+
+    /// Serves a connection that comes from another core.
+    pub(super) fn take_connection(&mut self, from: ThreadId, Relocated { fd, tls, client, former }: Relocated) {
+        self.plane.output.messages.push((from, Message::Tell(Notice::Relocated(former))));
+        let Some(socket) = self.sockets.open().filter(|socket| self.put_into_ring(*socket, fd)) else { return };
+        if let Some(session) = tls.and_then(|tls| tls.downcast::<Session>().ok()) {
+            self.secure.put(socket, session);
+        }
+        self.sockets.receive(&mut self.ring, socket);
+        self.plane.take_client(client_of(socket), client, &self.bump);
+    }
+}

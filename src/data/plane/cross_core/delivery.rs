@@ -1,0 +1,79 @@
+//! Replies that other cores have made: each takes its place in its client's order, and leaves when all before it have.
+
+use crate::base::ids::ClientRef;
+use crate::data::plane::Plane;
+use crate::data::plane::client::{Client, PendingReply};
+use crate::data::plane::message::ThreadId;
+use crate::data::plane::message::hop::HopBatch;
+use crate::data::plane::output::Out;
+
+impl Plane {
+    /// Puts the reply number `number` of a client in its place; sends what has become ready.
+    pub(crate) fn deliver(&mut self, to: ClientRef, number: u32, reply: &[u8]) {
+        if let Some(client) = self.clients.get_mut(to) {
+            deliver(&mut self.output.replies, client, number, reply);
+        }
+    }
+
+    /// Delivers the replies of a batch. Returns whether the input of one of their clients may be waiting.
+    pub(super) fn deliver_batch(&mut self, from: ThreadId, batch: &HopBatch) -> bool {
+        if !batch.deferred.is_empty() || !batch.is_done() {
+            self.deliver_one_by_one(from, batch);
+            return true;
+        }
+        let (mut ends, mut next, mut is_stalled) = (batch.ends.as_slice(), 0, false);
+        for run in batch.commands.chunk_by(|one, next| one.client == next.client) {
+            let Some(ends @ [.., end]) = ends.split_off(..run.len()) else { break };
+            let mut start = std::mem::replace(&mut next, *end);
+            let Some(client) = self.clients.get_mut(run[0].client) else { continue };
+            is_stalled |= client.stall.is_some();
+            if client.queue.len() == run.len() && client.queue.iter().all(|owed| matches!(owed, PendingReply::Waiting))
+            {
+                // All that it is owed, by one copy.
+                self.output.replies.open(client);
+                self.output.replies.bytes.extend_from_slice(&batch.replies[start..*end]);
+                client.front = client.front.wrapping_add(run.len() as u32);
+                client.queue.clear();
+                continue;
+            }
+            for (entry, end) in run.iter().zip(ends) {
+                let reply = &batch.replies[std::mem::replace(&mut start, *end)..*end];
+                deliver(&mut self.output.replies, client, entry.number, reply);
+            }
+        }
+        is_stalled
+    }
+
+    fn deliver_one_by_one(&mut self, from: ThreadId, batch: &HopBatch) {
+        let mut start = 0;
+        let mut deferred = batch.deferred.iter().peekable();
+        for (index, (entry, end)) in batch.commands.iter().zip(&batch.ends).enumerate() {
+            match deferred.next_if(|deferred| deferred.index == index) {
+                Some(deferred) => self.deferred(from, entry, deferred),
+                None => self.deliver(entry.client, entry.number, &batch.replies[start..*end]),
+            }
+            start = *end;
+        }
+    }
+}
+
+#[inline(always)]
+fn deliver(out: &mut Out, client: &mut Client, number: u32, reply: &[u8]) {
+    let place = number.wrapping_sub(client.front) as usize;
+    let Some(owed) = client.queue.get_mut(place) else { return };
+    let reply = if matches!(owed, PendingReply::Unwanted) { b"" } else { reply };
+    if place > 0 {
+        *owed = PendingReply::Ready(reply.to_vec());
+        return;
+    }
+    out.open(client);
+    out.bytes.extend_from_slice(reply);
+    loop {
+        client.queue.pop_front();
+        client.front = client.front.wrapping_add(1);
+        match client.queue.front() {
+            Some(PendingReply::Ready(bytes)) => out.bytes.extend_from_slice(bytes),
+            _ => break,
+        }
+    }
+}

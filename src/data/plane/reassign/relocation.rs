@@ -1,0 +1,162 @@
+//! A connection whose commands mostly hop to one core moves there.
+//!
+//! ```text
+//! core A: has answered all -> keeps further input -> sends socket, session, input ------> core B: serves it
+//!         forgets it  <------------------------------------------------------------------ says so
+//! ```
+//!
+//! Only plain connections move: no transaction, subscription or tracking, and nobody's target of invalidations. Nor does one move to
+//! a core that has a quarter more than its share of them: most of a request is its socket's work, and that stays spread when all
+//! clients want one key.
+//!
+//! A keeps the client until B has it, so that CLIENT LIST and CLIENT KILL miss nobody: a question that B has answered before the
+//! client came reaches A before B's word does. Both may count it, by the same id.
+
+use crate::base::ids::{ClientId, ClientRef, ClientSlot, CoreId};
+use crate::data::plane::Plane;
+use crate::data::plane::client::{Client, NO_SEGMENT, Session};
+use crate::data::plane::message::{Message, Notice, Relocated};
+use crate::data::plane::request::StallReason;
+use crate::resp::parse::ParseState;
+use crate::slot::Slot;
+use bumpalo::Bump;
+use std::any::Any;
+use std::os::fd::OwnedFd;
+
+/// A sample of another core outweighs so many: the lead grows where three commands in four go to one core.
+const MISS: u8 = 3;
+
+/// The lead from which a client moves: a thousand commands, about.
+const LEAD: u8 = 32;
+
+/// Clients that may leave a core between two ticks.
+const PER_TICK: usize = 4;
+
+/// What the next core needs of a client.
+struct Travelling {
+    session: Session,
+    input: Vec<u8>,
+    parse: ParseState,
+    answered_ns: u64,
+    /// The table of users that its login is of.
+    users_number: u64,
+}
+
+impl Plane {
+    /// Chooses the clients that are to move, by samples of their commands.
+    pub(crate) fn choose_relocations(&mut self, samples: &[(Option<ClientRef>, Slot)]) {
+        let (me, chosen) = (self.options.core, &mut self.cross_core.relocating);
+        let counts = &self.options.common.clients;
+        counts.add(me.index(), self.clients.len() as i64 - counts.get(me.index()) as i64);
+        let (all, active) =
+            ((0..self.options.cores).map(|core| counts.get(core)).sum::<u64>(), self.routes.owners().active());
+        let has_room = |core: CoreId| core.index() < active && counts.get(core.index()) <= all * 5 / 4 / active as u64;
+        chosen.clear();
+        for (reference, slot) in samples.iter().filter(|_| self.settings.core_balancing) {
+            let Some(client) = reference.and_then(|reference| self.clients.get_mut(reference)) else { continue };
+            if client.stall == Some(StallReason::Relocation) || !is_plain(client) {
+                continue;
+            }
+            let (core, affinity) = (self.routes.owners().of(*slot), &mut client.affinity);
+            match affinity.lead.checked_sub(MISS) {
+                _ if core == affinity.core => affinity.lead = LEAD.min(affinity.lead + 1),
+                Some(lead) => affinity.lead = lead,
+                None => (affinity.core, affinity.lead) = (core, 1),
+            }
+            if affinity.lead == LEAD
+                && core != me
+                && has_room(core)
+                && chosen.len() < PER_TICK
+                && !chosen.contains(&client.reference)
+            {
+                chosen.push(client.reference);
+                counts.add(core.index(), 1);
+                counts.add(me.index(), -1);
+            }
+        }
+    }
+
+    /// Returns a client that is to move and has all its replies, as far as the driver says so too. Its input waits from now on.
+    pub fn begin_relocation(&mut self, is_answered: impl Fn(ClientRef) -> bool) -> Option<ClientRef> {
+        let is_ready = |client: &Client| is_plain(client) && is_idle(client) && client.affinity.core != self.core();
+        let mut chosen = self.cross_core.relocating.iter();
+        let place =
+            chosen.position(|client| self.clients.get(*client).is_some_and(is_ready) && is_answered(*client))?;
+        let client = self.cross_core.relocating.swap_remove(place);
+        self.stall(client.index, StallReason::Relocation);
+        Some(client)
+    }
+
+    /// Returns whether a client is on its way to another core.
+    pub fn is_relocating(&self, client: ClientRef) -> bool {
+        self.clients.get(client).is_some_and(|client| client.stall == Some(StallReason::Relocation))
+    }
+
+    /// Serves a client here after all.
+    pub fn cancel_relocation(&mut self, at: ClientSlot, bump: &Bump) {
+        self.release(at, StallReason::Relocation, bump);
+    }
+
+    /// Sends a client to its next core.
+    pub fn send_client(&mut self, at: ClientSlot, fd: OwnedFd, tls: Option<Box<dyn Any + Send>>) {
+        let client = &mut self.clients[at];
+        let shown = client.session.copy_for_listing();
+        let travelling = Travelling {
+            session: std::mem::replace(&mut client.session, shown),
+            input: std::mem::take(&mut client.input),
+            parse: std::mem::take(&mut client.parse),
+            answered_ns: client.answered_ns,
+            users_number: self.access.users_number,
+        };
+        let (to, former) = (client.affinity.core, client.reference);
+        self.send(to.into(), Message::Relocate(Box::new(Relocated { fd, tls, client: Box::new(travelling), former })));
+    }
+
+    /// Serves a client that another core has sent.
+    pub fn take_client(&mut self, reference: ClientRef, client: Box<dyn Any + Send>, bump: &Bump) {
+        let Ok(travelling) = client.downcast::<Travelling>() else { return };
+        let Travelling { session, input, parse, answered_ns, users_number } = *travelling;
+        self.stats.counters.relocations += 1;
+        self.clients.insert(Client { input, parse, answered_ns, ..Client::new(reference, session) });
+        if users_number < self.access.users_number {
+            self.renew_login(reference, None);
+        }
+        if self.clients.get(reference).is_some() {
+            self.run_input(reference.index, bump);
+        }
+    }
+
+    /// Forgets a client that another core serves now.
+    pub(crate) fn end_relocation(&mut self, former: ClientRef) {
+        if let Some(client) = self.clients.get_mut(former) {
+            client.stall = None;
+            self.close(former.index);
+        }
+    }
+
+    /// Has a client that is closed here closed where it has moved to, too.
+    pub(crate) fn close_at_next_core(&mut self, at: ClientSlot) {
+        let client = &self.clients[at];
+        if client.stall == Some(StallReason::Relocation) {
+            self.send(client.affinity.core.into(), Message::Tell(Notice::CloseRelocated(client.session.id)));
+        }
+    }
+
+    /// Returns the client of this core that has this id.
+    pub(crate) fn find_client(&self, id: ClientId) -> Option<ClientRef> {
+        self.clients.iter().find(|client| client.session.id == id).map(|client| client.reference)
+    }
+}
+
+/// Returns whether nothing on any core refers to a client.
+fn is_plain(client: &Client) -> bool {
+    let session = &client.session;
+    let is_known =
+        client.affinity.is_pinned || session.subscriptions.is_some() || session.tracking.is_some() || session.monitors;
+    !is_known && session.multi.is_none() && session.watches.is_empty() && session.debugging.is_none()
+}
+
+fn is_idle(client: &Client) -> bool {
+    let is_answered = client.queue.is_empty() && client.segment == NO_SEGMENT && client.output_bytes() == 0;
+    is_answered && client.stall.is_none() && !client.ended && !client.session.closing
+}
