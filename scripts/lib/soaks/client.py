@@ -36,6 +36,7 @@ EXPECTED = tuple(
         "CLUSTERDOWN",
         "TRYAGAIN",
         "MOVED",
+        "ASK",
         "NOSCRIPT",
         "NOPERM",
         "READONLY",

@@ -185,6 +185,10 @@ impl Plane {
     pub(crate) fn kill_script(&mut self, function: bool) -> Kill {
         match &self.scripts.job {
             None => return Kill::NotBusy,
+            // It only waits for other cores, where Redis would be done with it.
+            Some(job) if !job.progress.busy && job.session.is_none() && !self.scripts.wants_time() => {
+                return Kill::NotBusy;
+            }
             Some(job) if job.progress.wrote => return Kill::Unkillable,
             Some(job) if job.script.is_function != function => return Kill::OtherKind,
             Some(_) => {}
