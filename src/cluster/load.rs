@@ -4,7 +4,7 @@ use super::Cluster;
 use super::describe::Describer;
 use super::epochs::Epochs;
 use super::nodes::{Node, NodeIx, NodeTable};
-use super::nodes_conf::{ARRIVED, Corrupt, HANDOVER, NodeLine, NodesConf, Problem};
+use super::nodes_conf::{ARRIVED, Corrupt, DISCLAIMED, HANDOVER, NodeLine, NodesConf, Problem};
 use super::now::Now;
 use super::options::{Options, OptionsError};
 use super::slots::SlotMap;
@@ -55,13 +55,19 @@ impl Cluster {
         let arrived = self.slots.arrivals_as_whole();
         let arrived: String =
             arrived.iter().map(|(source, slots)| whole(ARRIVED, self.nodes[*source].id, slots)).collect();
-        format!("{lines}vars currentEpoch {current} lastVoteEpoch {last_vote}{handover}{arrived}\n")
+        let disclaimed = Some(self.slots.disclaimed()).filter(|slots| !slots.is_empty());
+        let disclaimed = disclaimed.map(|slots| format!(" {DISCLAIMED} {}", ranges(&slots))).unwrap_or_default();
+        format!("{lines}vars currentEpoch {current} lastVoteEpoch {last_vote}{handover}{arrived}{disclaimed}\n")
     }
 }
 
 /// A variable that tells of slots that change hands as a whole.
 fn whole(name: &str, other: NodeId, slots: &SlotSet) -> String {
-    format!(" {name} {other}:{}", slots.to_string().replace(' ', ","))
+    format!(" {name} {other}:{}", ranges(slots))
+}
+
+fn ranges(slots: &SlotSet) -> String {
+    slots.to_string().replace(' ', ",")
 }
 
 /// The nodes that have a line, and those that are only named by one. Lines may name nodes of later lines.
@@ -124,6 +130,9 @@ fn load_slots(conf: &NodesConf, nodes: &NodeTable) -> Result<SlotMap, Corrupt> {
                 slots.open(*slot, *direction, known(*other));
             }
         }
+    }
+    for slot in conf.disclaimed.iter() {
+        slots.set_claimed(slot, slots.owner(slot).is_none_or(|owner| nodes[owner].is_myself()));
     }
     Ok(slots)
 }

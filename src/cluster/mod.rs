@@ -25,6 +25,7 @@ pub mod epochs;
 pub mod failover;
 pub mod gossip;
 pub mod handover;
+pub mod lease;
 pub mod load;
 pub mod nodes;
 pub mod nodes_conf;
@@ -162,6 +163,7 @@ pub struct Cluster {
     stats: BusStats,
     bus: Bus,
     failover: Failover,
+    lease: lease::Lease,
     /// What the owner of the data last told.
     replication: Replication,
     /// The primary's address by which the owner of the data was last told to replicate.
@@ -233,6 +235,7 @@ impl Cluster {
             stats: BusStats::default(),
             bus: Bus::suspecting(suspects),
             failover: Failover::default(),
+            lease: lease::Lease::default(),
             replication: Replication::default(),
             following: None,
             me,
@@ -278,6 +281,7 @@ impl Cluster {
     pub fn tick(&mut self, now: Now) -> Vec<Action> {
         self.notice_stop(now);
         self.converse(now);
+        self.lease_tick(now);
         self.failover_tick(now);
         self.handover_tick(now);
         self.strays_tick(now);
@@ -515,6 +519,7 @@ impl Cluster {
     /// Turns what is pending into actions, in the order they have to be done.
     fn settle(&mut self, now: Now) -> Vec<Action> {
         self.follow_primary();
+        self.notice_lapse(now);
         self.outbid_old_target(now);
         if std::mem::take(&mut self.pending.contested) {
             self.defend_arrivals(now);

@@ -7,6 +7,7 @@
 use super::LinkId;
 use super::now::Now;
 use super::options::EndpointType;
+use super::wire::Terms;
 use crate::contract::topology::{NO_NODE, NodeFlags, NodeId};
 use crate::slot::owner::CorePorts;
 use foldhash::fast::RandomState;
@@ -73,6 +74,8 @@ pub struct Node {
     pub ip: String,
     /// Its announced host name; empty for none.
     pub hostname: String,
+    /// Leases between it and this node.
+    pub lease: NodeLease,
     /// The ports of its data cores, as it last told.
     pub core_ports: CorePorts,
     /// Its configuration epoch. For a replica, the greatest it told of, which is one of its primary; what counts is
@@ -86,6 +89,17 @@ pub struct Node {
     pub failed_at: Option<Now>,
     /// Since when it is a primary that had replicas and has none left; only replicas keep this.
     pub orphaned_since: Option<Now>,
+}
+
+/// Leases between another node and this one. Times are of this node's monotonic clock.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct NodeLease {
+    /// What it told last; none: nothing, or it is not of this project.
+    pub terms: Option<Terms>,
+    /// When this node asked for the last lease that it has granted.
+    pub granted_from: u64,
+    /// Until when this node has promised it to elect no successor.
+    pub promised_until: u64,
 }
 
 /// Another node's word that a node does not answer.
@@ -181,6 +195,7 @@ impl Node {
             port: 0,
             bus_port: 0,
             plain_port: 0,
+            lease: NodeLease::default(),
             core_ports: CorePorts::default(),
             replicaof: None,
             config_epoch: 0,
@@ -227,6 +242,16 @@ impl Node {
         if let Some(link) = &mut self.link {
             link.doubtful_pings = link.pings;
         }
+    }
+
+    /// Returns what it told last of leases and elections.
+    pub fn terms(&self) -> Terms {
+        self.lease.terms.unwrap_or_default()
+    }
+
+    /// Returns whether it was heard, and knows nothing of leases.
+    pub fn is_foreign(&self) -> bool {
+        self.data_received.is_some() && self.lease.terms.is_none()
     }
 
     /// Returns whether it is a primary.

@@ -6,7 +6,8 @@
 //! ```
 //!
 //! While slots change hands as a whole (`handover.rs`), the last line also has `handover <id>:<first>-<last>[,...]` for those
-//! that leave, with whither, and `arrived` with whence. Redis skips what it does not know there.
+//! that leave, with whither, and `arrived` with whence. `disclaimed <first>-<last>[,...]` are slots that their owners have
+//! let go of, and that nobody else was heard to claim yet. Redis skips what it does not know there.
 //!
 //! Slots are `start-end`, or one number, and on this node's own line also `[slot->-id]` for one that migrates there
 //! and `[slot-<-id]` for one that is imported from there. What Redis 7.0 writes is read back to the letter; where
@@ -23,6 +24,9 @@ pub const HANDOVER: &str = "handover";
 /// The same for slots that have come as a whole, and that their source may still claim.
 pub const ARRIVED: &str = "arrived";
 
+/// The name of the variable that tells of slots that their owners claim no more.
+pub const DISCLAIMED: &str = "disclaimed";
+
 /// What a nodes.conf says.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodesConf {
@@ -36,6 +40,8 @@ pub struct NodesConf {
     pub handover: Option<(NodeId, SlotSet)>,
     /// Slots that have come, and whence.
     pub arrived: Vec<(NodeId, SlotSet)>,
+    /// Slots that their owners claim no more.
+    pub disclaimed: SlotSet,
 }
 
 /// What the line of one node says.
@@ -157,6 +163,8 @@ impl NodesConf {
                 self.handover = Some(parse_whole(value)?);
             } else if name.eq_ignore_ascii_case(ARRIVED) {
                 self.arrived.push(parse_whole(value)?);
+            } else if name.eq_ignore_ascii_case(DISCLAIMED) {
+                self.disclaimed = parse_ranges(value)?;
             } else {
                 log::warn!("Skipping unknown cluster config variable '{name}'");
             }
@@ -231,9 +239,14 @@ fn parse_slot_range(text: &str) -> Result<(Slot, Slot), Problem> {
 /// `id:start-end,...`
 fn parse_whole(text: &str) -> Result<(NodeId, SlotSet), Problem> {
     let (id, ranges) = text.split_once(':').ok_or(Problem::Slot)?;
+    Ok((node_id(id)?, parse_ranges(ranges)?))
+}
+
+/// `start-end,...`
+fn parse_ranges(ranges: &str) -> Result<SlotSet, Problem> {
     let ranges: Vec<(Slot, Slot)> = ranges.split(',').map(parse_slot_range).collect::<Result<_, _>>()?;
     let slots = ranges.into_iter().flat_map(|(first, last)| first.number()..=last.number()).filter_map(Slot::new);
-    Ok((node_id(id)?, slots.collect()))
+    Ok(slots.collect())
 }
 
 /// `[slot->-id]` or `[slot-<-id]`

@@ -11,6 +11,13 @@ pub const MAX_IP_LENGTH: usize = 45;
 /// The longest host name. Source: Redis 7.0 `NET_HOST_STR_LEN`, 256 with the ending zero.
 pub const MAX_HOSTNAME_LENGTH: usize = 255;
 
+/// The default of `cluster-node-timeout`, and the lease that goes with it.
+const DEFAULT_TIMEOUT_MS: u64 = 15_000;
+const DEFAULT_LEASE_MS: u64 = 3000;
+
+/// A lease has to outlast some ticks.
+const SHORTEST_LEASE_MS: u64 = 500;
+
 /// What clients are told to connect to. Source: redis.conf, `cluster-preferred-endpoint-type`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EndpointType {
@@ -50,6 +57,8 @@ pub struct Options {
     pub endpoint: EndpointType,
     /// `cluster-node-timeout`, milliseconds.
     pub node_timeout_ms: u64,
+    /// `cluster-lease-time`, milliseconds; 0: by the node timeout.
+    pub lease_time_ms: u64,
     /// `cluster-require-full-coverage`.
     pub require_full_coverage: bool,
     /// `cluster-allow-replica-migration`.
@@ -89,7 +98,8 @@ impl Default for Options {
             announce_bus_port: 0,
             announce_hostname: None,
             endpoint: EndpointType::Ip,
-            node_timeout_ms: 15_000,
+            node_timeout_ms: DEFAULT_TIMEOUT_MS,
+            lease_time_ms: 0,
             require_full_coverage: true,
             allow_replica_migration: true,
             replica_no_failover: false,
@@ -156,6 +166,16 @@ impl Options {
             return Err(OptionsError::CorePorts);
         }
         Ok(())
+    }
+
+    /// Returns how long a lease lasts. Who has chosen a node timeout is not given a shorter time unasked.
+    pub fn lease_ms(&self) -> u64 {
+        let wanted = match (self.lease_time_ms, self.node_timeout_ms) {
+            (0, DEFAULT_TIMEOUT_MS) => DEFAULT_LEASE_MS,
+            (0, timeout) => timeout,
+            (lease, timeout) => lease.min(timeout),
+        };
+        wanted.clamp(SHORTEST_LEASE_MS, u32::MAX.into())
     }
 
     /// The port that this node is known by.

@@ -143,6 +143,18 @@ impl SlotMap {
         *byte = if claimed { *byte & !bit_of(slot) } else { *byte | bit_of(slot) };
     }
 
+    /// Takes note that `owner` claims no slots but these.
+    pub fn disclaim_others(&mut self, owner: NodeIx, claimed: &SlotBits) {
+        let Some(Some(owned)) = self.owned.get(owner.index()) else { return };
+        let bytes = self.disclaimed.iter_mut().zip(owned.bits.iter()).zip(claimed);
+        bytes.for_each(|((disclaimed, owned), claimed)| *disclaimed |= owned & !claimed);
+    }
+
+    /// Returns the slots that their owners claim no more.
+    pub fn disclaimed(&self) -> SlotSet {
+        slots_in(&self.disclaimed).collect()
+    }
+
     /// Returns who owns `slot` and claims it.
     pub fn claimed_owner(&self, slot: Slot) -> Option<NodeIx> {
         self.owner(slot).filter(|_| !has_slot(&self.disclaimed, slot))

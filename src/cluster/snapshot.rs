@@ -23,6 +23,7 @@ impl Cluster {
             migrating,
             importing: open(Direction::Importing),
             down: self.state.down(),
+            foreign_nodes: self.lease.foreign_nodes,
         }
     }
 

@@ -41,6 +41,8 @@ pub struct State {
     last_awake: Option<Now>,
     /// When the process went on after a long stop; until a majority has answered since.
     resumed: Option<Now>,
+    /// Whether this primary's lease has lapsed.
+    pub(super) has_lapsed: bool,
 }
 
 impl Default for State {
@@ -53,6 +55,7 @@ impl Default for State {
             last_in_minority: None,
             last_awake: None,
             resumed: None,
+            has_lapsed: false,
         }
     }
 }
@@ -87,7 +90,7 @@ impl State {
     /// with its successor it would have two votes.
     pub fn is_in_touch(&self, options: &Options, now: Now) -> bool {
         let has_started = self.first_look.is_some_and(|first| now.since(first) >= WRITABLE_DELAY_MS);
-        has_started && self.resumed.is_none() && !self.must_wait_to_rejoin(options, now)
+        has_started && !self.has_lapsed && self.resumed.is_none() && !self.must_wait_to_rejoin(options, now)
     }
 
     /// Looks again. Returns whether the state, or the reason for it, has changed.
@@ -106,7 +109,7 @@ impl State {
         }
         let down = if uncovered {
             Some(DownReason::SlotsUncovered)
-        } else if minority {
+        } else if minority || self.has_lapsed {
             Some(DownReason::Minority)
         } else if am_primary
             && (self.resumed.is_some() || self.down.is_some() && self.must_wait_to_rejoin(options, now))

@@ -1,5 +1,6 @@
 //! What the two planes say to each other. Plain data, no behaviour, owned by no thread.
 
+pub mod ack_policy;
 pub mod log;
 pub mod node_state;
 pub mod replica_info;

@@ -5,6 +5,7 @@
 //! plane or the start of the node needs are not here but in the config table (`node::config`), and the
 //! table's rows say what each directive means.
 
+use super::ack_policy::AckPolicy;
 use crate::base::notify::Class;
 
 /// How a victim is chosen when memory is full. Source: redis.conf, `maxmemory-policy`.
@@ -192,6 +193,12 @@ pub struct Settings {
     pub min_replicas_to_write: usize,
     /// Seconds of silence up to which a replica is good.
     pub min_replicas_max_lag: u64,
+    /// `ack-policy`.
+    pub ack_policy: AckPolicy,
+    /// `read-policy lease`.
+    pub reads_need_lease: bool,
+    /// `ack-in-mixed-cluster try`.
+    pub acks_in_mixed_cluster: bool,
     /// Whether connections move to the cores that own their keys.
     pub core_balancing: bool,
     /// Microseconds a core that waits for hops looks at its queues before it sleeps.
@@ -302,6 +309,9 @@ impl Default for Settings {
             replica_ignore_maxmemory: true,
             min_replicas_to_write: 0,
             min_replicas_max_lag: 10,
+            ack_policy: AckPolicy::default(),
+            reads_need_lease: false,
+            acks_in_mixed_cluster: false,
             core_balancing: true,
             hop_spin_us: 5,
             batch_wait_us: 500,

@@ -180,6 +180,8 @@ pub struct Topology {
     pub importing: Vec<(Slot, u16)>,
     /// Why the cluster is down; `None` when it is not.
     pub down: Option<DownReason>,
+    /// How many nodes know nothing of leases: Redis, Valkey, older releases.
+    pub foreign_nodes: usize,
 }
 
 impl Topology {
@@ -277,6 +279,7 @@ mod tests {
             migrating: vec![(slot(3), 1)],
             importing: vec![(slot(12), 1), (slot(14), 1)],
             down: None,
+            foreign_nodes: 0,
         }
     }
 

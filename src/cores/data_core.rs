@@ -247,7 +247,7 @@ impl DataCore {
                 self.sockets.sent(&mut self.ring, socket);
                 let client = client_of(socket);
                 if let Some(client) = self.plane.clients.get_mut(client) {
-                    client.in_flight = client.in_flight.saturating_sub(bytes.len());
+                    client.backlog.in_flight = client.backlog.in_flight.saturating_sub(bytes.len());
                     if result.is_err() {
                         // What it has sent is still to be read.
                         self.plane.silence(client_of(socket).index);

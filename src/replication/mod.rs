@@ -134,6 +134,10 @@ pub struct Replication {
     logs_for_slots: bool,
     snapshots: u64,
     waiters: Vec<Waiter>,
+    /// Where in the stream replicas were last asked how far they are.
+    asked: std::ops::Range<u64>,
+    /// Whether this replica tells its primary that it would take what it has into a failover.
+    pub is_heir: bool,
     upstream: Option<Upstream>,
     /// Whom a node that still loads its data is going to copy.
     first_upstream: Option<Upstream>,
@@ -224,6 +228,8 @@ impl Replication {
             logs_for_slots: false,
             snapshots: 0,
             waiters: Vec::new(),
+            asked: 0..0,
+            is_heir: false,
             upstream: None,
             first_upstream: None,
             failover: None,

@@ -49,6 +49,8 @@ pub struct Replica {
     acked: u64,
     /// The offset up to which it has the stream on its disk, if it has a log.
     on_disk: u64,
+    /// What it said last of both.
+    last_ack: Option<Ack>,
     /// When it was last heard.
     heard_at: u64,
     /// Bytes that its socket has not taken yet.
@@ -133,6 +135,7 @@ impl Replication {
             place: 0,
             acked: 0,
             on_disk: 0,
+            last_ack: None,
             heard_at: self.now,
             in_flight: 0,
             took_at: self.now,
@@ -287,9 +290,10 @@ impl Replication {
                         malformed = true;
                         break;
                     }
-                    if let Some((offset, on_disk)) = acknowledged(&args) {
-                        replica.acked = replica.acked.max(offset);
-                        replica.on_disk = replica.on_disk.max(on_disk);
+                    if let Some(ack) = acknowledged(&args) {
+                        replica.acked = replica.acked.max(ack.offset);
+                        replica.on_disk = replica.on_disk.max(ack.on_disk.unwrap_or(0));
+                        replica.last_ack = Some(ack);
                         replica.heard_at = self.now;
                         if replica.state == State::Settling {
                             replica.state = State::Online;
@@ -473,8 +477,17 @@ impl ReplicaCommandError {
     }
 }
 
-/// The offsets of `REPLCONF ACK offset [FACK offset]`: what the replica has, and what of it is on its disk.
-fn acknowledged(args: &[&[u8]]) -> Option<(u64, u64)> {
+/// `REPLCONF ACK offset [FACK offset] [HEIR 1]`
+#[derive(Clone, Copy)]
+struct Ack {
+    /// What the replica has, and what of it is on its disk.
+    offset: u64,
+    on_disk: Option<u64>,
+    /// Whether an election would go by that: `cluster/failover/heir.rs`.
+    is_heir: bool,
+}
+
+fn acknowledged(args: &[&[u8]]) -> Option<Ack> {
     let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<u64>().ok();
     let [name, word, offset, rest @ ..] = args else { return None };
     if !name.eq_ignore_ascii_case(b"REPLCONF") || !word.eq_ignore_ascii_case(b"ACK") {
@@ -484,5 +497,5 @@ fn acknowledged(args: &[&[u8]]) -> Option<(u64, u64)> {
         [word, offset, ..] if word.eq_ignore_ascii_case(b"FACK") => number(offset),
         _ => None,
     };
-    Some((number(offset)?, on_disk.unwrap_or(0)))
+    Some(Ack { offset: number(offset)?, on_disk, is_heir: matches!(rest, [.., b"HEIR", b"1"]) })
 }

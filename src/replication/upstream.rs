@@ -142,6 +142,8 @@ pub struct Upstream {
     /// Up to where this node has the stream on its disk, if it has a log, and up to where it is being synced.
     on_disk: Option<u64>,
     syncing: Option<u64>,
+    /// Whether the primary has asked again meanwhile.
+    syncs_again: bool,
     /// Whether this node is to be a primary once everything under way is done.
     leaving: bool,
 }
@@ -277,6 +279,7 @@ impl Upstream {
             paused: false,
             on_disk: None,
             syncing: None,
+            syncs_again: false,
             leaving: false,
         }
     }
@@ -480,6 +483,7 @@ impl Replication {
         self.tell_offsets();
         let (end, logs) = (self.stream.end(), self.disk.logs);
         let Some(upstream) = self.upstream.as_mut().filter(|upstream| upstream.is_up() && logs) else { return };
+        upstream.syncs_again = upstream.syncing.is_some();
         if upstream.syncing.is_none() && upstream.on_disk != Some(end) {
             upstream.syncing = Some(end);
             self.actions.push(Action::SyncLog(end));
@@ -489,17 +493,19 @@ impl Replication {
     fn tell_offsets(&mut self) {
         let Some(upstream) = self.upstream.as_ref().filter(|upstream| upstream.is_up()) else { return };
         let (offset, on_disk) = (self.stream.end().to_string(), upstream.on_disk.map(|offset| offset.to_string()));
-        match on_disk {
-            Some(on_disk) => self.say(&[b"REPLCONF", b"ACK", offset.as_bytes(), b"FACK", on_disk.as_bytes()]),
-            None => self.say(&[b"REPLCONF", b"ACK", offset.as_bytes()]),
+        let mut words: Vec<&[u8]> = vec![b"REPLCONF", b"ACK", offset.as_bytes()];
+        words.extend(on_disk.iter().flat_map(|on_disk| [b"FACK", on_disk.as_bytes()]));
+        if self.is_heir {
+            words.extend([&b"HEIR"[..], b"1"]);
         }
+        self.say(&words);
     }
 
     /// The append-only log has the stream up to this offset on the disk.
     pub fn stream_on_disk(&mut self, offset: u64) {
         let Some(upstream) = self.upstream.as_mut().filter(|upstream| upstream.syncing == Some(offset)) else { return };
         (upstream.on_disk, upstream.syncing) = (Some(offset), None);
-        self.tell_offsets();
+        if upstream.syncs_again { self.acknowledge() } else { self.tell_offsets() }
     }
 
     /// Returns whether the data is at a point in the stream that a snapshot can be taken at. A replica's is when

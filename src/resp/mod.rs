@@ -2,6 +2,7 @@
 
 pub mod double;
 pub mod error;
+pub mod frame;
 pub mod inline;
 pub mod parse;
 pub mod quote;

@@ -21,6 +21,8 @@ pub struct Ledger {
     slots: Vec<u16>,
     /// What failovers may have lost.
     excused: BTreeSet<u32>,
+    /// The most replicas that the first shard had lost in one of its failovers.
+    pub most_lost: usize,
 }
 
 impl World {
@@ -38,6 +40,15 @@ impl World {
             let Some(next_host) = self.host_of(next.0) else { return };
             (host, asking) = (next_host, next.1);
         }
+    }
+
+    /// Writes a key that this ledger does not answer for. Returns it.
+    pub fn write_unacknowledged(&mut self, host: HostIx, slot: u16) -> u32 {
+        let key = self.ledger.slots.len() as u32;
+        self.ledger.excused.insert(key);
+        self.acknowledge(host, slot);
+        self.hosts[host].data.offset += 1;
+        key
     }
 
     fn acknowledge(&mut self, host: HostIx, slot: u16) {
@@ -78,6 +89,9 @@ impl World {
     /// A replica is about to lead: what its primary has and it has not is lost by the failover.
     pub fn succeed(&mut self, host: HostIx) {
         let Some(following) = self.hosts[host].data.following else { return };
+        if host.is_multiple_of(self.checker.primaries) {
+            self.ledger.most_lost = self.ledger.most_lost.max(self.lost_replicas());
+        }
         let primary = following.primary;
         let copy = self.hosts[host].data.keys.clone();
         for (slot, keys) in &self.hosts[primary].data.keys {

@@ -29,6 +29,8 @@ pub struct Data {
     pub link_up: bool,
     pub paused: bool,
     pub keys: Keys,
+    /// What this primary's heirs have acknowledged.
+    pub acks: BTreeMap<HostIx, u64>,
     /// Who has taken this primary's place, if it does not know yet: what it is given now is lost.
     pub succeeded_by: Option<HostIx>,
 }
@@ -43,6 +45,7 @@ impl Data {
     /// Ceases to follow.
     pub fn lead(&mut self) {
         self.following = None;
+        self.acks.clear();
         self.offset += 1;
         self.link_up = false;
     }

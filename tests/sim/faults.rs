@@ -26,6 +26,8 @@ pub struct Faults {
 enum Cure {
     Start(HostIx),
     Resume(HostIx),
+    /// A machine that is suspended since this time wakes up.
+    Wake(HostIx, u64),
     /// The way from one host to the other is free again.
     Unblock(Vec<(HostIx, HostIx)>),
     /// Packets take as long as ever.
@@ -222,6 +224,28 @@ impl Faults {
         }
     }
 
+    /// Lets something befall a host that a lease has to bear.
+    pub fn unsettle(&mut self, world: &mut World, host: HostIx) {
+        let until = world.time + 50 + world.chance.below(12_000);
+        match world.chance.below(12) {
+            0 => self.end(world, host, Condition::Dead, until),
+            1 => self.end(world, host, Condition::Gone, until),
+            2 => self.stop(world, host, until),
+            3 if world.hosts[host].is_running() => {
+                world.stop(host);
+                self.until(world, until, Cure::Wake(host, world.time));
+            }
+            4 => self.isolate(world, host, until),
+            5 => self.block_one_way(world, host, until),
+            6 if world.hosts[host].is_running() => {
+                world.hosts[host].clock_error = world.chance.within(0..=60_000) as i64 - 30_000;
+                world.run_for(100);
+            }
+            _ => return self.hinder(world),
+        }
+        self.count += 1;
+    }
+
     /// Applies a fault that a node has to bear without any consequence, or with one that an administrator wants.
     fn harmless(&mut self, world: &mut World, host: HostIx) {
         let step = world.chance.within(0..=7_200_000) as i64 - 3_600_000;
@@ -267,6 +291,10 @@ impl Faults {
                 Cure::Start(host) => world.hosts[host].driver.dies = false,
                 Cure::Resume(host) if world.hosts[host].condition == Condition::Stopped => world.resume(host),
                 Cure::Resume(_) => {}
+                Cure::Wake(host, since) => {
+                    world.hosts[host].was_suspended(world.time - since);
+                    world.resume(host);
+                }
                 Cure::Unblock(ways) => {
                     ways.into_iter().for_each(|(from, to)| world.net.unblock(from, to));
                     world.release();

@@ -95,6 +95,11 @@ impl Host {
         mono_ms.saturating_sub(self.mono_base)
     }
 
+    /// Takes the time for which the machine was suspended off its monotonic clock.
+    pub fn was_suspended(&mut self, ms: u64) {
+        self.mono_base -= ms;
+    }
+
     /// Starts the process from its file.
     pub fn start(&mut self, random: Xoshiro256PlusPlus, time: u64) {
         let now = self.now(time);

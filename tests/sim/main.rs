@@ -16,6 +16,7 @@ mod meter;
 mod moves;
 mod net;
 mod operator;
+mod strict;
 mod trace;
 mod whole;
 mod world;
@@ -279,6 +280,64 @@ fn a_slot_that_moves_loses_no_key() {
 fn a_slot_that_moves_as_a_whole_loses_no_key_and_takes_writes_again() {
     let times = number("SIM_HOURS").map_or(6, |_| 400);
     trials(times * TRIAL_MS, |seed| moving_slots(seed, true));
+}
+
+/// Clients under strict policies, while things befall their primary above all. A trial ends early when a failover has more losses
+/// than its policy bears.
+fn strict_clients(seed: u64) -> Outcome {
+    let mut chance = chance::Chance::new(seed);
+    let node_timeout_ms = chance.pick(&[2000, 15_000]);
+    let options = Options { node_timeout_ms, allow_replica_migration: false, ..Options::default() };
+    let (replicas, wanted) = chance.pick(&[(1, 1), (2, 1), (2, 1), (2, 2), (3, 2)]);
+    let mut world =
+        World::new(&Shape { primaries: 3, replicas, spares: 0, options, delays: QUICK, slow_once_in: 0 }, seed);
+    let (mut faults, mut history) = (Faults::default(), strict::History::default());
+    world.run_for(10_000);
+    let mut healed = None;
+    while healed.is_none_or(|(writes, reads)| history.writes.len() == writes || history.reads == reads) {
+        if world.time < TRIAL_MS && world.chance.once_in(100) {
+            let host = world.owners(0).first().copied().unwrap_or(0);
+            faults.unsettle(&mut world, host);
+        } else if world.time >= TRIAL_MS && healed.is_none() {
+            faults.cure_all(&mut world);
+            healed = Some((history.writes.len(), history.reads));
+        } else if world.time > 2 * TRIAL_MS {
+            return failed(&world, "nothing is confirmed any more");
+        }
+        faults.run_for(&mut world, chance.below(100));
+        history.access(&mut world, wanted);
+        if wanted < replicas && world.ledger.most_lost >= wanted {
+            break;
+        }
+        if let Some(problem) = history.confirm(&mut world).err().or(world.checker.violation.clone()) {
+            return failed(&world, &problem);
+        }
+    }
+    Ok(Sum { time: world.time, faults: faults.count, failovers: world.checker.failovers, packets: world.net.packets })
+}
+
+#[test]
+fn strict_clients_lose_no_write_and_read_nothing_stale() {
+    let times = number("SIM_HOURS").map_or(4, |_| 1000);
+    trials(times * TRIAL_MS, strict_clients);
+}
+
+#[test]
+fn a_silent_primary_is_replaced_within_five_seconds_and_a_slow_one_is_not() {
+    for seed in 1..=number("SIM_HOURS").map_or(3, |_| 200) {
+        let shape =
+            Shape { primaries: 3, replicas: 1, spares: 0, options: Options::default(), delays: QUICK, slow_once_in: 0 };
+        let mut world = World::new(&shape, seed);
+        world.run_for(10_000 + 37 * seed);
+        world.stop(0);
+        world.run_for(2500);
+        world.resume(0);
+        world.run_for(5000 + 53 * seed);
+        assert!(world.checker.elections == 0 && world.hosts[0].takes_writes(), "seed {seed}");
+        world.unplug(0);
+        world.run_for(5000);
+        assert!(world.hosts[3].takes_writes(), "seed {seed}");
+    }
 }
 
 #[test]

@@ -242,7 +242,7 @@ impl World {
     }
 
     /// Tells a node something, and does what it wants done.
-    fn feed(&mut self, host: HostIx, tell: impl FnOnce(&mut Cluster, Now) -> Vec<Action>) {
+    pub fn feed(&mut self, host: HostIx, tell: impl FnOnce(&mut Cluster, Now) -> Vec<Action>) {
         let now = self.hosts[host].now(self.time);
         let cluster = self.hosts[host].cluster.as_mut().expect("a running host has a node");
         let actions = match &mut self.meter {
@@ -289,6 +289,11 @@ impl World {
         let primary = leads.then(|| (seen.data.offset, seen.data.keys.clone()));
         let copy_ms = self.chance.within(50..=3000);
         self.hosts[host].data.hear(primary, self.time, copy_ms);
+        let Host { data, cluster, .. } = &self.hosts[host];
+        if data.link_up && cluster.as_ref().is_some_and(Cluster::acknowledges_as_heir) {
+            let offset = data.offset;
+            self.hosts[following.primary].data.acks.insert(host, offset);
+        }
     }
 
     fn accept(&mut self, host: HostIx, conn: ConnIx) {

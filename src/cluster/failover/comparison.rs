@@ -89,7 +89,9 @@ impl Cluster {
     /// Asks the replica with the most data to take over, if it has more than this node. Returns whether one does.
     fn ask_to_take_over(&mut self, offset: u64) -> bool {
         let ahead = self.heirs().filter(|(_, node)| has_told(node) && node.replication_offset > offset);
-        let Some((heir, node)) = ahead.max_by_key(|(_, node)| node.replication_offset) else { return false };
+        let Some((heir, node)) = ahead.max_by_key(|(_, node)| (node.terms().is_heir, node.replication_offset)) else {
+            return false;
+        };
         log::warn!(
             "Replica {} has more data than I have (offset {}, mine is {offset}): asking it to take my place.",
             node.label(),

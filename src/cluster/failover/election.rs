@@ -33,7 +33,7 @@ pub(super) struct Election {
     /// Whom to succeed.
     primary: NodeId,
     /// When the wait began.
-    began: Now,
+    pub(super) began: Now,
     /// What chance added to the wait.
     dice: u64,
     /// How many tries went before.
@@ -45,7 +45,7 @@ pub(super) struct Election {
 
 #[derive(Debug)]
 enum Stage {
-    /// Not before this moment of the monotonic clock.
+    /// Not before this moment of the monotonic clock; `u64::MAX`: it waits for other replicas.
     Waiting { until: u64 },
     /// Asked in this epoch, at this time, and these have voted.
     Asking { epoch: u64, at: Now, voters: Vec<NodeId> },
@@ -85,6 +85,8 @@ pub(super) enum FailoverBlocker {
     NoData,
     #[error("Waiting the delay before I can start a new failover.")]
     Delay,
+    #[error("Another replica may have acknowledged more writes: waiting until it has told, taken over, or failed.")]
+    Fellow,
     #[error("Failover attempt expired.")]
     Expired,
     #[error("Waiting for votes, but majority still not reached.")]
@@ -141,6 +143,7 @@ impl Cluster {
         let waits = election.starts_at().is_some() && !manual;
         let time = if waits { self.election_time(primary, began, dice, earlier, now) } else { now.mono_ms };
         let rank = if manual { 0 } else { self.rank_among_replicas(primary) };
+        let must_yield = waits && self.lease.is_strict && !self.is_foremost();
         let (valid_for, quorum) = (self.vote_timeout_ms(), self.quorum());
         let election = self.failover.election.as_mut().expect("it was just scheduled");
         match &mut election.stage {
@@ -152,6 +155,10 @@ impl Cluster {
                 }
                 if now.mono_ms < *until {
                     return Err(FailoverBlocker::Delay);
+                }
+                if must_yield {
+                    *until = u64::MAX;
+                    return Err(FailoverBlocker::Fellow);
                 }
                 self.ask_for_votes(primary, now);
                 Ok(())
@@ -167,7 +174,7 @@ impl Cluster {
     }
 
     /// A replica whose data is too old, or not there, must not take over: what its primary acknowledged would be lost.
-    fn check_data(&self) -> Result<(), FailoverBlocker> {
+    pub(super) fn check_data(&self) -> Result<(), FailoverBlocker> {
         if self.replication.data_missing {
             return Err(FailoverBlocker::NoData);
         }

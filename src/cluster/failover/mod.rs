@@ -10,7 +10,7 @@
 //! ```
 //!
 //! To read in this order: `election` (a replica's side), `delay` (when it starts), `vote` (a primary's side), `manual`,
-//! `open_slots` (what becomes of slots on their way), `comparison` (a primary that starts with old data), `migration`.
+//! `heir` (which replica may), `open_slots` (what becomes of slots on their way), `comparison` (a primary that starts with old data), `migration`.
 //!
 //! Invariants:
 //! - At most one vote an epoch, and it is on the disk before the ACK leaves: [`Action::SaveConfig`](super::Action)
@@ -22,6 +22,7 @@
 mod comparison;
 mod delay;
 mod election;
+mod heir;
 pub(super) mod manual;
 mod migration;
 mod open_slots;
@@ -69,6 +70,7 @@ impl Cluster {
             // Its primary can have become a replica without a slot changing hands in this node's view.
             self.follow_grand_primary();
             self.stand_for_election(now);
+            self.ask_fellows(now);
             self.migrate_to_orphan(now);
         }
     }
@@ -84,7 +86,7 @@ impl Cluster {
     /// When, by the monotonic clock, [`wake`](Cluster::wake) has something to do that should not wait for the next
     /// tick.
     pub fn wake_at(&self) -> Option<u64> {
-        self.failover.election.as_ref().and_then(Election::starts_at)
+        self.failover.election.as_ref().and_then(Election::starts_at).filter(|at| *at != u64::MAX)
     }
 
     /// To be called at [`wake_at`](Cluster::wake_at). At any other time it does no harm.
@@ -105,6 +107,8 @@ impl Cluster {
     /// heard so far tells how things are now: votes for it are void, and answers that came meanwhile are dropped with
     /// the links that they are on.
     pub(super) fn notice_stop(&mut self, now: Now) {
+        self.notice_clocks(now);
+        self.notice_lapse(now);
         if !self.state.awake(&self.options, self.manual_failover_is_overdue(now), now) {
             return;
         }

@@ -19,6 +19,7 @@ pub(super) struct Ballot {
     primary: NodeId,
     /// For whom.
     candidate: NodeId,
+    epoch: u64,
     at: Now,
 }
 
@@ -43,6 +44,10 @@ pub(super) enum Denial {
     VotedForAnother(u64),
     #[error("slot {slot} epoch ({owner}) > reqEpoch ({request})")]
     SlotEpoch { slot: u16, owner: u64, request: u64 },
+    #[error("the lease of its master may last for {0} milliseconds more")]
+    Leased(u64),
+    #[error("another replica may have acknowledged more")]
+    NotForemost,
     #[error("I am not connected to it")]
     NoLink,
 }
@@ -62,7 +67,7 @@ impl Cluster {
         self.epochs.last_vote = self.epochs.current;
         let keep = self.vote_timeout_ms();
         self.failover.ballots.retain(|ballot| ballot.primary != primary && now.since(ballot.at) < keep);
-        self.failover.ballots.push(Ballot { primary, candidate, at: now });
+        self.failover.ballots.push(Ballot { primary, candidate, epoch: self.epochs.current, at: now });
         self.config_changed();
         self.send_to(sender, Body::AuthAck);
         log::warn!("Failover auth granted to {} for epoch {}", self.nodes[sender].label(), self.epochs.current);
@@ -93,10 +98,26 @@ impl Cluster {
         }
         self.check_ballots(&self.nodes[primary], candidate, now)?;
         self.check_slot_epochs(header)?;
+        if !header.message_flags.force_ack {
+            if let left @ 1.. = self.promised_for(primary, sender, now) {
+                return Err(Denial::Leased(left));
+            }
+            if !self.may_be_foremost(sender, primary) {
+                return Err(Denial::NotForemost);
+            }
+        }
         if candidate.link.is_none() {
             return Err(Denial::NoLink);
         }
         Ok(primary)
+    }
+
+    /// Returns whether a vote of this node for a successor of `primary` may still make one.
+    pub(in crate::cluster) fn has_voted_against(&self, primary: NodeIx, now: Now) -> bool {
+        let node = &self.nodes[primary];
+        let counts =
+            |ballot: &Ballot| ballot.epoch > node.config_epoch && now.since(ballot.at) < self.vote_timeout_ms();
+        self.failover.ballots.iter().any(|ballot| ballot.primary == node.id && counts(ballot))
     }
 
     fn check_ballots(&self, primary: &Node, candidate: &Node, now: Now) -> Result<(), Denial> {

@@ -174,6 +174,7 @@ impl Cluster {
         }
         if !lost.is_empty() && !have_moved {
             self.forget_arrivals();
+            self.lease.depose();
         }
         self.look_after_handover();
         let stays = have_moved && self.imports_slots();

@@ -18,6 +18,7 @@ impl Cluster {
         for node in nodes {
             self.look_after(node, now);
         }
+        self.watch_primary(now);
         self.ask_sources(now);
         self.ask_everybody_if_cut_off(now);
         self.tell_overdue(now);

@@ -30,13 +30,13 @@ impl Cluster {
         self.slots.owners().filter(|owner| self.nodes[*owner].is_primary()).count() / 2 + 1
     }
 
-    /// A node that has not answered for longer than the node timeout is suspected.
+    /// A node that has not answered for longer than the node timeout, or its lease, is suspected.
     pub(super) fn suspect_if_silent(&mut self, node: NodeIx, now: Now) {
         let entry = &self.nodes[node];
         let Some(waiting) = entry.ping_sent.or(entry.dialing.since) else { return };
         let unanswered = now.since(waiting);
         let silence = entry.data_received.map_or(unanswered, |at| now.since(at).min(unanswered));
-        if silence > self.options.node_timeout_ms {
+        if silence > self.options.node_timeout_ms || self.has_outlasted_lease(node, silence, now) {
             self.suspect(node, now);
         }
     }

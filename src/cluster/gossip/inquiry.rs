@@ -53,6 +53,18 @@ impl Cluster {
         }
     }
 
+    /// Asks this replica's primary, and has the voters ask it, if it is late to renew its lease.
+    pub(super) fn watch_primary(&mut self, now: Now) {
+        let Some(primary) = self.myself().replicaof else { return };
+        let (node, terms) = (&self.nodes[primary], self.nodes[primary].terms());
+        if terms.lapses && node.data_received.is_some_and(|at| now.since(at) > u64::from(terms.lease_ms) / 4) {
+            if self.is_idle(primary) {
+                self.ping(primary, now);
+            }
+            self.inquire(primary);
+        }
+    }
+
     fn inquire(&mut self, node: NodeIx) {
         if !self.bus.overdue.contains(&node) && !self.bus.inquired.contains(&node) {
             self.bus.inquired.push(node);

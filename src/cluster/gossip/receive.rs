@@ -126,9 +126,14 @@ impl Cluster {
             // Nothing was promised in it: a vote or a candidacy is saved by itself.
             self.later.write = true;
         }
+        if is_newer && header.replicaof.is_none() {
+            // What it has let go of must never go by its new epoch.
+            self.slots.disclaim_others(sender, &header.slots);
+        }
         if is_newer || has_new_port {
             self.config_changed();
         }
+        self.note_terms(sender, header);
         if self.myself().replicaof == Some(sender) {
             self.heard_of_primary(header, heard.now);
         }
@@ -143,6 +148,7 @@ impl Cluster {
         hostname: Option<String>,
     ) -> Option<()> {
         let (link, header, now) = (heard.link, heard.header, heard.now);
+        let stamp = header.extras.map_or(0, |extras| extras.lease_stamp);
         if kind != GossipKind::Pong {
             let met = kind == GossipKind::Meet;
             self.learn_own_address(link, met);
@@ -150,7 +156,10 @@ impl Cluster {
                 self.met(header, heard.ip, now);
             }
             // A stranger is answered too: it may know this node from others, who have yet to tell of it.
-            self.answer(link, sender);
+            match sender.filter(|_| stamp != 0) {
+                Some(primary) => self.grant_lease(primary, link, header, now),
+                None => self.answer(link, sender),
+            }
         }
         let mut is_fresh = false;
         if let Some(Peer::Outbound(node)) = self.bus.links.peer(link) {
@@ -161,6 +170,7 @@ impl Cluster {
             }
             if kind == GossipKind::Pong {
                 is_fresh = self.answered(node, now);
+                self.lease_granted(node, stamp, now);
             }
         }
         let Some(sender) = sender else { return (kind == GossipKind::Meet).then_some(()) };

@@ -39,7 +39,7 @@ impl Cluster {
             replicaof: myself.replicaof.map(|primary| self.nodes[primary].id),
             down: self.state.down().is_some(),
             message_flags: MessageFlags { extensions: true, ..self.failover_flags() },
-            extras: Some(Extras { core_ports: myself.core_ports }),
+            extras: Some(Extras { core_ports: myself.core_ports, terms: self.terms(), lease_stamp: 0 }),
         }
     }
 
@@ -101,11 +101,21 @@ impl Cluster {
         self.send_over(&links, GossipKind::Pong, entries);
     }
 
+    /// Asks for a lease over these links, or answers such a question.
+    pub(in crate::cluster) fn send_lease(&mut self, links: &[LinkId], kind: GossipKind, stamp: u64) {
+        let mut packet = self.gossip(kind, Vec::new());
+        packet.header.extras.iter_mut().for_each(|extras| extras.lease_stamp = stamp);
+        self.send_shared(links, kind, packet);
+    }
+
     fn send_over(&mut self, links: &[LinkId], kind: GossipKind, entries: Vec<GossipEntry>) {
-        if links.is_empty() {
-            return;
+        if !links.is_empty() {
+            self.send_shared(links, kind, self.gossip(kind, entries));
         }
-        let packet = Arc::new(self.gossip(kind, entries));
+    }
+
+    fn send_shared(&mut self, links: &[LinkId], kind: GossipKind, packet: Packet) {
+        let packet = Arc::new(packet);
         for link in links {
             self.count_ping(*link, kind);
             self.send(*link, packet.clone());

@@ -3,7 +3,7 @@
 //! ```text
 //! 0 "RCmb" | totlen 4 | version 2, port 2 | type 2, count 2 | current epoch 8, config epoch 8, offset 8
 //! 40 sender | 80 slots 2048 | 2128 replica of 40 | 2168 ip 46 | 2214 extensions 2 | 10 reserved
-//! 2226 extras: "cs", core port 2, with TLS 2, cores 1, 13 reserved (all zero from Redis and Valkey)
+//! 2226 extras: "cs", core port 2, with TLS 2, cores 1, terms 1, lease 4, stamp 8 (all zero from Redis and Valkey)
 //! 2246 plain port 2, bus port 2, flags 2, state 1, message flags 3 | 2256 body
 //! ```
 //!
@@ -12,7 +12,7 @@
 //!
 //! Invariant: nothing is read or kept that was not checked: lengths, counts, names, addresses.
 
-use super::{Body, Extras, GossipEntry, GossipKind, Header, Ip, MessageFlags, OpenSlot, Packet, SlotBits};
+use super::{Body, Extras, GossipEntry, GossipKind, Header, Ip, MessageFlags, OpenSlot, Packet, SlotBits, Terms};
 use crate::base::limits;
 use crate::cluster::options::{MAX_HOSTNAME_LENGTH, is_hostname, is_ip_text};
 use crate::cluster::stats::MessageKind;
@@ -226,8 +226,10 @@ impl<'p> Reader<'p> {
     fn extras(&mut self) -> Result<Option<Extras>, Malformed> {
         let mark: [u8; 2] = self.array()?;
         let (bases, [cores]) = ([self.u16()?, self.u16()?], self.array()?);
-        self.take(13)?;
-        Ok((&mark == EXTRAS).then_some(Extras { core_ports: CorePorts { bases, cores } }))
+        let ([bits], lease_ms, lease_stamp) = (self.array()?, self.u32()?, self.u64()?);
+        let [is_strict, lapses, is_heir, is_fenced, is_foremost] = std::array::from_fn(|bit| bits >> bit & 1 != 0);
+        let terms = Terms { lease_ms, is_strict, lapses, is_heir, is_fenced, is_foremost };
+        Ok((&mark == EXTRAS).then_some(Extras { core_ports: CorePorts { bases, cores }, terms, lease_stamp }))
     }
 
     /// An address, or a host name in place of one, as some announce it.
@@ -367,10 +369,13 @@ pub fn encode(packet: &Packet, out: &mut Vec<u8>) {
 
 fn put_extras(out: &mut Vec<u8>, extras: Option<Extras>) {
     out.extend_from_slice(if extras.is_some() { EXTRAS } else { &[0; 2] });
-    let Extras { core_ports } = extras.unwrap_or_default();
+    let Extras { core_ports, terms, lease_stamp } = extras.unwrap_or_default();
     put_u16s(out, core_ports.bases);
     out.push(core_ports.cores);
-    out.extend_from_slice(&[0; 13]);
+    let bits = [terms.is_strict, terms.lapses, terms.is_heir, terms.is_fenced, terms.is_foremost];
+    out.push(bits.into_iter().zip(0..).map(|(is_set, bit)| u8::from(is_set) << bit).sum());
+    out.extend_from_slice(&terms.lease_ms.to_be_bytes());
+    out.extend_from_slice(&lease_stamp.to_be_bytes());
 }
 
 fn message_flags(header: &Header, extensions: u16) -> u8 {

@@ -62,6 +62,27 @@ pub struct Header {
 pub struct Extras {
     /// The ports of its data cores.
     pub core_ports: CorePorts,
+    /// Its part in leases and elections.
+    pub terms: Terms,
+    /// In a ping: the sender wants a lease from this time of its clock. In the pong: that is granted. Else 0.
+    pub lease_stamp: u64,
+}
+
+/// What a node says of its part in leases (`lease.rs`) and elections (`failover/heir.rs`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Terms {
+    /// How long its leases last.
+    pub lease_ms: u32,
+    /// Its shard has confirmed replies under a policy.
+    pub is_strict: bool,
+    /// It stops serving when its lease lapses, so it may be suspected then.
+    pub lapses: bool,
+    /// It has its primary's data, and may stand for election.
+    pub is_heir: bool,
+    /// It takes its primary for failed, and acknowledges nothing more as an heir.
+    pub is_fenced: bool,
+    /// It has compared its data with its fellows', and none has more.
+    pub is_foremost: bool,
 }
 
 /// `mflags[0]` of a packet.

@@ -48,6 +48,19 @@ impl Outgoing {
     pub fn push(&mut self, message: (ThreadId, Message)) {
         self.messages.push(message);
     }
+
+    /// Adds bytes for a connection of replication. A few leave by the same system call as those before them.
+    pub fn send_stream(&mut self, link: replication::LinkId, bytes: Vec<u8>) {
+        const FEW: usize = 4096;
+        let mut sends = self.streams.iter_mut().rev().map_while(|command| match command {
+            StreamCommand::Send(to, earlier) if bytes.len() <= FEW => Some((*to, earlier)),
+            _ => None,
+        });
+        match sends.find(|(to, _)| *to == link) {
+            Some((_, earlier)) => earlier.extend(bytes),
+            None => self.streams.push(StreamCommand::Send(link, bytes)),
+        }
+    }
 }
 
 /// A signal that has a meaning.
@@ -75,8 +88,8 @@ pub trait ControlPlane {
     fn alarm(&mut self, outgoing: &mut Outgoing);
     /// The thread was woken: perhaps by one of the controller's own helpers.
     fn woken(&mut self, outgoing: &mut Outgoing);
-    /// Writes the log before what follows from it leaves: whoever sees it may look into the log for the reason.
-    fn before_sending(&mut self, outgoing: &Outgoing);
+    /// Does what follows from any event. Writes the log before anything leaves: whoever sees that may look there for the reason.
+    fn before_sending(&mut self, outgoing: &mut Outgoing);
     /// A link of the bus is open between the node at `ip` and our address `local`.
     fn opened(&mut self, link: LinkId, ip: &str, local: &str, outgoing: &mut Outgoing);
     /// A link has ended, or could not be made.
@@ -316,7 +329,7 @@ impl Bus {
     }
 
     fn send(&mut self) {
-        self.controller.before_sending(&self.outgoing);
+        self.controller.before_sending(&mut self.outgoing);
         for (link, waker) in self.outgoing.new_cores.drain(..) {
             self.port.attach(link);
             self.wakers.push(waker);

@@ -84,15 +84,15 @@ impl DataCore {
     pub(super) fn plan_send(&mut self, socket: Socket, mut part: Range<usize>) {
         let bytes = &mut self.send_buffer.bytes;
         if let Some(client) = self.plane.clients.get_mut(client_of(socket)) {
-            if client.in_flight > 0
-                || client.gets_more_soon() && client.unsent.len() + part.len() < limits::HELD_REPLIES
+            if client.backlog.in_flight > 0
+                || client.gets_more_soon() && client.backlog.unsent.len() + part.len() < limits::HELD_REPLIES
             {
-                client.unsent.extend_from_slice(&bytes[part]);
+                client.backlog.unsent.extend_from_slice(&bytes[part]);
                 return self.plane.weigh(client_of(socket).index);
             }
-            if !client.unsent.is_empty() {
+            if !client.backlog.unsent.is_empty() {
                 let start = bytes.len();
-                bytes.extend(std::mem::take(&mut client.unsent));
+                bytes.extend(std::mem::take(&mut client.backlog.unsent));
                 bytes.extend_from_within(part);
                 part = start..bytes.len();
             }
@@ -109,7 +109,7 @@ impl DataCore {
         match result {
             Ok(taken) => {
                 if let Some(client) = self.plane.clients.get_mut(client) {
-                    client.unsent.extend_from_slice(&self.send_buffer.bytes[send.start + taken..send.end]);
+                    client.backlog.unsent.extend_from_slice(&self.send_buffer.bytes[send.start + taken..send.end]);
                     self.plane.weigh(client_of(send.socket).index);
                     self.send_rest(send.socket);
                 }
@@ -126,15 +126,15 @@ impl DataCore {
     /// Sends what a slow socket is owed, all in one piece.
     pub(super) fn send_rest(&mut self, socket: Socket) {
         let Some(client) = self.plane.clients.get_mut(client_of(socket)) else { return };
-        if client.unsent.is_empty() || client.in_flight > 0 {
+        if client.backlog.unsent.is_empty() || client.backlog.in_flight > 0 {
             return;
         }
-        let mut bytes = std::mem::take(&mut client.unsent);
+        let mut bytes = std::mem::take(&mut client.backlog.unsent);
         const MOST: usize = 1 << 30;
         if bytes.len() > MOST {
-            client.unsent = bytes.split_off(MOST);
+            client.backlog.unsent = bytes.split_off(MOST);
         }
-        client.in_flight = bytes.len();
+        client.backlog.in_flight = bytes.len();
         self.sockets.send_owned(&mut self.ring, socket, bytes);
         if self.plane.over_output_limit(client_of(socket).index, 0) {
             self.plane.close(client_of(socket).index);

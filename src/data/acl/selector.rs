@@ -26,6 +26,9 @@ pub enum RuleError {
          Try 'resetchannels' to start with an empty list of channels"
     )]
     ChannelsAfterAll,
+    /// No policy.
+    #[error("The policy must be memory, disk, replicas:N, replicas-disk:N or default")]
+    AckPolicy,
     /// A password to remove that there is not.
     #[error("The password you are trying to remove from the user does not exist")]
     NoSuchPassword,

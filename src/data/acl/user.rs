@@ -1,11 +1,15 @@
 //! A user: a name, passwords, and selectors.
 
 use super::selector::{RuleError, Selector};
+use crate::contract::ack_policy::AckPolicy;
 use sha2::{Digest, Sha256};
 use std::sync::{Arc, LazyLock};
 
 /// The name of the user that every connection begins as, and that always exists.
 pub const DEFAULT: &[u8] = b"default";
+
+/// What the rule of a policy begins with. A rule is one word: `ack-policy=replicas:2`.
+const ACK_POLICY: &str = "ack-policy=";
 
 /// A SHA-256 in hex, as files and replies have it.
 type Hash = [u8; 64];
@@ -17,6 +21,8 @@ pub struct User {
     pub name: Box<[u8]>,
     /// Tells it from another user who had the same name before.
     pub born: u64,
+    /// What its writes wait for, if that is not the node's policy.
+    pub ack_policy: Option<AckPolicy>,
     enabled: bool,
     without_password: bool,
     /// `sanitize-payload` or `skip-sanitize-payload`, if either was said.
@@ -33,6 +39,7 @@ impl User {
         let mut user = User {
             name: name.into(),
             born,
+            ack_policy: None,
             enabled: false,
             without_password: false,
             sanitize: None,
@@ -86,6 +93,11 @@ impl User {
             (_, [b'<', password @ ..]) => self.remove_password(hash(password))?,
             (_, [b'!', hash @ ..]) => self.remove_password(read_hash(hash)?)?,
             (_, [b'(', rules @ .., b')']) => self.others.push(Selector::read(rules, all_channels)?),
+            (b"ack-policy=default", _) => self.ack_policy = None,
+            (lower, _) if lower.starts_with(ACK_POLICY.as_bytes()) => {
+                let words: Vec<&[u8]> = lower[ACK_POLICY.len()..].split(|byte| *byte == b':').collect();
+                self.ack_policy = Some(AckPolicy::parse(&words).ok_or(RuleError::AckPolicy)?);
+            }
             (b"clearselectors", _) => self.others.clear(),
             (b"reset", _) => *self = self.reset(all_channels),
             _ => self.root.apply(rule)?,
@@ -176,7 +188,7 @@ impl User {
     }
 
     /// Returns what is told of it beside selectors and passwords, in Redis's order.
-    pub fn flags(&self) -> impl Iterator<Item = &'static str> {
+    pub fn flags(&self) -> impl Iterator<Item = String> {
         let flags = [
             (self.enabled, "on"),
             (!self.enabled, "off"),
@@ -184,7 +196,8 @@ impl User {
             (self.sanitize == Some(false), "skip-sanitize-payload"),
             (self.sanitize == Some(true), "sanitize-payload"),
         ];
-        flags.into_iter().filter(|(said, _)| *said).map(|(_, flag)| flag)
+        let policy = self.ack_policy.map(|policy| format!("{ACK_POLICY}{policy}").replace(' ', ":"));
+        flags.into_iter().filter(|(said, _)| *said).map(|(_, flag)| flag.to_owned()).chain(policy)
     }
 
     /// The line that defines it in a file.

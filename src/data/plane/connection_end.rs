@@ -14,7 +14,7 @@
 
 use crate::base::ids::{ClientId, ClientRef, ClientSlot};
 use crate::data::plane::Plane;
-use crate::data::plane::client::{Client, PendingReply, ReplyMode, Session, Weight};
+use crate::data::plane::client::{Client, NO_SEGMENT, PendingReply, ReplyMode, Session, Weight};
 use crate::data::plane::message::Ends;
 use crate::data::plane::output::Action;
 use crate::data::plane::request::StallReason;
@@ -71,6 +71,7 @@ impl Plane {
         self.stop_tracking(at);
         self.stop_monitoring(at);
         self.stop_waiting_for_bus(at);
+        self.drop_unconfirmed(at);
         let reference = self.clients[at].reference;
         if let Some(client) = self.clients.remove(reference) {
             self.memory.clients.replace(client.weight, Weight::default());
@@ -95,10 +96,10 @@ impl Plane {
         let client = &mut self.clients[at];
         client.session.reply_mode = ReplyMode::Nobody;
         client.refresh_fast_path();
-        client.unsent = Vec::new();
+        client.backlog.unsent = Vec::new();
         for owed in &mut client.queue {
             *owed = match owed {
-                PendingReply::Ready(_) => PendingReply::Ready(Vec::new()),
+                PendingReply::Ready(_) | PendingReply::Guard(_) => PendingReply::Ready(Vec::new()),
                 PendingReply::Waiting | PendingReply::Unwanted => PendingReply::Unwanted,
             };
         }
@@ -121,6 +122,7 @@ impl Plane {
         let session_over = client.session.closing && client.stall != Some(StallReason::Answer);
         let over = session_over || client.ended && client.stall.is_none() || client.handoff.is_some();
         let silent = client.session.reply_mode == ReplyMode::Nobody;
-        over && client.queue.is_empty() && (silent || client.unsent.is_empty() && client.in_flight == 0)
+        let is_guarded = client.withheld.is_some() && client.segment != NO_SEGMENT;
+        over && client.queue.is_empty() && (silent || client.output_bytes() == 0 && !is_guarded)
     }
 }

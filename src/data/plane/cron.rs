@@ -248,7 +248,7 @@ impl Plane {
         }
         if !client.session.login.authenticated {
             limit.hard = limits::MAX_STRANGER_OUTPUT;
-            if client.in_flight == 0 {
+            if client.backlog.in_flight == 0 {
                 // Its socket may take all of them: only what it leaves unread counts, which is known after the send.
                 fresh = 0;
             }
@@ -257,13 +257,13 @@ impl Plane {
         let over_hard = limit.hard > 0 && bytes > limit.hard;
         let over_soft = limit.soft > 0 && bytes > limit.soft;
         if !over_soft {
-            client.over_soft_since = 0;
-        } else if client.over_soft_since == 0 {
-            client.over_soft_since = now;
+            client.backlog.over_soft_since = 0;
+        } else if client.backlog.over_soft_since == 0 {
+            client.backlog.over_soft_since = now;
         }
-        let too_long = over_soft && now.saturating_sub(client.over_soft_since) > limit.soft_seconds * 1000;
+        let too_long = over_soft && now.saturating_sub(client.backlog.over_soft_since) > limit.soft_seconds * 1000;
         if over_hard || too_long {
-            client.in_flight += fresh;
+            client.backlog.in_flight += fresh;
             self.stats.counters.output_buffer_limit_disconnections += 1;
             let line = self.client_line(at);
             log::warn!("Client {line} scheduled to be closed ASAP for overcoming of output buffer limits.");

@@ -128,6 +128,23 @@ impl Plane {
         if let Err(error) = self.admit_sort(at, request, command) {
             return self.refuse(at, request, error);
         }
+        let guard = match self.guard_for(at, request, command) {
+            Ok(None) => return self.dispatch_admitted(at, request, command),
+            // Another node may be serving by the end of that.
+            Ok(Some(_)) if self.pauses.failover.is_some() => return Flow::Retry(StallReason::Pause),
+            Ok(Some(guard)) => guard,
+            Err(error) => return self.refuse(at, request, error),
+        };
+        self.guard_reply(at, guard);
+        let flow = self.dispatch_admitted(at, request, command);
+        if matches!(flow, Flow::Retry(_)) {
+            self.unguard_reply(at);
+        }
+        flow
+    }
+
+    /// Executes a command that nothing stands against, or sends it where it belongs.
+    fn dispatch_admitted(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
         let shown = self.push.monitors.is_on() && command.spec.full_name() != "exec";
         if shown {
             self.show(at, request.args, command);

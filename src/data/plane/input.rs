@@ -21,7 +21,10 @@ use std::ops::ControlFlow::{Break, Continue};
 const BATCH: usize = 32;
 
 /// The next commands of a client, and what follows them.
+#[derive(Default)]
 struct Batch {
+    /// The arguments of all commands.
+    spans: Args,
     /// Where each command begins in the input.
     starts: [usize; BATCH],
     /// Where each ends, in the input and among the spans of arguments.
@@ -37,16 +40,12 @@ struct Batch {
 impl Batch {
     /// Returns the bytes of each command from number `first` on, and where its arguments lie in them.
     #[inline(always)]
-    fn texts<'a>(
-        &'a self,
-        first: usize,
-        input: &'a [u8],
-        spans: &'a [Span],
-    ) -> impl Iterator<Item = (&'a [u8], &'a [Span])> {
+    fn texts<'a>(&'a self, first: usize, input: &'a [u8]) -> impl Iterator<Item = (&'a [u8], &'a [Span])> {
         let mut next = first.checked_sub(1).map_or(0, |before| self.ends[before].1);
         let places = self.starts[first..].iter().zip(&self.ends[first..]);
-        places
-            .map(move |(start, (end, last))| (&input[*start..*end], &spans[std::mem::replace(&mut next, *last)..*last]))
+        places.map(move |(start, (end, last))| {
+            (&input[*start..*end], &self.spans[std::mem::replace(&mut next, *last)..*last])
+        })
     }
 }
 
@@ -56,8 +55,8 @@ pub struct Input {
     pub fast_path: bool,
     /// Clients whose input waits for the store, the end of a pause, or for output to leave.
     pub stalled_clients: Vec<ClientRef>,
-    /// Scratch memory for the arguments of a batch.
-    pub spans: Args,
+    /// Scratch memory for a batch.
+    batch: Option<Box<Batch>>,
     /// The number of the next client.
     pub next_serial: u64,
     /// Unix time in ms of the last warning of HTTP.
@@ -72,7 +71,7 @@ impl Input {
         Input {
             fast_path: true,
             stalled_clients: Vec::new(),
-            spans: Vec::new(),
+            batch: None,
             next_serial: 1,
             warned_of_http: 0,
             random: Xoshiro256PlusPlus::seed_from_u64(seed),
@@ -156,13 +155,12 @@ impl Plane {
     /// Executes commands of `input`. Returns how many bytes it used, or `None` when the client is gone.
     fn run(&mut self, at: ClientSlot, input: &[u8], state: &mut ParseState, bump: &Bump) -> Option<usize> {
         self.clients[at].reading = input.len();
-        let mut spans = std::mem::take(&mut self.input.spans);
         let mut used = 0;
-        let mut batch = Batch { starts: [0; BATCH], ends: [(0, 0); BATCH], count: 0, position: 0, interruption: None };
+        let mut batch = self.input.batch.take().unwrap_or_default();
         let result = loop {
-            self.parse_batch(at, input, &mut used, state, &mut spans, &mut batch);
-            let requests = self.resolve_batch(input, &batch, &spans, bump);
-            let flow = self.dispatch_batch(at, requests, &batch, (input, &spans), &mut used);
+            self.parse_batch(at, input, &mut used, state, &mut batch);
+            let requests = self.resolve_batch(input, &batch, bump);
+            let flow = self.dispatch_batch(at, requests, &batch, input, &mut used);
             if used >= self.settings.large_requests.from {
                 let executed = batch.ends[..batch.count].partition_point(|(end, _)| *end <= used);
                 self.log_large_requests(at, &requests[..executed]);
@@ -171,7 +169,7 @@ impl Plane {
                 Continue(()) => self.end_batch(at, &mut batch, input, &mut used, bump),
                 Break(end) => {
                     // What was parsed ahead is parsed again.
-                    *state = ParseState::default();
+                    (*state, batch.interruption) = (ParseState::default(), None);
                     Break(end)
                 }
             };
@@ -182,7 +180,7 @@ impl Plane {
                 break Some(input.len());
             }
         };
-        self.input.spans = spans;
+        self.input.batch = Some(batch);
         if result.is_some() {
             self.clients[at].reading = 0;
         }
@@ -191,26 +189,18 @@ impl Plane {
 
     /// Parses the next commands of `input` into `batch`. Blank lines in front of them count as used.
     #[inline(always)]
-    fn parse_batch(
-        &self,
-        at: ClientSlot,
-        input: &[u8],
-        used: &mut usize,
-        state: &mut ParseState,
-        spans: &mut Args,
-        batch: &mut Batch,
-    ) {
+    fn parse_batch(&self, at: ClientSlot, input: &[u8], used: &mut usize, state: &mut ParseState, batch: &mut Batch) {
         let authenticated = self.clients[at].session.login.authenticated;
         let limits = Limits::new(self.settings.proto_max_bulk_len, authenticated);
         let most = if authenticated { BATCH } else { 1 };
         (batch.count, batch.position) = (0, *used);
-        spans.clear();
+        batch.spans.clear();
         while batch.count < most && batch.position < input.len() {
             batch.starts[batch.count] = batch.position;
-            match parse::parse(&input[batch.position..], state, &limits, spans) {
+            match parse::parse(&input[batch.position..], state, &limits, &mut batch.spans) {
                 Parsed::Command { consumed } => {
                     batch.position += consumed;
-                    batch.ends[batch.count] = (batch.position, spans.len());
+                    batch.ends[batch.count] = (batch.position, batch.spans.len());
                     batch.count += 1;
                 }
                 Parsed::Empty { consumed } => {
@@ -230,13 +220,13 @@ impl Plane {
 
     /// Finds out what the commands of a batch are: arguments, command, first key.
     #[inline(always)]
-    fn resolve_batch<'b>(&self, input: &'b [u8], batch: &Batch, spans: &Args, bump: &'b Bump) -> &'b [Request<'b>] {
+    fn resolve_batch<'b>(&self, input: &'b [u8], batch: &Batch, bump: &'b Bump) -> &'b [Request<'b>] {
         let mut first = 0;
         let mut like: Option<&'static Command> = None;
         bump.alloc_slice_fill_with(batch.count, |index| {
             let (_, last) = batch.ends[index];
             let bytes = &input[batch.starts[index]..];
-            let args: &[&[u8]] = bump.alloc_slice_fill_iter(spans[first..last].iter().map(|span| span.of(bytes)));
+            let args: &[&[u8]] = bump.alloc_slice_fill_iter(batch.spans[first..last].iter().map(|span| span.of(bytes)));
             first = last;
             // A pipeline mostly repeats one command: then its name needs no look-up.
             let command = like.filter(|command| command.is_called(args[0])).or_else(|| self.registry.find(args));
@@ -269,14 +259,14 @@ impl Plane {
         at: ClientSlot,
         requests: &[Request<'_>],
         batch: &Batch,
-        (input, spans): (&[u8], &Args),
+        input: &[u8],
         used: &mut usize,
     ) -> ControlFlow<Option<usize>> {
         let (mut index, mut timed, local) = (0, 0, self.prefetch_local(at, requests));
         while let Some(request) = requests.get(index) {
             if index == local {
                 self.record_time(at, &requests[timed..index]);
-                index += self.hop_simple(at, &requests[index..], batch.texts(index, input, spans));
+                index += self.hop_simple(at, &requests[index..], batch.texts(index, input));
                 timed = index;
                 if index > local {
                     *used = batch.ends[index - 1].0;

@@ -72,7 +72,7 @@ use crate::data::route::Routes;
 use crate::data::store::{Store, Stores};
 use crate::resp::{Proto, Reply};
 use crate::slot::owner::OwnerMap;
-use client::Clients;
+use client::table::Clients;
 use message::{Message, ThreadId};
 use std::sync::Arc;
 
@@ -265,6 +265,8 @@ impl Plane {
             && !self.push.monitors.is_on()
             && !self.is_paused()
             && !self.pauses.halted
+            && !self.settings.ack_policy.is_strict()
+            && !self.settings.reads_need_lease
             && !self.replication.lacks_replicas
             && !self.replication.state.restricts()
             && !self.replication.log_waits

@@ -1,5 +1,6 @@
 //! The output of a turn: replies, messages to other threads, and what only the driver can do.
 
+use super::client::withheld::Guard;
 use super::client::{Client, NO_SEGMENT};
 use super::message::{Message, ThreadId};
 use crate::base::ids::ClientRef;
@@ -100,6 +101,13 @@ impl Out {
     pub fn bytes_of(&self, client: &Client) -> usize {
         let end = |segment: &Segment| if self.open == Some(client.segment) { self.bytes.len() } else { segment.end };
         self.segments.get(client.segment as usize).map_or(0, |segment| end(segment).saturating_sub(segment.start))
+    }
+
+    /// Has the next reply that is written here for a client wait to be confirmed.
+    #[inline(never)]
+    pub fn guard(&self, client: &mut Client, guard: Guard) {
+        let made = self.bytes_of(client);
+        client.withheld.get_or_insert_default().guard(made, guard);
     }
 
     /// Fixes the end of the segment being written.

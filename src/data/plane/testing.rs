@@ -522,6 +522,7 @@ fn topology() -> Topology {
         migrating: Vec::new(),
         importing: Vec::new(),
         down: None,
+        foreign_nodes: 0,
     }
 }
 

@@ -47,6 +47,7 @@ fn topology() -> Topology {
         migrating: vec![(slot(1), 1)],
         importing: vec![(slot(11), 1)],
         down: None,
+        foreign_nodes: 0,
     }
 }
 

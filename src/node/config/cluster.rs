@@ -24,6 +24,7 @@ pub fn cluster_options(config: &Config, cores: OwnerMap) -> Options {
             _ => EndpointType::Ip,
         },
         node_timeout_ms: config.number("cluster-node-timeout"),
+        lease_time_ms: config.number("cluster-lease-time"),
         require_full_coverage: config.flag("cluster-require-full-coverage"),
         allow_replica_migration: config.flag("cluster-allow-replica-migration"),
         replica_no_failover: config.flag("cluster-replica-no-failover"),

@@ -4,6 +4,7 @@ use super::Config;
 use super::value::Value;
 use crate::base::notify::Class;
 use crate::cluster::options::EndpointType;
+use crate::contract::ack_policy::AckPolicy;
 use crate::contract::settings::{EncodingLimits, EvictionPolicy, Fsync, LargeCommands, OutputLimit, Settings};
 
 impl Config {
@@ -68,6 +69,9 @@ impl Config {
             replica_ignore_maxmemory: self.flag("replica-ignore-maxmemory"),
             min_replicas_to_write: self.number("min-replicas-to-write"),
             min_replicas_max_lag: self.number("min-replicas-max-lag"),
+            ack_policy: self.ack_policy(),
+            reads_need_lease: self.choice("read-policy") == "lease",
+            acks_in_mixed_cluster: self.choice("ack-in-mixed-cluster") == "try",
             core_balancing: self.balances_cores(),
             hop_spin_us: self.number("hop-spin-us"),
             batch_wait_us: self.number("batch-wait-us"),
@@ -107,6 +111,11 @@ impl Config {
     pub fn core_port_base(&self, tls: bool) -> Option<u16> {
         let (base, main) = if tls { ("tls-core-port-base", "tls-port") } else { ("core-port-base", "port") };
         Some(self.number(base)).filter(|base| *base != 0 && self.number::<u16>(main) != 0)
+    }
+
+    /// Returns the policy of clients that have none of their own.
+    pub fn ack_policy(&self) -> AckPolicy {
+        if let Value::AckPolicy(policy) = self.value("ack-policy") { *policy } else { AckPolicy::default() }
     }
 
     /// Returns whether core ports are asked for.

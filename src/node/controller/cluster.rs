@@ -165,8 +165,12 @@ fn report(bytes: u64) -> LinkStats {
 impl Controller {
     /// Feeds the control plane something and does what it decides.
     pub(crate) fn with_cluster(&mut self, outgoing: &mut Outgoing, feed: impl FnOnce(&mut Cluster) -> Vec<Action>) {
+        let replication = self.replication();
         if let Some(part) = &mut self.part {
+            // In one step, so that the offset that a fenced replica tells is behind all that it has acknowledged as an heir.
+            part.cluster.replication(replication);
             let actions = feed(&mut part.cluster);
+            self.replication_driver.replication.is_heir = part.cluster.acknowledges_as_heir();
             self.act(actions, Then::Nothing, outgoing);
             self.look_after_start(outgoing);
         }
@@ -175,15 +179,10 @@ impl Controller {
     /// The control plane's regular work.
     pub(crate) fn tick_cluster(&mut self, loads: &[(LinkId, usize)], outgoing: &mut Outgoing) {
         self.check_writes();
-        if self.part.is_none() {
-            return;
-        }
-        let replication = self.replication();
         self.with_cluster(outgoing, |cluster| {
             for (link, bytes) in loads {
                 cluster.link_stats(*link, report(*bytes as u64));
             }
-            cluster.replication(replication);
             cluster.tick(now())
         });
     }

@@ -60,6 +60,7 @@ pub use loading::LoadState;
 use parts::HeldParts;
 
 pub use replication::ReplicationDriver;
+use replication::confirming::Confirmer;
 use shutdown::{Ending, Signals};
 use slot_migration::{FOR_SLOTS, SlotMigrations};
 use std::collections::{HashMap, VecDeque};
@@ -109,6 +110,7 @@ pub struct Controller {
     /// Whether writes are held back for a failover or the end.
     writes: Writes,
     held_parts: HeldParts,
+    confirmer: Confirmer,
     /// The end that waits for replicas.
     ending: Option<Ending>,
     signals: Signals,
@@ -164,6 +166,7 @@ impl Controller {
             data_cores,
             writes: Writes::Free,
             held_parts: HeldParts::default(),
+            confirmer: Confirmer::default(),
             ending: None,
             signals: Signals::default(),
             drain,
@@ -305,7 +308,11 @@ impl ControlPlane for Controller {
                 self.ask_all(&Query::Debug(DebugAction::Sleep(time)), Then::Slept(from, number), outgoing);
                 outgoing.sleep = Some(time);
             }
-            Message::Log(batch) => self.with_replication(outgoing, |replication| replication.logged(batch)),
+            Message::Log(batch) => {
+                self.confirmer.note(&batch);
+                self.with_replication(outgoing, |replication| replication.logged(batch));
+            }
+            Message::Tell(Notice::Confirm(ticket, policy)) => self.confirm(from, ticket, policy, outgoing),
             Message::MigrateRequest(number, request) => self.migrate_sender.take(from, number, *request),
             Message::Reassign(step) => self.halt_answered(from, step, outgoing),
             Message::Tell(Notice::Load(samples)) => self.data_cores.balancer.add(&samples),
@@ -382,7 +389,8 @@ impl ControlPlane for Controller {
         self.proceed(outgoing);
     }
 
-    fn before_sending(&mut self, outgoing: &Outgoing) {
+    fn before_sending(&mut self, outgoing: &mut Outgoing) {
+        self.answer_confirmations(outgoing);
         self.data_cores.note_sent(outgoing);
         self.drain.drain();
     }

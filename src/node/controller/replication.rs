@@ -2,6 +2,7 @@
 //!
 //! A step towards the data cores is one message to each, or an order to core 0, which borrows the stores of the others.
 
+pub(super) mod confirming;
 mod replicaof;
 mod transfer;
 mod waiting;
@@ -343,7 +344,7 @@ impl Controller {
                 let tls = self.config.flag("tls-replication").then(|| self.identity.clone());
                 outgoing.streams.push(StreamCommand::Connect(link, host, port, source, tls));
             }
-            Action::Send(link, bytes) => outgoing.streams.push(StreamCommand::Send(link, bytes)),
+            Action::Send(link, bytes) => outgoing.send_stream(link, bytes),
             Action::SendKept(link, from, count) => match part.read_kept(from, count) {
                 Ok(bytes) => outgoing.streams.push(StreamCommand::Send(link, bytes)),
                 Err(error) => log::warn!("The snapshot for a replica can't be read back: {error}"),

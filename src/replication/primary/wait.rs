@@ -57,9 +57,28 @@ impl Replication {
     /// Has the replicas say at once how far they are.
     pub fn ask_for_acks(&mut self) {
         if !self.replicas.is_empty() && self.upstream.is_none() {
+            self.asked.start = self.stream.end();
             self.stream.append(b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n");
+            self.asked.end = self.stream.end();
             self.feed_replicas();
         }
+    }
+
+    /// Returns the offset by which a replica has all writes so far. Asks the replicas, unless nothing came since they last were.
+    pub fn offset_to_confirm(&mut self) -> u64 {
+        let end = self.stream.end();
+        if !self.asked.is_empty() && self.asked.end == end {
+            return self.asked.start;
+        }
+        self.ask_for_acks();
+        end
+    }
+
+    /// Returns how many replicas have said that they have the stream up to `offset`, and how many have it on their disks.
+    pub fn count_acks(&self, offset: u64, heirs_only: bool) -> (usize, usize) {
+        let acks = self.replicas.iter().filter_map(|replica| replica.last_ack).filter(|ack| ack.is_heir || !heirs_only);
+        let on_disk = acks.clone().filter(|ack| ack.on_disk >= Some(offset)).count();
+        (acks.filter(|ack| ack.offset >= offset).count(), on_disk)
     }
 
     /// This node's own disk has what that client wrote.

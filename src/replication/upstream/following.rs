@@ -112,7 +112,7 @@ impl Replication {
         if !self.upstream.as_ref().is_some_and(|upstream| upstream.leaving && upstream.is_drained()) {
             return;
         }
-        self.upstream = None;
+        (self.upstream, self.asked) = (None, 0..0);
         self.moments = OffsetTimeline::from(self.stream.end());
         let id = self.history.random_name();
         self.history.fork(id, self.stream.end());

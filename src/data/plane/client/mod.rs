@@ -6,10 +6,13 @@
 
 pub mod awaited;
 pub mod subscriptions;
+pub mod table;
 pub mod tracking;
 pub mod transaction;
+pub mod withheld;
 
 use crate::base::ids::{ClientId, ClientRef, ClientSlot, CoreId, Db};
+use crate::contract::ack_policy::AckPolicy;
 use crate::contract::replica_info::ReplicaInfo;
 use crate::data::acl::User;
 use crate::data::command::spec::{Spec, flag};
@@ -17,6 +20,7 @@ use crate::data::exec::TimeoutReply;
 use crate::data::plane::client::subscriptions::Subscriptions;
 use crate::data::plane::client::tracking::{Mode, Tracking};
 use crate::data::plane::client::transaction::{Transaction, Watch};
+use crate::data::plane::client::withheld::{Guard, Withheld};
 use crate::data::plane::message::Ends;
 use crate::data::plane::message::replication::ReplicaHandoff;
 use crate::data::plane::request::{Command, StallReason};
@@ -71,6 +75,8 @@ pub enum PendingReply {
     Waiting,
     /// The same, of a client that wants no reply to it.
     Unwanted,
+    /// No reply: the next one is to be confirmed.
+    Guard(Guard),
 }
 
 /// The user of a connection.
@@ -110,10 +116,13 @@ pub struct Library {
     pub redirects: bool,
     /// NO-TOUCH: its commands do not count as uses of their keys.
     pub no_touch: bool,
+    /// ACK-POLICY.
+    pub ack_policy: Option<AckPolicy>,
 }
 
 /// What a client is that has said nothing.
-pub static UNKNOWN: Library = Library { name: Vec::new(), version: Vec::new(), redirects: false, no_touch: false };
+pub static UNKNOWN: Library =
+    Library { name: Vec::new(), version: Vec::new(), redirects: false, no_touch: false, ack_policy: None };
 
 /// What a connection says of itself and is told by CLIENT LIST.
 pub struct Session {
@@ -175,6 +184,8 @@ pub struct Client {
     pub queue: VecDeque<PendingReply>,
     /// The number of the reply at the front of `queue`.
     pub front: u32,
+    /// Replies that are made, and wait to be confirmed.
+    pub withheld: Option<Box<Withheld>>,
     /// Its last commands that have hopped.
     pub hops: Hops,
     /// The core that most of its commands go to.
@@ -189,20 +200,27 @@ pub struct Client {
     pub segment: u32,
     /// When its last reply left: a time on the monotonic clock, in ns, by which all is logged that it is about.
     pub answered_ns: u64,
-    /// Bytes that its socket did not take yet, or that wait to leave with more.
-    pub unsent: Vec<u8>,
+    /// Replies on their way to a slow socket.
+    pub backlog: Backlog,
     /// Bytes of memory it took when it was last weighed.
     pub weight: Weight,
-    /// Bytes of replies in flight to its slow socket, beyond `unsent`.
-    pub in_flight: usize,
-    /// Unix time, ms, since which the soft output limit is exceeded; 0: it is not.
-    pub over_soft_since: u64,
     /// Whether it will send no more, but is owed replies.
     pub ended: bool,
     /// Set when it is to leave for the bus core, as soon as it has its replies.
     pub handoff: Option<Box<ReplicaHandoff>>,
     /// Whether the driver was told to stop reading from it.
     pub reading_paused: bool,
+}
+
+/// Replies of a client that may leave, and have not.
+#[derive(Default)]
+pub struct Backlog {
+    /// Bytes that its socket did not take yet, or that wait to leave with more.
+    pub unsent: Vec<u8>,
+    /// Bytes of replies in flight to its slow socket, beyond `unsent`.
+    pub in_flight: usize,
+    /// Unix time, ms, since which the soft output limit is exceeded; 0: it is not.
+    pub over_soft_since: u64,
 }
 
 /// The commands of a client that have hopped since it last had none under way.
@@ -301,6 +319,11 @@ impl Session {
         self.library.as_deref().unwrap_or(&UNKNOWN)
     }
 
+    /// Returns its own policy, or its user's.
+    pub fn ack_policy(&self) -> Option<AckPolicy> {
+        self.library().ack_policy.or(self.login.user.ack_policy)
+    }
+
     /// Sets what CLIENT REPLY asks for, unless nobody is there any more.
     pub fn set_reply_mode(&mut self, mode: ReplyMode) {
         if self.reply_mode != ReplyMode::Nobody {
@@ -330,6 +353,7 @@ impl Client {
             parse: ParseState::default(),
             queue: VecDeque::new(),
             front: 0,
+            withheld: None,
             hops: Hops { last: u32::MAX, core: None, turn: 0 },
             affinity: Affinity::default(),
             stall: None,
@@ -337,10 +361,8 @@ impl Client {
             fast_path: false,
             segment: NO_SEGMENT,
             answered_ns: 0,
-            unsent: Vec::new(),
+            backlog: Backlog::default(),
             weight: Weight::default(),
-            in_flight: 0,
-            over_soft_since: 0,
             ended: false,
             handoff: None,
             reading_paused: false,
@@ -362,6 +384,7 @@ impl Client {
             && !session.monitors
             && !session.library().no_touch
             && !session.library().redirects
+            && !session.ack_policy().is_some_and(AckPolicy::is_strict)
             && session.login.user.is_unrestricted();
     }
 
@@ -449,105 +472,12 @@ impl Client {
     pub fn output_bytes(&self) -> usize {
         let queued: usize =
             self.queue.iter().map(|owed| if let PendingReply::Ready(bytes) = owed { bytes.len() } else { 0 }).sum();
-        self.unsent.len() + self.in_flight + queued
-    }
-}
-
-/// The clients of one core, by index.
-#[derive(Default)]
-pub struct Clients {
-    places: Vec<Option<Box<Client>>>,
-    count: usize,
-    /// The one at [`SCRIPT_CLIENT`], which is none of the others' business.
-    script: Option<Box<Client>>,
-}
-
-impl Clients {
-    /// Puts a client at its reference's index.
-    pub fn insert(&mut self, client: Client) {
-        if client.reference.index == SCRIPT_CLIENT {
-            self.script = Some(Box::new(client));
-            return;
-        }
-        let index = client.reference.index.0 as usize;
-        if self.places.len() <= index {
-            self.places.resize_with(index + 1, || None);
-        }
-        self.count += usize::from(self.places[index].is_none());
-        self.places[index] = Some(Box::new(client));
+        self.backlog.unsent.len() + self.backlog.in_flight + queued + self.withheld_bytes()
     }
 
-    /// Takes the one at [`SCRIPT_CLIENT`] out.
-    pub fn remove_script_client(&mut self) {
-        self.script = None;
-    }
-
-    /// Takes a client out.
-    pub fn remove(&mut self, reference: ClientRef) -> Option<Box<Client>> {
-        self.get(reference)?;
-        self.count -= 1;
-        self.places[reference.index.0 as usize].take()
-    }
-
-    /// The client with this reference, if it still lives.
-    pub fn get(&self, reference: ClientRef) -> Option<&Client> {
-        self.at(reference.index).filter(|client| client.reference == reference)
-    }
-
-    /// The client at this index.
-    pub fn at(&self, index: ClientSlot) -> Option<&Client> {
-        match self.places.get(index.0 as usize) {
-            Some(place) => place.as_deref(),
-            None if index == SCRIPT_CLIENT => self.script.as_deref(),
-            None => None,
-        }
-    }
-
-    /// The same, to change it.
-    pub fn get_mut(&mut self, reference: ClientRef) -> Option<&mut Client> {
-        self.at_mut(reference.index).filter(|client| client.reference == reference)
-    }
-
-    fn at_mut(&mut self, index: ClientSlot) -> Option<&mut Client> {
-        match self.places.get_mut(index.0 as usize) {
-            Some(place) => place.as_deref_mut(),
-            None if index == SCRIPT_CLIENT => self.script.as_deref_mut(),
-            None => None,
-        }
-    }
-
-    /// Returns how many there are.
-    pub fn len(&self) -> usize {
-        self.count
-    }
-
-    /// Returns whether there are none.
-    pub fn is_empty(&self) -> bool {
-        self.count == 0
-    }
-
-    /// All of them.
-    pub fn iter(&self) -> impl Iterator<Item = &Client> {
-        self.places.iter().filter_map(|place| place.as_deref())
-    }
-
-    /// References of all of them, for loops that change the table.
-    pub fn references(&self) -> Vec<ClientRef> {
-        self.iter().map(|client| client.reference).collect()
-    }
-}
-
-impl std::ops::Index<ClientSlot> for Clients {
-    type Output = Client;
-
-    fn index(&self, index: ClientSlot) -> &Client {
-        self.at(index).expect("a client that is being served lives")
-    }
-}
-
-impl std::ops::IndexMut<ClientSlot> for Clients {
-    fn index_mut(&mut self, index: ClientSlot) -> &mut Client {
-        self.at_mut(index).expect("a client that is being served lives")
+    /// Returns how many bytes of replies wait to be confirmed.
+    pub fn withheld_bytes(&self) -> usize {
+        self.withheld.as_ref().map_or(0, |withheld| withheld.bytes())
     }
 }
 

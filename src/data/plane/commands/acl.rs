@@ -193,7 +193,7 @@ impl Plane {
         word: &[u8],
     ) -> Result<(), Error> {
         let Some(user) = self.access.users.get(name).filter(|user| user.accepts(password)).cloned() else {
-            self.stats.counters.denied_auths += 1;
+            self.stats.counters.denied[Reason::Auth as usize] += 1;
             self.record_denial(self.denial(at, Reason::Auth, word, name));
             return Err(Error::new("WRONGPASS invalid username-password pair or user is disabled."));
         };
@@ -287,15 +287,15 @@ impl Plane {
     fn count_denial<'a>(&mut self, denied: Denied, args: &[&'a [u8]], command: &Command) -> (Reason, &'a [u8]) {
         match denied {
             Denied::Command => {
-                self.stats.counters.denied_commands += 1;
+                self.stats.counters.denied[Reason::Command as usize] += 1;
                 (Reason::Command, command.spec.full_name().as_bytes())
             }
             Denied::Key(place) => {
-                self.stats.counters.denied_keys += 1;
+                self.stats.counters.denied[Reason::Key as usize] += 1;
                 (Reason::Key, args[place])
             }
             Denied::Channel(place) => {
-                self.stats.counters.denied_channels += 1;
+                self.stats.counters.denied[Reason::Channel as usize] += 1;
                 (Reason::Channel, args[place])
             }
         }

@@ -1,15 +1,20 @@
-//! What client libraries say of themselves: CLIENT SETINFO, CAPA and NO-TOUCH. Clients that say none of it pay nothing.
+//! What client libraries say of themselves: CLIENT SETINFO, CAPA, NO-TOUCH and ACK-POLICY. Clients that say none of it pay nothing.
 
 use super::connection::is_word;
 use crate::base::ids::ClientSlot;
+use crate::contract::ack_policy::AckPolicy;
 use crate::data::command::spec::flag;
 use crate::data::plane::Plane;
 use crate::data::plane::request::{Command, Flow, Request, SessionHandler};
 use crate::resp::Error;
 
 /// Handlers of this file.
-pub const HANDLERS: &[(&str, SessionHandler)] =
-    &[("client|setinfo", setinfo), ("client|capa", capa), ("client|no-touch", no_touch)];
+pub const HANDLERS: &[(&str, SessionHandler)] = &[
+    ("client|setinfo", setinfo),
+    ("client|capa", capa),
+    ("client|no-touch", no_touch),
+    ("client|ack-policy", ack_policy),
+];
 
 type Done = Result<Flow, Error>;
 
@@ -47,6 +52,24 @@ fn no_touch(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         _ => return Err(Error::Syntax),
     };
     plane.clients[at].session.library.get_or_insert_default().no_touch = is_on;
+    plane.clients[at].refresh_fast_path();
+    plane.reply(at).ok();
+    Ok(Flow::Done)
+}
+
+/// `CLIENT ACK-POLICY [DEFAULT | MEMORY | DISK | REPLICAS n | REPLICAS-DISK n]`
+fn ack_policy(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
+    let policy = match &request.args[2..] {
+        [] => {
+            let policy = plane.ack_policy(at).to_string();
+            plane.reply(at).bulk(policy.as_bytes());
+            return Ok(Flow::Done);
+        }
+        [word] if word.eq_ignore_ascii_case(b"default") => None,
+        words => Some(AckPolicy::parse(words).ok_or_else(|| Error::new(format!("ERR {}", AckPolicy::USAGE)))?),
+    };
+    plane.check_policy(policy.unwrap_or_default(), true)?;
+    plane.clients[at].session.library.get_or_insert_default().ack_policy = policy;
     plane.clients[at].refresh_fast_path();
     plane.reply(at).ok();
     Ok(Flow::Done)

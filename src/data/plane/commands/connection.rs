@@ -209,7 +209,7 @@ fn reset(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     session.asking = false;
     session.no_evict = false;
     if let Some(library) = &mut session.library {
-        library.no_touch = false;
+        (library.no_touch, library.ack_policy) = (false, None);
     }
     let open = user.is_open();
     (session.login.user, session.login.identified, session.login.authenticated) = (user, open, open);
@@ -438,6 +438,8 @@ fn client_help(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
             "    Report tracking status for the current connection.",
             "NO-EVICT (ON|OFF)",
             "    Protect current client connection from eviction.",
+            "ACK-POLICY [DEFAULT|MEMORY|DISK|REPLICAS <count>|REPLICAS-DISK <count>]",
+            "    Set or return who has a write of this connection before it is answered.",
             "NO-TOUCH (ON|OFF)",
             "    Have commands of this connection not count as uses of their keys.",
         ],

@@ -4,6 +4,7 @@
 use crate::base::ids::Db;
 use crate::base::limits::REDIS_VERSION;
 use crate::contract::topology::NO_NODE;
+use crate::data::acl::log::Reason;
 use crate::data::command::spec;
 use crate::data::plane::commands::memory;
 use crate::data::plane::commands::stats::field;
@@ -246,10 +247,10 @@ fn stats(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "total_writes_processed", counters.writes);
     field(out, "io_threaded_reads_processed", 0);
     field(out, "io_threaded_writes_processed", 0);
-    field(out, "acl_access_denied_auth", counters.denied_auths);
-    field(out, "acl_access_denied_cmd", counters.denied_commands);
-    field(out, "acl_access_denied_key", counters.denied_keys);
-    field(out, "acl_access_denied_channel", counters.denied_channels);
+    field(out, "acl_access_denied_auth", counters.denied[Reason::Auth as usize]);
+    field(out, "acl_access_denied_cmd", counters.denied[Reason::Command as usize]);
+    field(out, "acl_access_denied_key", counters.denied[Reason::Key as usize]);
+    field(out, "acl_access_denied_channel", counters.denied[Reason::Channel as usize]);
     field(out, "client_query_buffer_limit_disconnections", counters.query_buffer_limit_disconnections);
     field(out, "client_output_buffer_limit_disconnections", counters.output_buffer_limit_disconnections);
     field(out, "reply_buffer_shrinks", 0);
@@ -293,6 +294,8 @@ fn coreslot(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "longest_halt_usec", report.node.longest_halt_ns / 1000);
     field(out, "hops", report.counters.hops);
     field(out, "core_clients_moved", report.counters.relocations);
+    field(out, "ack_policy", node.settings.ack_policy);
+    field(out, "ack_foreign_nodes", node.topology.foreign_nodes);
     field(out, "loop_turns", report.counters.turns);
     field(out, "longest_turn_usec", report.counters.longest_turn_ns / 1000);
     field(out, "longest_turn_cpu_usec", report.counters.longest_turn_cpu_ns / 1000);

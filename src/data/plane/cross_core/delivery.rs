@@ -73,6 +73,7 @@ fn deliver(out: &mut Out, client: &mut Client, number: u32, reply: &[u8]) {
         client.front = client.front.wrapping_add(1);
         match client.queue.front() {
             Some(PendingReply::Ready(bytes)) => out.bytes.extend_from_slice(bytes),
+            Some(&PendingReply::Guard(guard)) => out.guard(client, guard),
             _ => break,
         }
     }

@@ -323,6 +323,7 @@ impl Plane {
                     self.close(client.index);
                 }
             }
+            Notice::Confirmed(ticket, verdict) => self.confirmed(ticket, verdict),
             Notice::Relocated(former) => self.end_relocation(former),
             Notice::CloseRelocated(id) => self.find_client(id).into_iter().for_each(|client| self.close(client.index)),
             Notice::Functions(change) => {
@@ -351,7 +352,7 @@ impl Plane {
             Notice::RedirectionBroke(client) => self.redirection_broke(client),
             // Those depend on who says them. The others the driver, or the bus core, takes.
             Notice::Readers(_) | Notice::HearOf(_) | Notice::MakeRoom | Notice::BusyScript(_) => {}
-            Notice::Load(_) | Notice::Said(_) | Notice::Written(_) | Notice::WasStopped(_) => {}
+            Notice::Load(_) | Notice::Confirm(..) | Notice::Said(_) | Notice::Written(_) | Notice::WasStopped(_) => {}
             Notice::Logged(_) | Notice::HoldWrites(_) | Notice::FlushedAll | Notice::PauseCron(_) => {}
             Notice::Stop
             | Notice::WaitNoMore(_)

@@ -91,6 +91,9 @@ impl Plane {
         self.tell_changes();
         self.flush_hops();
         self.flush_log();
+        if self.replication.confirmations.is_used {
+            self.confirm_replies();
+        }
         let next = Round { turn: self.cross_core.round.turn + 1, ..Round::default() };
         let round = std::mem::replace(&mut self.cross_core.round, next);
         if round.is_needed {

@@ -11,6 +11,7 @@ pub mod script;
 pub mod stats;
 
 use crate::base::ids::{BorrowId, ClientId, ClientRef, CoreId, Db, QueryId};
+use crate::contract::ack_policy::{AckPolicy, Shortfall};
 use crate::contract::log::{LogBatch, LogEnd};
 use crate::data::origin::Origin;
 use crate::data::plane::message::hop::{HopBatch, SlowCommand};
@@ -282,6 +283,10 @@ pub enum Notice {
     },
     /// The append-only log has what the receiver logged up to the batch with this number.
     Logged(u64),
+    /// The sender wants to hear under this ticket when all that was logged so far meets a policy, for the bus core.
+    Confirm(u64, AckPolicy),
+    /// The answer.
+    Confirmed(u64, Result<(), Shortfall>),
     /// The sender's next messages may show changes up to these batches of all cores, which the log may not have yet.
     Unconfirmed(Arc<[u64]>),
     /// The sender has said something in the log, for the bus core: it wants to be told when that is written, under this

@@ -1,8 +1,9 @@
 //! A core's part in replication and persistence: it logs what its commands change ([`write_log`]), executes what the primary
-//! sends ([`apply`]), makes its share of snapshots ([`snapshot`]), hands replicas' connections over ([`psync`]), and
-//! goes by the node's role ([`node_state`]).
+//! sends ([`apply`]), makes its share of snapshots ([`snapshot`]), hands replicas' connections over ([`psync`]), has
+//! replies confirmed ([`confirm`]), and goes by the node's role ([`node_state`]).
 
 pub mod apply;
+pub mod confirm;
 pub mod node_state;
 pub mod psync;
 pub mod snapshot;
@@ -27,6 +28,8 @@ pub struct Replication {
     pub state: Arc<NodeState>,
     /// What this core's commands have changed.
     pub(crate) log: Log,
+    /// Replies that wait for disks, replicas or the lease.
+    pub(crate) confirmations: confirm::Confirmations,
     /// Whether writes wait because nobody takes what they log.
     pub(crate) log_waits: bool,
     /// Whether writes are refused for `min-replicas-to-write`.
@@ -51,6 +54,7 @@ impl Replication {
         Replication {
             state: Arc::default(),
             log: Log::new(core, cores),
+            confirmations: confirm::Confirmations::default(),
             log_waits: false,
             lacks_replicas: false,
             applying: false,

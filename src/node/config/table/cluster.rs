@@ -62,6 +62,14 @@ pub(super) const ROWS: &[Directive] = &[
     )
     .hidden(),
     memory("cluster-link-sendbuf-limit", 0, ULONG, "0", "Cut a bus link that has more unsent bytes; 0 is no limit."),
+    number(
+        "cluster-lease-time",
+        0,
+        3_600_000,
+        "0",
+        "Milliseconds of silence after which a primary that has a replica is replaced, where all nodes are coreslot; 0 means \
+         3000, or cluster-node-timeout if that is not the default.",
+    ),
 ];
 
 fn hostname(value: &Value) -> Result<(), &'static str> {

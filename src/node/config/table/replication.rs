@@ -31,6 +31,31 @@ pub(super) const ROWS: &[Directive] = &[
         .alias("min-slaves-to-write"),
     number("min-replicas-max-lag", 0, INT, "10", "Seconds of silence up to which a replica counts as good.")
         .alias("min-slaves-max-lag"),
+    special(
+        "ack-policy",
+        Kind::AckPolicy,
+        "memory",
+        "Who has a write before its reply: memory, disk, replicas N, replicas-disk N.",
+    ),
+    number(
+        "ack-timeout",
+        1,
+        INT,
+        "2000",
+        "Milliseconds after which a reply that waits for that becomes the error UNCONFIRMED.",
+    ),
+    choice(
+        "read-policy",
+        &["local", "lease"],
+        "local",
+        "With lease, a primary's reads wait as its writes do: none is stale.",
+    ),
+    choice(
+        "ack-in-mixed-cluster",
+        &["refuse", "try"],
+        "refuse",
+        "What becomes of these policies among Redis or Valkey nodes.",
+    ),
     memory("repl-backlog-size", 1, LONG, "1mb", "How much of the stream is kept for replicas that reconnect.")
         .clamped(16 * 1024, LONG),
     number("repl-backlog-ttl", 0, LONG, "3600", "Seconds without a replica after which that is freed; 0 is never."),

@@ -4,6 +4,7 @@ mod memory;
 mod special;
 
 use crate::base::notify::Class;
+use crate::contract::ack_policy::AckPolicy;
 use crate::contract::settings::OutputLimit;
 use crate::resp::quote::quote;
 use std::borrow::Cow;
@@ -43,6 +44,8 @@ pub enum Value {
     ReplicaOf(Option<(Vec<u8>, u16)>),
     /// Percentages.
     Percentiles(Vec<f64>),
+    /// What replies to writes wait for.
+    AckPolicy(AckPolicy),
 }
 
 impl Value {
@@ -57,6 +60,7 @@ impl Value {
             Kind::Bind => bind(words),
             Kind::ReplicaOf => replica_of(words),
             Kind::Percentiles => percentiles(words),
+            Kind::AckPolicy => AckPolicy::parse(words).map(Value::AckPolicy).ok_or(AckPolicy::USAGE.into()),
             _ => {
                 let [word] = words else { return Err("wrong number of arguments".into()) };
                 Value::read_single(kind, word, old)
@@ -109,6 +113,7 @@ impl Value {
             ),
             Value::OomScores(scores) => joined(scores.iter().map(i64::to_string)),
             Value::Notify(classes) => special::notify_letters(*classes).into(),
+            Value::AckPolicy(policy) => policy.to_string().into(),
             Value::Bind(addresses) => addresses.join(&b' '),
             Value::ReplicaOf(None) => Vec::new(),
             Value::ReplicaOf(Some((host, port))) => [host, format!(" {port}").as_bytes()].concat(),
@@ -218,6 +223,8 @@ pub enum Kind {
     ReplicaOf,
     /// Percentages.
     Percentiles,
+    /// A policy, and how many replicas it wants.
+    AckPolicy,
     /// CPU numbers and ranges: `0-3,6`.
     CpuList,
     /// A line of the configuration file that is an order, not a value; CONFIG does not know it.
@@ -228,7 +235,7 @@ impl Kind {
     /// Returns whether CONFIG SET and a quoted single argument are split at spaces.
     pub fn is_multi(self) -> bool {
         use Kind::*;
-        matches!(self, Choices(_) | Save | OutputLimits | OomScores | Bind | ReplicaOf | Percentiles)
+        matches!(self, Choices(_) | Save | OutputLimits | OomScores | Bind | ReplicaOf | Percentiles | AckPolicy)
     }
 
     /// The value's shape, for help texts.
@@ -252,6 +259,7 @@ impl Kind {
             Kind::Bind => "address".into(),
             Kind::ReplicaOf => "host port".into(),
             Kind::Percentiles => "percent".into(),
+            Kind::AckPolicy => "policy count".into(),
             Kind::CpuList => "cpus".into(),
             Kind::Line(Line::Include) => "path".into(),
             Kind::Line(Line::RenameCommand) => "command name".into(),

@@ -1,6 +1,7 @@
 //! WAIT and WAITAOF, as the controller reads them: what the replicas have is known to [`replication`](crate::replication),
 //! what this node's disk has to the writer of its append-only log.
 
+use super::confirming::FOR_POLICY;
 use crate::base::ids::{ClientId, QueryId};
 use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::query::{Answer, BusCommand, Query};
@@ -92,6 +93,10 @@ impl Controller {
                 if let Some(offset) = self.aof.stream_offset.take_if(|_| is_synced) {
                     self.with_replication(outgoing, |replication| replication.stream_on_disk(offset));
                 }
+                continue;
+            }
+            if ticket & FOR_POLICY != 0 {
+                self.confirmer.synced = self.confirmer.synced.max(if is_synced { ticket & !FOR_POLICY } else { 0 });
                 continue;
             }
             let asked = self.aof.waits.remove(ticket);

@@ -74,6 +74,8 @@ pub(crate) struct Import {
     /// Whether what came is being deleted.
     is_dropped: bool,
     is_paused: bool,
+    /// Whether the last changes have come.
+    has_all: bool,
     heard_at: u64,
     said_at: u64,
     /// When the slots were asked for.
@@ -174,6 +176,7 @@ impl Controller {
             under_way: Vec::new(),
             is_dropped: false,
             is_paused: false,
+            has_all: false,
             heard_at: now().mono_ms,
             said_at: 0,
             requested_at: 0,
@@ -356,18 +359,31 @@ impl Controller {
                 import.enter(Stage::Levelling);
                 self.after_log(Then::Import(number, ImportStep::Logged), outgoing);
             }
-            (Stage::WaitingForPaused, b"PAUSED") => {
-                import.enter(Stage::Revealing);
-                self.hide_imports(Then::Import(number, ImportStep::Revealed), outgoing);
-            }
+            (Stage::WaitingForPaused, b"PAUSED") => self.source_paused(number, outgoing),
             (Stage::Requested, b"FAILOVER-GRANTED") => self.take_slots(number, outgoing),
             _ => self.fail_import(number, "the source talks out of turn", outgoing),
         }
     }
 
-    /// What came is as safe as can be: the source may stop writes when it likes.
-    pub(super) fn request_pause(&mut self, number: u64, outgoing: &mut Outgoing) {
+    /// Goes on when all has come. What the source has confirmed under an `ack-policy` must be as safe here as it was there.
+    fn source_paused(&mut self, number: u64, outgoing: &mut Outgoing) {
+        let source = self.import(number).map(|import| import.job.source);
+        let is_strict = self.part.as_ref().zip(source).is_some_and(|(part, source)| part.cluster.is_strict(source));
+        let Some(import) = self.import(number) else { return };
+        (import.stage, import.has_all) = (Stage::Levelling, true);
+        match is_strict {
+            true => self.after_log(Then::Import(number, ImportStep::Logged), outgoing),
+            false => self.import_is_level(number, outgoing),
+        }
+    }
+
+    /// What came is as safe as can be: the source may stop writes when it likes, or grant the slots if it has.
+    pub(super) fn import_is_level(&mut self, number: u64, outgoing: &mut Outgoing) {
         if let Some(import) = self.import(number).filter(|import| import.stage == Stage::Levelling) {
+            if import.has_all {
+                import.enter(Stage::Revealing);
+                return self.hide_imports(Then::Import(number, ImportStep::Revealed), outgoing);
+            }
             import.enter(Stage::WaitingForPaused);
             import.send(say(&[b"REQUEST-PAUSE"]), outgoing);
         }

@@ -1,5 +1,6 @@
 //! Before a target asks for slots, its replicas and its disk have what came of them: the source deletes its copy, and
-//! what was safe there must not hang on this process alone. The last changes follow as all writes do.
+//! what was safe there must not hang on this process alone. The last changes follow as all writes do,
+//! unless the source has clients with an `ack-policy`: then these are waited for, too.
 //!
 //! It goes by the ways of WAIT and WAITAOF.
 
@@ -33,7 +34,7 @@ impl Controller {
     /// Goes on when the append-only log is on the disk, if there is one that is synced.
     fn level_disk(&mut self, import: u64, outgoing: &mut Outgoing) {
         if self.aof.is_off() || self.config.choice("appendfsync") == "no" {
-            return self.request_pause(import, outgoing);
+            return self.import_is_level(import, outgoing);
         }
         let ticket = import | FOR_SLOTS;
         self.aof.waits.insert(ticket, DiskWait { own: true, replicas: 0, timeout: 0, answered: u64::MAX });
@@ -42,6 +43,6 @@ impl Controller {
 
     /// It is.
     pub(crate) fn disk_levelled(&mut self, ticket: u64, outgoing: &mut Outgoing) {
-        self.request_pause(ticket & !FOR_SLOTS, outgoing);
+        self.import_is_level(ticket & !FOR_SLOTS, outgoing);
     }
 }

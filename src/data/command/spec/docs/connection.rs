@@ -10,6 +10,13 @@ pub(in super::super) const DOCS: &[Doc] = &[
     doc("client", "2.4.0", "Container of commands about connections.")
         .complexity("Depends on subcommand.")
         .subcommands(&[
+            doc(
+                "client|ack-policy",
+                "8.0.0",
+                "Says or tells who has a write of this connection before it is answered.",
+            )
+            .complexity("O(1)")
+            .args(&[string("policy").optional(), integer("count").optional()]),
             doc("client|caching", "6.0.0", "Says whether the keys of the next command are tracked.")
                 .complexity("O(1)")
                 .args(&[one_of("mode").of(&[word("yes", "YES"), word("no", "NO")])]),

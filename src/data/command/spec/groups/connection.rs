@@ -1,12 +1,13 @@
 //! Commands on the connection itself.
 
 use crate::data::command::spec::flags::acl;
-use crate::data::command::spec::flags::flag::{ADMIN, ALLOW_BUSY, FAST, LOADING, NO_AUTH, NOSCRIPT, STALE};
+use crate::data::command::spec::flags::flag::{ADMIN, ALLOW_BUSY, FAST, LOADING, NO_AUTH, NO_MULTI, NOSCRIPT, STALE};
 use crate::data::command::spec::row::{Row, container, row};
 
 pub(crate) const ROWS: &[Row] = &[
     row("auth", -2, NOSCRIPT | LOADING | STALE | FAST | NO_AUTH | ALLOW_BUSY).acl(acl::CONNECTION),
     container("client").subcommands(&[
+        row("client|ack-policy", -2, NOSCRIPT | LOADING | STALE | NO_MULTI).acl(acl::CONNECTION),
         row("client|caching", 3, NOSCRIPT | LOADING | STALE).acl(acl::CONNECTION),
         row("client|capa", -3, NOSCRIPT | LOADING | STALE).acl(acl::CONNECTION),
         row("client|getname", 2, NOSCRIPT | LOADING | STALE).acl(acl::CONNECTION),

@@ -1,0 +1,269 @@
+//! Leases: how a primary knows that it has not been replaced, and how the others find a silent one before the node timeout.
+//!
+//! # The rule
+//!
+//! A primary asks by a ping with the time of its clock. A voter that takes it for the owner of its slots, and has not voted against
+//! it, sends the time back, and elects no successor for one lease time. The primary holds a lease from the time that a majority has
+//! sent back, for a tenth less than that.
+//!
+//! A successor needs a majority too. One voter is in both, and its promise began after the primary asked: so the lease is over
+//! first. Clocks need not agree, only go about equally fast. A stopped process finds its time gone by. A suspended machine shows
+//! by a wall clock that is ahead of the monotonic one: any such jump ends the lease. A new voter, or one that was started again,
+//! does as if it had just promised.
+//!
+//! # What it is used for
+//!
+//! - Replies under `ack-policy` and `read-policy` are confirmed while it is held ([`Cluster::tenure`]).
+//! - A primary that has heirs stops serving when neither all of these nor a majority have answered for a lease time. It says so
+//!   ([`Terms::lapses`]), and the others suspect it after that much silence. The bus core answers, so busy data cores do not matter.
+//!
+//! Voters are asked only while the first is wanted, or an heir is late: otherwise the cost does not grow with the cluster.
+//!
+//! # Limits
+//!
+//! With `cluster-fast-failure-detection`, a port that refuses connections counts as a dead process, which holds no lease. Behind a
+//! firewall that rejects, reads can be stale for a lease time. So they can after `CLUSTER FAILOVER FORCE` or `TAKEOVER`. With a node
+//! of Redis or Valkey in the cluster there are no leases.
+
+use super::nodes::{Node, NodeIx};
+use super::now::Now;
+use super::wire::{GossipKind, Header, Terms};
+use super::{Action, Cluster, LinkId};
+use crate::contract::topology::NodeId;
+
+/// A lease is renewed so often within its time.
+const RENEWALS: u64 = 6;
+
+/// How long voters are asked after a reply last had to be confirmed.
+const WANTED_MS: u64 = 60_000;
+
+/// How far the wall clock may run ahead between two looks.
+const JUMP_MS: u64 = 50;
+
+/// Whether a primary may confirm replies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tenure {
+    /// It holds a lease.
+    Held,
+    /// Not now.
+    InDoubt,
+    /// It was replaced.
+    Lost,
+    /// There are no leases in this cluster.
+    Unleased,
+}
+
+/// This node's own lease. Times are of the monotonic clock.
+#[derive(Debug, Default)]
+pub(super) struct Lease {
+    /// See [`Terms`].
+    pub is_strict: bool,
+    lapses: bool,
+    /// How many nodes know nothing of leases.
+    pub foreign_nodes: usize,
+    wanted_until: u64,
+    asked_at: u64,
+    /// How long the leases are that were asked for from `valid_from` on. Earlier ones are void.
+    time_ms: u64,
+    valid_from: u64,
+    /// From when a majority has granted it.
+    held_from: Option<u64>,
+    /// When nobody was about to replace this node, by the word of a majority or of all heirs.
+    safe_at: u64,
+    /// When slots were last taken from it that it had not given away.
+    deposed_at: Option<u64>,
+    /// The clocks at the last look, and since when there was no long gap between looks.
+    clocks: Option<Now>,
+    awake_since: u64,
+    voter_since: Option<u64>,
+}
+
+impl Lease {
+    /// Takes note that another node has taken this one's place.
+    pub fn depose(&mut self) {
+        self.deposed_at = self.clocks.map(|now| now.mono_ms);
+    }
+
+    fn lasts(&self, from: u64, now: Now) -> bool {
+        now.mono_ms < from + self.time_ms - self.time_ms / 10
+    }
+}
+
+impl Cluster {
+    /// Takes note that a reply waits for a lease. Returns whether [`renew_lease_now`](Self::renew_lease_now) is due.
+    pub fn want_lease(&mut self, now: Now) -> bool {
+        self.lease.is_strict = true;
+        std::mem::replace(&mut self.lease.wanted_until, now.mono_ms + WANTED_MS) <= now.mono_ms
+    }
+
+    /// Asks for a lease out of turn.
+    pub fn renew_lease_now(&mut self, now: Now) -> Vec<Action> {
+        self.notice_stop(now);
+        self.renew_lease(now);
+        self.settle(now)
+    }
+
+    /// Returns whether this node may confirm what it has executed as a primary.
+    pub fn tenure(&mut self, now: Now) -> Tenure {
+        self.notice_clocks(now);
+        let lease = &self.lease;
+        if self.is_replica() || !self.is_voter(self.me) && lease.deposed_at.is_some_and(|at| lease.lasts(at, now)) {
+            Tenure::Lost
+        } else if lease.foreign_nodes > 0 {
+            Tenure::Unleased
+        } else if lease.held_from.is_some_and(|from| lease.lasts(from, now)) || !self.is_voter(self.me) {
+            Tenure::Held
+        } else {
+            Tenure::InDoubt
+        }
+    }
+
+    /// Returns whether a node has confirmed replies under a policy.
+    pub fn is_strict(&self, id: NodeId) -> bool {
+        self.nodes.find(id).is_some_and(|node| self.nodes[node].terms().is_strict)
+    }
+
+    /// Returns what this node tells the others.
+    pub(super) fn terms(&self) -> Terms {
+        Terms {
+            lease_ms: self.options.lease_ms() as u32,
+            is_strict: self.lease.is_strict,
+            lapses: self.lease.lapses,
+            is_heir: self.is_heir(),
+            is_fenced: self.is_fenced(),
+            is_foremost: self.is_foremost(),
+        }
+    }
+
+    /// Takes note of what another one tells.
+    pub(super) fn note_terms(&mut self, sender: NodeIx, header: &Header) {
+        self.nodes[sender].lease.terms = header.extras.map(|extras| extras.terms);
+        let shard = |node: NodeIx| self.nodes[node].replicaof.unwrap_or(node);
+        self.lease.is_strict |= self.nodes[sender].terms().is_strict && shard(sender) == shard(self.me);
+    }
+
+    /// Ends the lease if the machine may have been suspended, or the lease time has changed.
+    pub(super) fn notice_clocks(&mut self, now: Now) {
+        let (lease, time_ms) = (&mut self.lease, self.options.lease_ms());
+        let last = lease.clocks.replace(now).unwrap_or(now);
+        let has_jumped = now.unix_ms.saturating_sub(last.unix_ms) > now.since(last) + JUMP_MS;
+        if std::mem::replace(&mut lease.time_ms, time_ms) != time_ms || has_jumped {
+            (lease.held_from, lease.valid_from, lease.asked_at) = (None, now.mono_ms + 1, 0);
+        }
+        if now.since(last) > time_ms / 3 {
+            lease.awake_since = now.mono_ms;
+        }
+    }
+
+    /// Has the state follow the lease.
+    pub(super) fn notice_lapse(&mut self, now: Now) {
+        let has_lapsed = self.lease.lapses && self.is_voter(self.me) && !self.lease.lasts(self.lease.safe_at, now);
+        if std::mem::replace(&mut self.state.has_lapsed, has_lapsed) != has_lapsed {
+            self.pending.look = true;
+            if has_lapsed {
+                log::warn!(
+                    "Neither my replicas nor a majority of the masters have renewed my lease: I serve nothing until then."
+                );
+            }
+        }
+    }
+
+    /// Does the regular work.
+    pub(super) fn lease_tick(&mut self, now: Now) {
+        self.count_foreign_nodes();
+        let is_voter = self.is_voter(self.me);
+        let is_short = self.options.fast_failure_detection && self.lease.time_ms < self.options.node_timeout_ms;
+        let lapses = is_voter && is_short && self.lease.foreign_nodes == 0 && self.live_heirs().next().is_some();
+        let lease = &mut self.lease;
+        lease.voter_since = is_voter.then(|| lease.voter_since.unwrap_or(now.mono_ms));
+        // Others suspect it early for as long as they have not heard otherwise.
+        self.pending.announce |= lease.lapses != lapses && is_voter;
+        if !std::mem::replace(&mut lease.lapses, lapses) {
+            lease.safe_at = now.mono_ms;
+        }
+        let is_missed = now.mono_ms < lease.wanted_until && lease.held_from.is_none_or(|from| !lease.lasts(from, now));
+        let period = if is_missed { lease.time_ms / RENEWALS / 4 } else { lease.time_ms / RENEWALS };
+        if now.mono_ms >= lease.asked_at + period {
+            self.renew_lease(now);
+        }
+    }
+
+    fn count_foreign_nodes(&mut self) {
+        let count = self.nodes.iter().filter(|(_, node)| node.is_foreign()).count();
+        let before = std::mem::replace(&mut self.lease.foreign_nodes, count);
+        self.pending.publish |= before != count;
+        match (before, count) {
+            (0, 1..) => log::warn!(
+                "This cluster has nodes that are not coreslot, or too old: there are no leases, and ack-policy replicas and \
+                 read-policy lease can't be kept in a failover."
+            ),
+            (1.., 0) => log::warn!("All nodes of this cluster keep leases now."),
+            _ => {}
+        }
+    }
+
+    fn live_heirs(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.replicas_of(self.me).map(|(_, node)| node).filter(|node| node.terms().is_heir && !node.has_failed())
+    }
+
+    fn renew_lease(&mut self, now: Now) {
+        let lease = &self.lease;
+        let is_late = lease.lapses && now.mono_ms > lease.safe_at + 3 * lease.time_ms / RENEWALS / 2;
+        let asks_voters = is_late || now.mono_ms < lease.wanted_until;
+        if !self.is_voter(self.me) || lease.foreign_nodes > 0 || !lease.lapses && !asks_voters {
+            return;
+        }
+        let is_asked = |ix: NodeIx, node: &Node| node.replicaof == Some(self.me) || asks_voters && self.is_voter(ix);
+        let asked = self.nodes.iter().filter(|(ix, node)| is_asked(*ix, node) && !node.has_failed());
+        let links: Vec<LinkId> = asked.filter_map(|(_, node)| Some(node.link?.id)).collect();
+        self.lease.asked_at = now.mono_ms;
+        self.send_lease(&links, GossipKind::Ping, now.mono_ms);
+        self.lease_granted(self.me, now.mono_ms, now);
+    }
+
+    /// Answers a primary that asks for a lease.
+    pub(super) fn grant_lease(&mut self, primary: NodeIx, link: LinkId, header: &Header, now: Now) {
+        let extras = header.extras.unwrap_or_default();
+        let is_granted =
+            self.is_voter(primary) && !self.nodes[primary].has_failed() && !self.has_voted_against(primary, now);
+        if is_granted {
+            let promised = &mut self.nodes[primary].lease.promised_until;
+            *promised = (now.mono_ms + u64::from(extras.terms.lease_ms)).max(*promised);
+        }
+        self.send_lease(&[link], GossipKind::Pong, if is_granted { extras.lease_stamp } else { 0 });
+    }
+
+    /// Takes note that `node` grants the lease that was asked for at `stamp`.
+    pub(super) fn lease_granted(&mut self, node: NodeIx, stamp: u64, now: Now) {
+        if !(self.lease.valid_from..=now.mono_ms).contains(&stamp) {
+            return;
+        }
+        self.nodes[node].lease.granted_from = stamp;
+        let has_granted = |node: &Node| node.lease.granted_from >= stamp;
+        let voters = self.slots.owners().filter(|voter| has_granted(&self.nodes[*voter]));
+        if self.is_voter(node) && self.lease.held_from < Some(stamp) && voters.count() >= self.quorum() {
+            self.lease.held_from = Some(stamp);
+        }
+        if self.lease.safe_at < stamp && (self.lease.held_from >= Some(stamp) || self.live_heirs().all(has_granted)) {
+            self.lease.safe_at = stamp;
+        }
+    }
+
+    /// Returns for how long this voter must not elect `candidate` in the place of `primary`.
+    pub(super) fn promised_for(&self, primary: NodeIx, candidate: NodeIx, now: Now) -> u64 {
+        let node = &self.nodes[primary];
+        if self.options.fast_failure_detection && node.dialing.refused.is_some() {
+            return 0;
+        }
+        let strict = [node.terms(), self.nodes[candidate].terms()].into_iter().find(|terms| terms.is_strict);
+        let unknown =
+            strict.map_or(0, |terms| self.lease.voter_since.unwrap_or(now.mono_ms) + u64::from(terms.lease_ms));
+        node.lease.promised_until.max(unknown).saturating_sub(now.mono_ms)
+    }
+
+    /// Returns whether a node that was silent for so long has stopped serving, if it runs at all.
+    pub(super) fn has_outlasted_lease(&self, node: NodeIx, silence: u64, now: Now) -> bool {
+        let (terms, listened) = (self.nodes[node].terms(), now.mono_ms.saturating_sub(self.lease.awake_since));
+        terms.lapses && self.options.fast_failure_detection && silence.min(listened) > terms.lease_ms.into()
+    }
+}

@@ -1,0 +1,102 @@
+//! The clients of one core.
+
+use super::{Client, SCRIPT_CLIENT};
+use crate::base::ids::{ClientRef, ClientSlot};
+
+/// The clients of one core, by index.
+#[derive(Default)]
+pub struct Clients {
+    places: Vec<Option<Box<Client>>>,
+    count: usize,
+    /// The one at [`SCRIPT_CLIENT`], which is none of the others' business.
+    script: Option<Box<Client>>,
+}
+
+impl Clients {
+    /// Puts a client at its reference's index.
+    pub fn insert(&mut self, client: Client) {
+        if client.reference.index == SCRIPT_CLIENT {
+            self.script = Some(Box::new(client));
+            return;
+        }
+        let index = client.reference.index.0 as usize;
+        if self.places.len() <= index {
+            self.places.resize_with(index + 1, || None);
+        }
+        self.count += usize::from(self.places[index].is_none());
+        self.places[index] = Some(Box::new(client));
+    }
+
+    /// Takes the one at [`SCRIPT_CLIENT`] out.
+    pub fn remove_script_client(&mut self) {
+        self.script = None;
+    }
+
+    /// Takes a client out.
+    pub fn remove(&mut self, reference: ClientRef) -> Option<Box<Client>> {
+        self.get(reference)?;
+        self.count -= 1;
+        self.places[reference.index.0 as usize].take()
+    }
+
+    /// The client with this reference, if it still lives.
+    pub fn get(&self, reference: ClientRef) -> Option<&Client> {
+        self.at(reference.index).filter(|client| client.reference == reference)
+    }
+
+    /// The client at this index.
+    pub fn at(&self, index: ClientSlot) -> Option<&Client> {
+        match self.places.get(index.0 as usize) {
+            Some(place) => place.as_deref(),
+            None if index == SCRIPT_CLIENT => self.script.as_deref(),
+            None => None,
+        }
+    }
+
+    /// The same, to change it.
+    pub fn get_mut(&mut self, reference: ClientRef) -> Option<&mut Client> {
+        self.at_mut(reference.index).filter(|client| client.reference == reference)
+    }
+
+    fn at_mut(&mut self, index: ClientSlot) -> Option<&mut Client> {
+        match self.places.get_mut(index.0 as usize) {
+            Some(place) => place.as_deref_mut(),
+            None if index == SCRIPT_CLIENT => self.script.as_deref_mut(),
+            None => None,
+        }
+    }
+
+    /// Returns how many there are.
+    pub fn len(&self) -> usize {
+        self.count
+    }
+
+    /// Returns whether there are none.
+    pub fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    /// All of them.
+    pub fn iter(&self) -> impl Iterator<Item = &Client> {
+        self.places.iter().filter_map(|place| place.as_deref())
+    }
+
+    /// References of all of them, for loops that change the table.
+    pub fn references(&self) -> Vec<ClientRef> {
+        self.iter().map(|client| client.reference).collect()
+    }
+}
+
+impl std::ops::Index<ClientSlot> for Clients {
+    type Output = Client;
+
+    fn index(&self, index: ClientSlot) -> &Client {
+        self.at(index).expect("a client that is being served lives")
+    }
+}
+
+impl std::ops::IndexMut<ClientSlot> for Clients {
+    fn index_mut(&mut self, index: ClientSlot) -> &mut Client {
+        self.at_mut(index).expect("a client that is being served lives")
+    }
+}

@@ -1,0 +1,108 @@
+//! Replies of one client that wait to be confirmed, and those behind them.
+
+use crate::contract::ack_policy::{AckPolicy, Shortfall};
+use crate::resp::frame::first_length;
+use crate::resp::{Error, Proto, Reply};
+use std::collections::VecDeque;
+
+/// What one reply waits for.
+#[derive(Clone, Copy, Debug)]
+pub struct Guard {
+    /// Who must have what it is about.
+    pub policy: AckPolicy,
+    /// Whether its command may have written.
+    pub is_write: bool,
+}
+
+/// Replies that leave together.
+#[derive(Default)]
+struct Parcel {
+    bytes: Vec<u8>,
+    /// Where those begin that are guarded.
+    guards: Vec<(usize, Guard)>,
+    /// The question that they wait for; none: they wait only for those before them.
+    ticket: Option<u64>,
+}
+
+/// See the module's header.
+#[derive(Default)]
+pub struct Withheld {
+    /// What nobody was asked about yet.
+    open: Parcel,
+    sealed: VecDeque<Parcel>,
+    sealed_bytes: usize,
+}
+
+impl Withheld {
+    /// Returns how many bytes there are.
+    pub fn bytes(&self) -> usize {
+        self.sealed_bytes + self.open.bytes.len()
+    }
+
+    /// Returns whether nothing waits, or is about to.
+    pub fn is_empty(&self) -> bool {
+        self.bytes() == 0 && self.open.guards.is_empty()
+    }
+
+    /// Guards the reply that begins behind `made` bytes which were not [`add`](Self::add)ed yet.
+    pub fn guard(&mut self, made: usize, guard: Guard) {
+        self.open.guards.push((self.open.bytes.len() + made, guard));
+    }
+
+    /// Takes the last guard back.
+    pub fn unguard(&mut self) {
+        self.open.guards.pop();
+    }
+
+    /// Keeps replies.
+    pub fn add(&mut self, bytes: &[u8]) {
+        self.open.bytes.extend_from_slice(bytes);
+    }
+
+    /// Makes a parcel of what was added, which is whole replies. `ask` gives the ticket for a policy. Errors need none.
+    pub fn seal(&mut self, ask: impl FnOnce(AckPolicy) -> u64) {
+        if self.open.bytes.is_empty() {
+            return;
+        }
+        let Parcel { bytes, mut guards, .. } = std::mem::take(&mut self.open);
+        guards.retain_mut(|(at, guard)| {
+            while bytes.get(*at) == Some(&b'>') {
+                *at += first_length(&bytes[*at..]);
+            }
+            if *at >= bytes.len() {
+                // Its command is still under way.
+                self.guard(0, *guard);
+            }
+            bytes.get(*at).is_some_and(|kind| *kind != b'-')
+        });
+        let ticket = guards.iter().map(|(_, guard)| guard.policy).reduce(AckPolicy::and).map(ask);
+        self.sealed_bytes += bytes.len();
+        self.sealed.push_back(Parcel { bytes, guards, ticket });
+    }
+
+    /// Takes the answer to a question. Returns how many replies have become errors.
+    pub fn settle(&mut self, ticket: u64, verdict: Result<(), Shortfall>) -> usize {
+        let Some(parcel) = self.sealed.iter_mut().find(|parcel| parcel.ticket == Some(ticket)) else { return 0 };
+        parcel.ticket = None;
+        let Err(shortfall) = verdict else { return 0 };
+        let (made, mut next) = (std::mem::take(&mut parcel.bytes), 0);
+        let mut reply = Reply::new(&mut parcel.bytes, Proto::Resp2);
+        for (at, guard) in &parcel.guards {
+            let Some(before) = made.get(next..*at) else { continue };
+            let what = if guard.is_write { "The write was made here" } else { "The value was read here" };
+            reply.raw(before);
+            reply.error(&Error::new(format!("UNCONFIRMED {what} but is not confirmed: {shortfall}")));
+            next = at + first_length(&made[*at..]);
+        }
+        reply.raw(&made[next..]);
+        self.sealed_bytes = self.sealed_bytes + parcel.bytes.len() - made.len();
+        parcel.guards.len()
+    }
+
+    /// Returns the next replies that may leave.
+    pub fn release(&mut self) -> Option<Vec<u8>> {
+        let parcel = self.sealed.pop_front_if(|parcel| parcel.ticket.is_none())?;
+        self.sealed_bytes -= parcel.bytes.len();
+        Some(parcel.bytes)
+    }
+}

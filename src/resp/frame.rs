@@ -1,0 +1,88 @@
+//! Where a reply ends, in RESP2 or RESP3: for those who pass replies on without reading them.
+
+/// Finds the end of one reply that may come in pieces, and reads no line twice.
+#[derive(Clone, Copy, Debug)]
+pub struct Framer {
+    /// The first byte of the next value.
+    at: usize,
+    /// Values still to come, at all depths.
+    missing: usize,
+}
+
+/// The bytes are no reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NoReply;
+
+impl Default for Framer {
+    fn default() -> Framer {
+        Framer { at: 0, missing: 1 }
+    }
+}
+
+impl Framer {
+    /// Returns the length of the reply that `bytes` begin with, and is ready for the next. None: call again with more of it.
+    ///
+    /// # Errors
+    /// When they begin with none.
+    #[inline]
+    pub fn length(&mut self, bytes: &[u8]) -> Result<Option<usize>, NoReply> {
+        while self.missing > 0 {
+            let Some((kind, line, rest)) = split_line(&bytes[self.at..]) else { return Ok(None) };
+            let (body, values) = match (kind, line) {
+                (b'+' | b'-' | b':' | b'_' | b',' | b'#' | b'(', _) | (b'$' | b'*', b"-1") => (0, 0),
+                (b'$' | b'=' | b'!', _) => (count(line)? + 2, 0),
+                (b'*' | b'~' | b'>', _) => (0, count(line)?),
+                (b'%', _) => (0, 2 * count(line)?),
+                (b'|', _) => (0, 2 * count(line)? + 1),
+                _ => return Err(NoReply),
+            };
+            if rest.len() < body {
+                return Ok(None);
+            }
+            (self.at, self.missing) = (bytes.len() - rest.len() + body, (self.missing - 1).saturating_add(values));
+        }
+        Ok(Some(std::mem::take(self).at))
+    }
+}
+
+/// Returns the length of the reply that `bytes` begin with, or all of theirs if it is not whole.
+pub fn first_length(bytes: &[u8]) -> usize {
+    Framer::default().length(bytes).ok().flatten().unwrap_or(bytes.len())
+}
+
+/// Returns the kind of the first line, its text, and what follows it.
+#[inline]
+fn split_line(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
+    let (kind, rest) = bytes.split_first()?;
+    let end = rest.iter().position(|byte| *byte == b'\r')?;
+    Some((*kind, &rest[..end], rest.get(end + 2..)?))
+}
+
+#[inline]
+fn count(digits: &[u8]) -> Result<usize, NoReply> {
+    const LONGEST: usize = 12;
+    let add = |sum: usize, digit: &u8| digit.is_ascii_digit().then(|| 10 * sum + usize::from(digit - b'0'));
+    (1..=LONGEST).contains(&digits.len()).then(|| digits.iter().try_fold(0, add)).flatten().ok_or(NoReply)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reply_ends_where_it_does_however_it_is_cut() {
+        for reply in ["+OK|", "$-1|", "*0|", "$4|a|b|", "*2|*1|:1|_|", "%1|+a|~1|,1.5|", ">2|$1|a|=5|txt:b|"] {
+            let reply = reply.replace('|', "\r\n");
+            let mut framer = Framer::default();
+            (0..reply.len()).for_each(|cut| assert_eq!(framer.length(&reply.as_bytes()[..cut]), Ok(None), "{reply}"));
+            assert_eq!(framer.length(reply.repeat(2).as_bytes()), Ok(Some(reply.len())));
+        }
+    }
+
+    #[test]
+    fn nonsense_is_no_reply() {
+        for text in ["HTTP/1.1\r\n", "$\r\n", "*-2\r\n", "$99999999999999999999999\r\n"] {
+            assert_eq!(Framer::default().length(text.as_bytes()), Err(NoReply));
+        }
+    }
+}
