@@ -39,6 +39,15 @@ pub const KEEP_INPUT: usize = 64 * 1024;
 /// Replies one client can be owed by other cores before its input waits.
 pub const MAX_OWED_REPLIES: usize = 4096;
 
+/// Bytes of commands that may wait to be sent over one link of the proxy.
+pub const PROXY_LINK_OUTPUT: usize = 64 << 20;
+
+/// Commands that may wait for their replies there.
+pub const PROXY_LINK_CALLS: usize = 1 << 20;
+
+/// Bytes of one reply that the proxy passes on.
+pub const PROXY_REPLY: usize = 2 << 30;
+
 /// Bytes of replies from which a core sends a batch of another core's back though not all of it is executed. The tests have
 /// such batches all the time.
 pub const HOP_REPLIES: usize = if cfg!(test) { 16 } else { 8 << 20 };

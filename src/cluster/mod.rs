@@ -369,7 +369,7 @@ impl Cluster {
     fn announce(&mut self) {
         let (options, myself) = (&self.options, &mut self.nodes[self.me]);
         (myself.port, myself.plain_port) = options.client_ports();
-        myself.core_ports = options.core_ports();
+        (myself.core_ports, myself.zone) = (options.core_ports(), options.zone);
         myself.bus_port = options.announced_bus_port();
         if let Some(ip) = &options.announce_ip {
             myself.ip.clone_from(ip);

@@ -78,6 +78,8 @@ pub struct Node {
     pub lease: NodeLease,
     /// The ports of its data cores, as it last told.
     pub core_ports: CorePorts,
+    /// A hash of its `availability-zone`; 0: none.
+    pub zone: u32,
     /// Its configuration epoch. For a replica, the greatest it told of, which is one of its primary; what counts is
     /// its primary's own, see [`NodeTable::effective_epoch`].
     pub config_epoch: u64,
@@ -197,6 +199,7 @@ impl Node {
             plain_port: 0,
             lease: NodeLease::default(),
             core_ports: CorePorts::default(),
+            zone: 0,
             replicaof: None,
             config_epoch: 0,
             created: None,

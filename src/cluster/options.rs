@@ -59,6 +59,8 @@ pub struct Options {
     pub node_timeout_ms: u64,
     /// `cluster-lease-time`, milliseconds; 0: by the node timeout.
     pub lease_time_ms: u64,
+    /// A hash of `availability-zone`; 0: none.
+    pub zone: u32,
     /// `cluster-require-full-coverage`.
     pub require_full_coverage: bool,
     /// `cluster-allow-replica-migration`.
@@ -100,6 +102,7 @@ impl Default for Options {
             endpoint: EndpointType::Ip,
             node_timeout_ms: DEFAULT_TIMEOUT_MS,
             lease_time_ms: 0,
+            zone: 0,
             require_full_coverage: true,
             allow_replica_migration: true,
             replica_no_failover: false,

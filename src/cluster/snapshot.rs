@@ -45,6 +45,8 @@ impl Cluster {
             bus_port: node.bus_port,
             flags: node.flags,
             core_ports: node.core_ports,
+            zone: node.zone,
+            is_foreign: node.is_foreign(),
             replicaof,
             config_epoch: self.nodes.effective_epoch(node),
             endpoint: endpoint(node.port),

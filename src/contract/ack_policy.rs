@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// The places that must have a write. `Default` is `memory`: none but this node's memory, as in Redis.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct AckPolicy {
     /// This node's disk.
     pub disk: bool,

@@ -193,6 +193,8 @@ pub struct Settings {
     pub min_replicas_to_write: usize,
     /// Seconds of silence up to which a replica is good.
     pub min_replicas_max_lag: u64,
+    /// What the proxy goes by.
+    pub proxy: ProxySettings,
     /// `ack-policy`.
     pub ack_policy: AckPolicy,
     /// `read-policy lease`.
@@ -246,6 +248,19 @@ pub struct LargeCommands {
     pub from: usize,
     /// How many entries.
     pub max_len: usize,
+}
+
+/// The directives of the proxy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ProxySettings {
+    /// `proxy-timeout`.
+    pub timeout_ms: u64,
+    /// `proxy-max-links`.
+    pub max_links: usize,
+    /// `route-reads-max-lag`, if reads go to replicas.
+    pub max_lag_ms: Option<u64>,
+    /// `tls-cluster`.
+    pub tls: bool,
 }
 
 impl Default for Settings {
@@ -309,6 +324,7 @@ impl Default for Settings {
             replica_ignore_maxmemory: true,
             min_replicas_to_write: 0,
             min_replicas_max_lag: 10,
+            proxy: ProxySettings { timeout_ms: 30_000, max_links: 4096, max_lag_ms: None, tls: false },
             ack_policy: AckPolicy::default(),
             reads_need_lease: false,
             acks_in_mixed_cluster: false,

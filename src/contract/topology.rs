@@ -141,6 +141,10 @@ pub struct NodeView {
     pub plain_endpoint: Option<Box<str>>,
     /// The ports of its data cores.
     pub core_ports: CorePorts,
+    /// A hash of its `availability-zone`; 0: none.
+    pub zone: u32,
+    /// Whether it is Redis, Valkey or an older release.
+    pub is_foreign: bool,
 }
 
 impl NodeView {
@@ -265,6 +269,8 @@ mod tests {
             endpoint: endpoint.into(),
             plain_endpoint: None,
             core_ports: Default::default(),
+            zone: 0,
+            is_foreign: false,
         }
     }
 

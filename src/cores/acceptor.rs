@@ -4,7 +4,7 @@
 //! what a ring holds outlives a killed process for a moment, and for that long the port would be taken and clients
 //! would connect to nobody. An epoll descriptor keeps none of the sockets in it alive.
 
-use crate::data::plane::message::ClientListener;
+use crate::data::plane::message::{ClientListener, Way};
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::io::Errno;
 use socket2::Socket;
@@ -18,15 +18,6 @@ const AT_ONCE: usize = 64;
 pub struct Acceptor {
     epoll: OwnedFd,
     listeners: Vec<(Socket, Way)>,
-}
-
-/// What becomes of the connections of a listener.
-#[derive(Clone, Copy, Debug)]
-pub struct Way {
-    /// Whether they are handed out to all cores.
-    pub handed_out: bool,
-    /// Whether they speak TLS.
-    pub tls: bool,
 }
 
 impl Acceptor {
@@ -44,11 +35,11 @@ impl Acceptor {
             // Other descriptors of the socket may stay open, so it does not leave by itself.
             let _ = epoll::delete(&self.epoll, &listener);
         }
-        for ClientListener { listener, handed_out, tls } in listeners {
+        for ClientListener { listener, way } in listeners {
             let listener = Socket::from(listener);
             listener.set_nonblocking(true)?;
             epoll::add(&self.epoll, &listener, EventData::new_u64(0), EventFlags::IN)?;
-            self.listeners.push((listener, Way { handed_out, tls }));
+            self.listeners.push((listener, way));
         }
         Ok(())
     }

@@ -73,6 +73,7 @@ pub struct DataCore {
     to_close: Vec<Socket>,
     handoffs: ReplicaHandoffs,
     secure: Secure,
+    links: proxy_links::LinkSockets,
 }
 
 /// The parts the start of the node provides.
@@ -131,6 +132,7 @@ impl DataCore {
             busy: WakeupBatcher::default(),
             to_close: Vec::new(),
             handoffs: ReplicaHandoffs::default(),
+            links: proxy_links::LinkSockets::default(),
             secure: Secure::new(parts.identity),
         }
     }
@@ -176,7 +178,10 @@ impl DataCore {
             self.plane.set_stamp(self.port.stamp_at(started));
             for _ in 0..completed {
                 let Some(completion) = self.completions.pop_front_if(|_| !self.reply_gate.is_full()) else { break };
-                self.complete(completion)?;
+                match self.links.link_of(&completion) {
+                    Some(link) => self.complete_for_link(link, completion)?,
+                    None => self.complete(completion)?,
+                }
             }
         }
         self.unlock_doors();
@@ -187,6 +192,7 @@ impl DataCore {
         }
         self.plane.weigh_changed();
         more |= self.cron(started);
+        self.serve_links();
         self.plane.show_taken();
         self.act();
         self.hand_over();
@@ -420,6 +426,7 @@ impl DataCore {
             || self.plane.push.monitors.holds_lines()
             || self.stopping
             || !self.backlog.is_empty()
+            || !self.plane.proxy.links.orders.is_empty()
             || !self.completions.is_empty()
         {
             return Wait::Poll;
@@ -438,7 +445,9 @@ impl DataCore {
             time = time.min(Duration::from_micros(left.max(1)));
         }
         // The clients whose replies are withheld will not send anything before.
-        let withholds = self.reply_gate.must_wait(self.plane.awaited_batch());
+        let withholds = self.reply_gate.must_wait(self.plane.awaited_batch())
+            || self.plane.awaits_confirmations()
+            || self.links.were_used();
         let most = Duration::from_micros(u64::from(self.plane.settings.batch_wait_us));
         match self.busy.gathers(most) {
             Some((events, patience)) if !awaits_others && !withholds => {
@@ -451,6 +460,7 @@ impl DataCore {
 
 mod admission;
 mod output;
+mod proxy_links;
 mod relocation;
 mod replica_handoff;
 mod reply_gate;

@@ -10,7 +10,7 @@
 
 use super::config::Config;
 use crate::cores::bus::socket;
-use crate::data::plane::message::ClientListener;
+use crate::data::plane::message::{ClientListener, Way};
 use crate::node::start_error::StartError;
 use std::io;
 use std::net::{Shutdown, SocketAddr, TcpListener, ToSocketAddrs};
@@ -30,7 +30,7 @@ pub type Share = Vec<ClientListener>;
 /// All listeners of the node.
 pub struct Listeners {
     tcp: Vec<Listener>,
-    unix: Option<(UnixListener, PathBuf)>,
+    unix: Vec<(UnixListener, PathBuf, Way)>,
     cores: usize,
 }
 
@@ -38,8 +38,7 @@ struct Listener {
     socket: TcpListener,
     /// The core that accepts on it.
     core: usize,
-    handed_out: bool,
-    tls: bool,
+    way: Way,
 }
 
 impl Listeners {
@@ -49,12 +48,17 @@ impl Listeners {
     /// Names the address that can't be had.
     pub fn open(config: &Config, cores: usize) -> Result<Listeners, StartError> {
         let tcp = bind_all(config, cores, PREDECESSOR)?;
-        let unix = match config.path("unixsocket") {
-            Some(path) => Some((bind_unix(&path, config.number("unixsocketperm"))?, path)),
-            None => None,
-        };
+        let mut unix = Vec::new();
+        for (name, is_proxied) in [("unixsocket", false), ("proxy-unixsocket", true)] {
+            let Some(path) = config.path(name) else { continue };
+            unix.push((
+                bind_unix(&path, config.number("unixsocketperm"))?,
+                path,
+                Way { handed_out: true, tls: false, is_proxied },
+            ));
+        }
         // While it runs, a node may be told to listen nowhere (`bind ""`).
-        if unix.is_none() && !tcp.iter().any(|listener| listener.handed_out) {
+        if unix.is_empty() && !tcp.iter().any(|listener| listener.way.handed_out) {
             return Err("Configured to not listen anywhere, exiting.".into());
         }
         Ok(Listeners { tcp, unix, cores })
@@ -67,11 +71,11 @@ impl Listeners {
     pub fn shares(&self) -> io::Result<Vec<Share>> {
         let mut shares: Vec<Share> = (0..self.cores).map(|_| Vec::new()).collect();
         for listener in &self.tcp {
-            let Listener { ref socket, core, handed_out, tls } = *listener;
-            shares[core].push(ClientListener { listener: socket.try_clone()?.into(), handed_out, tls });
+            let Listener { ref socket, core, way } = *listener;
+            shares[core].push(ClientListener { listener: socket.try_clone()?.into(), way });
         }
-        if let Some((socket, _)) = &self.unix {
-            shares[0].push(ClientListener { listener: socket.try_clone()?.into(), handed_out: true, tls: false });
+        for (socket, _, way) in &self.unix {
+            shares[0].push(ClientListener { listener: socket.try_clone()?.into(), way: *way });
         }
         Ok(shares)
     }
@@ -109,7 +113,7 @@ impl Listeners {
     pub fn close(&mut self) {
         self.shut();
         self.tcp.clear();
-        if let Some((_, path)) = self.unix.take() {
+        for (_, path, _) in self.unix.drain(..) {
             let _ = std::fs::remove_file(path);
         }
     }
@@ -137,7 +141,13 @@ pub fn bind_http(config: &Config, patience: Duration) -> Result<Vec<TcpListener>
 }
 
 fn bind_all(config: &Config, cores: usize, patience: Duration) -> Result<Vec<Listener>, StartError> {
-    let canonical: [(u16, bool); 2] = [(config.number("port"), false), (config.number("tls-port"), true)];
+    let canonical = [
+        ("port", false, false),
+        ("tls-port", true, false),
+        ("proxy-port", false, true),
+        ("proxy-tls-port", true, true),
+    ]
+    .map(|(name, tls, is_proxied)| (config.number::<u16>(name), Way { handed_out: true, tls, is_proxied }));
     let backlog: i32 = config.number("tcp-backlog");
     if config.core_port_base(false).is_none() && config.number::<u16>("core-port-base") != 0 {
         log::warn!("No core ports are open for plain text, which port 0 shuts out");
@@ -145,9 +155,9 @@ fn bind_all(config: &Config, cores: usize, patience: Duration) -> Result<Vec<Lis
     let mut all = Vec::new();
     for address in config.addresses("bind") {
         let address = String::from_utf8_lossy(address);
-        for (port, tls) in canonical.into_iter().filter(|(port, _)| *port != 0) {
+        for (port, way) in canonical.into_iter().filter(|(port, _)| *port != 0) {
             if let Some(socket) = bind(&address, port, backlog, patience)? {
-                all.push(Listener { socket, core: 0, handed_out: true, tls });
+                all.push(Listener { socket, core: 0, way });
             }
         }
     }
@@ -165,7 +175,7 @@ fn bind_core_ports(config: &Config, cores: Range<usize>, patience: Duration) -> 
             if let Some(socket) = bind(&String::from_utf8_lossy(address), port, config.number("tcp-backlog"), patience)?
             {
                 put_mark(&socket, config)?;
-                all.push(Listener { socket, core, handed_out: false, tls });
+                all.push(Listener { socket, core, way: Way { tls, ..Way::default() } });
             }
         }
     }
@@ -198,7 +208,7 @@ fn bind(address: &str, port: u16, backlog: i32, patience: Duration) -> Result<Op
         Err(error) => {
             let cure = match error.kind() {
                 io::ErrorKind::AddrInUse => {
-                    " Cure: stop what uses the port, or choose others (port, core-port-base, cluster-port, http-port)."
+                    " Cure: stop what uses the port, or choose others (port, core-port-base, proxy-port, cluster-port, http-port)."
                 }
                 io::ErrorKind::AddrNotAvailable => " Cure: let bind name addresses that this host has.",
                 _ => "",

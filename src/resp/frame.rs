@@ -50,6 +50,28 @@ pub fn first_length(bytes: &[u8]) -> usize {
     Framer::default().length(bytes).ok().flatten().unwrap_or(bytes.len())
 }
 
+/// Returns the values of an array, set, map or push.
+pub fn elements(reply: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut rest = split_line(reply).filter(|(kind, ..)| b"*~%>".contains(kind)).map_or(&[][..], |(.., rest)| rest);
+    std::iter::from_fn(move || rest.split_off(..first_length(rest)).filter(|value| !value.is_empty()))
+}
+
+/// Returns the bytes of a string.
+pub fn content(reply: &[u8]) -> Option<&[u8]> {
+    match split_line(reply)? {
+        (b'$', line, rest) => rest.get(..count(line).ok()?),
+        (b'=', line, rest) => rest.get("txt:".len()..count(line).ok()?),
+        _ => None,
+    }
+}
+
+/// Returns the value of an integer.
+pub fn integer(reply: &[u8]) -> Option<i64> {
+    split_line(reply)
+        .filter(|(kind, ..)| *kind == b':')
+        .and_then(|(_, line, _)| str::from_utf8(line).ok()?.parse().ok())
+}
+
 /// Returns the kind of the first line, its text, and what follows it.
 #[inline]
 fn split_line(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {

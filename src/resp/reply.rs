@@ -8,13 +8,20 @@ use super::Error;
 use crate::base::double;
 
 /// The protocol version a connection speaks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 pub enum Proto {
     /// RESP2, what a connection starts with.
     #[default]
     Resp2,
     /// RESP3, after HELLO 3.
     Resp3,
+}
+
+impl Proto {
+    /// Returns the absent array.
+    pub fn null_array(self) -> &'static [u8] {
+        if self == Proto::Resp3 { b"_\r\n" } else { b"*-1\r\n" }
+    }
 }
 
 /// Writes one reply after the other to a buffer.
@@ -118,7 +125,7 @@ impl<'b> Reply<'b> {
 
     /// The absent array (EXEC of an aborted transaction, a blocking pop that timed out).
     pub fn null_array(&mut self) {
-        self.raw(if self.proto == Proto::Resp3 { b"_\r\n" } else { b"*-1\r\n" });
+        self.raw(self.proto.null_array());
     }
 
     /// The start of an array of `len` replies.

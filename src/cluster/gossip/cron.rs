@@ -19,6 +19,7 @@ impl Cluster {
             self.look_after(node, now);
         }
         self.watch_primary(now);
+        self.probe_lag(now);
         self.ask_sources(now);
         self.ask_everybody_if_cut_off(now);
         self.tell_overdue(now);

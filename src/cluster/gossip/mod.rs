@@ -22,6 +22,7 @@ mod cron;
 mod failure;
 mod handshake;
 mod inquiry;
+mod lag;
 mod learn;
 mod links;
 mod publish;
@@ -55,6 +56,9 @@ pub(super) struct Bus {
     last_heard: Option<Now>,
     /// The kind of packets that is dropped unread, for tests.
     dropped_kind: Option<MessageKind>,
+    /// How far this replica is behind: the question under way, and what has come of the last.
+    probe: Option<lag::Probe>,
+    level_at: Option<u64>,
     /// Whom this node suspects since the last tick.
     new_suspects: Vec<NodeIx>,
 }

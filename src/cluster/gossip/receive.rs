@@ -4,7 +4,7 @@ use super::links::Peer;
 use crate::cluster::nodes::NodeIx;
 use crate::cluster::now::Now;
 use crate::cluster::stats::MessageKind;
-use crate::cluster::wire::{Body, GossipEntry, GossipKind, Header, Packet};
+use crate::cluster::wire::{Body, Extras, GossipEntry, GossipKind, Header, Packet};
 use crate::cluster::{Action, Cluster, LinkId};
 use crate::contract::topology::NodeFlags;
 
@@ -119,8 +119,9 @@ impl Cluster {
         let is_newer = node.learn_epoch(header.config_epoch);
         // nodes.conf does not have this port, and the node is where it was.
         let has_new_port = std::mem::replace(&mut node.plain_port, header.plain_port) != header.plain_port;
-        let core_ports = header.extras.unwrap_or_default().core_ports;
-        self.pending.publish |= std::mem::replace(&mut node.core_ports, core_ports) != core_ports;
+        let Extras { core_ports, zone, .. } = header.extras.unwrap_or_default();
+        self.pending.publish |= (node.core_ports, node.zone) != (core_ports, zone);
+        (node.core_ports, node.zone) = (core_ports, zone);
         if header.current_epoch > self.epochs.current {
             self.epochs.current = header.current_epoch;
             // Nothing was promised in it: a vote or a candidacy is saved by itself.
@@ -170,6 +171,7 @@ impl Cluster {
             }
             if kind == GossipKind::Pong {
                 is_fresh = self.answered(node, now);
+                self.note_primary_offset(node, header.offset);
                 self.lease_granted(node, stamp, now);
             }
         }

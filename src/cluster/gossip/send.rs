@@ -39,7 +39,12 @@ impl Cluster {
             replicaof: myself.replicaof.map(|primary| self.nodes[primary].id),
             down: self.state.down().is_some(),
             message_flags: MessageFlags { extensions: true, ..self.failover_flags() },
-            extras: Some(Extras { core_ports: myself.core_ports, terms: self.terms(), lease_stamp: 0 }),
+            extras: Some(Extras {
+                core_ports: myself.core_ports,
+                zone: myself.zone,
+                terms: self.terms(),
+                lease_stamp: 0,
+            }),
         }
     }
 

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! 0 "RCmb" | totlen 4 | version 2, port 2 | type 2, count 2 | current epoch 8, config epoch 8, offset 8
-//! 40 sender | 80 slots 2048 | 2128 replica of 40 | 2168 ip 46 | 2214 extensions 2 | 10 reserved
-//! 2226 extras: "cs", core port 2, with TLS 2, cores 1, terms 1, lease 4, stamp 8 (all zero from Redis and Valkey)
+//! 40 sender | 80 slots 2048 | 2128 replica of 40 | 2168 ip 46 | 2214 extensions 2 | 6 reserved
+//! 2222 extras: "cs", zone 4, core port 2, with TLS 2, cores 1, terms 1, lease 4, stamp 8 (all zero from Redis and Valkey)
 //! 2246 plain port 2, bus port 2, flags 2, state 1, message flags 3 | 2256 body
 //! ```
 //!
@@ -138,7 +138,7 @@ pub fn decode(frame: &[u8]) -> Result<Packet, Malformed> {
     let replicaof = reader.optional_name()?;
     let ip = reader.ip()?.to_string();
     let extensions = reader.u16()?;
-    let _reserved: [u8; 10] = reader.array()?;
+    let _reserved: [u8; 6] = reader.array()?;
     let extras = reader.extras()?;
     let (plain_port, bus_port) = (reader.u16()?, reader.u16()?);
     let flags = reader.flags()?;
@@ -224,12 +224,12 @@ impl<'p> Reader<'p> {
     }
 
     fn extras(&mut self) -> Result<Option<Extras>, Malformed> {
-        let mark: [u8; 2] = self.array()?;
+        let (mark, zone) = (self.array::<2>()?, self.u32()?);
         let (bases, [cores]) = ([self.u16()?, self.u16()?], self.array()?);
         let ([bits], lease_ms, lease_stamp) = (self.array()?, self.u32()?, self.u64()?);
         let [is_strict, lapses, is_heir, is_fenced, is_foremost] = std::array::from_fn(|bit| bits >> bit & 1 != 0);
         let terms = Terms { lease_ms, is_strict, lapses, is_heir, is_fenced, is_foremost };
-        Ok((&mark == EXTRAS).then_some(Extras { core_ports: CorePorts { bases, cores }, terms, lease_stamp }))
+        Ok((&mark == EXTRAS).then_some(Extras { core_ports: CorePorts { bases, cores }, zone, terms, lease_stamp }))
     }
 
     /// An address, or a host name in place of one, as some announce it.
@@ -357,7 +357,7 @@ pub fn encode(packet: &Packet, out: &mut Vec<u8>) {
     put_padded(out, header.replicaof.as_ref().map_or(&[], NodeId::as_bytes), NodeId::LENGTH);
     put_padded(out, header.ip.as_bytes(), IP);
     out.extend_from_slice(&extensions.to_be_bytes());
-    out.extend_from_slice(&[0; 10]);
+    out.extend_from_slice(&[0; 6]);
     put_extras(out, header.extras);
     put_u16s(out, [header.plain_port, header.bus_port, header.flags.0]);
     out.extend_from_slice(&[u8::from(header.down), message_flags(header, extensions), 0, 0]);
@@ -369,7 +369,8 @@ pub fn encode(packet: &Packet, out: &mut Vec<u8>) {
 
 fn put_extras(out: &mut Vec<u8>, extras: Option<Extras>) {
     out.extend_from_slice(if extras.is_some() { EXTRAS } else { &[0; 2] });
-    let Extras { core_ports, terms, lease_stamp } = extras.unwrap_or_default();
+    let Extras { core_ports, zone, terms, lease_stamp } = extras.unwrap_or_default();
+    out.extend_from_slice(&zone.to_be_bytes());
     put_u16s(out, core_ports.bases);
     out.push(core_ports.cores);
     let bits = [terms.is_strict, terms.lapses, terms.is_heir, terms.is_fenced, terms.is_foremost];

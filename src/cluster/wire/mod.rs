@@ -62,6 +62,8 @@ pub struct Header {
 pub struct Extras {
     /// The ports of its data cores.
     pub core_ports: CorePorts,
+    /// A hash of its `availability-zone`; 0: none.
+    pub zone: u32,
     /// Its part in leases and elections.
     pub terms: Terms,
     /// In a ping: the sender wants a lease from this time of its clock. In the pong: that is granted. Else 0.

@@ -17,7 +17,7 @@ const PIECE: usize = 64 * 1024;
 
 /// See the module's header.
 pub(super) struct Secure {
-    identity: Identity,
+    pub(super) identity: Identity,
     /// By the slots of their sockets.
     sessions: Vec<Option<Box<Session>>>,
     /// Those that have something to say that is no reply.

@@ -29,6 +29,7 @@ impl Plane {
         let fresh = Session::new(id, now, self.access.users.default_user().clone());
         let mut session = Session { ends, ..fresh };
         session.activity.fd = fd;
+        session.ends.is_proxied &= self.settings.cluster_enabled;
         self.clients.insert(Client::new(reference, session));
     }
 
@@ -64,6 +65,7 @@ impl Plane {
     pub(crate) fn forget_client(&mut self, at: ClientSlot) {
         self.leave_debugger(at);
         self.close_at_next_core(at);
+        self.forget_proxied(at);
         self.leave_queues(at);
         self.end_transaction(at);
         self.forget_watches(at);
@@ -116,7 +118,9 @@ impl Plane {
     /// Returns whether nothing more is to be done for a client that is to be closed, or sent to it.
     pub fn may_close(&self, at: ClientSlot) -> bool {
         let client = &self.clients[at];
-        if client.ended && (client.waiting.is_some() || self.waits_for_replicas(at).is_some()) {
+        if client.ended
+            && (client.waiting.is_some() || self.proxy.is_blocked(at) || self.waits_for_replicas(at).is_some())
+        {
             return true;
         }
         let session_over = client.session.closing && client.stall != Some(StallReason::Answer);

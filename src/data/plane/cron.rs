@@ -77,17 +77,17 @@ impl Plane {
     /// process did not, another node may have its slots by now, and the bus core tells that first.
     pub fn was_stopped(&mut self) {
         if self.settings.cluster_enabled {
-            self.pauses.stops += 1;
-            self.pauses.in_doubt = true;
+            self.input.pauses.stops += 1;
+            self.input.pauses.in_doubt = true;
             self.refresh();
-            self.send(self.bus(), Message::Tell(Notice::WasStopped(self.pauses.stops)));
+            self.send(self.bus(), Message::Tell(Notice::WasStopped(self.input.pauses.stops)));
         }
     }
 
     /// Lets writes go on: the bus core knows of the stop with this number, and has told what follows from it.
     pub(crate) fn stop_noticed(&mut self, number: u64, bump: &Bump) {
-        if self.pauses.in_doubt && self.pauses.stops == number {
-            self.pauses.in_doubt = false;
+        if self.input.pauses.in_doubt && self.input.pauses.stops == number {
+            self.input.pauses.in_doubt = false;
             self.refresh();
             if !self.is_paused() {
                 self.release_held(bump);
@@ -101,18 +101,19 @@ impl Plane {
             self.now.mono_ns,
             [self.stats.counters.commands, self.stats.counters.net_input, self.stats.counters.net_output],
         );
-        if self.pauses.client.is_some_and(|pause| pause.until <= self.now.unix_ms) {
-            self.pauses.client = None;
+        if self.input.pauses.client.is_some_and(|pause| pause.until <= self.now.unix_ms) {
+            self.input.pauses.client = None;
             self.refresh();
         }
-        if self.pauses.failover.is_some_and(|until| until <= self.now.unix_ms) {
-            self.pauses.failover = None;
+        if self.input.pauses.failover.is_some_and(|until| until <= self.now.unix_ms) {
+            self.input.pauses.failover = None;
             self.refresh();
         }
         if !self.is_paused() {
             self.release_held(bump);
         }
         self.apply_after_pause();
+        self.tend_proxy(bump);
         self.refresh_profile();
         let samples = std::mem::take(&mut self.stats.sampler.samples);
         self.choose_relocations(&samples);

@@ -56,11 +56,19 @@ impl Plane {
             self.clients[at].session.activity.last = Some(command.spec);
             return self.keyed(at, request, command, *handler);
         }
+        self.dispatch_uncommon(at, request)
+    }
+
+    #[cold]
+    fn dispatch_uncommon(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
+        if self.clients[at].session.ends.is_proxied && self.forward_simple(at, request) {
+            return Flow::Done;
+        }
         self.dispatch_checked(at, request)
     }
 
     /// The long way: for commands and clients of which not everything is plain.
-    #[cold]
+    #[inline(never)]
     fn dispatch_checked(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
         let client = &mut self.clients[at];
         if client.session.closing {
@@ -96,7 +104,7 @@ impl Plane {
 
     /// Everything that can stand between a command and its execution, in Redis's order.
     fn dispatch_in_order(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
-        if self.replication.state.waits == PausedClients::Everybody || self.pauses.halted {
+        if self.replication.state.waits == PausedClients::Everybody || self.input.pauses.halted {
             return Flow::Retry(StallReason::Pause);
         }
         let Some(command) = request.command else {
@@ -107,6 +115,14 @@ impl Plane {
             return self.refuse(at, request, self.registry.refusal(request.args));
         };
         self.clients[at].session.activity.last = Some(command.spec);
+        if self.clients[at].session.ends.is_proxied {
+            return self.dispatch_proxied(at, request, command);
+        }
+        self.dispatch_here(at, request, command)
+    }
+
+    /// Goes on with a command that is for this node.
+    pub(super) fn dispatch_here(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
         if let Err(error) = self.admit(at, request, command) {
             return self.refuse(at, request, error);
         }
@@ -131,7 +147,7 @@ impl Plane {
         let guard = match self.guard_for(at, request, command) {
             Ok(None) => return self.dispatch_admitted(at, request, command),
             // Another node may be serving by the end of that.
-            Ok(Some(_)) if self.pauses.failover.is_some() => return Flow::Retry(StallReason::Pause),
+            Ok(Some(_)) if self.input.pauses.failover.is_some() => return Flow::Retry(StallReason::Pause),
             Ok(Some(guard)) => guard,
             Err(error) => return self.refuse(at, request, error),
         };
@@ -180,8 +196,14 @@ impl Plane {
         flow
     }
 
-    /// Returns whether this client may use this command now.
-    fn admit(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Result<(), Error> {
+    /// Returns whether this client may use this command at all.
+    #[inline]
+    pub(super) fn admit_client(
+        &mut self,
+        at: ClientSlot,
+        request: &Request<'_>,
+        command: &'static Command,
+    ) -> Result<(), Error> {
         if !command.spec.arity_fits(request.args.len()) {
             return Err(Error::Arity(command.spec.full_name().into()));
         }
@@ -192,17 +214,21 @@ impl Plane {
         if !session.login.authenticated && !command.spec.is(flag::NO_AUTH) {
             return Err(Error::new("NOAUTH Authentication required."));
         }
-        let in_multi = session.multi.is_some();
-        if in_multi && command.spec.is(flag::NO_MULTI) {
+        if session.multi.is_some() && command.spec.is(flag::NO_MULTI) {
             return Err(Error::new("ERR Command not allowed inside a transaction"));
         }
-        self.admit_user(at, request, command)?;
+        self.admit_user(at, request, command)
+    }
+
+    /// Returns whether it may use it here and now.
+    fn admit(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Result<(), Error> {
+        self.admit_client(at, request, command)?;
         if self.clients[at].session.monitors
             && self.flags_in_effect(at, command) & (flag::WRITE | flag::MAY_REPLICATE | flag::READONLY) != 0
         {
             return Err(Error::new("ERR Replica can't interact with the keyspace"));
         }
-        if in_multi {
+        if self.clients[at].session.multi.is_some() {
             self.admit_to_transaction(at, request, command)?;
         } else if self.replication.state.restricts() || self.replication.lacks_replicas {
             // In Redis's order: another node may do what this one can't.
@@ -389,8 +415,8 @@ impl Plane {
     }
 
     /// Returns whether a pause stands against this command.
-    fn paused(&self, at: ClientSlot, request: &Request<'_>, command: &Command) -> bool {
-        self.pauses.client.is_some_and(|pause| pause.all)
+    pub(super) fn paused(&self, at: ClientSlot, request: &Request<'_>, command: &Command) -> bool {
+        self.input.pauses.client.is_some_and(|pause| pause.all)
             || self.is_paused() && self.flags_of(at, request.args, command) & (flag::WRITE | flag::MAY_REPLICATE) != 0
     }
 }

@@ -5,6 +5,7 @@
 //! a command decides by the state it finds when its turn comes.
 
 use super::Plane;
+use super::stall::Pauses;
 use crate::base::ids::{ClientRef, ClientSlot};
 use crate::base::limits;
 use crate::data::plane::output::Action;
@@ -55,6 +56,8 @@ pub struct Input {
     pub fast_path: bool,
     /// Clients whose input waits for the store, the end of a pause, or for output to leave.
     pub stalled_clients: Vec<ClientRef>,
+    /// Reasons why clients wait, whatever they ask for.
+    pub pauses: Pauses,
     /// Scratch memory for a batch.
     batch: Option<Box<Batch>>,
     /// The number of the next client.
@@ -71,6 +74,7 @@ impl Input {
         Input {
             fast_path: true,
             stalled_clients: Vec::new(),
+            pauses: Pauses::default(),
             batch: None,
             next_serial: 1,
             warned_of_http: 0,
@@ -245,7 +249,7 @@ impl Plane {
             _ if self.clients[at].has_hops() => 0,
             _ => requests.iter().position(hops).unwrap_or(requests.len()),
         };
-        if local > 1 && !self.cross_core.locked {
+        if local > 1 && !self.cross_core.locked && !self.clients[at].session.ends.is_proxied {
             self.prefetch(self.clients[at].session.db, &requests[..local]);
         }
         local

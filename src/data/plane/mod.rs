@@ -6,7 +6,7 @@
 //!
 //! Reading order: [`message`] (what cores say to each other), [`request`] (a command as it is called), [`client`] (a
 //! connection), [`input`] and [`dispatch`] (bytes to commands to replies), then the rooms, each with a page of its own:
-//! [`cross_core`], [`scripts`], [`replication`], [`push`], [`memory_limit`], [`reassign`], [`commands`].
+//! [`cross_core`], [`scripts`], [`replication`], [`push`], [`memory_limit`], [`reassign`], [`proxy`], [`commands`].
 //! Types that several rooms need are
 //! in the first three; a room's file holds its methods of the plane, and the state that only it knows.
 //!
@@ -29,6 +29,7 @@ pub mod memory_limit;
 pub mod message;
 pub mod output;
 mod profile;
+pub mod proxy;
 pub mod push;
 pub mod reassign;
 pub mod registry;
@@ -67,7 +68,6 @@ use crate::data::plane::push::Push;
 use crate::data::plane::registry::Registry;
 use crate::data::plane::replication::Replication;
 use crate::data::plane::scripts::job::Scripts;
-use crate::data::plane::stall::Pauses;
 use crate::data::route::Routes;
 use crate::data::store::{Store, Stores};
 use crate::resp::{Proto, Reply};
@@ -142,8 +142,8 @@ pub struct Plane {
     pub scripts: Scripts,
     /// Log, role and snapshots.
     pub replication: Replication,
-    /// Reasons why clients wait, whatever they ask for.
-    pub pauses: Pauses,
+    /// Commands that other nodes execute for clients of this core.
+    pub proxy: proxy::Proxy,
     /// Subscribers, monitors, and clients that track keys.
     pub push: Push,
     /// Limits of memory.
@@ -178,7 +178,7 @@ impl Plane {
             cross_core: CrossCore::new(options.cores),
             scripts: Scripts::default(),
             replication: Replication::new(options.core, options.cores),
-            pauses: Pauses::default(),
+            proxy: proxy::Proxy::default(),
             push: Push::new(options.cores),
             memory: MemoryLimits::new(&options.common, options.core, options.cores),
             stats: Stats::new(registry.len(), options.common.log_numbers.clone()),
@@ -252,7 +252,8 @@ impl Plane {
 
     /// Returns whether clients' writes, at least, are held back.
     fn is_paused(&self) -> bool {
-        let paused = self.pauses.client.is_some() || self.pauses.failover.is_some() || self.pauses.in_doubt;
+        let paused =
+            self.input.pauses.client.is_some() || self.input.pauses.failover.is_some() || self.input.pauses.in_doubt;
         paused || self.replication.state.waits != PausedClients::Nobody
     }
 
@@ -264,7 +265,7 @@ impl Plane {
         self.input.fast_path = !self.cross_core.locked
             && !self.push.monitors.is_on()
             && !self.is_paused()
-            && !self.pauses.halted
+            && !self.input.pauses.halted
             && !self.settings.ack_policy.is_strict()
             && !self.settings.reads_need_lease
             && !self.replication.lacks_replicas

@@ -78,6 +78,7 @@ impl Registry {
         }
         let node = [
             acl::NODE_HANDLERS,
+            client_library::NODE_HANDLERS,
             connection::NODE_HANDLERS,
             transaction::NODE_HANDLERS,
             pubsub::NODE_HANDLERS,

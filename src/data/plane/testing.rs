@@ -153,7 +153,7 @@ impl Node {
         self.connections += 1;
         self.planes[core].connected(
             client,
-            Ends { addr: "127.0.0.1:1".into(), laddr: "127.0.0.1:2".into(), tls: false, local: true },
+            Ends { addr: "127.0.0.1:1".into(), laddr: "127.0.0.1:2".into(), local: true, ..Ends::default() },
             3,
         );
         let connection = Connection { core, client };
@@ -514,6 +514,8 @@ fn topology() -> Topology {
         endpoint: "127.0.0.1:7000".into(),
         plain_endpoint: None,
         core_ports: Default::default(),
+        zone: 0,
+        is_foreign: false,
     };
     Topology {
         me: 0,

@@ -32,6 +32,8 @@ fn node(letter: u8, port: u16) -> NodeView {
         endpoint: format!("h:{port}").into(),
         plain_endpoint: None,
         core_ports: Default::default(),
+        zone: 0,
+        is_foreign: false,
     }
 }
 

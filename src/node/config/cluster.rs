@@ -3,6 +3,7 @@
 use crate::cluster::options::{EndpointType, Options};
 use crate::node::config::Config;
 use crate::slot::owner::OwnerMap;
+use xxhash_rust::xxh3::xxh3_64;
 /// The directives of the control plane.
 pub fn cluster_options(config: &Config, cores: OwnerMap) -> Options {
     let text =
@@ -25,6 +26,7 @@ pub fn cluster_options(config: &Config, cores: OwnerMap) -> Options {
         },
         node_timeout_ms: config.number("cluster-node-timeout"),
         lease_time_ms: config.number("cluster-lease-time"),
+        zone: text("availability-zone").map_or(0, |zone| (xxh3_64(zone.as_bytes()) as u32).max(1)),
         require_full_coverage: config.flag("cluster-require-full-coverage"),
         allow_replica_migration: config.flag("cluster-allow-replica-migration"),
         replica_no_failover: config.flag("cluster-replica-no-failover"),

@@ -5,6 +5,7 @@ use super::value::Value;
 use crate::base::notify::Class;
 use crate::cluster::options::EndpointType;
 use crate::contract::ack_policy::AckPolicy;
+use crate::contract::settings::ProxySettings;
 use crate::contract::settings::{EncodingLimits, EvictionPolicy, Fsync, LargeCommands, OutputLimit, Settings};
 
 impl Config {
@@ -69,6 +70,7 @@ impl Config {
             replica_ignore_maxmemory: self.flag("replica-ignore-maxmemory"),
             min_replicas_to_write: self.number("min-replicas-to-write"),
             min_replicas_max_lag: self.number("min-replicas-max-lag"),
+            proxy: self.proxy(),
             ack_policy: self.ack_policy(),
             reads_need_lease: self.choice("read-policy") == "lease",
             acks_in_mixed_cluster: self.choice("ack-in-mixed-cluster") == "try",
@@ -111,6 +113,15 @@ impl Config {
     pub fn core_port_base(&self, tls: bool) -> Option<u16> {
         let (base, main) = if tls { ("tls-core-port-base", "tls-port") } else { ("core-port-base", "port") };
         Some(self.number(base)).filter(|base| *base != 0 && self.number::<u16>(main) != 0)
+    }
+
+    fn proxy(&self) -> ProxySettings {
+        ProxySettings {
+            timeout_ms: self.number("proxy-timeout"),
+            max_links: self.number("proxy-max-links"),
+            max_lag_ms: (self.choice("route-reads") == "replica").then(|| self.number("route-reads-max-lag")),
+            tls: self.flag("tls-cluster"),
+        }
     }
 
     /// Returns the policy of clients that have none of their own.

@@ -37,7 +37,9 @@ impl Config {
 
     /// Returns whether there is anything for which certificates are needed.
     pub fn uses_tls(&self) -> bool {
-        self.number::<u16>("tls-port") != 0 || self.flag("tls-cluster") || self.flag("tls-replication")
+        ["tls-port", "proxy-tls-port"].iter().any(|name| self.number::<u16>(name) != 0)
+            || self.flag("tls-cluster")
+            || self.flag("tls-replication")
     }
 }
 

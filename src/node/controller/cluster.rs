@@ -185,6 +185,10 @@ impl Controller {
             }
             cluster.tick(now())
         });
+        if let Some(time) = self.part.as_mut().and_then(|part| part.cluster.take_level_time()) {
+            (0..self.cores as u16)
+                .for_each(|core| outgoing.push((ThreadId(core), Message::Tell(Notice::LevelAt(time)))));
+        }
     }
 
     /// DEBUG CLUSTERLINK KILL

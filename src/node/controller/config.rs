@@ -91,7 +91,7 @@ impl Controller {
         {
             return Err(self.take_back(changes, "data-cores", &error.to_string()));
         }
-        if let Some(name) = ["port", "tls-port", "bind"].into_iter().find(|name| changes.contains(name))
+        if let Some(name) = ["port", "tls-port", "proxy-port", "bind"].into_iter().find(|name| changes.contains(name))
             && let Err(error) = self.listen_anew(outgoing)
         {
             log::warn!("{error}");

@@ -132,7 +132,7 @@ impl Connector {
     /// Opens a connection to the node for a request that came from `peer`.
     fn connect(&self, peer: SocketAddr, here: SocketAddr) -> io::Result<SimpleClient> {
         let (ours, theirs) = UnixStream::pair()?;
-        let ends = Ends { addr: peer.to_string(), laddr: here.to_string(), tls: false, local: is_local(peer) };
+        let ends = Ends { addr: peer.to_string(), laddr: here.to_string(), local: is_local(peer), ..Ends::default() };
         self.send(Wish::Connection(NewClient { fd: theirs.into(), ends }));
         Ok(SimpleClient::new(ours.into(), TIMEOUT))
     }

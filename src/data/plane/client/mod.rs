@@ -87,6 +87,8 @@ pub struct Login {
     pub identified: bool,
     /// Whether it may use commands that need a password: it is identified, or the default user needs none now.
     pub authenticated: bool,
+    /// In a cluster, the password that it has given: the proxy logs in with it at other nodes.
+    pub password: Option<Arc<[u8]>>,
 }
 
 /// When a connection came, and what it does.
@@ -118,11 +120,19 @@ pub struct Library {
     pub no_touch: bool,
     /// ACK-POLICY.
     pub ack_policy: Option<AckPolicy>,
+    /// ROUTE REPLICA: how many ms a replica may be behind and answer its reads.
+    pub max_lag_ms: Option<u64>,
 }
 
 /// What a client is that has said nothing.
-pub static UNKNOWN: Library =
-    Library { name: Vec::new(), version: Vec::new(), redirects: false, no_touch: false, ack_policy: None };
+pub static UNKNOWN: Library = Library {
+    name: Vec::new(),
+    version: Vec::new(),
+    redirects: false,
+    no_touch: false,
+    ack_policy: None,
+    max_lag_ms: None,
+};
 
 /// What a connection says of itself and is told by CLIENT LIST.
 pub struct Session {
@@ -259,7 +269,7 @@ impl Session {
             ends: Ends { local: true, ..Ends::default() },
             db: Db(0),
             proto: Proto::default(),
-            login: Login { user, identified: open, authenticated: open },
+            login: Login { user, identified: open, authenticated: open, password: None },
             activity: Activity { fd: -1, created: now, active: now, last: None, executing: None, timer: None },
             reply_mode: ReplyMode::default(),
             no_evict: false,
@@ -319,6 +329,23 @@ impl Session {
         self.library.as_deref().unwrap_or(&UNKNOWN)
     }
 
+    /// Returns whether its commands need no look at it.
+    #[inline]
+    pub fn is_plain(&self) -> bool {
+        self.login.authenticated
+            && !self.closing
+            && !self.asking
+            && self.multi.is_none()
+            && self.reply_mode == ReplyMode::On
+            && self.subscriptions.is_none()
+            && self.tracking.is_none()
+            && !self.monitors
+            && !self.library().no_touch
+            && !self.library().redirects
+            && !self.ack_policy().is_some_and(AckPolicy::is_strict)
+            && self.login.user.is_unrestricted()
+    }
+
     /// Returns its own policy, or its user's.
     pub fn ack_policy(&self) -> Option<AckPolicy> {
         self.library().ack_policy.or(self.login.user.ack_policy)
@@ -338,7 +365,7 @@ impl Session {
 
     /// Makes it act as this user from now on.
     pub fn become_user(&mut self, user: Arc<User>) {
-        self.login = Login { user, identified: true, authenticated: true };
+        self.login = Login { user, identified: true, authenticated: true, password: None };
     }
 }
 
@@ -373,19 +400,7 @@ impl Client {
 
     /// Recomputes `fast_path`; call after any change of the session that could touch it.
     pub fn refresh_fast_path(&mut self) {
-        let session = &self.session;
-        self.fast_path = session.login.authenticated
-            && !session.closing
-            && !session.asking
-            && session.multi.is_none()
-            && session.reply_mode == ReplyMode::On
-            && session.subscriptions.is_none()
-            && session.tracking.is_none()
-            && !session.monitors
-            && !session.library().no_touch
-            && !session.library().redirects
-            && !session.ack_policy().is_some_and(AckPolicy::is_strict)
-            && session.login.user.is_unrestricted();
+        self.fast_path = self.session.is_plain() && !self.session.ends.is_proxied;
     }
 
     /// Returns when all was done that it has been answered for; `u64::MAX`: just now.

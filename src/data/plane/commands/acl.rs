@@ -199,6 +199,7 @@ impl Plane {
         };
         let client = &mut self.clients[at];
         client.session.become_user(user);
+        client.session.login.password = self.settings.cluster_enabled.then(|| password.into());
         client.refresh_fast_path();
         Ok(())
     }

@@ -1,7 +1,9 @@
-//! What client libraries say of themselves: CLIENT SETINFO, CAPA, NO-TOUCH and ACK-POLICY. Clients that say none of it pay nothing.
+//! What client libraries say of themselves: CLIENT SETINFO, CAPA, NO-TOUCH, ACK-POLICY and ROUTE.
+//! Clients that say none of it pay nothing.
 
 use super::connection::is_word;
 use crate::base::ids::ClientSlot;
+use crate::base::number::parse_i64;
 use crate::contract::ack_policy::AckPolicy;
 use crate::data::command::spec::flag;
 use crate::data::plane::Plane;
@@ -15,6 +17,9 @@ pub const HANDLERS: &[(&str, SessionHandler)] = &[
     ("client|no-touch", no_touch),
     ("client|ack-policy", ack_policy),
 ];
+
+/// Handlers that wait for all earlier replies of their client.
+pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[("client|route", route)];
 
 type Done = Result<Flow, Error>;
 
@@ -75,6 +80,33 @@ fn ack_policy(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done 
     Ok(Flow::Done)
 }
 
+/// `CLIENT ROUTE DIRECT | PROXY | REPLICA max-lag-ms`
+fn route(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
+    let (is_proxied, max_lag_ms) = match (request.args[2].to_ascii_lowercase().as_slice(), &request.args[3..]) {
+        (b"direct", []) => (false, None),
+        (b"proxy", []) => (plane.settings.cluster_enabled, None),
+        (b"replica", [lag]) => {
+            (false, Some(parse_i64(lag).and_then(|lag| u64::try_from(lag).ok()).ok_or(Error::NotAnInteger)?))
+        }
+        _ => return Err(Error::Syntax),
+    };
+    let client = &mut plane.clients[at];
+    let session = &mut client.session;
+    if session.subscriptions.is_some()
+        || session.tracking.is_some()
+        || !session.watches.is_empty()
+        || plane.proxy.watches(at)
+    {
+        return Err(Error::new("ERR The route can't change while the connection subscribes, tracks or watches"));
+    }
+    (session.ends.is_proxied, session.readonly) = (is_proxied, max_lag_ms.is_some());
+    session.library.get_or_insert_default().max_lag_ms = max_lag_ms;
+    client.refresh_fast_path();
+    plane.renew_proxied(at);
+    plane.reply(at).ok();
+    Ok(Flow::Done)
+}
+
 impl Plane {
     /// Returns whether a command of this client leaves its keys as unused as they are.
     pub(crate) fn leaves_keys_unused(&self, at: ClientSlot, request: &Request<'_>) -> bool {
@@ -90,6 +122,15 @@ impl Plane {
     /// Sends a client on to the primary that can be, and whose command is for that.
     pub(crate) fn admit_to_replica(&self, at: ClientSlot, command: &Command, flags: u32) -> Result<(), Error> {
         let session = &self.clients[at].session;
+        let lag_ms = (self.now.mono_ns / 1_000_000).saturating_sub(self.replication.level_at_ms);
+        if self.replication.state.replica
+            && flags & flag::READONLY != 0
+            && session.library().max_lag_ms.is_some_and(|most| lag_ms > most)
+        {
+            return Err(Error::new(
+                "MASTERDOWN This replica may be further behind than the connection allows, or has no availability-zone",
+            ));
+        }
         let Some(primary) = self.replication.state.primary.as_ref().filter(|_| session.library().redirects) else {
             return Ok(());
         };

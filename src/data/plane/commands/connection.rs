@@ -7,7 +7,7 @@ use crate::data::acl::DEFAULT;
 use crate::data::command::help;
 use crate::data::plane::Plane;
 use crate::data::plane::client::tracking::Mode;
-use crate::data::plane::client::{Client, ReplyMode};
+use crate::data::plane::client::{Client, Login, ReplyMode};
 use crate::data::plane::message::client_filter::{Asker, ClientFilter, ClientType, Seen};
 use crate::data::plane::message::query::{Answer, Pause, Query};
 use crate::data::plane::request::{Finish, Flow, Next, Request, SessionHandler, StallReason};
@@ -136,7 +136,7 @@ fn hello(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         session.name = name;
     }
     let id = session.id;
-    let mode = if plane.settings.cluster_enabled { "cluster" } else { "standalone" };
+    let mode = if plane.settings.cluster_enabled && !session.ends.is_proxied { "cluster" } else { "standalone" };
     let mut reply = plane.reply(at);
     reply.map(7);
     reply.bulk(b"server");
@@ -209,10 +209,10 @@ fn reset(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     session.asking = false;
     session.no_evict = false;
     if let Some(library) = &mut session.library {
-        (library.no_touch, library.ack_policy) = (false, None);
+        (library.no_touch, library.ack_policy, library.max_lag_ms) = (false, None, None);
     }
     let open = user.is_open();
-    (session.login.user, session.login.identified, session.login.authenticated) = (user, open, open);
+    session.login = Login { user, identified: open, authenticated: open, password: None };
     plane.clients[at].refresh_fast_path();
     plane.reply(at).simple("RESET");
     Ok(Flow::Done)
@@ -340,7 +340,7 @@ fn client_pause(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Don
     let time = number::parse_i64(request.args[2]).ok_or(Error::new("ERR timeout is not an integer or out of range"))?;
     let time = u64::try_from(time).map_err(|_| Error::new("ERR timeout is negative"))?;
     let mut pause = Pause { until: plane.now.unix_ms.saturating_add(time), all };
-    if let Some(node_state) = plane.pauses.client {
+    if let Some(node_state) = plane.input.pauses.client {
         // A second pause never shortens or weakens the first. Source: Redis 7.0 `pauseClients`.
         pause.until = pause.until.max(node_state.until);
         pause.all |= node_state.all;
@@ -440,6 +440,8 @@ fn client_help(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
             "    Protect current client connection from eviction.",
             "ACK-POLICY [DEFAULT|MEMORY|DISK|REPLICAS <count>|REPLICAS-DISK <count>]",
             "    Set or return who has a write of this connection before it is answered.",
+            "ROUTE (DIRECT|PROXY|REPLICA <max-lag-ms>)",
+            "    Be redirected to other nodes, have commands sent on to them, or read at this replica.",
             "NO-TOUCH (ON|OFF)",
             "    Have commands of this connection not count as uses of their keys.",
         ],

@@ -4,7 +4,7 @@
 use crate::base::ids::Db;
 use crate::base::limits::REDIS_VERSION;
 use crate::contract::topology::NO_NODE;
-use crate::data::acl::log::Reason;
+use crate::data::acl::Reason;
 use crate::data::command::spec;
 use crate::data::plane::commands::memory;
 use crate::data::plane::commands::stats::field;

@@ -36,12 +36,12 @@ impl Plane {
                 Answer::Done
             }
             Query::Pause(pause) => {
-                self.pauses.client = *pause;
+                self.input.pauses.client = *pause;
                 self.refresh();
                 Answer::Done
             }
             Query::PauseWrites(until) => {
-                self.pauses.failover = *until;
+                self.input.pauses.failover = *until;
                 self.refresh();
                 Answer::Done
             }

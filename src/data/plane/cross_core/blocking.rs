@@ -393,13 +393,18 @@ impl Plane {
     /// Returns when the next client has waited long enough: Unix time in milliseconds.
     pub fn next_deadline(&self) -> Option<u64> {
         // A deadline is over when it lies in the past, as in Redis.
-        self.cross_core.blocking.deadlines.first().filter(|_| !self.pauses.halted).map(|(deadline, _)| deadline + 1)
+        self.cross_core
+            .blocking
+            .deadlines
+            .first()
+            .filter(|_| !self.input.pauses.halted)
+            .map(|(deadline, _)| deadline + 1)
     }
 
     /// Answers clients that have waited long enough.
     pub fn end_waits(&mut self) {
         while let Some(&(deadline, client)) = self.cross_core.blocking.deadlines.first() {
-            if deadline >= self.now.unix_ms || self.pauses.halted {
+            if deadline >= self.now.unix_ms || self.input.pauses.halted {
                 return;
             }
             self.cross_core.blocking.deadlines.remove(&(deadline, client));
@@ -414,7 +419,10 @@ impl Plane {
         let Some(client) = self.clients.iter().find(|client| client.session.id == id) else { return false };
         let at = client.reference.index;
         let error = with_error.then(|| Error::new("UNBLOCKED client unblocked via CLIENT UNBLOCK"));
-        let Some(waiting) = &client.waiting else { return self.end_wait_for_bus(at, error) };
+        let Some(waiting) = &client.waiting else {
+            self.cross_core.blocking.answered.push(client.reference);
+            return self.unblock_proxied(at, error.as_ref()) || self.end_wait_for_bus(at, error);
+        };
         let timeout_reply = waiting.timeout_reply;
         match error {
             Some(error) => self.unblock_with(at, &error),

@@ -240,6 +240,7 @@ impl Plane {
         }
         let was_replica = self.topology.myself().is_replica();
         if let Some(topology) = topology {
+            self.reroute_proxy(&topology);
             self.topology = topology;
         }
         self.routes.refresh(&self.settings, &self.topology);
@@ -324,6 +325,7 @@ impl Plane {
                 }
             }
             Notice::Confirmed(ticket, verdict) => self.confirmed(ticket, verdict),
+            Notice::LevelAt(time) => self.replication.level_at_ms = time,
             Notice::Relocated(former) => self.end_relocation(former),
             Notice::CloseRelocated(id) => self.find_client(id).into_iter().for_each(|client| self.close(client.index)),
             Notice::Functions(change) => {

@@ -442,6 +442,7 @@ impl Plane {
 
     /// Takes back the client's interest in all keys it watches.
     pub(crate) fn forget_watches(&mut self, at: ClientSlot) {
+        self.unwatch_proxied(at);
         let watches = std::mem::take(&mut self.clients[at].session.watches);
         if !watches.is_empty() {
             self.unwatch(watches.into_iter().map(|watch| (watch.db, watch.key)));

@@ -144,10 +144,19 @@ pub struct Behind {
 pub struct ClientListener {
     /// The socket.
     pub listener: OwnedFd,
-    /// Whether its connections are handed out to all cores.
+    /// What becomes of its connections.
+    pub way: Way,
+}
+
+/// What becomes of the connections of a listener.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Way {
+    /// Whether they are handed out to all cores.
     pub handed_out: bool,
     /// Whether they speak TLS.
     pub tls: bool,
+    /// Whether they are [proxied](crate::data::plane::proxy).
+    pub is_proxied: bool,
 }
 
 /// An accepted connection on its way to the core that will serve it.
@@ -181,6 +190,8 @@ pub struct Ends {
     pub tls: bool,
     /// Whether the peer is on this machine.
     pub local: bool,
+    /// Whether its commands are sent on to the nodes that own their slots.
+    pub is_proxied: bool,
 }
 
 /// What the bus core wants done at one point in time for the whole node.
@@ -283,6 +294,8 @@ pub enum Notice {
     },
     /// The append-only log has what the receiver logged up to the batch with this number.
     Logged(u64),
+    /// This replica has all that its primary had at this time, in ms of the monotonic clock.
+    LevelAt(u64),
     /// The sender wants to hear under this ticket when all that was logged so far meets a policy, for the bus core.
     Confirm(u64, AckPolicy),
     /// The answer.

@@ -252,7 +252,7 @@ impl Plane {
     }
 
     /// Tells a client of keys (none: all), or the client that it has named for that.
-    fn tell_keys(&mut self, client: ClientRef, keys: Keys) {
+    pub(crate) fn tell_keys(&mut self, client: ClientRef, keys: Keys) {
         let Some(tracking) = self.clients.get(client).and_then(|client| client.session.tracking.as_deref()) else {
             return;
         };

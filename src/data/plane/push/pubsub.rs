@@ -205,6 +205,9 @@ fn write_subscription(reply: &mut Reply<'_>, word: &str, channel: Option<&[u8]>,
 impl Plane {
     /// Returns whether this node serves these shard channels.
     fn check_channels(&self, at: ClientSlot, channels: &[&[u8]]) -> Result<(), Error> {
+        if self.clients[at].session.ends.is_proxied {
+            return Ok(());
+        }
         let slot_access = SlotAccess { channels: true, ..self.clients[at].session.slot_access() };
         self.routes.one_slot(channels, slot_access, &self.topology).map(drop)
     }
@@ -264,6 +267,10 @@ impl Plane {
         let lost: Vec<Arc<[u8]>> = self.push.pubsub.shards.keys().filter(|channel| !kept(channel)).cloned().collect();
         for channel in lost {
             for at in self.push.pubsub.shards.remove(&channel).unwrap_or_default() {
+                if self.clients[at].session.ends.is_proxied {
+                    self.push.pubsub.shards.entry(channel.clone()).or_default().insert(at);
+                    continue;
+                }
                 let Some(mut subscriptions) = self.clients[at].session.subscriptions.take() else { continue };
                 subscriptions.shards.remove(&channel);
                 write_subscription(

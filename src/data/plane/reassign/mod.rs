@@ -54,7 +54,7 @@ impl Plane {
         let mut plane = Plane::new(options, settings, topology, registry, store);
         (plane.access.users, plane.access.users_number) = users;
         plane.replication.state = state;
-        (plane.pauses.client, plane.pauses.failover) = pauses;
+        (plane.input.pauses.client, plane.input.pauses.failover) = pauses;
         [plane.cron.paused, plane.cron.keeps_expired, plane.scripts.may_all] = debug;
         plane.push.monitors.cores = monitors;
         scripts.into_iter().for_each(|body| plane.scripts.known.learn(body));
@@ -72,7 +72,7 @@ impl Plane {
             topology: self.topology.clone(),
             users: (self.access.users.clone(), self.access.users_number),
             state: self.replication.state.clone(),
-            pauses: (self.pauses.client, self.pauses.failover),
+            pauses: (self.input.pauses.client, self.input.pauses.failover),
             scripts: self.scripts.known.bodies().collect(),
             functions: self.scripts.libraries.libraries.values().map(|library| library.code.to_vec()).collect(),
             monitors: self.push.monitors.cores.clone(),
@@ -86,7 +86,7 @@ impl Plane {
     pub(crate) fn take_step(&mut self, step: Step, bump: &Bump) {
         let answer = match step {
             Step::Halt => {
-                self.pauses.halted = true;
+                self.input.pauses.halted = true;
                 Step::Halted(self.is_still())
             }
             Step::Collect(briefs) => Step::Collected(self.give_holdings(briefs)),
@@ -130,7 +130,7 @@ impl Plane {
     }
 
     fn end_halt(&mut self, holdings: Option<Box<Holdings>>, changed: Option<&Changed>, bump: &Bump) {
-        self.pauses.halted = false;
+        self.input.pauses.halted = false;
         if let Some(holdings) = holdings {
             self.stores.put(self.core(), holdings.store);
             self.replication.own_deadlines = holdings.own_deadlines;

@@ -153,7 +153,11 @@ fn is_plain(client: &Client) -> bool {
     let session = &client.session;
     let is_known =
         client.affinity.is_pinned || session.subscriptions.is_some() || session.tracking.is_some() || session.monitors;
-    !is_known && session.multi.is_none() && session.watches.is_empty() && session.debugging.is_none()
+    !is_known
+        && !session.ends.is_proxied
+        && session.multi.is_none()
+        && session.watches.is_empty()
+        && session.debugging.is_none()
 }
 
 fn is_idle(client: &Client) -> bool {

@@ -35,7 +35,7 @@ const ARENA: usize = 16 * 1024;
 impl Plane {
     /// Executes a batch and sends it back.
     pub(crate) fn apply(&mut self, from: ThreadId, mut batch: Box<ApplyBatch>) {
-        if self.pauses.client.is_some() || !self.replication.paused_applies.is_empty() {
+        if self.input.pauses.client.is_some() || !self.replication.paused_applies.is_empty() {
             // CLIENT PAUSE holds for the primary too, as in Redis. The log can't wait for its end.
             batch.share.take().into_iter().for_each(|share| self.replication.log.end_share(share));
             self.replication.paused_applies.push((from, batch));
@@ -58,7 +58,7 @@ impl Plane {
 
     /// Executes the batches that waited for the end of a pause.
     pub(crate) fn apply_after_pause(&mut self) {
-        if self.pauses.client.is_none() {
+        if self.input.pauses.client.is_none() {
             for (from, batch) in std::mem::take(&mut self.replication.paused_applies) {
                 self.apply(from, batch);
             }

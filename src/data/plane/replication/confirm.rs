@@ -45,6 +45,11 @@ impl Plane {
         self.clients[at].session.ack_policy().unwrap_or(self.settings.ack_policy)
     }
 
+    /// Returns whether replies wait for the bus core's word.
+    pub fn awaits_confirmations(&self) -> bool {
+        !self.replication.confirmations.asked.is_empty()
+    }
+
     /// Refuses a policy that this node can't keep for a write, or for a read under a lease.
     pub(crate) fn check_policy(&self, policy: AckPolicy, is_write: bool) -> Result<(), Error> {
         if self.topology.foreign_nodes > 0

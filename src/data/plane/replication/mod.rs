@@ -30,6 +30,8 @@ pub struct Replication {
     pub(crate) log: Log,
     /// Replies that wait for disks, replicas or the lease.
     pub(crate) confirmations: confirm::Confirmations,
+    /// The last time, in ms of the monotonic clock, of which this replica is known to have all that its primary had.
+    pub(crate) level_at_ms: u64,
     /// Whether writes wait because nobody takes what they log.
     pub(crate) log_waits: bool,
     /// Whether writes are refused for `min-replicas-to-write`.
@@ -55,6 +57,7 @@ impl Replication {
             state: Arc::default(),
             log: Log::new(core, cores),
             confirmations: confirm::Confirmations::default(),
+            level_at_ms: 0,
             log_waits: false,
             lacks_replicas: false,
             applying: false,

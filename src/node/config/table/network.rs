@@ -1,7 +1,7 @@
 //! Listening and connections.
 
 use super::{INT, PORT, UINT};
-use crate::node::config::directive::{Directive, flag, number, special, text};
+use crate::node::config::directive::{Directive, choice, flag, number, special, text};
 use crate::node::config::value::Kind;
 
 pub(super) const ROWS: &[Directive] = &[
@@ -20,6 +20,31 @@ pub(super) const ROWS: &[Directive] = &[
     number("timeout", 0, INT, "0", "Close a client that was idle for so many seconds; 0 means never."),
     text("unixsocket", "", "The path of a Unix socket to listen on as well.").immutable(),
     special("unixsocketperm", Kind::Octal(0, 0o777), "0", "The mode of the Unix socket, in octal.").immutable(),
+    number("proxy-port", 0, PORT, "0", "A port at which the whole cluster looks like one server; 0 means none."),
+    number("proxy-tls-port", 0, PORT, "0", "The same for clients with TLS.").immutable(),
+    text("proxy-unixsocket", "", "The same as the path of a Unix socket.").immutable(),
+    number(
+        "proxy-timeout",
+        1,
+        INT,
+        "30000",
+        "Milliseconds for which the proxy waits for a node's reply, or for a slot to be served.",
+    ),
+    number(
+        "proxy-max-links",
+        1,
+        INT,
+        "4096",
+        "Connections that each data core may have to nodes for its proxied clients.",
+    ),
+    choice(
+        "route-reads",
+        &["primary", "replica"],
+        "primary",
+        "With replica, the proxy reads at replicas in its availability-zone.",
+    ),
+    number("route-reads-max-lag", 1, INT, "1000", "Milliseconds by which such a replica may be behind its primary."),
+    text("availability-zone", "", "Where the node is, for route-reads."),
     number(
         "http-port",
         0,

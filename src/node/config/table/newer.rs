@@ -14,7 +14,6 @@ pub(super) const ROWS: &[Directive] = &[
     newer("cluster-compatibility-sample-ratio", "0", "How many commands are checked for use in a cluster."),
     newer("replica-full-sync-buffer-limit", "0", "Bytes of the stream a replica keeps during a full synchronisation."),
     newer("active-defrag-cycle-us", "500", "Microseconds of defragmentation in one go."),
-    newer("availability-zone", "", "Where the node is, for clients."),
     newer("cluster-announce-client-ipv4", "", "The IPv4 address that clients are told."),
     newer("cluster-announce-client-ipv6", "", "The IPv6 address that clients are told."),
     newer("cluster-announce-client-port", "0", "The port that clients are told."),

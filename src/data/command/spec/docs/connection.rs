@@ -100,6 +100,13 @@ pub(in super::super) const DOCS: &[Doc] = &[
             doc("client|reply", "3.2.0", "Says whether this connection gets replies.")
                 .complexity("O(1)")
                 .args(&[one_of("on_off_skip").of(&[word("on", "ON"), word("off", "OFF"), word("skip", "SKIP")])]),
+            doc("client|route", "8.0.0", "Says what becomes of this connection's commands for slots of other nodes.")
+                .complexity("O(1)")
+                .args(&[one_of("route").of(&[
+                    word("direct", "DIRECT"),
+                    word("proxy", "PROXY"),
+                    integer("max-lag-ms").token("REPLICA"),
+                ])]),
             doc("client|setinfo", "7.2.0", "Tells the name or the version of this connection's library.")
                 .complexity("O(1)")
                 .args(&[one_of("attr").of(&[string("libname").token("LIB-NAME"), string("libver").token("LIB-VER")])]),

@@ -23,6 +23,7 @@ pub(crate) const ROWS: &[Row] = &[
         row("client|no-touch", 3, NOSCRIPT | LOADING | STALE).acl(acl::CONNECTION),
         row("client|pause", -3, ADMIN | NOSCRIPT | LOADING | STALE).acl(acl::CONNECTION),
         row("client|reply", 3, NOSCRIPT | LOADING | STALE).acl(acl::CONNECTION),
+        row("client|route", -3, NOSCRIPT | LOADING | STALE | NO_MULTI).acl(acl::CONNECTION),
         row("client|setinfo", 4, NOSCRIPT | LOADING | STALE)
             .acl(acl::CONNECTION)
             .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),

@@ -168,7 +168,7 @@ impl Plane {
 
     fn may_go_on(&self, held: ClientRef) -> bool {
         match self.clients.get(held).and_then(|client| client.stall) {
-            Some(StallReason::Pause) => !self.is_paused() && !self.pauses.halted,
+            Some(StallReason::Pause) => !self.is_paused() && !self.input.pauses.halted,
             Some(StallReason::Store) => !self.writes_wait() && !self.waits_for_cores(),
             _ => true,
         }

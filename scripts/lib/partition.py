@@ -1,0 +1,44 @@
+"""Cuts nodes off from each other, in a network namespace that the script has to itself.
+
+Each node speaks from an address of its own. Clients come from 127.0.0.1, and reach both sides.
+"""
+
+import os
+import shutil
+import subprocess
+import sys
+
+INSIDE = "CORESLOT_OWN_NETWORK"
+NODES = "127.0.1.0/24"
+UNSHARE = ["unshare", "--map-root-user", "--net"]
+# Local addresses are looked up before all rules, unless their table is moved behind these.
+SETUP = "link set lo up\nrule add pref 100 lookup local\nrule del pref 0\n"
+
+
+def enter_own_network() -> bool:
+    """Starts this script again in a namespace of its own. Returns whether it is in one."""
+    if os.environ.get(INSIDE) == str(os.getpid()):
+        run_ip(SETUP)
+        return True
+    if not shutil.which("unshare") or subprocess.run([*UNSHARE, "ip", "-batch", "-"], input=SETUP, text=True).returncode:
+        return False
+    os.execvpe(UNSHARE[0], [*UNSHARE, sys.executable, *sys.argv], os.environ | {INSIDE: str(os.getpid())})
+
+
+def directives(number: int) -> list[str]:
+    """Returns what gives the node with this number its address."""
+    return ["--cluster-announce-ip", address(number), "--bind-source-addr", address(number)]
+
+
+def cut(number: int, is_cut: bool = True) -> None:
+    """Drops all between this node and the others, or no longer."""
+    ways = [(address(number), NODES), (NODES, address(number))]
+    run_ip("".join(f"rule {'add' if is_cut else 'del'} pref 10 from {one} to {other} blackhole\n" for one, other in ways))
+
+
+def address(number: int) -> str:
+    return f"127.0.1.{number + 1}"
+
+
+def run_ip(commands: str) -> None:
+    subprocess.run(["ip", "-batch", "-"], input=commands, text=True, check=True)

@@ -1,0 +1,139 @@
+//! The sockets of the [`proxy`](crate::data::plane::proxy)'s links. They share the ring with those of clients.
+
+use super::DataCore;
+use super::admission::prepare;
+use crate::data::plane::proxy::links::{LinkId, Order};
+use crate::ring::{Completion, Socket};
+use crate::tls::Session;
+use hashbrown::HashMap;
+use socket2::{Domain, Type};
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
+
+/// For so many turns after a link has sent something, its reply is not kept waiting for clients.
+const BUSY_TURNS: u8 = 8;
+
+/// See the module's header.
+#[derive(Default)]
+pub(super) struct LinkSockets {
+    sockets: HashMap<LinkId, (Socket, Option<Session>)>,
+    links: HashMap<Socket, LinkId>,
+    busy_turns: u8,
+}
+
+impl LinkSockets {
+    /// Returns the link that a completion is of, if any.
+    #[inline]
+    pub(super) fn link_of(&self, completion: &Completion) -> Option<LinkId> {
+        match completion {
+            _ if self.links.is_empty() => None,
+            Completion::Received(socket, ..) | Completion::ReceiveEnded(socket, _) | Completion::Sent(socket, ..) => {
+                self.links.get(socket).copied()
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns whether replies are likely to be on their way.
+    pub(super) fn were_used(&self) -> bool {
+        self.busy_turns > 0
+    }
+}
+
+impl DataCore {
+    /// Does what the proxy asks for.
+    #[inline]
+    pub(super) fn serve_links(&mut self) {
+        self.links.busy_turns = self.links.busy_turns.saturating_sub(1);
+        for order in std::mem::take(&mut self.plane.proxy.links.orders) {
+            match order {
+                Order::Dial(link, address) => {
+                    if let Err(error) = self.dial(link, address) {
+                        log::debug!("The proxy can't connect to {address}: {error}");
+                        self.plane.link_lost(link, &self.bump);
+                    }
+                }
+                Order::Send(link) => self.send_for_link(link),
+                Order::Close(link) => {
+                    let Some((socket, _)) = self.links.sockets.remove(&link) else { continue };
+                    self.links.links.remove(&socket);
+                    self.handoffs.take_spare(socket);
+                    self.sockets.close(&mut self.ring, socket);
+                }
+            }
+        }
+    }
+
+    /// Begins to connect. The first send waits for that, and tells if it fails.
+    fn dial(&mut self, link: LinkId, address: SocketAddr) -> io::Result<()> {
+        let session = self.plane.settings.proxy.tls.then(|| self.secure.identity.connect()).transpose();
+        let session = session.map_err(|error| io::Error::other(error.to_string()))?;
+        let stream = socket2::Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), None)?;
+        match stream.connect(&address.into()) {
+            Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => return Err(error),
+            _ => stream.set_nonblocking(false)?,
+        }
+        let fd = OwnedFd::from(stream);
+        prepare(&fd, self.plane.settings.tcp_keepalive);
+        let socket = self.sockets.open().filter(|socket| self.put_into_ring(*socket, fd));
+        let socket = socket.ok_or_else(|| io::Error::other("this core has as many sockets as it may"))?;
+        self.links.sockets.insert(link, (socket, session));
+        self.links.links.insert(socket, link);
+        self.sockets.receive(&mut self.ring, socket);
+        Ok(())
+    }
+
+    fn send_for_link(&mut self, link: LinkId) {
+        let Some((socket, session)) = self.links.sockets.get_mut(&link) else { return };
+        if self.sockets.is_sending(*socket) {
+            return;
+        }
+        let mut bytes = self.plane.proxy.links.take_output(link);
+        if let Some(session) = session {
+            if session.send(&std::mem::take(&mut bytes)).is_err() {
+                return self.plane.link_lost(link, &self.bump);
+            }
+            session.take_output(&mut bytes);
+        }
+        if !bytes.is_empty() {
+            self.links.busy_turns = BUSY_TURNS;
+            self.sockets.send_owned(&mut self.ring, *socket, bytes);
+        }
+    }
+
+    /// Deals with one completion of a link.
+    pub(super) fn complete_for_link(&mut self, link: LinkId, completion: Completion) -> io::Result<()> {
+        let is_alive = match completion {
+            Completion::Received(_, buffer, length) => {
+                let (mut bytes, mut plain, mut is_alive) = (self.ring.buffer(&buffer, length), Vec::new(), true);
+                if let Some((_, Some(session))) = self.links.sockets.get_mut(&link) {
+                    is_alive = session.receive(bytes, &mut plain).is_ok();
+                    bytes = &plain;
+                    self.plane.proxy.links.orders.extend(session.has_output().then_some(Order::Send(link)));
+                }
+                self.plane.link_received(link, bytes, &self.bump);
+                self.ring.release(buffer);
+                is_alive
+            }
+            Completion::ReceiveEnded(socket, result) => {
+                self.sockets.receive_ended(&mut self.ring, socket);
+                let lacks_buffers = result.is_err_and(|error| error.raw_os_error() == Some(libc::ENOBUFS));
+                if lacks_buffers {
+                    self.sockets.receive(&mut self.ring, socket);
+                }
+                lacks_buffers
+            }
+            Completion::Sent(socket, _, result) => {
+                self.sockets.sent(&mut self.ring, socket);
+                self.plane.proxy.links.orders.push(Order::Send(link));
+                result.is_ok()
+            }
+            _ => true,
+        };
+        if !is_alive {
+            self.plane.link_lost(link, &self.bump);
+        }
+        self.flush_large_output()
+    }
+}

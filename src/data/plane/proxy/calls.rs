@@ -1,0 +1,265 @@
+//! Sending calls: over which link, and again when they were refused.
+
+use super::forwarder::{Call, Forwarder, Kind, Sink, State, Target, Wave};
+use super::links::{Expected, Identity, LinkId, Purpose, encode};
+use crate::base::ids::ClientSlot;
+use crate::base::limits;
+use crate::contract::topology::{NO_NODE, NodeFlags, NodeView};
+use crate::data::plane::Plane;
+use crate::data::plane::client::tracking::Mode;
+use crate::resp::Error;
+use crate::slot::Slot;
+use hashbrown::HashMap;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+/// What a call is refused for whose node can't be asked.
+pub(super) const UNREACHED: &[u8] = b"-CLUSTERDOWN The node that has the slot can't be reached\r\n";
+
+impl Plane {
+    /// Returns the time by which the proxy goes, in ms.
+    #[inline]
+    pub(super) fn proxy_now(&self) -> u64 {
+        self.now.mono_ns / 1_000_000
+    }
+
+    /// Does `work` with a client's forwarder, which is made if there is none.
+    #[inline(always)]
+    pub(super) fn with_forwarder<T>(
+        &mut self,
+        at: ClientSlot,
+        work: impl FnOnce(&mut Plane, &mut Forwarder) -> T,
+    ) -> T {
+        let mut forwarder = self.proxy.take(at).unwrap_or_else(|| self.new_forwarder(at));
+        let result = work(self, &mut forwarder);
+        if forwarder.wave.open == 0 {
+            forwarder.wave.clear();
+        }
+        self.proxy.put(forwarder);
+        result
+    }
+
+    #[cold]
+    fn new_forwarder(&self, at: ClientSlot) -> Box<Forwarder> {
+        Box::new(Forwarder {
+            client: self.clients[at].reference,
+            identity: Arc::new(self.identity_of(at, false)),
+            wave: Wave::default(),
+            generation: self.proxy.generation,
+            routes: Vec::new(),
+            is_near: false,
+            watch: None,
+            listeners: Vec::new(),
+        })
+    }
+
+    fn identity_of(&self, at: ClientSlot, is_private: bool) -> Identity {
+        let (client, session) = (&self.clients[at], &self.clients[at].session);
+        let tracking = session.tracking.as_deref();
+        Identity {
+            user: session.login.user.name.clone(),
+            password: session.login.password.clone(),
+            name: session.name.clone(),
+            proto: session.proto,
+            db: session.db,
+            ack_policy: session.library().ack_policy,
+            no_touch: session.library().no_touch,
+            tracking: tracking
+                .filter(|tracking| matches!(tracking.mode, Mode::Reads(_)))
+                .map(|tracking| tracking.no_loop),
+            owner: (is_private || tracking.is_some()).then_some(client.reference),
+        }
+    }
+
+    /// Has a client without calls under way use links that fit its session, and its own ones if `is_private`.
+    pub(super) fn renew_identity(&mut self, forwarder: &mut Forwarder, is_private: bool) {
+        let identity = self.identity_of(forwarder.client.index, is_private || forwarder.identity.owner.is_some());
+        if identity != *forwarder.identity {
+            if forwarder.identity.tracking.is_some() {
+                self.tell_keys(forwarder.client, None);
+            }
+            self.close_private_links(forwarder);
+            forwarder.identity = Arc::new(identity);
+        }
+    }
+
+    /// Has a client's links fit what it has said of itself while it was not proxied.
+    pub(crate) fn renew_proxied(&mut self, at: ClientSlot) {
+        if self.proxy.forwarder(at).is_some() {
+            self.with_forwarder(at, |plane, forwarder| plane.renew_identity(forwarder, false));
+        }
+    }
+
+    pub(super) fn close_private_links(&mut self, forwarder: &mut Forwarder) {
+        forwarder.routes.clear();
+        if forwarder.identity.owner.is_some() {
+            for link in self.proxy.links.select(|link| link.identity.owner == Some(forwarder.client)) {
+                self.proxy.links.close(link);
+            }
+        }
+    }
+
+    /// Returns a client's link to the node at this place of the topology, which is made if there is none.
+    pub(super) fn link_to(&mut self, forwarder: &mut Forwarder, place: u16, purpose: Purpose) -> Result<LinkId, Error> {
+        let node = &self.topology.nodes[usize::from(place)];
+        if let Some(link) = self.proxy.links.find(node.id, purpose, &forwarder.identity) {
+            return Ok(link);
+        }
+        let ip = if node.ip.is_empty() && place == self.topology.me {
+            Ok(Ipv4Addr::LOCALHOST.into())
+        } else {
+            node.ip.parse()
+        };
+        let ip =
+            ip.map_err(|_| Error::new(format!("ERR Node {} announces no IP address, which the proxy needs", node.id)))?;
+        let (node, now) = ((node.id, SocketAddr::new(ip, node.port)), self.proxy_now());
+        let is_tracked = purpose == Purpose::Commands && forwarder.identity.tracking.is_some();
+        let listener = is_tracked.then(|| self.link_to(forwarder, place, Purpose::Pushes)).transpose()?;
+        if self.proxy.links.all.len() >= self.settings.proxy.max_links {
+            let idle = self.proxy.links.select(|link| link.identity.owner.is_none() && link.expected.is_empty());
+            let full =
+                Error::new("ERR The proxy has as many connections to nodes as it may. Cure: raise proxy-max-links");
+            self.proxy.links.close(*idle.first().ok_or(full)?);
+        }
+        let link = self.proxy.links.open(node, purpose, &forwarder.identity, now);
+        listener.into_iter().for_each(|listener| self.await_listener(link, listener));
+        Ok(link)
+    }
+
+    /// Adds a call to the wave, and sends it. Its commands are the end of the wave's text, from `start` on.
+    #[inline]
+    pub(super) fn call(
+        &mut self,
+        forwarder: &mut Forwarder,
+        (start, skip): (usize, u32),
+        target: Target,
+        kind: Kind,
+        sink: Sink,
+    ) {
+        let wave = &mut forwarder.wave;
+        wave.calls.push(Call { text: start..wave.text.len(), skip, target, kind, sink, state: State::Sent });
+        (wave.sent, wave.open) = (wave.sent + 1, wave.open + 1);
+        let place = wave.calls.len() - 1;
+        match target {
+            Target::Slot(slot) => self.send_to_node(forwarder, place, self.topology.owners[slot.index()], false),
+            Target::Link(link) => self.send_call(forwarder, place, link, false),
+        }
+    }
+
+    #[inline]
+    fn send_to_node(&mut self, forwarder: &mut Forwarder, place: usize, node: u16, is_asking: bool) {
+        let known = forwarder.routes.iter().find(|(known, _)| *known == node).map(|(_, link)| *link);
+        match known.map_or_else(|| self.find_route(forwarder, node), |link| Ok(Some(link))) {
+            Ok(Some(link)) => self.send_call(forwarder, place, link, is_asking),
+            Ok(None) => self.refuse_call(forwarder, place, UNREACHED),
+            Err(error) => self.fail_call(forwarder, place, &error),
+        }
+    }
+
+    #[cold]
+    fn find_route(&mut self, forwarder: &mut Forwarder, node: u16) -> Result<Option<LinkId>, Error> {
+        if node == NO_NODE || is_gone(&self.topology.nodes[usize::from(node)]) {
+            return Ok(None);
+        }
+        let link = match forwarder.is_near.then(|| self.link_to_near_replica(forwarder, node)).flatten() {
+            Some(link) => link,
+            None => self.link_to(forwarder, node, Purpose::Commands)?,
+        };
+        forwarder.routes.push((node, link));
+        Ok(Some(link))
+    }
+
+    /// Returns a link that is up to a replica in this node's zone, unless the primary is there itself.
+    fn link_to_near_replica(&mut self, forwarder: &mut Forwarder, primary: u16) -> Option<LinkId> {
+        let (nodes, zone) = (&self.topology.nodes, self.topology.myself().zone);
+        let is_near = |node: &NodeView| node.replicaof == primary && node.zone == zone && !is_gone(node);
+        let replica =
+            nodes.iter().position(is_near).filter(|_| zone != 0 && nodes[usize::from(primary)].zone != zone)?;
+        let link = self.link_to(forwarder, replica as u16, Purpose::NearReads(self.settings.proxy.max_lag_ms?)).ok()?;
+        (self.proxy.links.all.get(&link)?.ungreeted == 0).then_some(link)
+    }
+
+    #[inline]
+    fn send_call(&mut self, forwarder: &mut Forwarder, place: usize, id: LinkId, is_asking: bool) {
+        let Some(link) = self.proxy.links.for_sending(id, self.now.mono_ns / 1_000_000) else {
+            return self.refuse_call(forwarder, place, UNREACHED);
+        };
+        if link.output.len() > limits::PROXY_LINK_OUTPUT || link.expected.len() > limits::PROXY_LINK_CALLS {
+            let error = Error::new(format!("TRYAGAIN Too many commands wait for the node at {}", link.address));
+            return self.fail_call(forwarder, place, &error);
+        }
+        let (wave, call) = (&forwarder.wave, &forwarder.wave.calls[place]);
+        let has_prefix = is_asking || call.kind == Kind::UntrackedRead;
+        if has_prefix {
+            encode(&mut link.output, if is_asking { &["ASKING"][..] } else { &["CLIENT", "CACHING", "NO"] });
+        }
+        link.output.extend_from_slice(&wave.text[call.text.clone()]);
+        let skip = call.skip + u32::from(has_prefix);
+        link.expected.push_back(Expected { client: forwarder.client, call: wave.first + place as u64, skip });
+    }
+
+    /// Sends the refused calls again, once all others are answered: the first few times at once, then if it `is_tick`.
+    #[inline]
+    pub(super) fn retry_if_due(&mut self, forwarder: &mut Forwarder, is_tick: bool) {
+        const AT_ONCE: u32 = 3;
+        let wave = &forwarder.wave;
+        if wave.tries.is_some_and(|tries| is_tick || tries < AT_ONCE) && wave.sent == 0 && wave.open > 0 {
+            self.retry(forwarder);
+        }
+    }
+
+    #[cold]
+    fn retry(&mut self, forwarder: &mut Forwarder) {
+        let is_late = self.proxy_now() > forwarder.wave.since + self.settings.proxy.timeout_ms;
+        forwarder.wave.tries = forwarder.wave.tries.map(|tries| tries + 1);
+        (forwarder.generation, forwarder.is_near) = (self.proxy.generation, false);
+        forwarder.routes.clear();
+        let last_done = last_done_by_slot(&forwarder.wave);
+        let mut chosen = HashMap::new();
+        for place in 0..forwarder.wave.calls.len() {
+            let call = &mut forwarder.wave.calls[place];
+            let (State::Refused(error), Target::Slot(slot)) = (&call.state, call.target) else { continue };
+            let error = String::from_utf8_lossy(error[1..].trim_ascii_end()).into_owned();
+            call.state = State::Sent;
+            forwarder.wave.sent += 1;
+            let (word, rest) = error.split_once(' ').unwrap_or_default();
+            // Its keys have left: what was done after it was about others.
+            let is_redirected = matches!(word, "ASK" | "MOVED");
+            let conflicting =
+                last_done.get(&slot).map_or(0, |[any, write]| if call.kind == Kind::Read { *write } else { *any });
+            if is_late {
+                let text = format!("CLUSTERDOWN Slot {} was not served within proxy-timeout: {rest}", slot.number());
+                self.fail_call(forwarder, place, &Error::new(text));
+            } else if conflicting > place && !is_redirected {
+                self.fail_call(
+                    forwarder,
+                    place,
+                    &Error::new(format!("TRYAGAIN Later commands went ahead of this one: {rest}")),
+                );
+            } else {
+                let is_named =
+                    |node: &NodeView| is_redirected && node.redirection(slot, self.settings.proxy.tls) == rest;
+                let named = || self.topology.nodes.iter().position(is_named).map(|node| node as u16);
+                let node = *chosen.entry(slot).or_insert_with(|| named().unwrap_or(self.topology.owners[slot.index()]));
+                self.send_to_node(forwarder, place, node, word == "ASK");
+            }
+        }
+    }
+}
+
+/// Returns whether it is of no use to connect to a node.
+pub(super) fn is_gone(node: &NodeView) -> bool {
+    node.flags.any(NodeFlags::FAIL.with(NodeFlags::NO_ADDRESS).with(NodeFlags::HANDSHAKE))
+}
+
+/// Returns for each slot the place of its last call that is done, and of the last such that may have written.
+fn last_done_by_slot(wave: &Wave) -> HashMap<Slot, [usize; 2]> {
+    let mut last: HashMap<Slot, [usize; 2]> = HashMap::new();
+    for (place, call) in wave.calls.iter().enumerate() {
+        if let (State::Done, Target::Slot(slot)) = (&call.state, call.target) {
+            let [any, write] = last.entry(slot).or_default();
+            (*any, *write) = (place, if call.kind == Kind::Read { *write } else { place });
+        }
+    }
+    last
+}

@@ -1,0 +1,345 @@
+//! Which nodes a proxied client's command goes to.
+
+use super::calls::is_gone;
+use super::forwarder::{Forwarder, Gather, Kind, Sink, Target};
+use super::links::{Purpose, encode};
+use super::merge::Merge;
+use crate::base::ids::ClientSlot;
+use crate::base::limits::SLOTS;
+use crate::contract::topology::NO_NODE;
+use crate::data::command::keyspace::parse_cursor;
+use crate::data::command::spec::flag;
+use crate::data::plane::Plane;
+use crate::data::plane::message::{Message, Notice};
+use crate::data::plane::request::{Command, Flow, Request, Run, StallReason, command_keys};
+use crate::data::script::known::sha_of;
+use crate::data::store::slot_of_cursor;
+use crate::resp::Error;
+use crate::slot::Slot;
+use hashbrown::HashMap;
+use std::sync::Arc;
+
+/// How the directives begin that say how data behaves: CONFIG SET of these is for all nodes.
+const OF_DATA: [&str; 9] =
+    ["hash-max-", "list-", "set-max-", "zset-max-", "stream-", "hll-", "lazyfree-", "maxmemory-policy", "notify-"];
+
+/// What is done with a command.
+pub(super) enum Plan {
+    /// It is this node's.
+    Here,
+    One(Slot, Kind),
+    /// A command for each slot of its keys, which have so many arguments each.
+    Split(usize),
+    Primaries(Merge, Kind),
+    /// This node first, then the others; these are not waited for long if they are `Optional`.
+    Nodes(Merge, Kind),
+    Scan,
+    Exec,
+}
+
+/// One call of several for one command.
+pub(super) type Part<'a> = (Target, Kind, Vec<&'a [u8]>);
+
+/// Returns the slot of all these keys.
+pub(super) fn common_slot(name: &str, slots: impl IntoIterator<Item = Slot>) -> Result<Option<Slot>, Error> {
+    let mut slots = slots.into_iter();
+    let first = slots.next();
+    if slots.all(|slot| Some(slot) == first) {
+        return Ok(first);
+    }
+    Err(Error::new(format!(
+        "ERR The keys of '{name}' lie in several slots. Cure: one hash tag for all, as in {{user1}}:a and {{user1}}:b"
+    )))
+}
+
+#[inline]
+fn kind_of(command: &Command) -> Kind {
+    if command.spec.is(flag::READONLY) { Kind::Read } else { Kind::Write }
+}
+
+/// Returns what is done with a command outside of a transaction.
+pub(super) fn plan(command: &Command, args: &[&[u8]]) -> Result<Plan, Error> {
+    let name = command.spec.full_name();
+    let is_of_data = |name: &&[u8]| OF_DATA.iter().any(|start| name.to_ascii_lowercase().starts_with(start.as_bytes()));
+    Ok(match name {
+        "mget" | "del" | "unlink" | "exists" | "touch" => Plan::Split(1),
+        "mset" if args.len() % 2 == 1 => Plan::Split(2),
+        "mset" => return Err(Error::Arity(name.into())),
+        "dbsize" => Plan::Primaries(Merge::Sum, Kind::Read),
+        "keys" | "pubsub|shardchannels" => Plan::Primaries(Merge::Union, Kind::Read),
+        "randomkey" => Plan::Primaries(Merge::Random, Kind::Read),
+        "flushall" | "flushdb" | "function|load" | "function|delete" | "function|flush" | "function|restore" => {
+            Plan::Primaries(Merge::All, Kind::Write)
+        }
+        "wait" | "waitaof" => Plan::Primaries(Merge::Least, Kind::Blocking),
+        "script|kill" | "function|kill" => Plan::Nodes(Merge::Any, Kind::Blocking),
+        "script|load" | "script|flush" => Plan::Nodes(Merge::First, Kind::Optional),
+        "config|set" if args[2..].iter().step_by(2).all(is_of_data) => Plan::Nodes(Merge::All, Kind::Write),
+        "publish" => Plan::Nodes(Merge::Receivers, Kind::Optional),
+        "pubsub|channels" => Plan::Nodes(Merge::Union, Kind::Read),
+        "pubsub|numsub" => Plan::Nodes(Merge::Counts, Kind::Read),
+        "info" => Plan::Nodes(Merge::Info, Kind::Optional),
+        "scan" => Plan::Scan,
+        "spublish" => Plan::One(Slot::of_key(args[1]), Kind::Write),
+        "monitor" | "sync" | "psync" | "clusterscan" => {
+            return Err(Error::new(format!("ERR '{name}' would show one node only. Cure: use each node's own port")));
+        }
+        _ if !command.spec.has_keys() => Plan::Here,
+        _ => {
+            let says_block = || args.iter().any(|word| word.eq_ignore_ascii_case(b"block"));
+            let kind = match name {
+                "watch" => Kind::Watch,
+                _ if command.spec.is(flag::BLOCKING) && (!name.starts_with("xread") || says_block()) => Kind::Blocking,
+                _ => kind_of(command),
+            };
+            let slot = common_slot(name, command_keys(command, args).into_iter().map(Slot::of_key))?;
+            slot.map_or(Plan::Here, |slot| Plan::One(slot, kind))
+        }
+    })
+}
+
+impl Plane {
+    /// Sends a plain command with one key on, as most are. Returns whether it has.
+    #[inline]
+    pub(crate) fn forward_simple(&mut self, at: ClientSlot, request: &Request<'_>) -> bool {
+        let (Some(command), Some(key), client) = (request.command, request.key, &mut self.clients[at]) else {
+            return false;
+        };
+        let is_plain = command.is_simple && command.spec.arity_fits(request.args.len()) && client.session.is_plain();
+        let Some(mut forwarder) = is_plain.then(|| self.proxy.take(at)).flatten() else { return false };
+        client.session.activity.last = Some(command.spec);
+        let joins = self.input.pauses.client.is_none() && self.join_wave(&mut forwarder, kind_of(command), false);
+        if joins {
+            self.forward(&mut forwarder, request.args, key.slot, kind_of(command));
+        }
+        self.proxy.put(forwarder);
+        joins
+    }
+
+    /// Does with a proxied client's command what a single server would.
+    pub(crate) fn dispatch_proxied(
+        &mut self,
+        at: ClientSlot,
+        request: &Request<'_>,
+        command: &'static Command,
+    ) -> Flow {
+        if let Err(error) = self.admit_client(at, request, command).and_then(|()| self.admit_subscriber(at, command)) {
+            return self.refuse(at, request, error);
+        }
+        let plan = match (self.clients[at].session.multi.is_some(), command.spec.full_name()) {
+            (true, "exec") => Ok(Plan::Exec),
+            (true, _) if !command.runs_inside_multi() => return self.queue_command(at, request, command),
+            (true, _) => Ok(Plan::Here),
+            (false, _) => plan(command, request.args),
+        };
+        if self.input.pauses.client.is_some() && self.paused(at, request, command) {
+            return Flow::Retry(StallReason::Pause);
+        }
+        let flow = plan.and_then(|plan| {
+            self.with_forwarder(at, |plane, forwarder| plane.follow_plan(forwarder, request, command, plan))
+        });
+        match flow {
+            // Its calls have failed at once.
+            Ok(Some(Flow::Blocked)) if self.clients[at].queue.is_empty() => Flow::Done,
+            Ok(Some(flow)) => flow,
+            Ok(None) => self.dispatch_own(at, request, command),
+            Err(error) => self.refuse(at, request, error),
+        }
+    }
+
+    /// Executes a proxied client's command on this node.
+    fn dispatch_own(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
+        let name = command.spec.full_name();
+        if matches!(name, "ping" | "echo" | "multi") {
+            return self.dispatch_here(at, request, command);
+        }
+        if !self.clients[at].queue.is_empty() {
+            return Flow::Retry(StallReason::Drain);
+        }
+        let subscribes = matches!(name, "subscribe" | "psubscribe" | "ssubscribe");
+        let held = subscribes.then(|| self.clients[at].hold_replies_back());
+        let flow = self.dispatch_here(at, request, command);
+        if self.clients.at(at).is_some() {
+            self.with_forwarder(at, |plane, forwarder| {
+                plane.renew_identity(forwarder, false);
+                plane.renew_listeners(forwarder);
+                held.into_iter().for_each(|number| plane.await_subscriptions(forwarder, number));
+            });
+        }
+        flow
+    }
+
+    /// Returns whether a call may be sent now, and prepares for it.
+    #[inline]
+    pub(super) fn join_wave(&mut self, forwarder: &mut Forwarder, kind: Kind, is_alone: bool) -> bool {
+        let is_near = kind == Kind::Read
+            && !is_alone
+            && self.settings.proxy.max_lag_ms.is_some()
+            && forwarder.identity.owner.is_none();
+        let is_same = forwarder.generation == self.proxy.generation && forwarder.is_near == is_near;
+        if forwarder.wave.open > 0 {
+            return is_same && !is_alone && forwarder.wave.has_room();
+        }
+        if !is_same {
+            (forwarder.generation, forwarder.is_near) = (self.proxy.generation, is_near);
+            forwarder.routes.clear();
+        }
+        forwarder.wave.clear();
+        forwarder.wave.since = self.proxy_now();
+        true
+    }
+
+    /// Returns what has become of the command; none: it is for this node.
+    fn follow_plan(
+        &mut self,
+        forwarder: &mut Forwarder,
+        request: &Request<'_>,
+        command: &Command,
+        plan: Plan,
+    ) -> Result<Option<Flow>, Error> {
+        let (args, at) = (request.args, forwarder.client.index);
+        let (kind, is_alone) = match plan {
+            Plan::Here => return Ok(None),
+            Plan::One(_, kind) => (kind, matches!(kind, Kind::Blocking | Kind::Watch)),
+            Plan::Primaries(_, kind) | Plan::Nodes(_, kind) => (kind, true),
+            Plan::Split(_) | Plan::Exec => (kind_of(command), false),
+            Plan::Scan => (Kind::Read, true),
+        };
+        if !self.join_wave(forwarder, kind, is_alone) {
+            return Ok(Some(Flow::Retry(StallReason::Drain)));
+        }
+        let is_private = matches!(kind, Kind::Blocking | Kind::Watch);
+        if forwarder.wave.open == 0 && (is_private || self.clients[at].session.tracking.is_some()) {
+            self.renew_identity(forwarder, true);
+        }
+        let is_untracked = kind == Kind::Read && forwarder.identity.tracking.is_some() && !self.tracks_reads(at);
+        let kind = if is_untracked { Kind::UntrackedRead } else { kind };
+        match plan {
+            Plan::Here | Plan::Exec => return self.forward_transaction(forwarder),
+            Plan::One(slot, _) => {
+                common_slot(
+                    "watch",
+                    forwarder.watch.filter(|_| kind == Kind::Watch).map(|(slot, _)| slot).into_iter().chain([slot]),
+                )?;
+                match self.body_of_script(command, args) {
+                    Some((name, body)) => self.forward(forwarder, &[&[name, &body], &args[2..]].concat(), slot, kind),
+                    None => self.forward(forwarder, args, slot, kind),
+                }
+            }
+            Plan::Split(step) => self.split(forwarder, command, args, step, kind),
+            Plan::Primaries(merge, _) => {
+                let parts: Vec<Part<'_>> =
+                    self.first_slots().into_iter().map(|(_, slot)| (Target::Slot(slot), kind, args.to_vec())).collect();
+                parts.first().ok_or(Error::ClusterDown)?;
+                self.gather(forwarder, merge, &parts);
+            }
+            Plan::Nodes(merge, _) => self.ask_nodes(forwarder, args, merge, kind)?,
+            Plan::Scan => self.scan_cluster(forwarder, args)?,
+        }
+        Ok(Some(if is_alone { Flow::Blocked } else { Flow::Done }))
+    }
+
+    /// Returns EVAL and a script in the place of EVALSHA and its digest, if this node knows it: the owner of the keys may not.
+    /// Learns the script of an EVAL for that.
+    pub(super) fn body_of_script(&mut self, command: &Command, args: &[&[u8]]) -> Option<(&'static [u8], Vec<u8>)> {
+        let name: &[u8] = match command.spec.full_name() {
+            _ if !matches!(command.run, Run::Script) => return None,
+            "evalsha" => b"EVAL",
+            "evalsha_ro" => b"EVAL_RO",
+            "eval" | "eval_ro" if !self.scripts.known.has(&sha_of(args[1])) => {
+                let body: Arc<[u8]> = args[1].into();
+                self.other_cores().for_each(|core| self.send(core, Message::Tell(Notice::Script(body.clone()))));
+                self.scripts.known.learn(body);
+                return None;
+            }
+            _ => return None,
+        };
+        self.scripts.known.find(args[1]).map(|(_, script)| (name, script.body.to_vec()))
+    }
+
+    #[inline]
+    fn forward(&mut self, forwarder: &mut Forwarder, args: &[&[u8]], slot: Slot, kind: Kind) {
+        let (start, number) = (forwarder.wave.text.len(), self.clients[forwarder.client.index].owe());
+        encode(&mut forwarder.wave.text, args);
+        self.call(forwarder, (start, 0), Target::Slot(slot), kind, Sink::Client(number));
+        self.retry_if_due(forwarder, false);
+    }
+
+    fn gather(&mut self, forwarder: &mut Forwarder, merge: Merge, parts: &[Part<'_>]) {
+        let number = self.clients[forwarder.client.index].owe();
+        self.gather_into(forwarder, number, merge, parts);
+    }
+
+    /// Sends calls, at least one, whose replies make the client's reply with this number.
+    pub(super) fn gather_into(&mut self, forwarder: &mut Forwarder, number: u32, merge: Merge, parts: &[Part<'_>]) {
+        let gather = forwarder.wave.gathers.len() as u32;
+        forwarder.wave.gathers.push(Gather {
+            merge,
+            number,
+            parts: vec![Vec::new(); parts.len()],
+            missing: parts.len(),
+        });
+        for ((target, kind, args), part) in parts.iter().zip(0..) {
+            let start = forwarder.wave.text.len();
+            encode(&mut forwarder.wave.text, args);
+            self.call(forwarder, (start, 0), *target, *kind, Sink::Gather(gather, part));
+        }
+    }
+
+    fn split(&mut self, forwarder: &mut Forwarder, command: &Command, args: &[&[u8]], step: usize, kind: Kind) {
+        let (mut parts, mut places, mut order): (Vec<Part<'_>>, _, _) = (Vec::new(), HashMap::new(), Vec::new());
+        for of_key in args[1..].chunks(step) {
+            let slot = Slot::of_key(of_key[0]);
+            let place = *places.entry(slot).or_insert_with(|| {
+                parts.push((Target::Slot(slot), kind, vec![args[0]]));
+                parts.len() - 1
+            });
+            parts[place].2.extend(of_key);
+            order.push(place as u32);
+        }
+        let merge = match command.spec.full_name() {
+            "mget" => Merge::Values(order),
+            "mset" => Merge::All,
+            _ => Merge::Sum,
+        };
+        self.gather(forwarder, merge, &parts);
+    }
+
+    /// Returns each primary's place in the topology, with its first slot.
+    pub(super) fn first_slots(&self) -> Vec<(u16, Slot)> {
+        let mut seen = vec![false; self.topology.nodes.len()];
+        let owned = self.topology.owners.iter().copied().zip(Slot::all()).filter(|(node, _)| *node != NO_NODE);
+        owned.filter(|(node, _)| !std::mem::replace(&mut seen[usize::from(*node)], true)).collect()
+    }
+
+    fn ask_nodes(&mut self, forwarder: &mut Forwarder, args: &[&[u8]], merge: Merge, kind: Kind) -> Result<(), Error> {
+        let topology = self.topology.clone();
+        let own = self.link_to(forwarder, topology.me, Purpose::Commands)?;
+        let mut parts = vec![(Target::Link(own), Kind::Write, args.to_vec())];
+        for (node, place) in topology.nodes.iter().zip(0..).filter(|(node, _)| !is_gone(node)) {
+            let args = match merge {
+                Merge::Info if node.is_replica() => continue,
+                Merge::Info => args.to_vec(),
+                _ if place == topology.me => continue,
+                Merge::Receivers => vec![&b"PUBSUB"[..], b"NUMSUB", args[1]],
+                _ => args.to_vec(),
+            };
+            parts.push((Target::Link(self.link_to(forwarder, place, Purpose::Commands)?), kind, args));
+        }
+        self.gather(forwarder, merge, &parts);
+        Ok(())
+    }
+
+    /// Takes a step of SCAN at the owner of the cursor's slot, as far as the next slots are its, too.
+    fn scan_cluster(&mut self, forwarder: &mut Forwarder, args: &[&[u8]]) -> Result<(), Error> {
+        let cursor = parse_cursor(args[1])?;
+        let slot = Slot::new(slot_of_cursor(cursor) as u16).ok_or(Error::Syntax)?;
+        let owners = &self.topology.owners[slot.index()..];
+        let slots = slot.index()..slot.index() + owners.iter().take_while(|owner| **owner == owners[0]).count();
+        let is_foreign = self.topology.owner(slot).is_some_and(|node| node.is_foreign);
+        let cursor = if is_foreign { cursor / SLOTS as u64 } else { cursor }.to_string();
+        let args = [&[args[0], cursor.as_bytes()], &args[2..]].concat();
+        self.gather(forwarder, Merge::Scan { slots, is_foreign }, &[(Target::Slot(slot), Kind::Read, args)]);
+        Ok(())
+    }
+}

@@ -1,0 +1,212 @@
+//! A core's connections to the nodes of its cluster, without their sockets: what is to be sent, and whose replies will come.
+//!
+//! No command leaves before the greeting is answered. So the commands of a link that never came about were surely not executed.
+
+use crate::base::ids::{ClientRef, Db};
+use crate::contract::ack_policy::AckPolicy;
+use crate::contract::topology::NodeId;
+use crate::resp::frame::Framer;
+use crate::resp::{Proto, Reply};
+use hashbrown::HashMap;
+use std::collections::{BTreeSet, VecDeque};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+/// A link's number; none is used twice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct LinkId(u64);
+
+/// What the driver is to do.
+#[derive(Debug)]
+pub enum Order {
+    /// Connect.
+    Dial(LinkId, SocketAddr),
+    /// Send what [`Links::take_output`] gives, when the socket is free.
+    Send(LinkId),
+    /// Close.
+    Close(LinkId),
+}
+
+/// What a node is told of the clients of a link. Those with the same share one.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(super) struct Identity {
+    pub user: Box<[u8]>,
+    pub password: Option<Arc<[u8]>>,
+    pub name: Vec<u8>,
+    pub proto: Proto,
+    pub db: Db,
+    pub ack_policy: Option<AckPolicy>,
+    pub no_touch: bool,
+    /// Whether what it reads is tracked, and then whether with NOLOOP.
+    pub tracking: Option<bool>,
+    /// The one client that may use it.
+    pub owner: Option<ClientRef>,
+}
+
+/// What a link is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Purpose {
+    Commands,
+    /// Reads at a replica that is at most so many ms behind.
+    NearReads(u64),
+    /// Messages and invalidations.
+    Pushes,
+}
+
+/// A reply that will come.
+#[derive(Clone, Copy)]
+pub(super) struct Expected {
+    pub client: ClientRef,
+    /// The number of its call among all of that client.
+    pub call: u64,
+    /// How many replies come before it that nobody wants.
+    pub skip: u32,
+}
+
+/// One connection.
+pub(super) struct Link {
+    pub node: NodeId,
+    pub address: SocketAddr,
+    pub identity: Arc<Identity>,
+    pub purpose: Purpose,
+    /// What is not sent yet of the greeting, and how many replies to it are missing.
+    pub greeting: Vec<u8>,
+    pub ungreeted: usize,
+    /// The node's CLIENT ID for it.
+    pub remote_id: Option<i64>,
+    pub output: Vec<u8>,
+    pub expected: VecDeque<Expected>,
+    /// The first error among the replies that were skipped for the next.
+    pub skipped_error: Option<Box<[u8]>>,
+    pub input: Vec<u8>,
+    pub framer: Framer,
+    /// When something last came, or was first waited for, in ms.
+    pub active_at: u64,
+    /// What it has subscribed to: command and channel.
+    pub subscribed: BTreeSet<(&'static str, Arc<[u8]>)>,
+}
+
+/// All links of a core.
+#[derive(Default)]
+pub struct Links {
+    pub(super) all: HashMap<LinkId, Link>,
+    by_use: HashMap<(NodeId, Purpose, Arc<Identity>), LinkId>,
+    last: u64,
+    /// What the driver is to do, in this order.
+    pub orders: Vec<Order>,
+}
+
+/// Appends a command.
+#[inline]
+pub(super) fn encode(out: &mut Vec<u8>, args: &[impl AsRef<[u8]>]) {
+    let mut command = Reply::new(out, Proto::Resp2);
+    command.array(args.len());
+    args.iter().for_each(|arg| command.bulk(arg.as_ref()));
+}
+
+impl Link {
+    /// Adds a command to the greeting.
+    pub fn greet(&mut self, args: &[impl AsRef<[u8]>]) {
+        encode(&mut self.greeting, args);
+        self.ungreeted += 1;
+    }
+
+    fn introduce(&mut self, identity: &Identity) {
+        let is_resp3 = identity.proto == Proto::Resp3 || self.purpose == Purpose::Pushes;
+        let mut hello: Vec<&[u8]> = vec![b"HELLO", if is_resp3 { b"3" } else { b"2" }];
+        hello.extend(identity.password.iter().flat_map(|password| [&b"AUTH"[..], &identity.user, password]));
+        if !identity.name.is_empty() {
+            hello.extend([&b"SETNAME"[..], &identity.name]);
+        }
+        self.greet(&hello);
+        if identity.db != Db(0) {
+            self.greet(&["SELECT", &identity.db.to_string()]);
+        }
+        if identity.no_touch {
+            self.greet(&["CLIENT", "NO-TOUCH", "ON"]);
+        }
+        match (self.purpose, identity.ack_policy) {
+            (Purpose::NearReads(lag), _) => self.greet(&["CLIENT", "ROUTE", "REPLICA", &lag.to_string()]),
+            (Purpose::Commands, Some(policy)) => {
+                self.greet(&format!("CLIENT ACK-POLICY {policy}").split(' ').collect::<Vec<_>>())
+            }
+            _ => {}
+        }
+    }
+}
+
+impl Links {
+    pub(super) fn find(&self, node: NodeId, purpose: Purpose, identity: &Arc<Identity>) -> Option<LinkId> {
+        self.by_use.get(&(node, purpose, identity.clone())).copied()
+    }
+
+    pub(super) fn open(
+        &mut self,
+        (node, address): (NodeId, SocketAddr),
+        purpose: Purpose,
+        identity: &Arc<Identity>,
+        now: u64,
+    ) -> LinkId {
+        self.last += 1;
+        let id = LinkId(self.last);
+        let mut link = Link {
+            node,
+            address,
+            identity: identity.clone(),
+            purpose,
+            greeting: Vec::new(),
+            ungreeted: 0,
+            remote_id: None,
+            output: Vec::new(),
+            expected: VecDeque::new(),
+            skipped_error: None,
+            input: Vec::new(),
+            framer: Framer::default(),
+            active_at: now,
+            subscribed: BTreeSet::new(),
+        };
+        link.introduce(identity);
+        self.all.insert(id, link);
+        self.by_use.insert((node, purpose, identity.clone()), id);
+        self.orders.extend([Order::Dial(id, address), Order::Send(id)]);
+        id
+    }
+
+    /// Returns a link, and has what is added to its output sent.
+    #[inline]
+    pub(super) fn for_sending(&mut self, id: LinkId, now: u64) -> Option<&mut Link> {
+        let link = self.all.get_mut(&id)?;
+        if link.output.is_empty() {
+            self.orders.push(Order::Send(id));
+            if link.expected.is_empty() {
+                link.active_at = now;
+            }
+        }
+        Some(link)
+    }
+
+    pub(super) fn close(&mut self, id: LinkId) -> Option<Link> {
+        let link = self.all.remove(&id)?;
+        self.by_use.remove(&(link.node, link.purpose, link.identity.clone()));
+        self.orders.push(Order::Close(id));
+        Some(link)
+    }
+
+    /// Returns the links for which `wanted` holds.
+    pub(super) fn select(&self, wanted: impl Fn(&Link) -> bool) -> Vec<LinkId> {
+        self.all.iter().filter(|(_, link)| wanted(link)).map(|(id, _)| *id).collect()
+    }
+
+    /// Returns the bytes that may leave now.
+    pub fn take_output(&mut self, id: LinkId) -> Vec<u8> {
+        const RESERVED: usize = 16 * 1024;
+        match self.all.get_mut(&id) {
+            Some(link) if link.ungreeted > 0 => std::mem::take(&mut link.greeting),
+            Some(link) if !link.output.is_empty() => {
+                let next = Vec::with_capacity(link.output.len().min(RESERVED));
+                std::mem::replace(&mut link.output, next)
+            }
+            _ => Vec::new(),
+        }
+    }
+}

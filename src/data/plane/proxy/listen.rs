@@ -1,0 +1,189 @@
+//! What other nodes push for a proxied client: invalidations, keyspace events, messages of shard channels.
+//!
+//! The client subscribes and tracks on this node as any other; ordinary messages reach it over the cluster bus. For the rest it has
+//! a *listener* at each node that matters, a link in RESP3, and these follow the topology. Whenever an invalidation may have been
+//! missed, the client is told to forget all that it has cached.
+
+use super::calls::is_gone;
+use super::dispatch::Part;
+use super::forwarder::{Forwarder, Kind, Target};
+use super::links::{LinkId, Order, Purpose, encode};
+use super::merge::Merge;
+use crate::base::ids::ClientRef;
+use crate::contract::topology::Topology;
+use crate::data::plane::Plane;
+use crate::data::plane::client::tracking::Mode;
+use crate::resp::frame::{content, elements};
+use crate::slot::Slot;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// How the channels of keyspace events begin.
+const EVENTS: &[u8] = b"__key";
+
+/// A command and its channel, or `PREFIX` and a prefix of keys.
+type Subscription = (&'static str, Arc<[u8]>);
+
+/// Returns whether a pattern may match a channel of events.
+fn may_match_events(pattern: &[u8]) -> bool {
+    let literal = pattern.iter().take_while(|byte| !b"*?[\\".contains(byte));
+    literal.zip(EVENTS).all(|(one, other)| one == other)
+}
+
+impl Plane {
+    /// Takes note that `topology` is about to replace the one in use.
+    pub(crate) fn reroute_proxy(&mut self, topology: &Topology) {
+        self.proxy.generation += 1;
+        let tracking = self.proxy.forwarders.iter().flatten().filter(|forwarder| forwarder.identity.tracking.is_some());
+        let clients: Vec<ClientRef> = tracking.map(|forwarder| forwarder.client).collect();
+        if !clients.is_empty() && topology.owners != self.topology.owners {
+            clients.into_iter().for_each(|client| self.tell_keys(client, None));
+        }
+    }
+
+    /// Returns what a client wants to hear at each node. This one hears by itself what happens in its own shard.
+    fn wanted_subscriptions(&self, client: ClientRef) -> BTreeMap<u16, BTreeSet<Subscription>> {
+        let (session, topology) = (&self.clients[client.index].session, &self.topology);
+        let (mut everywhere, mut wanted) = (BTreeSet::new(), BTreeMap::new());
+        if let Some(Mode::Broadcast(prefixes)) = session.tracking.as_ref().map(|tracking| &tracking.mode) {
+            everywhere.extend(prefixes.iter().map(|prefix| ("PREFIX", Arc::from(&**prefix))));
+        }
+        if let Some(heard) = &session.subscriptions {
+            everywhere.extend(
+                heard.channels.iter().filter(|name| name.starts_with(EVENTS)).map(|name| ("SUBSCRIBE", name.clone())),
+            );
+            everywhere.extend(
+                heard.patterns.iter().filter(|name| may_match_events(name)).map(|name| ("PSUBSCRIBE", name.clone())),
+            );
+        }
+        if !everywhere.is_empty() {
+            let primaries = topology.nodes.iter().zip(0..).filter(|(node, _)| !node.is_replica());
+            wanted.extend(primaries.map(|(_, place)| (place, everywhere.clone())));
+        }
+        for channel in session.subscriptions.iter().flat_map(|heard| &heard.shards) {
+            wanted
+                .entry(topology.owners[Slot::of_key(channel).index()])
+                .or_default()
+                .insert(("SSUBSCRIBE", channel.clone()));
+        }
+        let own = [topology.me, topology.myself().replicaof];
+        wanted.retain(|node, _| {
+            session.ends.is_proxied
+                && !own.contains(node)
+                && topology.nodes.get(usize::from(*node)).is_some_and(|node| !is_gone(node))
+        });
+        wanted
+    }
+
+    /// Has a client's listeners subscribe to what it wants by now, at the nodes that have it by now.
+    pub(super) fn renew_listeners(&mut self, forwarder: &mut Forwarder) {
+        let wanted = self.wanted_subscriptions(forwarder.client);
+        if !wanted.is_empty() && forwarder.identity.owner.is_none() {
+            if forwarder.wave.open > 0 {
+                return;
+            }
+            self.renew_identity(forwarder, true);
+        }
+        let before = std::mem::take(&mut forwarder.listeners);
+        for (node, subscriptions) in wanted {
+            if let Ok(link) = self.link_to(forwarder, node, Purpose::Pushes) {
+                self.subscribe_link(forwarder.client, link, subscriptions);
+                forwarder.listeners.push(link);
+            }
+        }
+        for link in before.into_iter().filter(|link| !forwarder.listeners.contains(link)) {
+            match forwarder.identity.tracking {
+                Some(_) => self.subscribe_link(forwarder.client, link, BTreeSet::new()),
+                None => drop(self.proxy.links.close(link)),
+            }
+        }
+    }
+
+    fn subscribe_link(&mut self, client: ClientRef, id: LinkId, wanted: BTreeSet<Subscription>) {
+        let is_new = self.proxy.links.all.get(&id).is_some_and(|link| link.subscribed != wanted);
+        let now = self.proxy_now();
+        let Some(link) = is_new.then(|| self.proxy.links.for_sending(id, now)).flatten() else { return };
+        for (command, name) in link.subscribed.symmetric_difference(&wanted) {
+            let is_wanted = wanted.contains(&(*command, name.clone()));
+            match (*command, link.remote_id) {
+                ("PREFIX", None) if is_wanted => {
+                    encode(&mut link.greeting, &[&b"CLIENT"[..], b"TRACKING", b"ON", b"BCAST", b"PREFIX", name]);
+                    link.ungreeted += 1;
+                }
+                // The next one is greeted with all prefixes.
+                ("PREFIX", _) => {
+                    self.proxy.links.close(id);
+                    return self.tell_keys(client, None);
+                }
+                _ if is_wanted => encode(&mut link.output, &[command.as_bytes(), name]),
+                _ => encode(&mut link.output, &[command.replace("SUB", "UNSUB").as_bytes(), name]),
+            }
+        }
+        link.subscribed = wanted;
+    }
+
+    /// Lets the client's replies from `number` on leave when its listeners have subscribed.
+    pub(super) fn await_subscriptions(&mut self, forwarder: &mut Forwarder, number: u32) {
+        let ask = |link: &LinkId| (Target::Link(*link), Kind::Optional, vec![&b"HELLO"[..]]);
+        let parts: Vec<Part<'_>> = forwarder.listeners.iter().map(ask).collect();
+        match !parts.is_empty() && self.join_wave(forwarder, Kind::Optional, true) {
+            true => self.gather_into(forwarder, number, Merge::First, &parts),
+            false => self.deliver(forwarder.client, number, b""),
+        }
+    }
+
+    /// Keeps a new link for commands from serving until its node tracks what it reads, for `listener`.
+    pub(super) fn await_listener(&mut self, id: LinkId, listener: LinkId) {
+        self.proxy.links.all.get_mut(&id).into_iter().for_each(|link| link.ungreeted += 1);
+        if self.proxy.links.all.get(&listener).is_some_and(|listener| listener.ungreeted == 0) {
+            self.listener_is_up(listener);
+        }
+    }
+
+    /// Goes on with what has waited for a listener.
+    pub(super) fn listener_is_up(&mut self, id: LinkId) {
+        let links = &mut self.proxy.links;
+        let Some(listener) = links.all.get(&id) else { return };
+        let Some(no_loop) = listener.identity.tracking else {
+            // Who tracks by prefixes has missed what changed before.
+            return listener.identity.owner.into_iter().for_each(|client| self.tell_keys(client, None));
+        };
+        let remote_id = listener.remote_id.unwrap_or(0).to_string();
+        let Some(tracked) = links.find(listener.node, Purpose::Commands, &listener.identity) else { return };
+        let words = ["CLIENT", "TRACKING", "ON", "OPTOUT", "REDIRECT", &remote_id, "NOLOOP"];
+        links
+            .all
+            .get_mut(&tracked)
+            .into_iter()
+            .for_each(|link| encode(&mut link.greeting, &words[..6 + usize::from(no_loop)]));
+        links.orders.push(Order::Send(tracked));
+    }
+
+    /// Hands a client what was pushed for it, if it still wants that.
+    pub(super) fn pass_push_on(&mut self, client: ClientRef, frame: &[u8]) {
+        let parts: Vec<&[u8]> = elements(frame).collect();
+        let word = |place: usize| parts.get(place).and_then(|part| content(part)).unwrap_or_default();
+        if let (b"invalidate", [_, keys]) = (word(0), &parts[..]) {
+            return self.tell_keys(
+                client,
+                keys.starts_with(b"*").then(|| elements(keys).filter_map(content).map(Arc::from).collect()),
+            );
+        }
+        let Some(heard) = self.clients.get(client).and_then(|client| client.session.subscriptions.as_ref()) else {
+            return;
+        };
+        let is_wanted = match word(0) {
+            b"message" => heard.channels.contains(word(1)),
+            b"pmessage" => heard.patterns.contains(word(1)) && word(2).starts_with(EVENTS),
+            b"smessage" => {
+                heard.shards.contains(word(1)) && !self.routes.has_channels(Slot::of_key(word(1)), &self.topology)
+            }
+            _ => false,
+        };
+        if is_wanted {
+            let mut message = self.message_to(client.index);
+            message.push(parts.len());
+            parts.iter().for_each(|part| message.raw(part));
+        }
+    }
+}

@@ -1,0 +1,278 @@
+//! What comes over links, and what becomes of calls whose link is lost.
+
+use super::calls::{UNREACHED, is_gone};
+use super::forwarder::{Forwarder, Kind, Sink, State, Target};
+use super::links::{Link, LinkId, Order, Purpose};
+use crate::base::ids::{ClientRef, ClientSlot};
+use crate::base::limits;
+use crate::data::plane::Plane;
+use crate::resp::Error;
+use crate::resp::frame::{NoReply, elements, integer};
+use bumpalo::Bump;
+use rand_xoshiro::rand_core::Rng;
+
+/// How long an optional call is waited for, a replica for a read, and a shared link is kept unused, in ms.
+const OPTIONAL_MS: u64 = 250;
+const NEAR_READ_MS: u64 = 1000;
+const IDLE_MS: u64 = 60_000;
+
+/// How the errors begin that say: this was not executed, and can be elsewhere or later.
+const REFUSALS: [&str; 9] = [
+    "-MOVED ",
+    "-ASK ",
+    "-TRYAGAIN Multiple keys",
+    "-CLUSTERDOWN The ",
+    "-CLUSTERDOWN Hash slot",
+    "-LOADING ",
+    "-MASTERDOWN ",
+    "-READONLY You can't",
+    "-UNBLOCKED force",
+];
+
+#[inline]
+fn is_refusal(reply: &[u8]) -> bool {
+    // A script that ends with one may have written before.
+    reply.starts_with(b"-")
+        && REFUSALS.iter().any(|start| reply.starts_with(start.as_bytes()))
+        && memchr::memmem::find(reply, b" script: ").is_none()
+}
+
+impl Plane {
+    /// Takes bytes that came over a link.
+    pub fn link_received(&mut self, id: LinkId, bytes: &[u8], bump: &Bump) {
+        let now = self.proxy_now();
+        let Some(link) = self.proxy.links.all.get_mut(&id) else { return };
+        link.active_at = now;
+        let (mut kept, mut framer) = (std::mem::take(&mut link.input), link.framer);
+        let had_some = !kept.is_empty();
+        if had_some {
+            kept.extend_from_slice(bytes);
+        }
+        let mut rest = if had_some { kept.as_slice() } else { bytes };
+        loop {
+            match framer.length(rest) {
+                Ok(Some(length)) => self.take_frame(id, rest.split_off(..length).unwrap_or_default(), bump),
+                Ok(None) => break,
+                Err(NoReply) => return self.link_lost(id, bump),
+            }
+        }
+        if let Some(link) = self.proxy.links.all.get_mut(&id) {
+            link.framer = framer;
+            link.input = if had_some && rest.len() == kept.len() { kept } else { rest.to_vec() };
+        }
+    }
+
+    #[inline(always)]
+    fn take_frame(&mut self, id: LinkId, frame: &[u8], bump: &Bump) {
+        let Some(link) = self.proxy.links.all.get_mut(&id) else { return };
+        let is_error = frame.starts_with(b"-");
+        if frame.starts_with(b">") {
+            return link.identity.owner.into_iter().for_each(|client| self.pass_push_on(client, frame));
+        }
+        if link.ungreeted > 0 {
+            return self.take_greeting(id, frame, bump);
+        }
+        let Some(next) = link.expected.front_mut().filter(|_| !is_error || link.purpose != Purpose::Pushes) else {
+            return self.link_lost(id, bump);
+        };
+        if next.skip > 0 {
+            next.skip -= 1;
+            if is_refusal(frame) {
+                link.skipped_error.get_or_insert_with(|| frame.into());
+            }
+            return;
+        }
+        let (expected, cause) = (*next, link.skipped_error.take());
+        link.expected.pop_front();
+        let frame = cause.as_deref().filter(|_| is_error).unwrap_or(frame);
+        self.settle_calls(expected.client, bump, |plane, forwarder| {
+            let Some(place) = forwarder.wave.place_of(expected.call) else { return };
+            if is_refusal(frame) {
+                return plane.refuse_call(forwarder, place, frame);
+            }
+            let call = &forwarder.wave.calls[place];
+            if let (Kind::Watch, Target::Slot(slot), false) = (call.kind, call.target, is_error) {
+                forwarder.watch = Some((slot, forwarder.watch.is_none_or(|(_, link)| link == Some(id)).then_some(id)));
+            }
+            plane.end_call(forwarder, place, frame);
+        });
+    }
+
+    #[cold]
+    fn take_greeting(&mut self, id: LinkId, frame: &[u8], bump: &Bump) {
+        let Some(link) = self.proxy.links.all.get_mut(&id) else { return };
+        if frame.starts_with(b"-") {
+            let is_final = link.purpose == Purpose::Commands && !is_refusal(frame);
+            return self.give_up_link(id, is_final.then_some(frame), bump);
+        }
+        link.ungreeted -= 1;
+        self.proxy.links.orders.push(Order::Send(id));
+        if link.remote_id.is_none() {
+            link.remote_id = elements(frame).skip_while(|field| *field != b"$2\r\nid\r\n").nth(1).and_then(integer);
+        }
+        if link.ungreeted == 0 && link.purpose == Purpose::Pushes {
+            self.listener_is_up(id);
+        }
+    }
+
+    /// Does `work` on the calls of a client that is still there, and then what has become possible.
+    #[inline(always)]
+    fn settle_calls(&mut self, client: ClientRef, bump: &Bump, work: impl FnOnce(&mut Plane, &mut Forwarder)) {
+        if self.clients.get(client).is_none() {
+            return;
+        }
+        let is_done = self.with_forwarder(client.index, |plane, forwarder| {
+            work(plane, forwarder);
+            plane.retry_if_due(forwarder, false);
+            forwarder.wave.open == 0
+        });
+        if is_done {
+            self.replies_came(client, bump);
+        }
+    }
+
+    /// Ends a call that was sent with this reply.
+    #[inline]
+    pub(super) fn end_call(&mut self, forwarder: &mut Forwarder, place: usize, reply: &[u8]) {
+        let wave = &mut forwarder.wave;
+        wave.calls[place].state = State::Done;
+        (wave.sent, wave.open) = (wave.sent - 1, wave.open - 1);
+        match wave.calls[place].sink {
+            Sink::Client(number) => self.deliver(forwarder.client, number, reply),
+            Sink::Gather(gather, part) => {
+                let gather = &mut wave.gathers[gather as usize];
+                gather.parts[part as usize] = reply.to_vec();
+                gather.missing -= 1;
+                if gather.missing == 0 {
+                    let parts = std::mem::take(&mut gather.parts);
+                    let merged = gather.merge.of(&parts, forwarder.identity.proto, self.input.random.next_u64());
+                    self.deliver(forwarder.client, gather.number, &merged);
+                }
+            }
+        }
+    }
+
+    pub(super) fn fail_call(&mut self, forwarder: &mut Forwarder, place: usize, error: &Error) {
+        let reply = self.error_reply(error, forwarder.identity.proto);
+        self.end_call(forwarder, place, &reply);
+    }
+
+    /// Takes note that a call was not executed.
+    #[cold]
+    pub(super) fn refuse_call(&mut self, forwarder: &mut Forwarder, place: usize, error: &[u8]) {
+        let wave = &mut forwarder.wave;
+        match (wave.calls[place].target, wave.calls[place].kind) {
+            (_, Kind::WatchedExec) => self.end_call(forwarder, place, forwarder.identity.proto.null_array()),
+            (Target::Link(_), _) => self.end_call(forwarder, place, error),
+            (Target::Slot(_), kind) => {
+                wave.calls[place].state = State::Refused(error.into());
+                wave.sent -= 1;
+                let has_waited =
+                    kind == Kind::Blocking && self.proxy_now() > wave.since + self.settings.proxy.timeout_ms + 1000;
+                if wave.tries.is_none() || has_waited {
+                    (wave.tries, wave.since) = (Some(0), self.proxy_now());
+                }
+            }
+        }
+    }
+
+    /// Takes note that a link has ended, or could not be made.
+    pub fn link_lost(&mut self, id: LinkId, bump: &Bump) {
+        self.give_up_link(id, None, bump);
+    }
+
+    /// Closes a link. Its calls end with the `refusal` of its greeting, or are sent again where that is safe.
+    fn give_up_link(&mut self, id: LinkId, refusal: Option<&[u8]>, bump: &Bump) {
+        let Some(link) = self.proxy.links.close(id) else { return };
+        if let Some(client) = link.identity.owner.filter(|_| link.identity.tracking.is_some() && link.ungreeted == 0) {
+            self.tell_keys(client, None);
+        }
+        if link.purpose == Purpose::Pushes && link.identity.tracking.is_some() {
+            let tracked = self.proxy.links.find(link.node, Purpose::Commands, &link.identity);
+            tracked.into_iter().for_each(|tracked| self.link_lost(tracked, bump));
+        }
+        let unknown = Error::new(format!(
+            "UNCONFIRMED The node at {} did not answer: the command may have been executed",
+            link.address
+        ));
+        for expected in link.expected {
+            self.settle_calls(expected.client, bump, |plane, forwarder| {
+                let Some(place) = forwarder.wave.place_of(expected.call) else { return };
+                match (refusal, forwarder.wave.calls[place].kind) {
+                    (Some(refusal), _) => plane.end_call(forwarder, place, refusal),
+                    (_, Kind::Write | Kind::WatchedExec) if link.ungreeted == 0 => {
+                        plane.fail_call(forwarder, place, &unknown)
+                    }
+                    _ => plane.refuse_call(forwarder, place, UNREACHED),
+                }
+            });
+        }
+    }
+
+    /// Does the regular work: gives up on nodes that are silent, tries refused calls again.
+    pub(crate) fn tend_proxy(&mut self, bump: &Bump) {
+        if self.proxy.forwarders.is_empty() {
+            return;
+        }
+        let now = self.proxy_now();
+        let gone: Vec<_> = self.topology.nodes.iter().filter(|node| is_gone(node)).map(|node| node.id).collect();
+        for link in self.proxy.links.select(|link| gone.contains(&link.node) || self.is_overdue(link, now)) {
+            self.link_lost(link, bump);
+        }
+        let clients: Vec<ClientRef> =
+            self.proxy.forwarders.iter().flatten().map(|forwarder| forwarder.client).collect();
+        for client in clients {
+            self.settle_calls(client, bump, |plane, forwarder| {
+                let late = if now > forwarder.wave.since + OPTIONAL_MS { forwarder.wave.calls.len() } else { 0 };
+                for place in 0..late {
+                    let call = &forwarder.wave.calls[place];
+                    if call.kind == Kind::Optional && matches!(call.state, State::Sent) {
+                        plane.end_call(forwarder, place, UNREACHED);
+                    }
+                }
+                plane.retry_if_due(forwarder, true);
+                if forwarder.wave.open == 0 {
+                    forwarder.routes.clear();
+                }
+                plane.renew_listeners(forwarder);
+            });
+        }
+    }
+
+    fn is_overdue(&self, link: &Link, now: u64) -> bool {
+        let patience = match (link.ungreeted > 0, link.identity.owner) {
+            (false, None) if link.expected.is_empty() => IDLE_MS,
+            (false, Some(client)) if link.expected.is_empty() || self.proxy.is_blocked(client.index) => return false,
+            _ if matches!(link.purpose, Purpose::NearReads(_)) => NEAR_READ_MS,
+            _ => self.settings.proxy.timeout_ms,
+        };
+        now > link.active_at + patience || link.input.len() > limits::PROXY_REPLY
+    }
+
+    /// Ends a client's wait at another node, with this error or as by its timeout. Returns whether there was one.
+    pub(crate) fn unblock_proxied(&mut self, at: ClientSlot, error: Option<&Error>) -> bool {
+        self.proxy.is_blocked(at)
+            && self.with_forwarder(at, |plane, forwarder| {
+                let place = forwarder.wave.calls.len() - 1;
+                if (forwarder.wave.open, forwarder.wave.sent) != (1, 1)
+                    || !matches!(forwarder.wave.calls[place].sink, Sink::Client(_))
+                {
+                    return false;
+                }
+                plane.close_private_links(forwarder);
+                plane.tell_keys(forwarder.client, None);
+                match error {
+                    Some(error) => plane.fail_call(forwarder, place, error),
+                    None => plane.end_call(forwarder, place, forwarder.identity.proto.null_array()),
+                }
+                true
+            })
+    }
+
+    /// Forgets what a client has at other nodes.
+    pub(crate) fn forget_proxied(&mut self, at: ClientSlot) {
+        if let Some(mut forwarder) = self.proxy.take(at) {
+            self.close_private_links(&mut forwarder);
+        }
+    }
+}

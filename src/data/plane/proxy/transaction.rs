@@ -1,0 +1,105 @@
+//! A proxied client's transaction is queued here, and goes to the owner of its slot as one call.
+//!
+//! Watched keys are watched by a link of the client's own. If that is lost, or the slot moves, they count as changed.
+
+use super::dispatch::{Plan, common_slot, plan};
+use super::forwarder::{Forwarder, Kind, Sink, Target};
+use super::links::{Expected, encode};
+use crate::base::ids::ClientSlot;
+use crate::data::command::spec::flag;
+use crate::data::plane::Plane;
+use crate::data::plane::client::transaction::Transaction;
+use crate::data::plane::request::{Flow, command_keys};
+use crate::resp::Error;
+use crate::slot::Slot;
+
+impl Plane {
+    /// Sends a client's transaction on. None: it is for this node, as it has no keys or is not to be executed.
+    pub(super) fn forward_transaction(&mut self, forwarder: &mut Forwarder) -> Result<Option<Flow>, Error> {
+        let at = forwarder.client.index;
+        let Some(transaction) = self.clients[at].session.multi.as_deref().filter(|transaction| !transaction.broken)
+        else {
+            return Ok(None);
+        };
+        let Some(slot) = self.slot_of_transaction(transaction, forwarder.watch.map(|(slot, _)| slot))? else {
+            return Ok(None);
+        };
+        let commands =
+            self.clients[at].session.multi.as_mut().map(|transaction| std::mem::take(&mut transaction.commands));
+        self.end_transaction(at);
+        let (target, kind) = match forwarder.watch.take() {
+            None => (Target::Slot(slot), Kind::Write),
+            Some((_, Some(link))) => (Target::Link(link), Kind::WatchedExec),
+            Some((_, None)) => {
+                self.unwatch_links(forwarder);
+                self.reply(at).null_array();
+                return Ok(Some(Flow::Done));
+            }
+        };
+        let (commands, text) = (commands.unwrap_or_default(), &mut forwarder.wave.text);
+        let start = text.len();
+        encode(text, &["MULTI"]);
+        for command in &commands {
+            let args: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
+            match self.registry.find(&args).and_then(|command| self.body_of_script(command, &args)) {
+                Some((name, body)) => encode(text, &[&[name, &body], &args[2..]].concat()),
+                None => encode(text, &args),
+            }
+        }
+        encode(text, &["EXEC"]);
+        let number = self.clients[at].owe();
+        self.call(forwarder, (start, 1 + commands.len() as u32), target, kind, Sink::Client(number));
+        Ok(Some(Flow::Done))
+    }
+
+    fn slot_of_transaction(&self, transaction: &Transaction, watched: Option<Slot>) -> Result<Option<Slot>, Error> {
+        let (mut slots, mut of_this_node) = (Vec::from_iter(watched), None);
+        for queued in &transaction.commands {
+            let args: Vec<&[u8]> = queued.iter().map(Vec::as_slice).collect();
+            let Some(command) = self.registry.find(&args) else { continue };
+            let name = command.spec.full_name();
+            match plan(command, &args)? {
+                Plan::One(slot, _) => slots.push(slot),
+                Plan::Split(_) => slots.extend(command_keys(command, &args).into_iter().map(Slot::of_key)),
+                Plan::Primaries(_, Kind::Read | Kind::Write) | Plan::Nodes(_, Kind::Write) | Plan::Scan => {
+                    return Err(Error::new(format!("ERR '{name}' is for all nodes, and a transaction runs on one")));
+                }
+                _ if matches!(name, "ping" | "echo") => {}
+                // It would change a link that others share, or another node than the client means.
+                _ if matches!(command.spec.group(), "connection" | "cluster")
+                    || command.spec.is(flag::ADMIN)
+                    || name.ends_with("subscribe") =>
+                {
+                    of_this_node = Some(name);
+                }
+                _ => {}
+            }
+        }
+        match (common_slot("exec", slots)?, of_this_node) {
+            (Some(_), Some(name)) => {
+                Err(Error::new(format!("ERR '{name}' can't be in a transaction with keys, which runs on their node")))
+            }
+            (slot, _) => Ok(slot),
+        }
+    }
+
+    /// Forgets what a client watches at other nodes.
+    pub(crate) fn unwatch_proxied(&mut self, at: ClientSlot) {
+        if self.proxy.watches(at) {
+            self.with_forwarder(at, Plane::unwatch_links);
+        }
+    }
+
+    fn unwatch_links(&mut self, forwarder: &mut Forwarder) {
+        let (client, now) = (forwarder.client, self.proxy_now());
+        let known = forwarder.watch.take().and_then(|(_, link)| link);
+        for id in
+            known.map_or_else(|| self.proxy.links.select(|link| link.identity.owner == Some(client)), |link| vec![link])
+        {
+            if let Some(link) = self.proxy.links.for_sending(id, now) {
+                encode(&mut link.output, &["UNWATCH"]);
+                link.expected.push_back(Expected { client, call: u64::MAX, skip: 0 });
+            }
+        }
+    }
+}
