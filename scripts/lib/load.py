@@ -15,6 +15,10 @@ import subprocess
 import tempfile
 import time
 from dataclasses import asdict, dataclass
+from typing import Any
+
+# Requests, seconds, latencies and errors of a run.
+Timed = tuple[int, float, list[float | None], int]
 
 HOW_TO_GET_MEMTIER = """memtier_benchmark is not installed; redis-benchmark is used instead (no p99.9, and in cluster mode
   it does not use the core ports). To get memtier_benchmark, from its repository redis/memtier_benchmark on GitHub:
@@ -23,7 +27,7 @@ HOW_TO_GET_MEMTIER = """memtier_benchmark is not installed; redis-benchmark is u
   then put it on PATH, or set MEMTIER=/where/it/is/memtier_benchmark"""
 
 
-def split_cpus(text_server, text_load):
+def split_cpus(text_server: str | None, text_load: str | None) -> tuple[list[int], list[int]]:
     """CPUs for the servers and for the load: half each unless told; the same single CPU for both if there is but one."""
     own = sorted(os.sched_getaffinity(0))
     half = max(1, len(own) // 2)
@@ -40,8 +44,8 @@ class Scenario:
     write: bool
     pipeline: int
     clients: int
-    command: tuple = ()  # what redis-benchmark sends; none: GET or SET of the keys that were filled in
-    before: tuple = ()  # what is sent once beforehand
+    command: tuple[str, ...] = ()  # what redis-benchmark sends; none: GET or SET of the keys that were filled in
+    before: tuple[str, ...] = ()  # what is sent once beforehand
 
 
 SCENARIOS = [
@@ -84,28 +88,28 @@ class Sample:
     p999: float | None
     errors: int = 0
 
-    def as_json(self):
+    def as_json(self) -> dict[str, Any]:
         return asdict(self)
 
 
 class Generator:
     """A load generator pinned to `cpus` (None: not pinned), with `keys` keys and values of `size` bytes."""
 
-    def __init__(self, cpus, keys, size, cluster, seconds):
+    def __init__(self, cpus: list[int] | None, keys: int, size: int, cluster: bool, seconds: int) -> None:
         self.cpus, self.keys, self.size, self.cluster, self.seconds = cpus, keys, size, cluster, seconds
         self.memtier = os.environ.get("MEMTIER") or shutil.which("memtier_benchmark")
         if not self.memtier and not shutil.which("redis-benchmark"):
             raise SystemExit(f"no load generator: apt-get install redis-tools, or\n{HOW_TO_GET_MEMTIER}")
         self.threads = len(cpus) if cpus else 1
-        self.guessed = {}  # (port, scenario) -> requests a second, for redis-benchmark, which knows no time limit
+        self.guessed: dict[tuple[int, Scenario], float] = {}  # requests a second, for redis-benchmark, which knows no time limit
 
-    def describe(self):
+    def describe(self) -> str:
         """Name and version, for the record."""
         program = self.memtier or "redis-benchmark"
         out = subprocess.run([program, "--version"], capture_output=True, text=True).stdout.strip()
         return f"{os.path.basename(program)}: {out.splitlines()[0] if out else 'version unknown'}"
 
-    def fill(self, node):
+    def fill(self, node: Any) -> None:
         """Writes every key once, so that GET finds it."""
         if self.memtier:
             each = -(-self.keys // (10 * self.threads))
@@ -113,7 +117,7 @@ class Generator:
         else:  # redis-benchmark draws keys at random: enough requests that few are missing
             self._redis_benchmark(node.port, ["-t", "set"], 10, 50, self.keys * 3)
 
-    def run(self, node, scenario):
+    def run(self, node: Any, scenario: Scenario) -> Sample:
         """Puts `scenario` on `node` for the time that was chosen."""
         if scenario.before:
             node.call(*scenario.before)
@@ -123,9 +127,10 @@ class Generator:
         else:
             requests, seconds, latencies, errors = self._timed_redis_benchmark(node, scenario)
         cpu_us = (node.cpu_seconds() - cpu_before) / requests * 1e6
-        return Sample(requests, seconds, requests / seconds, cpu_us, *latencies, errors)
+        p50, p99, p999 = latencies
+        return Sample(requests, seconds, requests / seconds, cpu_us, p50, p99, p999, errors)
 
-    def _timed_memtier(self, node, scenario):
+    def _timed_memtier(self, node: Any, scenario: Scenario) -> Timed:
         clients = max(1, scenario.clients // self.threads)
         ratio = "1:0" if scenario.write else "0:1"
         more = ["--test-time", str(self.seconds), "--print-percentiles", "50,99,99.9"]
@@ -135,10 +140,10 @@ class Generator:
         errors = int(totals.get("Connection Errors") or 0)
         return int(totals["Count"]), float(self.seconds), latencies, errors
 
-    def _memtier(self, port, clients, pipeline, ratio, more):
+    def _memtier(self, port: int, clients: int, pipeline: int, ratio: str, more: list[str]) -> Any:
         with tempfile.TemporaryDirectory() as folder:
             out = os.path.join(folder, "out.json")
-            command = [self.memtier, "-s", "127.0.0.1", "-p", str(port), "-t", str(self.threads), "-c", str(clients)]
+            command = [str(self.memtier), "-s", "127.0.0.1", "-p", str(port), "-t", str(self.threads), "-c", str(clients)]
             command += ["--pipeline", str(pipeline), "--ratio", ratio, "-d", str(self.size), "--key-maximum", str(self.keys)]
             command += ["--hide-histogram", "--json-out-file", out, *more] + ["--cluster-mode"] * self.cluster
             self._run(command)
@@ -148,7 +153,7 @@ class Generator:
             except (OSError, KeyError, ValueError) as error:
                 raise RuntimeError(f"memtier_benchmark gave no figures ({error}): {' '.join(command)}") from error
 
-    def _timed_redis_benchmark(self, node, scenario):
+    def _timed_redis_benchmark(self, node: Any, scenario: Scenario) -> Timed:
         known = self.guessed.get((node.port, scenario), 20_000 * min(scenario.pipeline, 10))
         requests = max(1000, int(known * self.seconds))
         started = time.monotonic()
@@ -158,7 +163,7 @@ class Generator:
         self.guessed[node.port, scenario] = requests / seconds
         return requests, seconds, [float(row["p50_latency_ms"]), float(row["p99_latency_ms"]), None], 0
 
-    def _redis_benchmark(self, port, what, clients, pipeline, requests):
+    def _redis_benchmark(self, port: int, what: list[str], clients: int, pipeline: int, requests: int) -> dict[str, str]:
         command = ["redis-benchmark", "-p", str(port), "-c", str(clients), "-P", str(pipeline), "-n", str(requests)]
         command += ["-d", str(self.size), "-r", str(self.keys), "--csv"] + ["--cluster"] * self.cluster
         command += (["--threads", str(self.threads)] if self.threads > 1 else []) + what
@@ -169,7 +174,7 @@ class Generator:
             raise RuntimeError(f"redis-benchmark gave no figures: {' '.join(command)}\n{out[-400:]}")
         return rows[-1]
 
-    def _run(self, command):
+    def _run(self, command: list[str]) -> str:
         pinned = ["taskset", "-c", ",".join(map(str, self.cpus)), *command] if self.cpus else command
         try:
             done = subprocess.run(pinned, capture_output=True, text=True, timeout=self.seconds + 120)

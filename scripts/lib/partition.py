@@ -20,9 +20,9 @@ def enter_own_network() -> bool:
     if os.environ.get(INSIDE) == str(os.getpid()):
         run_ip(SETUP)
         return True
-    if not shutil.which("unshare") or subprocess.run([*UNSHARE, "ip", "-batch", "-"], input=SETUP, text=True).returncode:
-        return False
-    os.execvpe(UNSHARE[0], [*UNSHARE, sys.executable, *sys.argv], os.environ | {INSIDE: str(os.getpid())})
+    if shutil.which("unshare") and subprocess.run([*UNSHARE, "ip", "-batch", "-"], input=SETUP, text=True).returncode == 0:
+        os.execvpe(UNSHARE[0], [*UNSHARE, sys.executable, *sys.argv], os.environ | {INSIDE: str(os.getpid())})
+    return False
 
 
 def directives(number: int) -> list[str]:

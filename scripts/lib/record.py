@@ -11,23 +11,23 @@ from lib.node import ROOT
 RESULTS = ROOT / "benches" / "results"
 
 
-def origin():
+def origin() -> dict[str, object]:
     """What every raw result begins with."""
     date = datetime.datetime.now(datetime.timezone.utc).strftime("%Y-%m-%dT%H%MZ")
     return {"date": date, "commit": commit(), "host": host()}
 
 
-def git(*args):
+def git(*args: str) -> str:
     out = subprocess.run(["git", "-C", str(ROOT), *args], capture_output=True, text=True)
     return out.stdout.strip() if out.returncode == 0 else ""
 
 
-def commit():
+def commit() -> str:
     """The commit measured; marked where the work tree differs from it."""
     return (git("rev-parse", "--short=10", "HEAD") or "unknown") + ("-changed" if git("status", "--porcelain", "-uno") else "")
 
 
-def host():
+def host() -> dict[str, object]:
     """What the figures depend on."""
     info = Path("/proc/cpuinfo").read_text()
     models = [line.partition(":")[2].strip() for line in info.splitlines() if line.startswith("model name")]

@@ -47,8 +47,8 @@ build_node() {
   node=${CARGO_TARGET_DIR:-$root/target}/$profile/coreslot
   (
     cd "$root" || exit
-    # jemalloc asks for debugging information by itself, which takes time.
-    [[ $profile != first ]] || export CFLAGS="-g0 ${CFLAGS:-}"
+    # jemalloc asks for debugging information by itself, and builds a second library that nobody links: both take time.
+    [[ $profile != first ]] || export CFLAGS="-g0 ${CFLAGS:-}" MAKEFLAGS=STATIC_LIBS=lib/libjemalloc_pic.a
     cargo build --profile "$profile" --locked
   )
 }

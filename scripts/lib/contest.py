@@ -1,0 +1,78 @@
+"""Setups that take turns under one load, so that a drift of the machine hits all alike."""
+
+import argparse
+import json
+import sys
+import time
+from collections.abc import Sequence
+from contextlib import closing
+from dataclasses import dataclass
+from pathlib import Path
+from statistics import median
+
+from lib.load import Generator, Scenario
+from lib.node import Connection, Node, end_on_sigterm
+from lib.record import RESULTS, origin
+
+# Figures by setup, then by what they are.
+Table = dict[str, dict[str, float]]
+
+
+@dataclass(frozen=True)
+class Setup:
+    """Where clients connect, and whose CPU time counts."""
+
+    name: str
+    port: int
+    nodes: Sequence[Node]
+    load: Generator
+
+    def cpu_seconds(self) -> float:
+        return sum(node.cpu_seconds() for node in self.nodes)
+
+
+def make_parser(description: str | None) -> argparse.ArgumentParser:
+    """Returns the options that all contests have."""
+    end_on_sigterm()
+    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--rounds", type=int, default=5, help="turns of a second that each setup gets (5)")
+    parser.add_argument("--out", type=Path, default=RESULTS, help="folder for the raw result")
+    return parser
+
+
+def compete(setups: Sequence[Setup], scenarios: Sequence[Scenario], rounds: int, lone: Sequence[str] = ()) -> Table:
+    """Returns the medians of CPU and throughput, and of the latency of a client that is alone with the command `lone`."""
+    samples: dict[str, list[dict[str, float]]] = {setup.name: [{} for _ in range(rounds)] for setup in setups}
+    for setup in setups:
+        setup.load.fill(setup)
+    for turn in range(rounds):
+        print(f"round {turn + 1} of {rounds}", file=sys.stderr)
+        for scenario in scenarios:
+            for setup in setups:
+                sample = setup.load.run(setup, scenario)
+                samples[setup.name][turn] |= {f"{scenario.name} us": sample.cpu_us, f"{scenario.name} k/s": sample.ops / 1000}
+        for setup in setups if lone else ():
+            samples[setup.name][turn]["latency us"] = measure_latency(setup.port, lone)
+    return {name: {what: median(row[what] for row in rows) for what in rows[0]} for name, rows in samples.items()}
+
+
+def measure_latency(port: int, command: Sequence[str]) -> float:
+    times = []
+    with closing(Connection(port)) as connection:
+        for _ in range(500):
+            began = time.perf_counter()
+            connection.call(*command)
+            times.append(time.perf_counter() - began)
+    return median(times) * 1e6
+
+
+def publish(table: Table, kind: str, args: argparse.Namespace) -> None:
+    """Prints the table, and leaves it in a file."""
+    print(" " * 36, *(f"{what:>12}" for what in next(iter(table.values()))))
+    for name, row in table.items():
+        print(f"{name:36}", *(f"{figure:12.2f}" for figure in row.values()))
+    result = {**origin(), "rounds": args.rounds, "results": table}
+    args.out.mkdir(parents=True, exist_ok=True)
+    path = args.out / f"{result['date']}-{result['commit']}-{kind}.json"
+    path.write_text(json.dumps(result, indent=1) + "\n")
+    print(f"raw result: {path}")
