@@ -27,10 +27,13 @@ use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// What a side has sent that is no more comes as soon as there is room for it, and so without a pause as long as this.
 const SILENCE: Duration = Duration::from_millis(20);
+
+/// Who has to be waited for as long as this, all pauses together, is alive and goes on talking.
+const PATIENCE: Duration = Duration::from_millis(200);
 
 const HEARD_OUT: &str = "all that it had sent has come";
 
@@ -246,17 +249,20 @@ impl Streams {
 async fn converse(connection: TcpStream, link: LinkId, stream: &Stream, listener: &impl Listener) -> String {
     let (mut reading, mut writing) = futures_lite::io::split(connection);
     let read = async {
-        let mut chunk = vec![0; limits::STREAM_READ];
+        let (mut chunk, mut waited) = (vec![0; limits::STREAM_READ], Duration::ZERO);
         loop {
             stream.readable().await;
-            if stream.left.get() == Some(0) {
+            if stream.left.get() == Some(0) || waited > PATIENCE {
                 return HEARD_OUT.to_owned();
             }
             let silence = async {
                 stream.silence().await;
                 Err(io::Error::other(HEARD_OUT))
             };
-            match or(reading.read(&mut chunk), silence).await {
+            let began = stream.left.get().map(|_| Instant::now());
+            let read = or(reading.read(&mut chunk), silence).await;
+            waited += began.map_or(Duration::ZERO, |began| began.elapsed().min(SILENCE));
+            match read {
                 Ok(0) => return "the other side closed it".to_owned(),
                 Ok(count) => {
                     stream.readable().await;
@@ -420,6 +426,27 @@ mod tests {
             self.0.ends.borrow_mut().push(reason.to_owned());
             self.0.wake();
         }
+    }
+
+    #[test]
+    fn a_primary_that_goes_on_talking_is_not_heard_out() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let ours = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let mut primary = listener.accept().unwrap().0;
+        primary.set_nodelay(true).unwrap();
+        let talker = std::thread::spawn(move || {
+            (0..10_000).all(|_| {
+                std::thread::sleep(Duration::from_millis(1));
+                primary.write_all(b"more").is_ok()
+            })
+        });
+        glommio::LocalExecutor::default().run(async move {
+            let (mut streams, link, wake_socket) = (Streams::default(), LinkId(1), WakeSocket::default());
+            streams.carry_out(StreamCommand::Adopt(link, OwnedFd::from(ours), true, None), &wake_socket);
+            streams.carry_out(StreamCommand::HearOut(link), &wake_socket);
+            wake_socket.0.until(|heard| !heard.ends.borrow().is_empty()).await;
+        });
+        assert!(!talker.join().unwrap(), "it had the last word");
     }
 
     #[test]
