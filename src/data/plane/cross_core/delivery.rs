@@ -22,6 +22,17 @@ impl Plane {
             return true;
         }
         let (mut ends, mut next, mut is_stalled) = (batch.ends.as_slice(), 0, false);
+        // Clients without pipelines leave no runs worth looking for.
+        if matches!(&batch.commands[..], [one, other, ..] if one.client != other.client) {
+            for (entry, end) in batch.commands.iter().zip(ends) {
+                let reply = &batch.replies[std::mem::replace(&mut next, *end)..*end];
+                if let Some(client) = self.clients.get_mut(entry.client) {
+                    is_stalled |= client.stall.is_some();
+                    deliver(&mut self.output.replies, client, entry.number, reply);
+                }
+            }
+            return is_stalled;
+        }
         for run in batch.commands.chunk_by(|one, next| one.client == next.client) {
             let Some(ends @ [.., end]) = ends.split_off(..run.len()) else { break };
             let mut start = std::mem::replace(&mut next, *end);
