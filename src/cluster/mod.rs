@@ -152,6 +152,13 @@ pub struct Replication {
     pub writes_paused: bool,
 }
 
+impl Replication {
+    /// Returns the same for a replica whose link is still that to a former primary.
+    pub fn without_link(self) -> Replication {
+        Replication { primary_silent_ms: None, link_up: false, ..self }
+    }
+}
+
 /// The control plane of one node.
 pub struct Cluster {
     options: Options,
@@ -302,6 +309,8 @@ impl Cluster {
     /// then commands change nothing more.
     pub fn save_failed(&mut self) {
         self.saves_fail = true;
+        // The word whom to replicate may be among what was not done.
+        self.following.iter_mut().for_each(|(ip, _)| ip.clear());
         self.config_changed();
     }
 
@@ -432,7 +441,9 @@ impl Cluster {
             self.slots.close_all(); // Migration state is a primary's.
         }
         if self.myself().replicaof != Some(primary) {
-            self.inheritance(); // It was another primary's.
+            // These were of another primary.
+            self.inheritance();
+            self.replication = self.replication.without_link();
         }
         self.set_replica_of(self.me, primary);
     }

@@ -59,8 +59,8 @@ pub fn has_slot(bits: &SlotBits, slot: Slot) -> bool {
 
 /// The slots in `bits`, of which there are usually few.
 pub fn slots_in(bits: &SlotBits) -> impl Iterator<Item = Slot> {
-    let bytes = bits.iter().enumerate().filter(|(_, byte)| **byte != 0);
-    let slots = bytes.flat_map(|(index, _)| (8 * index..8 * index + 8).filter_map(|slot| Slot::new(slot as u16)));
+    let words = bits.as_chunks::<8>().0.iter().enumerate().filter(|(_, word)| **word != [0; 8]);
+    let slots = words.flat_map(|(index, _)| (64 * index..64 * index + 64).filter_map(|slot| Slot::new(slot as u16)));
     slots.filter(|slot| has_slot(bits, *slot))
 }
 
@@ -198,11 +198,15 @@ impl SlotMap {
             let slot = |index: usize| Slot::new(index as u16).expect("runs are of slots");
             let mut start = 0;
             let mut runs = Vec::new();
-            for same in self.owners.chunk_by(|one, next| one == next) {
-                if same[0] != NO_NODE {
-                    runs.push(Run { start: slot(start), end: slot(start + same.len() - 1), owner: NodeIx(same[0]) });
+            while let Some(&owner) = self.owners.get(start) {
+                // Runs are long: most of one is passed in blocks.
+                let blocks = self.owners[start..].as_chunks::<32>().0.iter();
+                let mut end = start + 32 * blocks.take_while(|block| **block == [owner; 32]).count();
+                end += self.owners[end..].iter().take_while(|next| **next == owner).count();
+                if owner != NO_NODE {
+                    runs.push(Run { start: slot(start), end: slot(end - 1), owner: NodeIx(owner) });
                 }
-                start += same.len();
+                start = end;
             }
             runs
         })

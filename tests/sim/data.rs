@@ -38,8 +38,10 @@ pub struct Data {
 impl Data {
     /// Begins to follow a primary.
     pub fn follow(&mut self, primary: HostIx) {
-        self.following = Some(Following { primary, complete_at: None });
-        (self.link_up, self.heard_primary) = (false, None);
+        if self.following.is_none_or(|following| following.primary != primary) {
+            self.following = Some(Following { primary, complete_at: None });
+            (self.link_up, self.heard_primary) = (false, None);
+        }
     }
 
     /// Ceases to follow.
@@ -47,7 +49,7 @@ impl Data {
         self.following = None;
         self.acks.clear();
         self.offset += 1;
-        self.link_up = false;
+        (self.link_up, self.heard_primary) = (false, None);
     }
 
     /// The process has started again: a replica's data is what its file has, but it has not heard its primary.

@@ -263,8 +263,10 @@ impl World {
             link_up: data.link_up,
             writes_paused: data.paused,
         };
+        let copied = data.following.map(|following| following.primary);
         self.feed(host, |cluster, now| {
-            cluster.replication(replication);
+            let is_former = cluster.primary_address().is_some_and(|(ip, _)| Some(host_at(&ip)) != copied);
+            cluster.replication(if is_former { replication.without_link() } else { replication });
             cluster.tick(now)
         });
     }

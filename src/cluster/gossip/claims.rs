@@ -101,7 +101,13 @@ impl Cluster {
     /// A newer configuration of a node than the one known, by the word of another.
     pub(super) fn hear_update(&mut self, id: NodeId, config_epoch: u64, slots: &SlotBits) -> Option<()> {
         let node = self.nodes.find(id).filter(|node| *node != self.me && !self.nodes[*node].is_in_handshake())?;
-        // Not one of the epoch that is known: a node that was started again has forgotten which slots their owner has let go of.
+        // Of the epoch that is known it is news only for slots that this node has kept as arrivals. Redis can't be believed in that:
+        // started again, it has forgotten which slots their owner has let go of.
+        if self.nodes[node].config_epoch == config_epoch && self.is_voter(node) && self.lease.foreign_nodes == 0 {
+            let is_mine = |slot: &Slot| self.slots.owner(*slot) == Some(self.me);
+            let claimed = bits_of(slots_in(slots).filter(is_mine).chain(slots_in(&self.slots.claimed_bits(node))));
+            self.claim(node, config_epoch, &claimed, None);
+        }
         if self.nodes[node].config_epoch >= config_epoch {
             return None;
         }
@@ -135,11 +141,12 @@ impl Cluster {
     /// reason those of the node that it `succeeds`.
     fn claim(&mut self, claimer: NodeIx, epoch: u64, claimed: &SlotBits, succeeds: Option<NodeIx>) {
         let mine = if self.myself().is_primary() { Some(self.me) } else { self.myself().replicaof };
-        let (mut claims, mut taken_from_mine, mut lost, mut have_moved) = (0, 0, Vec::new(), true);
-        for slot in Slot::all() {
+        let (mut taken_from_mine, mut lost, mut have_moved) = (0, Vec::new(), true);
+        let mut news = self.slots.claimed_bits(claimer);
+        news.iter_mut().zip(claimed).for_each(|(known, claimed)| *known ^= claimed);
+        for slot in slots_in(&news) {
             let owner = self.slots.owner(slot);
             let is_claimed = has_slot(claimed, slot);
-            claims += usize::from(is_claimed);
             if owner == Some(claimer) {
                 self.slots.set_claimed(slot, is_claimed);
                 continue;
@@ -154,7 +161,7 @@ impl Cluster {
             });
             // A slot on its way to this node is an administrator's business, but for who it is that it comes from, or if
             // nobody has it any more: it would have no owner here for ever.
-            if !is_claimed || imported || !is_newer {
+            if imported || !is_newer {
                 continue;
             }
             if self.slots.arrived_from(slot).is_some() {
@@ -179,7 +186,7 @@ impl Cluster {
         self.look_after_handover();
         let stays = have_moved && self.imports_slots();
         let left_empty = taken_from_mine > 0 && !stays && mine.is_some_and(|mine| self.slots.count(mine) == 0);
-        let whole_shard_moved = claims == taken_from_mine;
+        let whole_shard_moved = left_empty && slots_in(claimed).count() == taken_from_mine;
         if left_empty && (self.options.allow_replica_migration || whole_shard_moved) {
             self.follow(claimer);
         } else if !self.follow_grand_primary() && !lost.is_empty() {
@@ -210,9 +217,11 @@ impl Cluster {
 
     /// Tells a sender who has, under a newer epoch, the slots that it claims.
     fn correct_stale_claim(&mut self, sender: NodeIx, header: &Header) {
-        let newer: BTreeSet<NodeIx> = slots_in(&header.slots)
+        let mut of_others = *header.slots;
+        of_others.iter_mut().zip(self.slots.bits(sender)).for_each(|(claimed, own)| *claimed &= !own);
+        let newer: BTreeSet<NodeIx> = slots_in(&of_others)
             .filter_map(|slot| self.slots.claimed_owner(slot))
-            .filter(|owner| *owner != sender && self.nodes[*owner].config_epoch > header.config_epoch)
+            .filter(|owner| self.nodes[*owner].config_epoch > header.config_epoch)
             .collect();
         for owner in newer {
             let node = &self.nodes[owner];

@@ -207,15 +207,21 @@ impl Controller {
 
     /// The data's state, for the control plane.
     fn replication(&self) -> Replication {
-        self.replication_driver.state_for_cluster(self.writes_are_held())
+        let state = self.replication_driver.state_for_cluster(self.writes_are_held());
+        let wanted = self.part.as_ref().and_then(|part| part.cluster.primary_address());
+        if wanted.is_none() || wanted == self.copied() { state } else { state.without_link() }
+    }
+
+    /// Returns the address of the node that the data replicates.
+    fn copied(&self) -> Option<(String, u16)> {
+        let upstream = self.replication_driver.replication.upstream();
+        upstream.map(|upstream| (upstream.host().to_owned(), upstream.port()))
     }
 
     /// Has the data replicate the node at this address, or nobody.
     fn replicate(&mut self, primary: Option<(String, u16)>, outgoing: &mut Outgoing) {
-        let upstream = self.replication_driver.replication.upstream();
-        let copied = upstream.map(|upstream| (upstream.host().to_owned(), upstream.port()));
         // At its start the node has begun to, before this was saved.
-        if primary.is_none() || copied != primary {
+        if primary.is_none() || self.copied() != primary {
             self.copy(primary, None, outgoing);
         }
     }
