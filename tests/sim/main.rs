@@ -264,6 +264,9 @@ fn rare_moves_lose_no_key() {
     for (seed, as_whole, what) in [
         (20144, true, "a source comes back when both ends were replaced"),
         (25032, true, "a source grants a slot while its replica is elected"),
+        (976, true, "a slot comes to a node that was replaced, right after its start"),
+        (1273, true, "a node is started again that knew a slot as let go of"),
+        (25160, true, "a replaced node keeps a slot that had just arrived"),
         (20292, false, "a source's claim is overtaken by one under a newer epoch"),
     ] {
         assert_eq!(moving_slots(seed, as_whole).err(), None, "{what}");

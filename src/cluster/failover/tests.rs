@@ -60,6 +60,19 @@ fn a_killed_primary_is_replaced_within_a_second() {
 }
 
 #[test]
+fn votes_about_an_earlier_failure_do_not_hold_up_the_next() {
+    let mut network = Network::cluster(3, 2, Options::default());
+    for (failing, heir) in [(0, 3), (3, 0), (0, 6)] {
+        settle(&mut network);
+        tell(&mut network, heir, 200, 0);
+        network.set(failing, Machine::Dead);
+        network.run_until(2000, |network| all_agree(network, heir));
+        network.set(failing, Machine::Up);
+        network.run(3000);
+    }
+}
+
+#[test]
 fn a_silent_primary_is_replaced_after_the_node_timeout_and_follows_when_it_is_back() {
     let options = Options { node_timeout_ms: 2000, ..Options::default() };
     let mut network = three_shards(options);

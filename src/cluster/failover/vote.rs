@@ -122,7 +122,8 @@ impl Cluster {
 
     fn check_ballots(&self, primary: &Node, candidate: &Node, now: Now) -> Result<(), Denial> {
         let wait = self.options.node_timeout_ms.saturating_mul(super::VOTE_TIMEOUTS);
-        let mut ballots = self.failover.ballots.iter();
+        // Older ones are of a failure from which it has come back by an election of its own.
+        let mut ballots = self.failover.ballots.iter().filter(|ballot| ballot.epoch >= primary.config_epoch);
         match ballots.find(|ballot| ballot.primary == primary.id && ballot.candidate != candidate.id) {
             Some(ballot) if now.since(ballot.at) < wait => Err(Denial::VotedForAnother(wait - now.since(ballot.at))),
             _ => Ok(()),

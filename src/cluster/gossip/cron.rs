@@ -72,7 +72,9 @@ impl Cluster {
             self.connect_if_due(node, now);
         }
         let pong_is_old = self.nodes[node].pong_received.is_none_or(|pong| now.since(pong) > half_timeout);
-        if self.is_idle(node) && pong_is_old {
+        // Only a pong of its own takes the word back, however often it answers others.
+        let may_be_back = self.nodes[node].has_failed() && !self.is_voter(node);
+        if self.is_idle(node) && (pong_is_old || may_be_back) {
             self.ping(node, now);
         }
         self.note_if_overdue(node, now);
