@@ -112,7 +112,7 @@ pub struct LogWriter {
 }
 
 impl LogWriter {
-    /// A writer of the log in `directory`, which rings `waker` at every event.
+    /// A writer of the log in `directory`, which rings `waker` when there are events.
     ///
     /// # Errors
     /// When there is no thread to be had.
@@ -190,6 +190,7 @@ struct Thread {
     sleep: Duration,
     /// The sizes that were told last.
     told: Sizes,
+    has_news: bool,
 }
 
 impl Thread {
@@ -220,6 +221,7 @@ impl Thread {
             delayed: 0,
             sleep: Duration::ZERO,
             told: Sizes::default(),
+            has_news: false,
         }
     }
 
@@ -248,6 +250,9 @@ impl Thread {
             self.sync_if_due();
             self.serve_tickets();
             self.tell_sizes();
+            if std::mem::take(&mut self.has_news) {
+                self.waker.ring();
+            }
         }
     }
 
@@ -260,6 +265,11 @@ impl Thread {
         if self.events.send(event).is_ok() {
             self.waker.ring();
         }
+    }
+
+    /// Tells of what happens in nearly every round: the bus core is woken once, at its end.
+    fn tell_soon(&mut self, event: Event) {
+        self.has_news |= self.events.send(event).is_ok();
     }
 
     fn carry_out(&mut self, task: Task) {
@@ -413,7 +423,7 @@ impl Thread {
         if !marks.is_empty() || self.came > 0 {
             let came = std::mem::take(&mut self.came);
             self.told = self.sizes();
-            self.tell(Event::Taken(came, marks, self.told));
+            self.tell_soon(Event::Taken(came, marks, self.told));
         }
     }
 
@@ -512,7 +522,7 @@ impl Thread {
         let is_whole = self.file.is_some() && !self.temporary && !self.tickets.damaged && self.buffer.is_empty();
         let is_synced = is_whole && self.syncing == 0 && self.synced == self.size;
         for (tickets, is_synced) in self.tickets.take(is_synced) {
-            self.tell(Event::Synced(tickets, is_synced));
+            self.tell_soon(Event::Synced(tickets, is_synced));
         }
         let may_sync = self.policy != Fsync::No && self.syncing == 0;
         if is_whole && may_sync && !self.tickets.waiting.is_empty() {
@@ -567,7 +577,7 @@ impl Thread {
         let sizes = self.sizes();
         if sizes != self.told {
             self.told = sizes;
-            self.tell(Event::Sizes(sizes));
+            self.tell_soon(Event::Sizes(sizes));
         }
     }
 }
