@@ -297,7 +297,7 @@ impl DataCore {
             };
             self.plane.set_stamp(self.port.stamp());
             let from = ThreadId::at(peer);
-            if from != ThreadId::BUS {
+            if from != ThreadId::BUS && !matches!(message, Message::Hop(_) | Message::HopDone(_)) {
                 self.busy.was_asked();
             }
             match message {
@@ -431,9 +431,13 @@ impl DataCore {
         {
             return Wait::Poll;
         }
-        let awaits_others = self.plane.awaits_others();
+        // The clients whose replies are withheld will not send anything before.
+        let withholds = self.reply_gate.must_wait(self.plane.awaited_batch()) || self.plane.awaits_confirmations();
+        let most = Duration::from_micros(u64::from(self.plane.settings.batch_wait_us));
+        let gathers = self.busy.gathers(most).filter(|_| !withholds && !self.plane.awaits_more_than_hops());
+        let spins = gathers.is_none() && self.plane.awaits_others();
         let polls = u64::from(self.plane.settings.busy_poll_us) * 1000;
-        if awaits_others && self.look_for_messages(u64::from(self.plane.settings.hop_spin_us) * 1000)
+        if spins && self.look_for_messages(u64::from(self.plane.settings.hop_spin_us) * 1000)
             || clock::monotonic_ns().saturating_sub(self.last_work_ns) < polls
             || !self.port.prepare_park()
         {
@@ -444,16 +448,9 @@ impl DataCore {
             let left = deadline.saturating_mul(1000).saturating_sub(clock::unix_us());
             time = time.min(Duration::from_micros(left.max(1)));
         }
-        // The clients whose replies are withheld will not send anything before.
-        let withholds = self.reply_gate.must_wait(self.plane.awaited_batch())
-            || self.plane.awaits_confirmations()
-            || self.links.were_used();
-        let most = Duration::from_micros(u64::from(self.plane.settings.batch_wait_us));
-        match self.busy.gathers(most) {
-            Some((events, patience)) if !awaits_others && !withholds => {
-                Wait::Gather { events, patience, time: time.max(patience) }
-            }
-            _ => Wait::AtMost(time),
+        match gathers {
+            Some((events, patience)) => Wait::Gather { events, patience, time: time.max(patience) },
+            None => Wait::AtMost(time),
         }
     }
 }

@@ -11,15 +11,11 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 
-/// For so many turns after a link has sent something, its reply is not kept waiting for clients.
-const BUSY_TURNS: u8 = 8;
-
 /// See the module's header.
 #[derive(Default)]
 pub(super) struct LinkSockets {
     sockets: HashMap<LinkId, (Socket, Option<Session>)>,
     links: HashMap<Socket, LinkId>,
-    busy_turns: u8,
 }
 
 impl LinkSockets {
@@ -34,18 +30,12 @@ impl LinkSockets {
             _ => None,
         }
     }
-
-    /// Returns whether replies are likely to be on their way.
-    pub(super) fn were_used(&self) -> bool {
-        self.busy_turns > 0
-    }
 }
 
 impl DataCore {
     /// Does what the proxy asks for.
     #[inline]
     pub(super) fn serve_links(&mut self) {
-        self.links.busy_turns = self.links.busy_turns.saturating_sub(1);
         for order in std::mem::take(&mut self.plane.proxy.links.orders) {
             match order {
                 Order::Dial(link, address) => {
@@ -97,7 +87,6 @@ impl DataCore {
             session.take_output(&mut bytes);
         }
         if !bytes.is_empty() {
-            self.links.busy_turns = BUSY_TURNS;
             self.sockets.send_owned(&mut self.ring, *socket, bytes);
         }
     }

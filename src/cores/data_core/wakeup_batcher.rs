@@ -20,9 +20,9 @@ const FEWEST: usize = 4;
 /// The most completions to wait for.
 const MOST: usize = 32;
 
-/// Of the time that others may wait, one part in this many where other cores have lately asked for something: each of
-/// them keeps a client of its own waiting meanwhile.
-const SHARE_OF_HOPS: u32 = 4;
+/// Of the time that others may wait, one part in this many where other cores have lately asked for more than hops: who waits
+/// for a store keeps all its clients waiting.
+const SHARE_IF_ASKED: u32 = 4;
 
 /// Counts the sockets that sent something in the current window of time, and remembers the last one.
 #[derive(Default)]
@@ -75,8 +75,8 @@ impl WakeupBatcher {
     /// Returns how many completions are worth waiting for, and how long at most, if the busiest core may wait for `most`.
     pub fn gathers(&self, most: Duration) -> Option<(usize, Duration)> {
         let events = (self.before.max(self.senders) / SHARE).min(MOST);
-        let hops = self.window <= self.asked + 1;
-        let patience = most.mul_f32(self.load * self.load) / if hops { SHARE_OF_HOPS } else { 1 };
+        let is_asked = self.window <= self.asked + 1;
+        let patience = most.mul_f32(self.load * self.load) / if is_asked { SHARE_IF_ASKED } else { 1 };
         (events >= FEWEST && patience >= Duration::from_micros(1)).then_some((events, patience))
     }
 }
@@ -122,7 +122,7 @@ mod tests {
     fn what_other_cores_ask_for_waits_less() {
         let mut busy = core(20, 1.0);
         busy.was_asked();
-        assert!(busy.gathers(MOST_WAIT).unwrap().1 <= MOST_WAIT / SHARE_OF_HOPS);
+        assert!(busy.gathers(MOST_WAIT).unwrap().1 <= MOST_WAIT / SHARE_IF_ASKED);
     }
 
     #[test]

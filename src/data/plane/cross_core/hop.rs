@@ -74,7 +74,12 @@ impl CrossCore {
 impl Plane {
     /// Returns whether other cores owe this one replies or answers.
     pub fn awaits_others(&self) -> bool {
-        !self.cross_core.away.is_empty() || !self.cross_core.queries.is_empty() || self.cross_core.locked
+        !self.cross_core.away.is_empty() || self.awaits_more_than_hops()
+    }
+
+    /// Returns whether they owe it answers, or its store.
+    pub fn awaits_more_than_hops(&self) -> bool {
+        !self.cross_core.queries.is_empty() || self.cross_core.locked
     }
 
     /// Sends off a command alone, behind what is for the same core already: it can take long, and is answered later.
