@@ -50,7 +50,7 @@ fn a_pipeline_gets_the_replies_of_a_single_redis_also_where_a_node_is_one() {
     let single = Node::redis(&[]);
     let script = "RANDOMKEY; SET a 0; RANDOMKEY; MSET a 1 b 2 c 3 a 4; MGET c x a b c; INCR a; EXISTS a b x a; DBSIZE; PING; GET; \
         KEYS c; MSET a 1 b; MULTI; INCR a; PING; GET {a}x; EXEC; WATCH c; INCR c; MULTI; INCR c; EXEC; WATCH c; UNWATCH; INCR c; \
-        MULTI; INCR c; EXEC; MULTI; NOSUCH; EXEC; MULTI; EXEC; LPUSH a x; RPUSH l x; BLPOP l 0; BLPOP l 0.01; TOUCH a b; \
+        MULTI; INCR c; EXEC; MULTI; NOSUCH; EXEC; MULTI; WATCH a; EXEC; LPUSH a x; RPUSH l x; BLPOP l 0; BLPOP l 0.01; TOUCH a b; \
         EVAL return(KEYS[1]) 1 b; HSET h f v; HGETALL h; PUBLISH news x; WAIT 0 0; DEL a b x; UNLINK c; FLUSHALL; DBSIZE";
     let lines: Vec<Vec<&str>> = script.split("; ").map(|line| line.split(' ').collect()).collect();
     for version in ["HELLO 2", "HELLO 3"] {
@@ -150,7 +150,7 @@ fn a_silent_node_slows_its_own_keys_only_and_limits_have_clear_errors() {
     stuck.begin("INCR a");
     assert_eq!(other.run("MSET b 1 c 2"), OK);
     assert_eq!(other.run("PUBLISH news x"), ":0\r\n");
-    assert_eq!(other.run("CONFIG SET proxy-timeout 300"), OK);
+    assert_eq!(other.run("CONFIG SET proxy-timeout 300 proxy-in-doubt error"), OK);
     assert!(stuck.reply().contains("did not answer: the command may have been executed"));
     assert!(stuck.run("GET a").contains("was not served within proxy-timeout"));
     nodes[2].signal("CONT");
@@ -162,6 +162,19 @@ fn a_silent_node_slows_its_own_keys_only_and_limits_have_clear_errors() {
     let mut client = proxied(&nodes[1]);
     assert_eq!([client.run("CONFIG SET proxy-max-links 1").text(), client.run("WATCH b").text()], [OK, OK]);
     assert!(client.run("GET c").contains("raise proxy-max-links"));
+}
+
+#[test]
+fn a_write_whose_node_dies_ends_its_connection_as_with_a_single_server() {
+    let nodes = cluster::<3>();
+    let mut client = proxied(&nodes[0]);
+    assert_eq!(client.run("SET a 1"), OK);
+    nodes[2].signal("STOP");
+    eventually("it stands still", || nodes[2].stands_still());
+    client.send(b"PING\r\nINCR a\r\n");
+    assert_eq!(client.reply(), "+PONG\r\n");
+    nodes[2].signal("KILL");
+    assert_eq!(client.read_to_end(), "");
 }
 
 #[test]

@@ -10,9 +10,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
 
-from lib.load import Generator, Scenario
+from lib.load import Generator, Scenario, split_cpus
 from lib.node import Connection, Node, end_on_sigterm
 from lib.record import RESULTS, origin
+
+# Half of the CPUs each, as in scripts/bench.
+SERVER_CPUS, LOAD_CPUS = split_cpus(None, None)
 
 # Figures by setup, then by what they are.
 Table = dict[str, dict[str, float]]

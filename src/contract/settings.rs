@@ -255,6 +255,8 @@ pub struct LargeCommands {
 pub struct ProxySettings {
     /// `proxy-timeout`.
     pub timeout_ms: u64,
+    /// `proxy-in-doubt close`.
+    pub closes_in_doubt: bool,
     /// `proxy-max-links`.
     pub max_links: usize,
     /// `route-reads-max-lag`, if reads go to replicas.
@@ -324,7 +326,13 @@ impl Default for Settings {
             replica_ignore_maxmemory: true,
             min_replicas_to_write: 0,
             min_replicas_max_lag: 10,
-            proxy: ProxySettings { timeout_ms: 30_000, max_links: 4096, max_lag_ms: None, tls: false },
+            proxy: ProxySettings {
+                timeout_ms: 30_000,
+                closes_in_doubt: true,
+                max_links: 4096,
+                max_lag_ms: None,
+                tls: false,
+            },
             ack_policy: AckPolicy::default(),
             reads_need_lease: false,
             acks_in_mixed_cluster: false,

@@ -56,19 +56,11 @@ impl Plane {
             self.clients[at].session.activity.last = Some(command.spec);
             return self.keyed(at, request, command, *handler);
         }
-        self.dispatch_uncommon(at, request)
-    }
-
-    #[cold]
-    fn dispatch_uncommon(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
-        if self.clients[at].session.ends.is_proxied && self.forward_simple(at, request) {
-            return Flow::Done;
-        }
         self.dispatch_checked(at, request)
     }
 
     /// The long way: for commands and clients of which not everything is plain.
-    #[inline(never)]
+    #[cold]
     fn dispatch_checked(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
         let client = &mut self.clients[at];
         if client.session.closing {

@@ -245,11 +245,12 @@ impl Plane {
         let hops =
             |request: &Request<'_>| request.key.is_some_and(|key| self.routes.owners().of(key.slot) != self.core());
         let local = match self.options.cores {
+            _ if self.clients[at].session.ends.is_proxied => 0,
             1 => requests.len(),
             _ if self.clients[at].has_hops() => 0,
             _ => requests.iter().position(hops).unwrap_or(requests.len()),
         };
-        if local > 1 && !self.cross_core.locked && !self.clients[at].session.ends.is_proxied {
+        if local > 1 && !self.cross_core.locked {
             self.prefetch(self.clients[at].session.db, &requests[..local]);
         }
         local
@@ -270,7 +271,10 @@ impl Plane {
         while let Some(request) = requests.get(index) {
             if index == local {
                 self.record_time(at, &requests[timed..index]);
-                index += self.hop_simple(at, &requests[index..], batch.texts(index, input));
+                index += match self.clients[at].session.ends.is_proxied {
+                    true => self.forward_simple(at, &requests[index..]),
+                    false => self.hop_simple(at, &requests[index..], batch.texts(index, input)),
+                };
                 timed = index;
                 if index > local {
                     *used = batch.ends[index - 1].0;

@@ -118,6 +118,7 @@ impl Config {
     fn proxy(&self) -> ProxySettings {
         ProxySettings {
             timeout_ms: self.number("proxy-timeout"),
+            closes_in_doubt: self.choice("proxy-in-doubt") == "close",
             max_links: self.number("proxy-max-links"),
             max_lag_ms: (self.choice("route-reads") == "replica").then(|| self.number("route-reads-max-lag")),
             tls: self.flag("tls-cluster"),

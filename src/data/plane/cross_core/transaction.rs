@@ -26,6 +26,8 @@ use bumpalo::Bump;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+pub(crate) const WATCH_INSIDE_MULTI: &str = "ERR WATCH inside MULTI is not allowed";
+
 /// Handlers of this file.
 pub const HANDLERS: &[(&str, SessionHandler)] = &[("multi", multi), ("discard", discard), ("unwatch", unwatch)];
 
@@ -60,7 +62,7 @@ fn unwatch(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Result<Flow, E
 
 fn watch(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Result<Flow, Error> {
     if plane.clients[at].session.multi.is_some() {
-        return Err(Error::new("ERR WATCH inside MULTI is not allowed"));
+        return Err(Error::new(WATCH_INSIDE_MULTI));
     }
     let (Some(command), named) = (request.command, &request.args[1..]) else { return Ok(Flow::Done) };
     let service = plane.routes.one_slot(named, plane.slot_access(at, command), &plane.topology)?;

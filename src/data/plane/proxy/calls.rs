@@ -127,7 +127,7 @@ impl Plane {
     }
 
     /// Adds a call to the wave, and sends it. Its commands are the end of the wave's text, from `start` on.
-    #[inline]
+    #[inline(always)]
     pub(super) fn call(
         &mut self,
         forwarder: &mut Forwarder,
@@ -146,7 +146,7 @@ impl Plane {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn send_to_node(&mut self, forwarder: &mut Forwarder, place: usize, node: u16, is_asking: bool) {
         let known = forwarder.routes.iter().find(|(known, _)| *known == node).map(|(_, link)| *link);
         match known.map_or_else(|| self.find_route(forwarder, node), |link| Ok(Some(link))) {
@@ -179,7 +179,7 @@ impl Plane {
         (self.proxy.links.all.get(&link)?.ungreeted == 0).then_some(link)
     }
 
-    #[inline]
+    #[inline(always)]
     fn send_call(&mut self, forwarder: &mut Forwarder, place: usize, id: LinkId, is_asking: bool) {
         let Some(link) = self.proxy.links.for_sending(id, self.now.mono_ns / 1_000_000) else {
             return self.refuse_call(forwarder, place, UNREACHED);

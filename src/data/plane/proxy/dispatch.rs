@@ -10,6 +10,7 @@ use crate::contract::topology::NO_NODE;
 use crate::data::command::keyspace::parse_cursor;
 use crate::data::command::spec::flag;
 use crate::data::plane::Plane;
+use crate::data::plane::cross_core::transaction::WATCH_INSIDE_MULTI;
 use crate::data::plane::message::{Message, Notice};
 use crate::data::plane::request::{Command, Flow, Request, Run, StallReason, command_keys};
 use crate::data::script::known::sha_of;
@@ -75,6 +76,7 @@ pub(super) fn plan(command: &Command, args: &[&[u8]]) -> Result<Plan, Error> {
         "script|kill" | "function|kill" => Plan::Nodes(Merge::Any, Kind::Blocking),
         "script|load" | "script|flush" => Plan::Nodes(Merge::First, Kind::Optional),
         "config|set" if args[2..].iter().step_by(2).all(is_of_data) => Plan::Nodes(Merge::All, Kind::Write),
+        "acl|setuser" | "acl|deluser" => Plan::Nodes(Merge::All, Kind::Write),
         "publish" => Plan::Nodes(Merge::Receivers, Kind::Optional),
         "pubsub|channels" => Plan::Nodes(Merge::Union, Kind::Read),
         "pubsub|numsub" => Plan::Nodes(Merge::Counts, Kind::Read),
@@ -99,21 +101,26 @@ pub(super) fn plan(command: &Command, args: &[&[u8]]) -> Result<Plan, Error> {
 }
 
 impl Plane {
-    /// Sends a plain command with one key on, as most are. Returns whether it has.
-    #[inline]
-    pub(crate) fn forward_simple(&mut self, at: ClientSlot, request: &Request<'_>) -> bool {
-        let (Some(command), Some(key), client) = (request.command, request.key, &mut self.clients[at]) else {
-            return false;
-        };
-        let is_plain = command.is_simple && command.spec.arity_fits(request.args.len()) && client.session.is_plain();
-        let Some(mut forwarder) = is_plain.then(|| self.proxy.take(at)).flatten() else { return false };
-        client.session.activity.last = Some(command.spec);
-        let joins = self.input.pauses.client.is_none() && self.join_wave(&mut forwarder, kind_of(command), false);
-        if joins {
-            self.forward(&mut forwarder, request.args, key.slot, kind_of(command));
+    /// Sends plain commands with one key on, as most are. Returns how many.
+    #[inline(never)]
+    pub(crate) fn forward_simple(&mut self, at: ClientSlot, requests: &[Request<'_>]) -> usize {
+        if !self.clients[at].session.is_plain() || self.input.pauses.client.is_some() {
+            return 0;
         }
-        self.proxy.put(forwarder);
-        joins
+        self.with_forwarder(at, |plane, forwarder| {
+            let mut count = 0;
+            for request in requests {
+                let (Some(command), Some(key)) = (request.command, request.key) else { break };
+                let is_simple = command.is_simple && command.spec.arity_fits(request.args.len());
+                if !is_simple || !plane.join_wave(forwarder, kind_of(command), false) {
+                    break;
+                }
+                plane.clients[at].session.activity.last = Some(command.spec);
+                plane.forward(forwarder, request.args, key.slot, kind_of(command));
+                count += 1;
+            }
+            count
+        })
     }
 
     /// Does with a proxied client's command what a single server would.
@@ -128,6 +135,10 @@ impl Plane {
         }
         let plan = match (self.clients[at].session.multi.is_some(), command.spec.full_name()) {
             (true, "exec") => Ok(Plan::Exec),
+            (true, "watch") => {
+                self.reply_error(at, &Error::new(WATCH_INSIDE_MULTI));
+                return Flow::Done;
+            }
             (true, _) if !command.runs_inside_multi() => return self.queue_command(at, request, command),
             (true, _) => Ok(Plan::Here),
             (false, _) => plan(command, request.args),
@@ -156,7 +167,7 @@ impl Plane {
         if !self.clients[at].queue.is_empty() {
             return Flow::Retry(StallReason::Drain);
         }
-        let subscribes = matches!(name, "subscribe" | "psubscribe" | "ssubscribe");
+        let subscribes = matches!(name, "subscribe" | "psubscribe" | "ssubscribe" | "client|tracking");
         let held = subscribes.then(|| self.clients[at].hold_replies_back());
         let flow = self.dispatch_here(at, request, command);
         if self.clients.at(at).is_some() {
@@ -257,7 +268,8 @@ impl Plane {
         self.scripts.known.find(args[1]).map(|(_, script)| (name, script.body.to_vec()))
     }
 
-    #[inline]
+    /// Sends a command on, written anew: on a link that others share, no node may read it otherwise than this one has.
+    #[inline(always)]
     fn forward(&mut self, forwarder: &mut Forwarder, args: &[&[u8]], slot: Slot, kind: Kind) {
         let (start, number) = (forwarder.wave.text.len(), self.clients[forwarder.client.index].owe());
         encode(&mut forwarder.wave.text, args);

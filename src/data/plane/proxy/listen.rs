@@ -105,13 +105,13 @@ impl Plane {
         let Some(link) = is_new.then(|| self.proxy.links.for_sending(id, now)).flatten() else { return };
         for (command, name) in link.subscribed.symmetric_difference(&wanted) {
             let is_wanted = wanted.contains(&(*command, name.clone()));
-            match (*command, link.remote_id) {
-                ("PREFIX", None) if is_wanted => {
+            match *command {
+                "PREFIX" if is_wanted && (link.ungreeted > 0 || link.expected.is_empty()) => {
                     encode(&mut link.greeting, &[&b"CLIENT"[..], b"TRACKING", b"ON", b"BCAST", b"PREFIX", name]);
                     link.ungreeted += 1;
                 }
                 // The next one is greeted with all prefixes.
-                ("PREFIX", _) => {
+                "PREFIX" => {
                     self.proxy.links.close(id);
                     return self.tell_keys(client, None);
                 }
@@ -145,8 +145,10 @@ impl Plane {
         let links = &mut self.proxy.links;
         let Some(listener) = links.all.get(&id) else { return };
         let Some(no_loop) = listener.identity.tracking else {
-            // Who tracks by prefixes has missed what changed before.
-            return listener.identity.owner.into_iter().for_each(|client| self.tell_keys(client, None));
+            // Who tracks by prefixes has missed what changed before, unless it still waits to be told that it tracks.
+            let (owner, awaited) = (listener.identity.owner, listener.expected.front().copied());
+            let is_awaited = awaited.is_some_and(|expected| self.kind_of_call(expected).is_some());
+            return owner.into_iter().filter(|_| !is_awaited).for_each(|client| self.tell_keys(client, None));
         };
         let remote_id = listener.remote_id.unwrap_or(0).to_string();
         let Some(tracked) = links.find(listener.node, Purpose::Commands, &listener.identity) else { return };

@@ -2,12 +2,12 @@
 
 use super::calls::{UNREACHED, is_gone};
 use super::forwarder::{Forwarder, Kind, Sink, State, Target};
-use super::links::{Link, LinkId, Order, Purpose};
+use super::links::{Expected, Link, LinkId, Order, Purpose};
 use crate::base::ids::{ClientRef, ClientSlot};
 use crate::base::limits;
 use crate::data::plane::Plane;
 use crate::resp::Error;
-use crate::resp::frame::{NoReply, elements, integer};
+use crate::resp::frame::{Framer, NoReply, elements, integer};
 use bumpalo::Bump;
 use rand_xoshiro::rand_core::Rng;
 
@@ -50,6 +50,7 @@ impl Plane {
         }
         let mut rest = if had_some { kept.as_slice() } else { bytes };
         loop {
+            while self.take_plain_replies(id, &mut rest, &mut framer, bump) {}
             match framer.length(rest) {
                 Ok(Some(length)) => self.take_frame(id, rest.split_off(..length).unwrap_or_default(), bump),
                 Ok(None) => break,
@@ -62,7 +63,30 @@ impl Plane {
         }
     }
 
-    #[inline(always)]
+    /// Passes on the replies for one client that `rest` begins with, as long as there is nothing to think about. Returns whether
+    /// there were any.
+    fn take_plain_replies(&mut self, id: LinkId, rest: &mut &[u8], framer: &mut Framer, bump: &Bump) -> bool {
+        let is_plain = |link: &&mut Link| link.ungreeted == 0 && link.skipped_error.is_none();
+        let Some(link) = self.proxy.links.all.get_mut(&id).filter(is_plain) else { return false };
+        let Some(client) = link.expected.front().map(|next| next.client) else { return false };
+        let before = rest.len();
+        self.settle_calls(client, bump, |plane, forwarder| {
+            let Some(link) = plane.proxy.links.all.get_mut(&id) else { return };
+            let mut expected = std::mem::take(&mut link.expected);
+            while let Some(next) = expected.front().filter(|next| next.client == client && next.skip == 0)
+                && let Some(place) = forwarder.wave.place_of(next.call)
+                && forwarder.wave.calls[place].kind != Kind::Watch
+                && !matches!(rest.first(), Some(b'-' | b'>'))
+                && let Ok(Some(length)) = framer.length(rest)
+            {
+                expected.pop_front();
+                plane.end_call(forwarder, place, rest.split_off(..length).unwrap_or_default());
+            }
+            plane.proxy.links.all.entry(id).and_modify(|link| link.expected = expected);
+        });
+        rest.len() < before
+    }
+
     fn take_frame(&mut self, id: LinkId, frame: &[u8], bump: &Bump) {
         let Some(link) = self.proxy.links.all.get_mut(&id) else { return };
         let is_error = frame.starts_with(b"-");
@@ -196,17 +220,27 @@ impl Plane {
             link.address
         ));
         for expected in link.expected {
+            let is_in_doubt =
+                link.ungreeted == 0 && matches!(self.kind_of_call(expected), Some(Kind::Write | Kind::WatchedExec));
+            // Programs that know one server are prepared for a lost connection, and may end for an error that they do not know.
+            if is_in_doubt && self.settings.proxy.closes_in_doubt {
+                self.close(expected.client.index);
+            }
             self.settle_calls(expected.client, bump, |plane, forwarder| {
                 let Some(place) = forwarder.wave.place_of(expected.call) else { return };
-                match (refusal, forwarder.wave.calls[place].kind) {
-                    (Some(refusal), _) => plane.end_call(forwarder, place, refusal),
-                    (_, Kind::Write | Kind::WatchedExec) if link.ungreeted == 0 => {
-                        plane.fail_call(forwarder, place, &unknown)
-                    }
-                    _ => plane.refuse_call(forwarder, place, UNREACHED),
+                match refusal {
+                    Some(refusal) => plane.end_call(forwarder, place, refusal),
+                    None if is_in_doubt => plane.fail_call(forwarder, place, &unknown),
+                    None => plane.refuse_call(forwarder, place, UNREACHED),
                 }
             });
         }
+    }
+
+    /// Returns the kind of a call that still waits for this reply.
+    pub(super) fn kind_of_call(&self, expected: Expected) -> Option<Kind> {
+        let forwarder = self.proxy.forwarder(expected.client.index).filter(|found| found.client == expected.client);
+        forwarder.and_then(|found| Some(found.wave.calls[found.wave.place_of(expected.call)?].kind))
     }
 
     /// Does the regular work: gives up on nodes that are silent, tries refused calls again.

@@ -30,6 +30,12 @@ pub(super) const ROWS: &[Directive] = &[
         "30000",
         "Milliseconds for which the proxy waits for a node's reply, or for a slot to be served.",
     ),
+    choice(
+        "proxy-in-doubt",
+        &["close", "error"],
+        "close",
+        "What a client gets whose write was sent to a node that did not answer.",
+    ),
     number(
         "proxy-max-links",
         1,
