@@ -9,14 +9,15 @@ use coreslot::tools::top;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    // It is to end with its terminal.
+    if std::env::args_os().nth(1).is_some_and(|argument| argument == "top") {
+        return top::main(std::env::args_os().skip(1));
+    }
     if let Err(error) = service::outlive_terminal() {
         eprintln!("SIGHUP and SIGALRM will end this process: {error}");
     }
     if std::env::args_os().nth(1).is_some_and(|argument| argument == pinning::TRIAL) {
         return if pinning::try_to_pin() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
-    }
-    if std::env::args_os().nth(1).is_some_and(|argument| argument == "top") {
-        return top::main(std::env::args_os().skip(1));
     }
     let mut words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
     let name = words.next().unwrap_or_default();

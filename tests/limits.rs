@@ -3,6 +3,7 @@
 mod common;
 
 use common::{Node, client::encode, eventually};
+use std::process::Command;
 
 const MIB: usize = 1024 * 1024;
 
@@ -118,4 +119,17 @@ fn what_a_client_sends_in_advance_is_bounded() {
     let _ = client.try_send(&huge);
     assert_eq!(client.read_to_end(), "");
     assert_eq!(node.connect().run("EXISTS a"), ":0\r\n");
+}
+
+#[test]
+fn a_node_that_had_no_descriptor_left_accepts_clients_again() {
+    let node = Node::start(&["--data-cores", "1"]);
+    let info = node.connect().run("INFO server").text();
+    let id = info.lines().find_map(|line| line.strip_prefix("process_id:")).unwrap();
+    let limit = |files| assert!(Command::new("prlimit").args(["--pid", id, files]).status().unwrap().success());
+    limit("--nofile=3:");
+    let mut client = node.connect();
+    eventually("it says so", || node.log().contains("Too many open files"));
+    limit("--nofile=1024:");
+    assert_eq!(client.run("PING"), "+PONG\r\n");
 }

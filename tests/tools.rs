@@ -4,6 +4,8 @@ mod common;
 
 use common::{Node, eventually};
 use std::fs;
+use std::net::TcpListener;
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::Command;
 
@@ -41,6 +43,20 @@ fn top_shows_every_node_of_a_cluster_and_why_one_does_not_answer() {
     nodes[0].connect().run("CONFIG SET requirepass secret");
     let (fine, text) = run(&["top", &addresses[0]]);
     assert!(!fine && text.contains("NOAUTH"), "{text}");
+}
+
+#[test]
+fn top_ends_with_its_terminal() {
+    let mute = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = mute.local_addr().unwrap().to_string();
+    // Under nohup the signal would be ignored from the start.
+    let mut top = Command::new("env")
+        .args(["--default-signal=HUP", env!("CARGO_BIN_EXE_coreslot"), "top", &address])
+        .spawn()
+        .unwrap();
+    let _waits = mute.accept().unwrap();
+    assert!(Command::new("sh").args(["-c", &format!("kill -HUP {}", top.id())]).status().unwrap().success());
+    assert_eq!(top.wait().unwrap().signal(), Some(libc::SIGHUP));
 }
 
 /// Changes a file of the folder.
