@@ -60,13 +60,25 @@ interrupts_onto() {
   done
 }
 
-# The CPUs of this machine that are not in the list $1 (2,4-7), as a list.
-cpus_but() {
-  local cpu part out=()
-  local -A taken=()
-  for part in ${1//,/ }; do
-    for ((cpu = ${part%-*}; cpu <= ${part#*-}; cpu++)); do taken[$cpu]=1; done
+# The interrupts of the network card $1, dealt out to the CPUs $2, in the same form.
+queues_onto() {
+  local device=/sys/class/net/$1/device list number turn=0
+  # Those of virtio belong to the device above it.
+  [[ -d $device/msi_irqs ]] || device+=/..
+  [[ -d $device/msi_irqs ]] || die "--queues $1: no card with interrupts of its own; ip link names the cards"
+  mapfile -t list < <(cpus_in "$2")
+  for number in $(find "$device/msi_irqs/" -type f -printf '%f\n' | sort -n); do
+    printf '%s\t%s\t%s\n' "/proc/irq/$number/smp_affinity_list" "${list[turn++ % ${#list[@]}]}" "all data cores share the work of $1"
   done
-  for ((cpu = 0; cpu < $(nproc --all); cpu++)); do [[ -n ${taken[$cpu]:-} ]] || out+=("$cpu"); done
-  (IFS=, && echo "${out[*]}")
+}
+
+# The CPUs of the list $1 (2,4-7), one a line.
+cpus_in() {
+  local part
+  for part in ${1//,/ }; do seq "${part%-*}" "${part#*-}"; done
+}
+
+# The CPUs of this machine that are not in the list $1, as a list.
+cpus_but() {
+  seq 0 $(($(nproc --all) - 1)) | { grep -vxFf <(cpus_in "$1") || true; } | paste -sd,
 }
