@@ -132,12 +132,14 @@ impl Cluster {
             is_heir: self.is_heir(),
             is_fenced: self.is_fenced(),
             is_foremost: self.is_foremost(),
+            is_asking: self.asks_for_votes(),
         }
     }
 
     /// Takes note of what another one tells.
     pub(super) fn note_terms(&mut self, sender: NodeIx, header: &Header) {
         self.nodes[sender].lease.terms = header.extras.map(|extras| extras.terms);
+        self.release_ballots(header);
         let shard = |node: NodeIx| self.nodes[node].replicaof.unwrap_or(node);
         self.lease.is_strict |= self.nodes[sender].terms().is_strict && shard(sender) == shard(self.me);
     }

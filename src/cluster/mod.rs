@@ -444,6 +444,8 @@ impl Cluster {
             // These were of another primary.
             self.inheritance();
             self.replication = self.replication.without_link();
+            // Voters and fellows must know whose it is before that one fails.
+            self.pending.announce = true;
         }
         self.set_replica_of(self.me, primary);
     }

@@ -117,9 +117,17 @@ impl Cluster {
         };
         // Who comes behind another replica does so in its primary's turn, too.
         own.max(turn)
+            + if self.stands_back(primary, earlier) { 2 * self.retry_ms(earlier) } else { 0 }
             + pace.turn * self.turns_before(primary, pace.fixed, now)
             + pace.tie * self.place_among_equals(primary)
             + pace.rank * self.rank_among_replicas(primary)
+    }
+
+    /// Returns whether this replica, having asked in vain, leaves the next try to a better one: they may have split the votes.
+    fn stands_back(&self, primary: NodeIx, earlier: u32) -> bool {
+        const TRIES: u32 = 4;
+        let better = || self.rank_among_replicas(primary) + self.place_among_equals(primary);
+        self.options.fast_failover && (1..=TRIES).contains(&earlier) && better() > 0
     }
 
     /// Takes note of a request for votes, be it for this node's or not.

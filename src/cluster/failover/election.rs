@@ -201,7 +201,12 @@ impl Cluster {
         election.primary == self.nodes[primary].id && !given_up
     }
 
-    fn retry_ms(&self, earlier: u32) -> u64 {
+    /// Returns whether votes that were given to this node may still elect it.
+    pub(in crate::cluster) fn asks_for_votes(&self) -> bool {
+        self.failover.election.as_ref().is_some_and(|election| election.starts_at().is_none())
+    }
+
+    pub(super) fn retry_ms(&self, earlier: u32) -> u64 {
         let slow = self.vote_timeout_ms().saturating_mul(2);
         let fast = FIRST_RETRY_MS.saturating_mul(1 << earlier.min(32));
         if self.options.fast_failover { fast.min(slow) } else { slow }
@@ -219,6 +224,8 @@ impl Cluster {
             until.saturating_sub(now.mono_ms),
             self.replication.offset
         );
+        // That sets its voters free, and tells its role to those who have denied it for not knowing that.
+        self.pending.announce |= earlier > 0;
         let stage = Stage::Waiting { until };
         self.failover.election = Some(Election { primary: id, began: now, dice, earlier, rank, stage });
         if !manual {
@@ -231,6 +238,9 @@ impl Cluster {
         self.epochs.current = self.epochs.current.saturating_add(1);
         let epoch = self.epochs.current;
         log::warn!("Starting a failover election for epoch {epoch}.");
+        if let Some(election) = &mut self.failover.election {
+            election.stage = Stage::Asking { epoch, at: now, voters: Vec::new() };
+        }
         let failed = &self.nodes[primary];
         // A node that has not heard yet that the primary failed would not vote. Later than a node timeout, others may
         // have cleared the flag for a reason, and must not be made to set it again.
@@ -242,9 +252,6 @@ impl Cluster {
         }
         let packet = self.packet(Body::AuthRequest);
         self.broadcast(packet);
-        if let Some(election) = &mut self.failover.election {
-            election.stage = Stage::Asking { epoch, at: now, voters: Vec::new() };
-        }
         self.config_changed();
     }
 

@@ -73,6 +73,18 @@ fn votes_about_an_earlier_failure_do_not_hold_up_the_next() {
 }
 
 #[test]
+fn two_replicas_that_split_the_votes_soon_have_a_winner() {
+    let mut network = Network::cluster(3, 2, Options::default());
+    settle(&mut network);
+    for (voter, candidate) in [(1, 3), (2, 6)] {
+        let request = request_of(&network, candidate, |packet| packet.header.message_flags.force_ack = true);
+        assert!(ask(&mut network, voter, candidate, request).iter().any(is_vote));
+    }
+    network.set(0, Machine::Dead);
+    network.run_until(3000, |network| all_agree(network, 3) || all_agree(network, 6));
+}
+
+#[test]
 fn a_silent_primary_is_replaced_after_the_node_timeout_and_follows_when_it_is_back() {
     let options = Options { node_timeout_ms: 2000, ..Options::default() };
     let mut network = three_shards(options);

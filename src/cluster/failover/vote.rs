@@ -4,6 +4,7 @@
 //! - A node that cannot know whether it still is a primary (it has just started, it was stopped, it was cut off from the
 //!   majority) does not vote: its vote and that of its successor could make two winners in one epoch.
 //! - A replica that asks again, in a newer epoch, may have the vote again: it is the same candidate.
+//! - One that says that it asks no more sets its voters free for another.
 
 use crate::cluster::Cluster;
 use crate::cluster::nodes::{Node, NodeIx};
@@ -118,6 +119,15 @@ impl Cluster {
         let counts =
             |ballot: &Ballot| ballot.epoch > node.config_epoch && now.since(ballot.at) < self.vote_timeout_ms();
         self.failover.ballots.iter().any(|ballot| ballot.primary == node.id && counts(ballot))
+    }
+
+    /// Forgets votes for a replica that has given up: it took their epoch when it asked, so this packet is of a later time.
+    pub(in crate::cluster) fn release_ballots(&mut self, header: &Header) {
+        if header.extras.is_some_and(|extras| !extras.terms.is_asking) {
+            let is_its =
+                |ballot: &Ballot| ballot.candidate == header.sender && header.replicaof == Some(ballot.primary);
+            self.failover.ballots.retain(|ballot| !is_its(ballot) || ballot.epoch > header.current_epoch);
+        }
     }
 
     fn check_ballots(&self, primary: &Node, candidate: &Node, now: Now) -> Result<(), Denial> {

@@ -69,6 +69,16 @@ fn slots_that_change_hands_as_a_whole_are_remembered() {
 }
 
 #[test]
+fn slots_that_their_owner_has_let_go_of_are_remembered() {
+    let text = format!(
+        "{A} 127.0.0.1:30004@40004 myself,master - 0 99 4 connected 0-99\n\
+         {B} 127.0.0.1:30002@31002 master - 0 99 2 disconnected 300-310\n\
+         vars currentEpoch 6 lastVoteEpoch 5 disclaimed 300-301\n"
+    );
+    assert_eq!(load(&text).unwrap().nodes_conf(), text);
+}
+
+#[test]
 fn a_node_that_is_only_named_is_known_by_its_name() {
     let text = format!("{A} :1@1 myself,slave {B} 0 0 9 connected\nvars currentEpoch 9 lastVoteEpoch 0\n");
     let written = load(&text).unwrap().nodes_conf();

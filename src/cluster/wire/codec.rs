@@ -227,8 +227,9 @@ impl<'p> Reader<'p> {
         let (mark, zone) = (self.array::<2>()?, self.u32()?);
         let (bases, [cores]) = ([self.u16()?, self.u16()?], self.array()?);
         let ([bits], lease_ms, lease_stamp) = (self.array()?, self.u32()?, self.u64()?);
-        let [is_strict, lapses, is_heir, is_fenced, is_foremost] = std::array::from_fn(|bit| bits >> bit & 1 != 0);
-        let terms = Terms { lease_ms, is_strict, lapses, is_heir, is_fenced, is_foremost };
+        let [is_strict, lapses, is_heir, is_fenced, is_foremost, is_asking] =
+            std::array::from_fn(|bit| bits >> bit & 1 != 0);
+        let terms = Terms { lease_ms, is_strict, lapses, is_heir, is_fenced, is_foremost, is_asking };
         Ok((&mark == EXTRAS).then_some(Extras { core_ports: CorePorts { bases, cores }, zone, terms, lease_stamp }))
     }
 
@@ -373,7 +374,7 @@ fn put_extras(out: &mut Vec<u8>, extras: Option<Extras>) {
     out.extend_from_slice(&zone.to_be_bytes());
     put_u16s(out, core_ports.bases);
     out.push(core_ports.cores);
-    let bits = [terms.is_strict, terms.lapses, terms.is_heir, terms.is_fenced, terms.is_foremost];
+    let bits = [terms.is_strict, terms.lapses, terms.is_heir, terms.is_fenced, terms.is_foremost, terms.is_asking];
     out.push(bits.into_iter().zip(0..).map(|(is_set, bit)| u8::from(is_set) << bit).sum());
     out.extend_from_slice(&terms.lease_ms.to_be_bytes());
     out.extend_from_slice(&lease_stamp.to_be_bytes());

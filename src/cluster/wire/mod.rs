@@ -85,6 +85,8 @@ pub struct Terms {
     pub is_fenced: bool,
     /// It has compared its data with its fellows', and none has more.
     pub is_foremost: bool,
+    /// It has asked for votes, and still counts them.
+    pub is_asking: bool,
 }
 
 /// `mflags[0]` of a packet.
