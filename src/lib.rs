@@ -71,6 +71,9 @@
 //! | inquiry | a node asks others whether they hear one that does not answer it |
 //! | open slot | one that is on its way to another node, or from one |
 //! | takeover | a replica becomes primary; *planned* by CLUSTER FAILOVER, else after an election |
+//! | lease | the time for which a primary knows that nobody is elected in its place |
+//! | heir | a replica that may be elected, and whose acknowledgements count for `ack-policy` |
+//! | call, wave | a command that the proxy has sent to a node; all that one client has under way |
 //! | controller | the bus core's part that executes what concerns the whole node |
 //!
 //! # Where is ...
@@ -111,6 +114,8 @@
 //! | how does a write reach the disk? | [`node::aof`], `node/controller/aof.rs`; whole data: `node/controller/rdb.rs` |
 //! | how is data loaded at the start? | `node/controller/loading.rs` |
 //! | how does what cores change reach replicas? | [`data::plane::replication::write_log`], then [`replication`]; if one falls behind: `replication/primary.rs` |
+//! | what does a reply wait for under `ack-policy`? | [`data::plane::replication::confirm`]; why that is enough: [`cluster::lease`], `cluster/failover/heir.rs` |
+//! | how are commands sent on to other nodes? | [`data::plane::proxy`] |
 //! | where is TLS? | [`tls`]: bytes in, bytes out; clients' connections: `cores/data_core/secure.rs`, other nodes': `cores/bus/tls.rs` |
 //! | what does the status page show, where do metrics come from? | [`node::http`] |
 //! | what do `coreslot top` and `coreslot check` do? | [`tools`] |

@@ -23,7 +23,6 @@ COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 # Our directives that redis-server does not know and that can't be changed while a node runs.
 IMMUTABLE = ["cluster-databases", "core-port-base", "tls-core-port-base", "pin-cores", "cpu-list", "bus-cpu", "rdb-version"]
 IMMUTABLE += ["proxy-tls-port", "proxy-unixsocket"]
-IMMUTABLE += ["proxy-tls-port", "proxy-unixsocket"]
 
 
 def within_time(work):

@@ -167,9 +167,27 @@ impl Plane {
         if !self.clients[at].queue.is_empty() {
             return Flow::Retry(StallReason::Drain);
         }
-        let subscribes = matches!(name, "subscribe" | "psubscribe" | "ssubscribe" | "client|tracking");
-        let held = subscribes.then(|| self.clients[at].hold_replies_back());
+        if matches!(name, "subscribe" | "psubscribe" | "ssubscribe") {
+            return self.with_listeners(at, |plane| plane.dispatch_here(at, request, command));
+        }
         let flow = self.dispatch_here(at, request, command);
+        self.follow_session(at, None);
+        flow
+    }
+
+    /// Does `work`, which changes what a client hears. If that is proxied, its reply leaves when the other nodes know.
+    pub(crate) fn with_listeners<T>(&mut self, at: ClientSlot, work: impl FnOnce(&mut Plane) -> T) -> T {
+        let waits = self.clients[at].session.ends.is_proxied && !self.transacting(at);
+        let held = waits.then(|| self.clients[at].hold_replies_back());
+        let result = work(self);
+        if waits {
+            self.follow_session(at, held);
+        }
+        result
+    }
+
+    /// Has a client's links fit its session, and then lets the replies leave that are `held`.
+    fn follow_session(&mut self, at: ClientSlot, held: Option<u32>) {
         if self.clients.at(at).is_some() {
             self.with_forwarder(at, |plane, forwarder| {
                 plane.renew_identity(forwarder, false);
@@ -177,7 +195,6 @@ impl Plane {
                 held.into_iter().for_each(|number| plane.await_subscriptions(forwarder, number));
             });
         }
-        flow
     }
 
     /// Returns whether a call may be sent now, and prepares for it.

@@ -128,7 +128,9 @@ fn tracking(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     if !on && !request.args[2].eq_ignore_ascii_case(b"off") {
         return Err(Error::Syntax);
     }
-    let Some(id) = wanted.redirect else { return plane.track(at, on.then_some(wanted), None) };
+    let Some(id) = wanted.redirect else {
+        return plane.with_listeners(at, |plane| plane.track(at, on.then_some(wanted), None));
+    };
     redirect_to(plane, at, on.then_some(wanted), ClientId(id as u64))
 }
 
@@ -140,7 +142,9 @@ fn redirect_to(plane: &mut Plane, at: ClientSlot, wanted: Option<TrackingArgs>, 
             _ => None,
         });
         match found {
-            Some(to) => plane.track(at, wanted, Some(Redirect { id, to, broken: false })),
+            Some(to) => {
+                plane.with_listeners(at, |plane| plane.track(at, wanted, Some(Redirect { id, to, broken: false })))
+            }
             None if answers.iter().any(|answer| matches!(answer, Answer::Done)) => redirect_to(plane, at, wanted, id),
             None => Err(Error::new("ERR The client ID you want redirect to does not exist")),
         }
