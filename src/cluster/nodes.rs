@@ -83,6 +83,8 @@ pub struct Node {
     /// Its configuration epoch. For a replica, the greatest it told of, which is one of its primary; what counts is
     /// its primary's own, see [`NodeTable::effective_epoch`].
     pub config_epoch: u64,
+    /// Its current epoch when it last became a replica: an election that it wins has a later one.
+    pub demoted_in: u64,
     /// Its replication offset, as it last told.
     pub replication_offset: u64,
     /// When this node first heard of it; `None`: before the start.
@@ -206,6 +208,7 @@ impl Node {
             ping_sent: None,
             pong_received: None,
             data_received: None,
+            demoted_in: 0,
             failed_at: None,
             orphaned_since: None,
             replication_offset: 0,

@@ -39,6 +39,7 @@ impl Cluster {
         self.slots.unassign_all_of(sender);
         let node = &mut self.nodes[sender];
         node.flags = node.flags.without(NodeFlags::PRIMARY.with(NodeFlags::MIGRATE_TO)).with(NodeFlags::REPLICA);
+        node.demoted_in = header.current_epoch;
         self.config_changed();
         let Some(primary) = primary.filter(|primary| *primary != self.me) else { return };
         let handed_over = lost.iter().zip(header.slots.iter()).any(|(lost, told)| lost & told != 0);
@@ -68,8 +69,10 @@ impl Cluster {
             self.redirect_open_slots(before, node);
         }
         // The primary could have taken the epoch of its successor's election without asking anybody, and ended before it told
-        // all. Back again, it must not take its slots from the one that was elected.
-        if let Some(before) = before.filter(|before| self.nodes[*before].config_epoch == epoch) {
+        // all. Back again, it must not take its slots from the one that was elected. Nor is a packet believed that was overtaken
+        // by the word that its sender has become a replica.
+        let is_elected = epoch > self.nodes[node].demoted_in;
+        if let Some(before) = before.filter(|before| is_elected && self.nodes[*before].config_epoch == epoch) {
             self.claim(node, epoch, claimed, Some(before));
         }
     }
