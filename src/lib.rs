@@ -32,6 +32,7 @@
 //!   route -> here:   execute on this core's store -> the turn's output
 //!         -> hop:    with the turn's other commands to the core that owns the slot; the reply's place is kept
 //!         -> span:   borrow the stores it needs, execute here, give them back     (standalone nodes only)
+//!         -> proxy:  over a link to the node that owns the slot                   (clients that have asked for it)
 //!         -> refuse: MOVED, CROSSSLOT, CLUSTERDOWN
 //! one send a client -> one io_uring_enter for all of the turn
 //! ```

@@ -208,8 +208,7 @@ impl Cluster {
         if self.has_failed(source) {
             return Err("The source node counts as failed: a replica may be taking its place");
         }
-        // A new epoch would win back what a successor has.
-        if self.nodes.replicas_of(self.me).next().is_some() && !self.state.is_in_touch(&self.options, now) {
+        if self.may_be_replaced(now) {
             return Err("The target node has just started, or was cut off. Try again in a few seconds");
         }
         let source = self.nodes.find(source).ok_or("Unknown source node")?;

@@ -8,9 +8,7 @@ use crate::resp::{Error, Reply};
 
 /// CLUSTER BUMPEPOCH
 pub(super) fn bump_epoch(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
-    // It would win back the slots of a successor that it has not heard of, without their keys.
-    let may_be_replaced = cluster.is_voter(cluster.me) && cluster.nodes.replicas_of(cluster.me).next().is_some();
-    if may_be_replaced && !cluster.state.is_in_touch(&cluster.options, call.now) {
+    if cluster.may_be_replaced(call.now) {
         return Err(Error::new("TRYAGAIN This master does not know yet whether a replica has taken its place"));
     }
     let bumped = cluster.epochs.bump_without_consensus(&mut cluster.nodes, cluster.me);

@@ -39,6 +39,13 @@ impl Cluster {
         self.is_replica() && has_stream && !self.options.replica_no_failover
     }
 
+    /// Returns whether this primary may have a successor that it has not heard of. A new epoch would win that one's slots back,
+    /// without their keys.
+    pub(in crate::cluster) fn may_be_replaced(&self, now: Now) -> bool {
+        let has_replicas = self.nodes.replicas_of(self.me).next().is_some();
+        self.is_voter(self.me) && has_replicas && !self.state.is_in_touch(&self.options, now)
+    }
+
     pub(in crate::cluster) fn is_fenced(&self) -> bool {
         self.myself().replicaof.is_some_and(|primary| self.nodes[primary].has_failed())
     }

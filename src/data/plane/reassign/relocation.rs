@@ -54,7 +54,7 @@ impl Plane {
         chosen.clear();
         for (reference, slot) in samples.iter().filter(|_| self.settings.core_balancing) {
             let Some(client) = reference.and_then(|reference| self.clients.get_mut(reference)) else { continue };
-            if client.stall == Some(StallReason::Relocation) || !is_plain(client) {
+            if client.stall == Some(StallReason::Relocation) || !is_movable(client) {
                 continue;
             }
             let (core, affinity) = (self.routes.owners().of(*slot), &mut client.affinity);
@@ -78,7 +78,7 @@ impl Plane {
 
     /// Returns a client that is to move and has all its replies, as far as the driver says so too. Its input waits from now on.
     pub fn begin_relocation(&mut self, is_answered: impl Fn(ClientRef) -> bool) -> Option<ClientRef> {
-        let is_ready = |client: &Client| is_plain(client) && is_idle(client) && client.affinity.core != self.core();
+        let is_ready = |client: &Client| is_movable(client) && is_idle(client) && client.affinity.core != self.core();
         let mut chosen = self.cross_core.relocating.iter();
         let place =
             chosen.position(|client| self.clients.get(*client).is_some_and(is_ready) && is_answered(*client))?;
@@ -149,7 +149,7 @@ impl Plane {
 }
 
 /// Returns whether nothing on any core refers to a client.
-fn is_plain(client: &Client) -> bool {
+fn is_movable(client: &Client) -> bool {
     let session = &client.session;
     let is_known =
         client.affinity.is_pinned || session.subscriptions.is_some() || session.tracking.is_some() || session.monitors;
