@@ -444,8 +444,9 @@ impl Cluster {
             // These were of another primary.
             self.inheritance();
             self.replication = self.replication.without_link();
-            // Voters and fellows must know whose it is before that one fails.
-            self.pending.announce = true;
+            // Voters and fellows must know whose it is before that one fails. But Redis, told so before it has heard the
+            // successor, has no owner for the slots meanwhile and refuses its own clients.
+            self.pending.announce |= self.lease.foreign_nodes == 0;
         }
         self.set_replica_of(self.me, primary);
     }
