@@ -73,6 +73,21 @@ fn votes_about_an_earlier_failure_do_not_hold_up_the_next() {
 }
 
 #[test]
+fn a_primary_that_is_replaced_tells_all_at_once_unless_redis_is_among_them() {
+    for foreign_nodes in [0, 1] {
+        let mut network = three_shards(Options::default());
+        let (successor, now) = (network.id(3), network.now);
+        let cluster = &mut network.members[0].cluster;
+        cluster.lease.foreign_nodes = foreign_nodes;
+        cluster.slots.unassign_all_of(cluster.me);
+        let successor = cluster.nodes.find(successor).unwrap();
+        cluster.set_primary(successor);
+        cluster.become_replica_of(successor);
+        assert_eq!(cluster.settle(now).iter().any(|action| matches!(action, Action::Send(..))), foreign_nodes == 0);
+    }
+}
+
+#[test]
 fn two_replicas_that_split_the_votes_soon_have_a_winner() {
     let mut network = Network::cluster(3, 2, Options::default());
     settle(&mut network);
