@@ -1,7 +1,7 @@
 //! The migrate sender: talks to other nodes for MIGRATE, beside the bus core's thread, which must not wait for them.
 //!
-//! Each request has a thread of its own for as long as it takes: it connects, waits for what is to be sent, sends it, reads
-//! the replies and ends. Connections are kept for the next request to the same node for some seconds.
+//! Each connection has a thread: it connects, waits for what is to be sent, sends it and reads the replies. Both are kept for the
+//! next request to the same node for some seconds.
 
 mod connection;
 
@@ -26,9 +26,8 @@ type Ticket = (ThreadId, u64);
 
 /// The bus core's end.
 pub struct MigrateSender {
-    /// What is to be sent, to the threads that wait for it.
-    payload: HashMap<Ticket, Sender<MigratePayload>>,
-    kept: HashMap<(String, u16), Connection>,
+    busy: HashMap<Ticket, Worker>,
+    kept: HashMap<(String, u16), (Worker, Instant)>,
     outgoing: Sender<News>,
     news: Receiver<News>,
     waker: Waker,
@@ -36,17 +35,23 @@ pub struct MigrateSender {
     tls: Option<Identity>,
 }
 
-enum News {
-    MigrateResult(Ticket, MigrateResult),
-    /// A thread leaves its connection, and ends.
-    Left((String, u16), Connection),
+/// A thread with a connection, which ends when this is dropped.
+struct Worker {
+    address: Address,
+    jobs: Sender<(Ticket, Duration, MigratePayload)>,
+}
+
+struct News {
+    ticket: Ticket,
+    result: MigrateResult,
+    is_connected: bool,
 }
 
 impl MigrateSender {
     /// A migrate sender without work, who rings `waker` when there is news.
     pub fn new(waker: Waker, tls: Option<Identity>) -> MigrateSender {
         let (outgoing, news) = channel();
-        MigrateSender { payload: HashMap::new(), kept: HashMap::new(), outgoing, news, waker, tls }
+        MigrateSender { busy: HashMap::new(), kept: HashMap::new(), outgoing, news, waker, tls }
     }
 
     /// Speaks TLS over new connections as this one from now on, or not at all.
@@ -54,62 +59,56 @@ impl MigrateSender {
         self.tls = tls;
     }
 
-    /// Does what core `from` wants under this number.
+    /// Does what core `from` wants under this number. There may be [`reports`](Self::reports) at once.
     pub fn take(&mut self, from: ThreadId, number: u64, request: MigrateRequest) {
         let ticket = (from, number);
         match request {
-            MigrateRequest::Connect(address) => self.start(ticket, address),
+            MigrateRequest::Connect(address) => self.connect(ticket, address),
             MigrateRequest::Send(payload) => {
-                if let Some(thread) = self.payload.remove(&ticket) {
+                if let Some(worker) = self.busy.get(&ticket) {
                     // A thread that is gone has said why.
-                    let _ = thread.send(payload);
+                    let _ = worker.jobs.send((ticket, worker.address.timeout, payload));
                 }
             }
-            MigrateRequest::Forget => drop(self.payload.remove(&ticket)),
+            MigrateRequest::Forget => drop(self.busy.remove(&ticket)),
         }
     }
 
-    fn start(&mut self, ticket: Ticket, address: Address) {
-        let kept = self.kept.remove(&(address.host.clone(), address.port));
-        let (sender, payload) = channel();
-        let (outgoing, waker, tls) = (self.outgoing.clone(), self.waker.try_clone(), self.tls.clone());
-        let thread = waker.and_then(|waker| {
-            std::thread::Builder::new().name("migrate".into()).spawn(move || {
-                let tell = |news| {
-                    // The node ends if nobody listens.
-                    let _ = outgoing.send(news);
-                    waker.ring();
-                };
-                let connect = || Connection::open(&address, tls.as_ref());
-                run(ticket, &address, kept, &payload, connect, tell);
-            })
-        });
-        match thread {
-            Ok(_) => drop(self.payload.insert(ticket, sender)),
-            Err(error) => {
-                let error = Error::new(format!("IOERR no thread to be had: {error}"));
-                let _ = self.outgoing.send(News::MigrateResult(ticket, MigrateResult::Connected(Err(error))));
-                self.waker.ring();
-            }
+    fn connect(&mut self, ticket: Ticket, address: Address) {
+        if let Some((worker, _)) = self.kept.remove(&(address.host.clone(), address.port)) {
+            self.busy.insert(ticket, Worker { address, ..worker });
+            let _ = self.outgoing.send(News::of_connecting(ticket, Ok(())));
+        } else if let Err(error) = self.start_worker(ticket, address) {
+            let error = Error::new(format!("IOERR no thread to be had: {error}"));
+            let _ = self.outgoing.send(News::of_connecting(ticket, Err(error)));
         }
+    }
+
+    fn start_worker(&mut self, ticket: Ticket, address: Address) -> io::Result<()> {
+        let (jobs, incoming) = channel();
+        let (outgoing, waker, tls, to) =
+            (self.outgoing.clone(), self.waker.try_clone()?, self.tls.clone(), address.clone());
+        std::thread::Builder::new().name("migrate".into()).spawn(move || {
+            run(ticket, to, tls.as_ref(), &incoming, |news| {
+                // The node ends if nobody listens.
+                let _ = outgoing.send(news);
+                waker.ring();
+            });
+        })?;
+        self.busy.insert(ticket, Worker { address, jobs });
+        Ok(())
     }
 
     /// Returns what there is to tell, and whom.
     pub fn reports(&mut self) -> Vec<(ThreadId, u64, MigrateResult)> {
         let mut reports = Vec::new();
-        while let Ok(news) = self.news.try_recv() {
-            match news {
-                News::MigrateResult((to, number), report) => {
-                    if let MigrateResult::Connected(Err(_)) = report {
-                        self.payload.remove(&(to, number));
-                    }
-                    reports.push((to, number, report));
-                }
-                News::Left(address, connection) if self.kept.len() < KEPT => {
-                    self.kept.insert(address, connection);
-                }
-                News::Left(..) => {}
+        while let Ok(News { ticket, result, is_connected }) = self.news.try_recv() {
+            if !matches!(result, MigrateResult::Connected(Ok(())))
+                && let Some(worker) = self.busy.remove(&ticket).filter(|_| is_connected && self.kept.len() < KEPT)
+            {
+                self.kept.insert((worker.address.host.clone(), worker.address.port), (worker, Instant::now()));
             }
+            reports.push((ticket.0, ticket.1, result));
         }
         reports
     }
@@ -121,43 +120,41 @@ impl MigrateSender {
 
     /// Closes connections that were not used for a while.
     pub fn tick(&mut self) {
-        self.kept.retain(|_, connection| connection.used.elapsed() < KEPT_FOR);
+        self.kept.retain(|_, (_, used)| used.elapsed() < KEPT_FOR);
     }
 }
 
-/// One request. The connection, if it is still good, is left before the report: who hears that may have the next request.
+impl News {
+    fn of_connecting(ticket: Ticket, result: Result<(), Error>) -> News {
+        News { ticket, is_connected: result.is_ok(), result: MigrateResult::Connected(result) }
+    }
+}
+
+/// Connects for the `first` request, and sends what that and later ones have.
 fn run(
-    ticket: Ticket,
-    address: &Address,
-    kept: Option<Connection>,
-    payload: &Receiver<MigratePayload>,
-    connect: impl Fn() -> io::Result<Connection>,
+    first: Ticket,
+    mut address: Address,
+    tls: Option<&Identity>,
+    jobs: &Receiver<(Ticket, Duration, MigratePayload)>,
     tell: impl Fn(News),
 ) {
-    let was_kept = kept.is_some();
-    let mut connection = match kept.map_or_else(&connect, Ok) {
-        Ok(connection) => connection,
-        Err(_) => {
-            let error = Error::new("IOERR error or timeout connecting to the client");
-            return tell(News::MigrateResult(ticket, MigrateResult::Connected(Err(error))));
-        }
+    let Ok(mut connection) = Connection::open(&address, tls) else {
+        return tell(News::of_connecting(first, Err(Error::new("IOERR error or timeout connecting to the client"))));
     };
-    connection.timeout = address.timeout;
-    tell(News::MigrateResult(ticket, MigrateResult::Connected(Ok(()))));
-    let leave = |connection| tell(News::Left((address.host.clone(), address.port), connection));
-    let Ok(payload) = payload.recv() else { return leave(connection) };
-    let mut delivery = deliver(&mut connection, &payload);
-    if was_kept && delivery.may_retry() {
+    tell(News::of_connecting(first, Ok(())));
+    for (ticket, timeout, payload) in jobs {
+        (address.timeout, connection.timeout) = (timeout, timeout);
+        let mut delivery = deliver(&mut connection, &payload);
         // The target has closed the connection since it was last used, most probably.
-        if let Ok(fresh) = connect() {
+        if ticket != first
+            && delivery.may_retry()
+            && let Ok(fresh) = Connection::open(&address, tls)
+        {
             connection = fresh;
             delivery = deliver(&mut connection, &payload);
         }
+        tell(News { ticket, is_connected: delivery.failure.is_none(), result: delivery.result() });
     }
-    if delivery.failure.is_none() {
-        leave(connection);
-    }
-    tell(News::MigrateResult(ticket, delivery.result()));
 }
 
 /// What came of sending.
@@ -195,7 +192,6 @@ fn deliver(connection: &mut Connection, payload: &MigratePayload) -> Delivery {
     let (db, select) = &payload.db;
     let select = (connection.db != Some(*db)).then_some(select);
     connection.db = None;
-    connection.used = Instant::now();
     let before: Vec<&Vec<u8>> = payload.auth.iter().chain(select).collect();
     for bytes in before.iter().copied().chain([&payload.commands]) {
         if let Err(error) = connection.write(bytes) {

@@ -18,6 +18,7 @@
 
 use super::folder;
 use crate::base::text_file;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::MetadataExt;
@@ -92,7 +93,11 @@ impl NodesFile {
     fn write_by_way_of(&mut self, temporary: &Path, text: &str) -> io::Result<()> {
         let mut newer = OpenOptions::new().write(true).create(true).truncate(true).open(temporary)?;
         newer.write_all(text.as_bytes())?;
-        fs::rename(temporary, self.beside("new"))?;
+        // A file that is renamed over another one is sent to the disk at once by ext4, which is slow.
+        match renameat_with(CWD, temporary, CWD, self.beside("new"), RenameFlags::EXCHANGE) {
+            Ok(()) => drop(fs::remove_file(temporary)),
+            Err(_) => fs::rename(temporary, self.beside("new"))?,
+        }
         self.newer = Some(newer);
         (self.text, self.lost) = (text.to_owned(), false);
         Ok(())

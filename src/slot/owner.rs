@@ -69,6 +69,11 @@ impl OwnerMap {
         CoreId(self.owners[slot.index()])
     }
 
+    /// The owner of each slot, in their order.
+    pub fn all(&self) -> impl Iterator<Item = CoreId> {
+        self.owners.iter().map(|owner| CoreId(*owner))
+    }
+
     /// The owners of some slots, ascending.
     pub fn of_all(&self, slots: &[Slot]) -> Vec<CoreId> {
         let mut cores: Vec<CoreId> = slots.iter().map(|slot| self.of(*slot)).collect();

@@ -97,9 +97,10 @@ impl Routes {
         self.cluster = settings.cluster_enabled;
         self.reads_when_down = settings.cluster_allow_reads_when_down;
         self.channels_when_down = settings.cluster_allow_pubsubshard_when_down;
-        for slot in Slot::all() {
-            let served = !self.cluster || topology.is_mine(slot) && topology.cluster_ok();
-            self.serving[slot.index()] = if served { self.owners.of(slot).0 } else { ELSEWHERE };
+        let (serves_all, is_up, me) = (!self.cluster, topology.cluster_ok(), topology.me);
+        // Without a branch, many slots are done at once: a reshard comes here several times for each.
+        for ((serving, node), core) in self.serving.iter_mut().zip(topology.owners.iter()).zip(self.owners.all()) {
+            *serving = if serves_all | (*node == me) & is_up { core.0 } else { ELSEWHERE };
         }
         for (slot, _) in topology.migrating.iter().filter(|_| self.cluster) {
             self.serving[slot.index()] = ELSEWHERE;

@@ -1,6 +1,6 @@
 //! The migrate sender's connection to another node: writes and reads lines, each in good time, with TLS or without.
 //!
-//! Owned by the thread of one request at a time. Every call waits, but no longer than the request's timeout.
+//! Owned by one thread. Every call waits, but no longer than the request's timeout.
 
 use crate::data::plane::message::migrate::Address;
 use crate::tls::{Identity, Session};
@@ -23,8 +23,6 @@ pub(crate) struct Connection {
     pub db: Option<i64>,
     /// How long a line, or a chunk, may take altogether: a target that sends a byte now and then is as bad as a silent one.
     pub timeout: Duration,
-    /// When it was last used.
-    pub used: Instant,
 }
 
 impl Connection {
@@ -36,8 +34,8 @@ impl Connection {
                 Ok(stream) => {
                     stream.set_nodelay(true)?;
                     let session = tls.map(Identity::connect).transpose().map_err(io::Error::other)?;
-                    let (input, timeout, used) = (Vec::new(), address.timeout, Instant::now());
-                    let mut connection = Connection { stream, session, input, db: None, timeout, used };
+                    let mut connection =
+                        Connection { stream, session, input: Vec::new(), db: None, timeout: address.timeout };
                     connection.shake_hands()?;
                     return Ok(connection);
                 }

@@ -135,8 +135,7 @@ impl Plane {
             self.reply(migration.client.index).simple("NOKEY");
             return (Flow::Done, false);
         }
-        let Address { host, port, timeout } = &migration.wanted.address;
-        let address = Address { host: host.clone(), port: *port, timeout: *timeout };
+        let address = migration.wanted.address.clone();
         self.send(self.bus(), Message::MigrateRequest(number, Box::new(MigrateRequest::Connect(address))));
         self.cross_core.migrations.pending.insert(number, migration);
         (Flow::Wait, false)

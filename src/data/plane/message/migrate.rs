@@ -14,6 +14,7 @@ pub enum MigrateRequest {
 }
 
 /// A node to connect to.
+#[derive(Clone)]
 pub struct Address {
     /// Its name or IP address.
     pub host: String,
