@@ -50,8 +50,8 @@ impl WakeSocket {
         while matches!((&self.0).read(&mut sink), Ok(count) if count == sink.len()) {}
     }
 
-    /// The stream itself.
-    pub fn into_stream(self) -> UnixStream {
-        self.0
+    /// Another handle on it.
+    pub fn to_stream(&self) -> io::Result<UnixStream> {
+        self.0.try_clone()
     }
 }

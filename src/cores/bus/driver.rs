@@ -10,9 +10,9 @@ use crate::cluster::stats::MessageKind;
 use crate::cluster::wire::{Packet, codec};
 use crate::cluster::{LinkEnd, LinkId};
 use crate::cores::bus::links::{self, Link, LinkCommand, LinkSettings, Links};
-use crate::cores::bus::replica_links;
 use crate::cores::bus::replica_links::{StreamCommand, Streams};
 use crate::cores::bus::socket::adopt;
+use crate::cores::bus::{nap, replica_links};
 use crate::cores::clock;
 use crate::cores::wake::{WakeSocket, Waker};
 use crate::data::plane::message::{Message, Notice, ThreadId};
@@ -25,8 +25,9 @@ use glommio::timer::sleep;
 use glommio::{LocalExecutorBuilder, Placement};
 use std::cell::RefCell;
 use std::collections::VecDeque;
+use std::os::fd::AsRawFd;
 use std::rc::{Rc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// What the controller wants done, in order.
 #[derive(Default)]
@@ -176,11 +177,13 @@ struct Handle(Weak<RefCell<Bus>>);
 pub fn run(parts: Parts, started: impl FnOnce()) -> Result<(), Unavailable> {
     let placement = parts.cpu.map_or(Placement::Unbound, Placement::Fixed);
     let cores = parts.wakers.len();
+    let unavailable = |reason| Unavailable { reason, kib: ring::locked_kib(cores) };
     let executor = LocalExecutorBuilder::new(placement)
         .name("bus")
         .io_memory(FILE_BUFFERS)
         .make()
-        .map_err(|error| Unavailable { reason: error.to_string(), kib: ring::locked_kib(cores) })?;
+        .map_err(|error| unavailable(error.to_string()))?;
+    let heard_by_glommio = parts.wake_socket.to_stream().map_err(|error| unavailable(error.to_string()))?;
     started();
     executor.run(async move {
         let waker = parts.waker;
@@ -221,26 +224,36 @@ pub fn run(parts: Parts, started: impl FnOnce()) -> Result<(), Unavailable> {
             })
             .detach();
         }
-        let mut wake_socket: UnixStream = adopt(parts.wake_socket.into_stream());
-        let mut rings = [0; 64];
-        while !bus.borrow().controller.is_over() {
-            let sleeps = bus.borrow_mut().work();
-            if bus.borrow().controller.is_over() {
-                break;
-            }
-            if sleeps {
-                let heard = wake_socket.read(&mut rings).await;
-                bus.borrow_mut().port.end_park();
-                if heard.is_err() {
-                    break;
-                }
-            } else {
-                glommio::yield_if_needed().await;
-            }
-        }
+        serve_mesh(&bus, &parts.wake_socket, heard_by_glommio).await;
         bus.borrow_mut().stop_everybody();
     });
     Ok(())
+}
+
+/// Takes messages of the other threads until the node is over. `stream` is the `wake_socket` as glommio has it.
+async fn serve_mesh(bus: &RefCell<Bus>, wake_socket: &WakeSocket, stream: std::os::unix::net::UnixStream) {
+    let (descriptor, mut stream): (_, UnixStream) = (stream.as_raw_fd(), adopt(stream));
+    let (mut rings, mut polled) = ([0; 64], Instant::now());
+    while !bus.borrow().controller.is_over() {
+        let sleeps = bus.borrow_mut().work();
+        if bus.borrow().controller.is_over() {
+            return;
+        }
+        if !sleeps {
+            glommio::yield_if_needed().await;
+            continue;
+        }
+        // Tasks that were given something to send do not wait for a nap.
+        yield_now().await;
+        if nap::wait_for(descriptor, polled) {
+            wake_socket.hush();
+        } else if stream.read(&mut rings).await.is_ok() {
+            polled = Instant::now();
+        } else {
+            return;
+        }
+        bus.borrow_mut().port.end_park();
+    }
 }
 
 impl Handle {

@@ -231,6 +231,7 @@ pub(crate) async fn accept(listening: TcpListener, listener: impl Listener) {
 
 fn take_in(stream: TcpStream, listener: impl Listener) {
     let Some((id, link)) = listener.accepted() else { return };
+    super::socket::note_accepted(&stream);
     spawn(link.clone(), id, listener.clone(), async move {
         let Ok(peer) = stream.peer_addr() else { return LinkEnd::Lost };
         let ip = peer.ip().to_canonical().to_string();

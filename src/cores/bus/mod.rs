@@ -3,6 +3,7 @@
 
 pub mod driver;
 pub mod links;
+mod nap;
 pub mod replica_links;
 mod send_queue;
 pub mod socket;

@@ -1,18 +1,27 @@
 //! Sockets of the bus core: how they are made, and given to glommio.
 
+use super::nap;
 use futures_lite::AsyncWriteExt;
 use glommio::net::TcpStream;
 use socket2::{Domain, Socket, TcpKeepalive, Type};
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
-use std::os::fd::{FromRawFd, IntoRawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, IntoRawFd};
 use std::time::Duration;
 
 /// Gives a socket to glommio, as one of its types.
 #[allow(unsafe_code)] // glommio takes foreign descriptors only this way.
-pub(crate) fn adopt<T: FromRawFd>(socket: impl IntoRawFd) -> T {
+pub(crate) fn adopt<T: FromRawFd>(socket: impl IntoRawFd + AsFd) -> T {
+    nap::watch(&socket);
     // SAFETY: `into_raw_fd` gives up the only owner of an open descriptor, which the new value becomes.
     unsafe { T::from_raw_fd(socket.into_raw_fd()) }
+}
+
+/// Takes note of a socket that glommio has accepted.
+#[allow(unsafe_code)] // glommio shows its descriptors only as numbers.
+pub(super) fn note_accepted(stream: &TcpStream) {
+    // SAFETY: the stream owns this descriptor, and is borrowed for longer than it is used.
+    nap::watch(unsafe { BorrowedFd::borrow_raw(stream.as_raw_fd()) });
 }
 
 /// Finds the address of a host. A name is looked up beside this thread.
