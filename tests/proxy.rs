@@ -195,3 +195,33 @@ fn reads_go_to_a_replica_in_the_zone_while_it_keeps_up() {
     assert_eq!(replica.run("CLIENT ROUTE replica 1000"), OK);
     assert!(replica.run("GET a").contains("further behind"));
 }
+
+#[test]
+fn a_replica_is_a_master_to_those_that_it_forwards_for() {
+    let nodes = cluster::<4>();
+    let (mut direct, mut client) = (nodes[3].connect(), proxied(&nodes[3]));
+    for (line, role) in [("ROLE", "slave"), ("HELLO 2", "replica"), ("INFO replication", "role:slave")] {
+        assert!(direct.run(line).contains(role), "{line}");
+        let reply = client.run(line);
+        assert!(reply.contains("master") && !reply.contains(role), "{line}");
+    }
+}
+
+#[test]
+fn who_does_not_read_is_closed_by_the_limit_of_its_output_and_the_link_serves_on() {
+    let nodes = cluster::<3>();
+    let (mut deaf, mut other) = (proxied(&nodes[0]), proxied(&nodes[0]));
+    other.send(&encode(&["CONFIG", "SET", "client-output-buffer-limit", "normal 4mb 0 0"]));
+    assert_eq!(other.reply(), OK);
+    assert_eq!(other.run("SETRANGE a 999999 x").int(), 1_000_000);
+    for first in ["", "GET c\r\n"] {
+        // The second time the replies wait behind one that does not come.
+        assert_eq!(other.run("CONFIG RESETSTAT"), OK);
+        deaf.send(format!("{first}{}", "GET a\r\n".repeat(40)).as_bytes());
+        let is_closed = || nodes[0].connect().run("INFO stats").contains("client_output_buffer_limit_disconnections:1");
+        eventually("it is closed", is_closed);
+        assert_eq!(other.run("STRLEN a").int(), 1_000_000);
+        deaf = proxied(&nodes[0]);
+        nodes[1].signal("STOP");
+    }
+}

@@ -137,6 +137,7 @@ fn hello(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     }
     let id = session.id;
     let mode = if plane.settings.cluster_enabled && !session.ends.is_proxied { "cluster" } else { "standalone" };
+    let role = if plane.replication.state.replica && !session.ends.is_proxied { "replica" } else { "master" };
     let mut reply = plane.reply(at);
     reply.map(7);
     reply.bulk(b"server");
@@ -150,7 +151,7 @@ fn hello(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     reply.bulk(b"mode");
     reply.bulk(mode.as_bytes());
     reply.bulk(b"role");
-    reply.bulk(b"master");
+    reply.bulk(role.as_bytes());
     reply.bulk(b"modules");
     reply.array(0);
     Ok(Flow::Done)

@@ -167,6 +167,11 @@ impl Plane {
         if !self.clients[at].queue.is_empty() {
             return Flow::Retry(StallReason::Drain);
         }
+        if name == "role" {
+            // This address takes writes, whatever its node is.
+            self.reply(at).raw(b"*3\r\n$6\r\nmaster\r\n:0\r\n*0\r\n");
+            return Flow::Done;
+        }
         if matches!(name, "subscribe" | "psubscribe" | "ssubscribe") {
             return self.with_listeners(at, |plane| plane.dispatch_here(at, request, command));
         }
