@@ -175,6 +175,11 @@ impl DataCore {
         // what completes while large output leaves in mid-turn, so that is left to the next turn.
         let completed = self.completions.len();
         if self.take_messages(started)? {
+            if self.plane.has_confirmed() && completed > 1 {
+                // Later they would wait for the log to have this turn's writes.
+                self.hand_over();
+                self.flush(Wait::Poll)?;
+            }
             self.plane.set_stamp(self.port.stamp_at(started));
             for _ in 0..completed {
                 let Some(completion) = self.completions.pop_front_if(|_| !self.reply_gate.is_full()) else { break };
@@ -420,6 +425,17 @@ impl DataCore {
         self.plane.hold_writes(self.backlog.len() > limits::MAX_UNSENT || self.log_full);
     }
 
+    /// Returns how many completions are worth waiting for, and how long. Clients whose replies are withheld send nothing before.
+    fn gathers(&self) -> Option<(usize, Duration)> {
+        let most = Duration::from_micros(u64::from(self.plane.settings.batch_wait_us));
+        let is_gated = self.reply_gate.must_wait(self.plane.awaited_batch());
+        if let Some(unconfirmed) = self.plane.clients_in_sync() {
+            let gated = if is_gated { self.plane.output.replies.segments.len() } else { 0 };
+            return self.busy.gathers_for_sync(unconfirmed + gated + self.reply_gate.waiting_clients(), most);
+        }
+        self.busy.gathers(most).filter(|_| !is_gated && !self.plane.awaits_confirmations())
+    }
+
     /// Returns how long this turn may sleep. Before it does, others are told that it must be woken.
     fn plan_wait(&mut self, more: bool) -> Wait {
         if more
@@ -431,10 +447,7 @@ impl DataCore {
         {
             return Wait::Poll;
         }
-        // The clients whose replies are withheld will not send anything before.
-        let withholds = self.reply_gate.must_wait(self.plane.awaited_batch()) || self.plane.awaits_confirmations();
-        let most = Duration::from_micros(u64::from(self.plane.settings.batch_wait_us));
-        let gathers = self.busy.gathers(most).filter(|_| !withholds && !self.plane.awaits_more_than_hops());
+        let gathers = self.gathers().filter(|_| !self.plane.awaits_more_than_hops());
         let spins = gathers.is_none() && self.plane.awaits_others();
         let polls = u64::from(self.plane.settings.busy_poll_us) * 1000;
         if spins && self.look_for_messages(u64::from(self.plane.settings.hop_spin_us) * 1000)

@@ -64,6 +64,11 @@ impl ReplyGate {
         self.replies.iter().any(|(_, out)| out.segments.iter().any(|segment| segment.client == client))
     }
 
+    /// Returns for how many clients there are replies that can't leave yet.
+    pub(crate) fn waiting_clients(&self) -> usize {
+        self.replies.iter().filter(|(thing, _)| self.waits(*thing, true)).map(|(_, out)| out.segments.len()).sum()
+    }
+
     /// Returns whether messages wait.
     pub(crate) fn has_messages(&self) -> bool {
         !self.messages.is_empty()

@@ -48,20 +48,35 @@ impl Plane {
     #[inline(always)]
     pub(super) fn dispatch(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
         if self.input.fast_path
-            && self.clients[at].fast_path
+            && let Some((command, handler)) = self.admit_plain(at, request)
+        {
+            return self.keyed(at, request, command, handler);
+        }
+        self.dispatch_checked(at, request)
+    }
+
+    /// Returns a command with keys and its code, if nothing about it or its client needs to be checked.
+    #[inline(always)]
+    fn admit_plain(&mut self, at: ClientSlot, request: &Request<'_>) -> Option<(&'static Command, Handler)> {
+        if self.clients[at].fast_path
             && let Some(command) = request.command
             && let Run::Keyed(handler) = &command.run
             && command.spec.arity_fits(request.args.len())
         {
             self.clients[at].session.activity.last = Some(command.spec);
-            return self.keyed(at, request, command, *handler);
+            return Some((command, *handler));
         }
-        self.dispatch_checked(at, request)
+        None
     }
 
     /// The long way: for commands and clients of which not everything is plain.
     #[cold]
     fn dispatch_checked(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
+        if self.input.is_unhindered
+            && let Some((command, _)) = self.admit_plain(at, request)
+        {
+            return self.dispatch_guarded(at, request, command);
+        }
         let client = &mut self.clients[at];
         if client.session.closing {
             return Flow::Done;
@@ -136,6 +151,12 @@ impl Plane {
         if let Err(error) = self.admit_sort(at, request, command) {
             return self.refuse(at, request, error);
         }
+        self.dispatch_guarded(at, request, command)
+    }
+
+    /// Has the reply of an admitted command wait for what its policy asks.
+    #[inline(always)]
+    fn dispatch_guarded(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
         let guard = match self.guard_for(at, request, command) {
             Ok(None) => return self.dispatch_admitted(at, request, command),
             // Another node may be serving by the end of that.

@@ -54,6 +54,8 @@ impl Batch {
 pub struct Input {
     /// Whether commands may be executed without looking at locks, pauses, replicas, monitors and who waits.
     pub fast_path: bool,
+    /// The same, but that replies may have to be confirmed.
+    pub is_unhindered: bool,
     /// Clients whose input waits for the store, the end of a pause, or for output to leave.
     pub stalled_clients: Vec<ClientRef>,
     /// Reasons why clients wait, whatever they ask for.
@@ -73,6 +75,7 @@ impl Input {
     pub fn new(seed: u64) -> Input {
         Input {
             fast_path: true,
+            is_unhindered: true,
             stalled_clients: Vec::new(),
             pauses: Pauses::default(),
             batch: None,

@@ -262,12 +262,10 @@ impl Plane {
         let NodeState { log, replica, loading, good_replicas, .. } = *self.replication.state;
         let wanted = if self.settings.min_replicas_max_lag > 0 { self.settings.min_replicas_to_write } else { 0 };
         self.replication.lacks_replicas = !replica && good_replicas < wanted;
-        self.input.fast_path = !self.cross_core.locked
+        self.input.is_unhindered = !self.cross_core.locked
             && !self.push.monitors.is_on()
             && !self.is_paused()
             && !self.input.pauses.halted
-            && !self.settings.ack_policy.is_strict()
-            && !self.settings.reads_need_lease
             && !self.replication.lacks_replicas
             && !self.replication.state.restricts()
             && !self.replication.log_waits
@@ -275,6 +273,8 @@ impl Plane {
             && self.cross_core.stalled.is_empty()
             && !self.scripts.is_busy()
             && !self.has_multi_core_waiters();
+        self.input.fast_path =
+            self.input.is_unhindered && !self.settings.ack_policy.is_strict() && !self.settings.reads_need_lease;
         self.memory.clients.matter = self.settings.maxmemory_clients != 0 || self.settings.maxmemory != 0;
         self.replication.log.set_on(log);
         self.replication.log.set_of_replica(replica);

@@ -56,8 +56,8 @@ pub enum Task {
     Close,
     /// Sleep so long before each write, for tests.
     Sleep(Duration),
-    /// Tell when all before it is on the disk, by this number; and at once whether it is already.
-    Sync(u64),
+    /// Do this, if anything. Tell when all so far is on the disk, by this number; and at once whether it is already.
+    Sync(Option<Box<Task>>, u64),
     /// A sync came to this; whoever has these numbers waited for it.
     Synced(io::Result<()>, Vec<u64>),
     /// End.
@@ -310,14 +310,17 @@ impl Thread {
                 self.tell(Event::Closed);
             }
             Task::Sleep(time) => self.sleep = time,
-            Task::Sync(ticket) => self.tickets.asked.push(ticket),
+            Task::Sync(before, ticket) => {
+                before.into_iter().for_each(|task| self.carry_out(*task));
+                self.tickets.asked.push(ticket);
+            }
             Task::Synced(result, tickets) => {
                 self.syncing = self.syncing.saturating_sub(1);
                 self.tickets.damaged |= result.is_err();
                 if self.tickets.damaged {
                     self.tickets.waiting.extend(tickets);
                 } else if !tickets.is_empty() {
-                    self.tell(Event::Synced(tickets, true));
+                    self.tell_soon(Event::Synced(tickets, true));
                 }
                 if let Err(error) = result {
                     self.complain(&format!("Fail to fsync the AOF file: {error}"));

@@ -167,17 +167,20 @@ impl AofState {
     }
 
     fn hand_over(&mut self) {
-        if !self.pending.is_empty() || !self.marks.is_empty() {
-            let (bytes, marks) = (std::mem::take(&mut self.pending), std::mem::take(&mut self.marks));
-            self.untaken += bytes.len();
-            self.writer.give(Task::Append(bytes, marks));
-        }
+        self.take_pending().into_iter().for_each(|task| self.writer.give(task));
+    }
+
+    fn take_pending(&mut self) -> Option<Task> {
+        let (bytes, marks) = (std::mem::take(&mut self.pending), std::mem::take(&mut self.marks));
+        self.untaken += bytes.len();
+        (!bytes.is_empty() || !marks.is_empty()).then_some(Task::Append(bytes, marks))
     }
 
     /// Asks whether all that came so far is on the disk, and has that done: [`log_synced`](Controller::log_synced) follows.
     pub(crate) fn ask_synced(&mut self, ticket: u64) {
-        self.hand_over();
-        self.writer.give(Task::Sync(ticket));
+        // As one task, the writer is woken once.
+        let pending = self.take_pending().map(Box::new);
+        self.writer.give(Task::Sync(pending, ticket));
     }
 
     /// Returns whether rewrites have failed so often that the next one has to wait.

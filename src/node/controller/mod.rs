@@ -380,6 +380,7 @@ impl ControlPlane for Controller {
         self.look_after_loader(outgoing);
         self.look_after_files(outgoing);
         self.look_after_loading(outgoing);
+        self.ask_replicas_and_disk(outgoing);
         self.look_after_log(outgoing);
         self.serve_endpoint(outgoing);
         self.look_after_export(outgoing);

@@ -46,6 +46,8 @@ impl Withheld {
 
     /// Guards the reply that begins behind `made` bytes which were not [`add`](Self::add)ed yet.
     pub fn guard(&mut self, made: usize, guard: Guard) {
+        const USUAL_PIPELINE: usize = 16;
+        self.open.guards.reserve(if self.open.guards.is_empty() { USUAL_PIPELINE } else { 0 });
         self.open.guards.push((self.open.bytes.len() + made, guard));
     }
 

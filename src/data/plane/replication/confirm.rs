@@ -35,6 +35,8 @@ pub struct Confirmations {
     last: u64,
     /// Whose replies wait for each ticket.
     asked: HashMap<u64, Vec<ClientRef>>,
+    /// When a reply last began to wait for a disk or replicas, in ns.
+    synced_ns: Option<u64>,
     /// Clients to be looked at when this turn ends.
     due: Vec<ClientRef>,
 }
@@ -48,6 +50,28 @@ impl Plane {
     /// Returns whether replies wait for the bus core's word.
     pub fn awaits_confirmations(&self) -> bool {
         !self.replication.confirmations.asked.is_empty()
+    }
+
+    /// Returns how many clients wait for it, if replies have lately had to wait for a disk or replicas.
+    #[inline]
+    pub fn clients_in_sync(&self) -> Option<usize> {
+        const LATELY_NS: u64 = 10_000_000;
+        let state = &self.replication.confirmations;
+        let is_synced = state.synced_ns.is_some_and(|at| self.now.mono_ns < at + LATELY_NS);
+        is_synced.then(|| state.asked.values().map(Vec::len).sum())
+    }
+
+    /// Notes that replies wait for the append-only log.
+    pub fn note_gated(&mut self) {
+        if self.settings.appendonly && self.settings.appendfsync == Fsync::Always {
+            self.replication.confirmations.synced_ns = Some(self.now.mono_ns);
+        }
+    }
+
+    /// Returns whether replies were confirmed in this turn.
+    #[inline]
+    pub fn has_confirmed(&self) -> bool {
+        !self.replication.confirmations.due.is_empty()
     }
 
     /// Refuses a policy that this node can't keep for a write, or for a read under a lease.
@@ -130,6 +154,9 @@ impl Plane {
                 self.output.replies.bytes.extend_from_slice(&bytes);
             }
             client.withheld = Some(withheld).filter(|withheld| !withheld.is_empty());
+        }
+        if questions.iter().any(|(_, policy)| policy.is_strict()) {
+            self.replication.confirmations.synced_ns = Some(self.now.mono_ns);
         }
         questions
             .into_iter()

@@ -49,7 +49,7 @@ pub(super) const ROWS: &[Directive] = &[
         "500",
         "How many microseconds a core that many clients keep busy all the time may wait for more requests before it \
          serves those it has; one at half load waits for a quarter of that, and one with few active clients never. 0 \
-         always serves at once.",
+         always serves at once. Up to four times as long where writes share a sync.",
     ),
     number(
         "busy-poll-us",

@@ -81,7 +81,8 @@ impl Controller {
         self.confirmer.placed = placed;
     }
 
-    fn ask_replicas_and_disk(&mut self, outgoing: &mut Outgoing) {
+    /// Asks about the batches that have their places by now.
+    pub(crate) fn ask_replicas_and_disk(&mut self, outgoing: &mut Outgoing) {
         let mut wants_sync = false;
         let is_placed =
             |came: &[u64], recorded: &[u64]| came.iter().zip(recorded).all(|(came, recorded)| came <= recorded);
