@@ -175,8 +175,9 @@ impl DataCore {
         // what completes while large output leaves in mid-turn, so that is left to the next turn.
         let completed = self.completions.len();
         if self.take_messages(started)? {
-            if self.plane.has_confirmed() && completed > 1 {
-                // Later they would wait for the log to have this turn's writes.
+            if self.plane.replication.confirmations.has_news() && completed > 1 {
+                // Later these replies would wait for the log to have this turn's writes.
+                self.plane.replication.confirmations.are_held = true;
                 self.hand_over();
                 self.flush(Wait::Poll)?;
             }
@@ -200,6 +201,7 @@ impl DataCore {
         self.serve_links();
         self.plane.show_taken();
         self.act();
+        self.hold_questions();
         self.hand_over();
         self.rests_since = clock::monotonic_ns();
         self.logged_by = self.rests_since;
@@ -425,17 +427,6 @@ impl DataCore {
         self.plane.hold_writes(self.backlog.len() > limits::MAX_UNSENT || self.log_full);
     }
 
-    /// Returns how many completions are worth waiting for, and how long. Clients whose replies are withheld send nothing before.
-    fn gathers(&self) -> Option<(usize, Duration)> {
-        let most = Duration::from_micros(u64::from(self.plane.settings.batch_wait_us));
-        let is_gated = self.reply_gate.must_wait(self.plane.awaited_batch());
-        if let Some(unconfirmed) = self.plane.clients_in_sync() {
-            let gated = if is_gated { self.plane.output.replies.segments.len() } else { 0 };
-            return self.busy.gathers_for_sync(unconfirmed + gated + self.reply_gate.waiting_clients(), most);
-        }
-        self.busy.gathers(most).filter(|_| !is_gated && !self.plane.awaits_confirmations())
-    }
-
     /// Returns how long this turn may sleep. Before it does, others are told that it must be woken.
     fn plan_wait(&mut self, more: bool) -> Wait {
         if more
@@ -448,10 +439,12 @@ impl DataCore {
             return Wait::Poll;
         }
         let gathers = self.gathers().filter(|_| !self.plane.awaits_more_than_hops());
+        let is_holding = self.plane.replication.confirmations.unsent_since.is_some();
         let spins = gathers.is_none() && self.plane.awaits_others();
         let polls = u64::from(self.plane.settings.busy_poll_us) * 1000;
         if spins && self.look_for_messages(u64::from(self.plane.settings.hop_spin_us) * 1000)
             || clock::monotonic_ns().saturating_sub(self.last_work_ns) < polls
+            || is_holding && gathers.is_none()
             || !self.port.prepare_park()
         {
             return Wait::Poll;
@@ -462,6 +455,7 @@ impl DataCore {
             time = time.min(Duration::from_micros(left.max(1)));
         }
         match gathers {
+            Some((events, patience)) if is_holding => Wait::Gather { events, patience, time: patience },
             Some((events, patience)) => Wait::Gather { events, patience, time: time.max(patience) },
             None => Wait::AtMost(time),
         }
@@ -469,6 +463,7 @@ impl DataCore {
 }
 
 mod admission;
+mod gathering;
 mod output;
 mod proxy_links;
 mod relocation;

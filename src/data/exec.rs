@@ -42,13 +42,19 @@ pub struct Exec<'t> {
 
 impl<'t> Exec<'t> {
     /// `bytes` as a key; free of cost for the key the command was routed by.
+    #[inline(always)]
     pub fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
         match self.routed {
             Some(key) if key.bytes.as_ptr() == bytes.as_ptr() && key.bytes.len() == bytes.len() => {
                 Key { bytes, slot: key.slot, hash: key.hash }
             }
-            _ => self.hasher.key(bytes),
+            _ => self.other_key(bytes),
         }
+    }
+
+    #[inline(never)]
+    fn other_key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
+        self.hasher.key(bytes)
     }
 
     /// The store that holds `slot`.

@@ -285,7 +285,7 @@ fn count_line(input: &[u8], searched: &mut usize, limits: &Limits) -> Result<Cur
 }
 
 /// Reads arguments until none is missing.
-#[inline]
+#[inline(always)]
 fn arguments(
     input: &[u8],
     cursor: &mut Cursor,

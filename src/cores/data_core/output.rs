@@ -33,7 +33,7 @@ impl DataCore {
                 client.answered_ns = u64::MAX;
             }
         }
-        self.plane.note_gated();
+        self.note_gated(&out);
         self.reply_gate.replies(awaited, out);
     }
 

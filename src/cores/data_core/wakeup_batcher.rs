@@ -5,20 +5,14 @@
 //! other half makes its next requests. How many it may wait for follows from how many clients sent something lately; a
 //! lone client is never kept waiting. How long it may wait follows from how much it works: at half load a quarter of the
 //! most, at a tenth nearly nothing, for a core with time to spare saves nothing that anybody needs.
-//!
-//! Where replies wait for a disk or replicas it waits longer (group commit): a sync costs as much as two hundred writes.
 
 use std::time::Duration;
 
 /// The time that counts as lately, in nanoseconds.
 const WINDOW_NS: u64 = 1_000_000;
 
-/// So many windows are a period: clients that wait for a disk send less often.
-const PERIOD: u64 = 8;
-
-/// With syncs, the node works so many times as much as its data core, and that may wait so many times as long.
-const SYNC_LOAD: f32 = 3.0;
-const SYNC_PATIENCE: u32 = 4;
+/// With a sync a write takes so many times as long as on its data core alone: so much busier the node is, and more patient.
+const SYNC_FACTOR: u32 = 4;
 
 /// Of those who sent lately, one in this many is waited for.
 const SHARE: usize = 2;
@@ -39,8 +33,6 @@ pub struct WakeupBatcher {
     window: u64,
     senders: usize,
     before: usize,
-    /// The same for this period, and the one before.
-    in_periods: [usize; 2],
     /// The window each socket was last seen in.
     seen: Vec<u64>,
     /// The window in which another core last asked for something.
@@ -59,11 +51,6 @@ impl WakeupBatcher {
         if window != self.window {
             self.before = if window == self.window + 1 { self.senders } else { 0 };
             self.senders = 0;
-            match window / PERIOD - self.window / PERIOD {
-                0 => {}
-                1 => self.in_periods = [0, self.in_periods[0]],
-                _ => self.in_periods = [0, 0],
-            }
             self.window = window;
             let worked = worked();
             let share = (worked - self.worked_ns) as f32 / (now - self.began_ns).max(1) as f32;
@@ -78,9 +65,7 @@ impl WakeupBatcher {
         if self.seen.len() <= slot {
             self.seen.resize(slot + 1, 0);
         }
-        let last = std::mem::replace(&mut self.seen[slot], self.window);
-        if last != self.window {
-            self.in_periods[0] += usize::from(last / PERIOD != self.window / PERIOD);
+        if std::mem::replace(&mut self.seen[slot], self.window) != self.window {
             self.senders += 1;
         }
     }
@@ -92,20 +77,19 @@ impl WakeupBatcher {
 
     /// Returns how many completions are worth waiting for, and how long at most, if the busiest core may wait for `most`.
     pub fn gathers(&self, most: Duration) -> Option<(usize, Duration)> {
-        self.weigh(self.before.max(self.senders) / SHARE, self.load, most)
+        self.weigh((self.before.max(self.senders) / SHARE).min(MOST), self.load, most)
     }
 
-    /// Returns the same for a core of whose clients so many are `waiting` for a sync, and send nothing before.
-    pub fn gathers_for_sync(&self, waiting: usize, most: Duration) -> Option<(usize, Duration)> {
-        let senders = self.in_periods[0].max(self.in_periods[1]);
-        let events = senders.saturating_sub(waiting).min(senders / SHARE);
-        self.weigh(events, (self.load * SYNC_LOAD).min(1.0), most * SYNC_PATIENCE)
+    /// Returns the same for so many clients that are to share a sync.
+    pub fn gathers_for_sync(&self, clients: usize, most: Duration) -> Option<(usize, Duration)> {
+        self.weigh(clients, (self.load * SYNC_FACTOR as f32).min(1.0), most * SYNC_FACTOR)
     }
 
     fn weigh(&self, events: usize, load: f32, most: Duration) -> Option<(usize, Duration)> {
         let is_asked = self.window <= self.asked + 1;
-        let patience = most.mul_f32(load * load) / if is_asked { SHARE_IF_ASKED } else { 1 };
-        (events >= FEWEST && patience >= Duration::from_micros(1)).then_some((events.min(MOST), patience))
+        (events >= FEWEST)
+            .then(|| (events, most.mul_f32(load * load) / if is_asked { SHARE_IF_ASKED } else { 1 }))
+            .filter(|(_, patience)| *patience >= Duration::from_micros(1))
     }
 }
 
@@ -139,14 +123,6 @@ mod tests {
         assert!(patience > MOST_WAIT / 5 && patience < MOST_WAIT / 3, "{patience:?}");
         let (_, patience) = core(20, 0.1).gathers(MOST_WAIT).unwrap();
         assert!(patience < MOST_WAIT / 50, "{patience:?}");
-    }
-
-    #[test]
-    fn for_a_sync_half_of_the_clients_are_waited_for_but_none_that_wait_themselves() {
-        let events = |clients, waiting| core(clients, 0.5).gathers_for_sync(waiting, MOST_WAIT).map(|wait| wait.0);
-        assert_eq!([events(50, 0), events(50, 40)], [Some(25), Some(10)]);
-        assert_eq!([events(50, 50), events(7, 0)], [None, None]);
-        assert!(core(50, 0.05).gathers_for_sync(0, MOST_WAIT).unwrap().1 < MOST_WAIT / 10);
     }
 
     #[test]

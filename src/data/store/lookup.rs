@@ -57,7 +57,7 @@ impl Store {
     }
 
     /// Brings the entry of `key` nearer. Third stage.
-    #[inline]
+    #[inline(always)]
     pub fn prefetch_entry(&self, db: Db, key: &Key<'_>) {
         let Some(table) = self.databases[db.index()].table(key.slot.index(), key.hash) else { return };
         let memory = self.arena.memory();

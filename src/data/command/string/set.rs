@@ -87,6 +87,7 @@ fn set_with_options(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 /// Replies what GET would.
+#[inline(always)]
 pub(super) fn reply_old_value(exec: &mut Exec<'_>, key: &Key<'_>) -> Result<(), Error> {
     match read(exec.stores, exec.db, key, exec.now)? {
         Some(value) => exec.reply.bulk(value),

@@ -10,6 +10,7 @@
 //! are taken first ([`mesh`](crate::mesh)): so the bus core has it. The client's later commands are executed meanwhile, and other
 //! clients do not wait.
 
+use super::sync_group::SyncGroup;
 use crate::base::ids::{ClientRef, ClientSlot};
 use crate::contract::ack_policy::{AckPolicy, Shortfall};
 use crate::contract::settings::Fsync;
@@ -35,8 +36,14 @@ pub struct Confirmations {
     last: u64,
     /// Whose replies wait for each ticket.
     asked: HashMap<u64, Vec<ClientRef>>,
-    /// When a reply last began to wait for a disk or replicas, in ns.
-    synced_ns: Option<u64>,
+    /// Who has waited lately.
+    pub group: SyncGroup,
+    /// Questions that have not left.
+    unsent: Vec<(u64, AckPolicy)>,
+    /// Since when there are such, in ns.
+    pub unsent_since: Option<u64>,
+    /// Whether they stay when this turn ends, for more clients to join.
+    pub are_held: bool,
     /// Clients to be looked at when this turn ends.
     due: Vec<ClientRef>,
 }
@@ -50,28 +57,6 @@ impl Plane {
     /// Returns whether replies wait for the bus core's word.
     pub fn awaits_confirmations(&self) -> bool {
         !self.replication.confirmations.asked.is_empty()
-    }
-
-    /// Returns how many clients wait for it, if replies have lately had to wait for a disk or replicas.
-    #[inline]
-    pub fn clients_in_sync(&self) -> Option<usize> {
-        const LATELY_NS: u64 = 10_000_000;
-        let state = &self.replication.confirmations;
-        let is_synced = state.synced_ns.is_some_and(|at| self.now.mono_ns < at + LATELY_NS);
-        is_synced.then(|| state.asked.values().map(Vec::len).sum())
-    }
-
-    /// Notes that replies wait for the append-only log.
-    pub fn note_gated(&mut self) {
-        if self.settings.appendonly && self.settings.appendfsync == Fsync::Always {
-            self.replication.confirmations.synced_ns = Some(self.now.mono_ns);
-        }
-    }
-
-    /// Returns whether replies were confirmed in this turn.
-    #[inline]
-    pub fn has_confirmed(&self) -> bool {
-        !self.replication.confirmations.due.is_empty()
     }
 
     /// Refuses a policy that this node can't keep for a write, or for a read under a lease.
@@ -136,7 +121,7 @@ impl Plane {
     /// Takes the replies of this turn that have to wait out of the output, asks about them, and puts back what is settled.
     pub(crate) fn confirm_replies(&mut self) {
         self.withhold_replies();
-        let mut questions: Vec<(u64, AckPolicy)> = Vec::new();
+        let (now, earlier) = (self.now.mono_ns, self.replication.confirmations.unsent.len());
         let mut due = std::mem::take(&mut self.replication.confirmations.due);
         due.sort_unstable();
         due.dedup();
@@ -146,7 +131,7 @@ impl Plane {
             let Some(mut withheld) = client.withheld.take() else { continue };
             let state = &mut self.replication.confirmations;
             match is_whole {
-                true => withheld.seal(|policy| state.ticket_for(reference, policy, &mut questions)),
+                true => withheld.seal(|policy| state.ticket_for(reference, policy, earlier, now)),
                 false => state.due.push(reference),
             }
             while let Some(bytes) = withheld.release() {
@@ -155,12 +140,15 @@ impl Plane {
             }
             client.withheld = Some(withheld).filter(|withheld| !withheld.is_empty());
         }
-        if questions.iter().any(|(_, policy)| policy.is_strict()) {
-            self.replication.confirmations.synced_ns = Some(self.now.mono_ns);
+        let state = &mut self.replication.confirmations;
+        if std::mem::take(&mut state.are_held) && !state.unsent.is_empty() {
+            state.unsent_since.get_or_insert(now);
+            return;
         }
-        questions
-            .into_iter()
-            .for_each(|(ticket, policy)| self.send(self.bus(), Message::Tell(Notice::Confirm(ticket, policy))));
+        state.unsent_since = None;
+        for (ticket, policy) in std::mem::take(&mut state.unsent) {
+            self.send(self.bus(), Message::Tell(Notice::Confirm(ticket, policy)));
+        }
     }
 
     fn withhold_replies(&mut self) {
@@ -204,15 +192,28 @@ impl Plane {
 }
 
 impl Confirmations {
-    /// Returns the ticket of this turn's question for a policy, and notes who waits for it.
-    fn ticket_for(&mut self, client: ClientRef, policy: AckPolicy, questions: &mut Vec<(u64, AckPolicy)>) -> u64 {
-        let known = questions.iter().find(|(_, asked)| *asked == policy).map(|(ticket, _)| *ticket);
+    /// Returns how many clients wait.
+    pub fn waiting_clients(&self) -> usize {
+        self.asked.values().map(Vec::len).sum()
+    }
+
+    /// Returns whether replies were confirmed in this turn.
+    pub fn has_news(&self) -> bool {
+        !self.due.is_empty()
+    }
+
+    /// Returns the ticket of this turn's question for a policy, and notes who waits for it. So many are of `earlier` turns.
+    fn ticket_for(&mut self, client: ClientRef, policy: AckPolicy, earlier: usize, now_ns: u64) -> u64 {
+        let known = self.unsent[earlier..].iter().find(|(_, asked)| *asked == policy).map(|(ticket, _)| *ticket);
         let ticket = known.unwrap_or_else(|| {
             self.last += 1;
-            questions.push((self.last, policy));
+            self.unsent.push((self.last, policy));
             self.last
         });
         self.asked.entry(ticket).or_default().push(client);
+        if policy.is_strict() {
+            self.group.join(client.index, policy.disk || policy.replica_disks > 0, now_ns);
+        }
         ticket
     }
 }

@@ -7,6 +7,7 @@ pub mod confirm;
 pub mod node_state;
 pub mod psync;
 pub mod snapshot;
+pub mod sync_group;
 pub mod write_log;
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ use std::sync::Arc;
 impl Plane {
     /// Deals with what a command changed, that of `origin` if of a client, and with the keys that went meanwhile without
     /// being asked.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn propagate_effects(&mut self, db: Db, args: &[&[u8]], origin: Option<Origin>) {
         if self.stores.has_news() {
             self.note_changes(origin);
