@@ -76,6 +76,8 @@ pub(super) struct Lease {
     clocks: Option<Now>,
     awake_since: u64,
     voter_since: Option<u64>,
+    /// Whom this replica has told that it is an heir, and over which link.
+    heirship_told: Option<(NodeId, LinkId)>,
 }
 
 impl Lease {
@@ -173,6 +175,7 @@ impl Cluster {
     /// Does the regular work.
     pub(super) fn lease_tick(&mut self, now: Now) {
         self.count_foreign_nodes();
+        self.tell_heirship();
         let is_voter = self.is_voter(self.me);
         let is_short = self.options.fast_failure_detection && self.lease.time_ms < self.options.node_timeout_ms;
         let lapses = is_voter && is_short && self.lease.foreign_nodes == 0 && self.live_heirs().next().is_some();
@@ -187,6 +190,17 @@ impl Cluster {
         let period = if is_missed { lease.time_ms / RENEWALS / 4 } else { lease.time_ms / RENEWALS };
         if now.mono_ms >= lease.asked_at + period {
             self.renew_lease(now);
+        }
+    }
+
+    /// Tells a primary that it has an heir: until it knows, its silence is found out by the node timeout alone.
+    fn tell_heirship(&mut self) {
+        let primary = self.myself().replicaof.map(|primary| &self.nodes[primary]).filter(|_| self.is_heir());
+        let link = primary.and_then(|primary| Some((primary.id, primary.link?.id)));
+        if std::mem::replace(&mut self.lease.heirship_told, link) != link
+            && let Some((primary, _)) = link
+        {
+            self.gossip_with(GossipKind::Pong, |node| node.id == primary && !node.is_foreign());
         }
     }
 
