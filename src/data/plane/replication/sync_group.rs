@@ -40,11 +40,11 @@ impl SyncGroup {
         period_of(now_ns) <= self.period + 1
     }
 
-    /// Returns how many clients are worth waiting for, beside those that are `waiting` themselves. Replicas get half of all: they
-    /// work on one half while this core executes the other.
+    /// Returns how many clients are worth waiting for, beside those that are `waiting` themselves. For replicas it is a third of
+    /// all: clients, this core and replicas each work on one.
     pub fn expected(&self, waiting: usize) -> usize {
         let all = self.counts[0].max(self.counts[1]);
-        all.saturating_sub(waiting).min(if self.is_for_disk { all } else { all / 2 }).min(LARGEST)
+        all.saturating_sub(waiting).min(if self.is_for_disk { all } else { all / 3 }).min(LARGEST)
     }
 
     /// Returns how many more should join before a disk is asked.
@@ -73,7 +73,7 @@ mod tests {
     #[test]
     fn each_client_counts_once_and_none_is_expected_that_waits() {
         assert_eq!([0, 40, 50].map(|waiting| group(50, true).expected(waiting)), [50, 10, 0]);
-        assert_eq!([0, 40].map(|waiting| group(50, false).expected(waiting)), [25, 10]);
+        assert_eq!([0, 40].map(|waiting| group(50, false).expected(waiting)), [16, 10]);
         assert_eq!([group(50, true), group(50, false), group(500, true)].map(|group| group.missing(40)), [10, 0, 24]);
     }
 
