@@ -31,6 +31,9 @@ const LARGE_BODY: usize = 32 * 1024;
 /// What [`Parsed::Incomplete`] asks for beyond the bytes that came while they are few.
 const READ_AHEAD: usize = 16 * 1024;
 
+/// For so many times what has come of a large value there may be room: one of a megabyte is not moved while it comes.
+const TRUST: usize = 128;
+
 /// One argument: where it lies in the `input` that [`parse`] was given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
@@ -144,7 +147,7 @@ pub enum Parsed {
     /// The command is not all here; call again when `input` has grown.
     Incomplete {
         /// How long to make the buffer of `input`: to the end of the argument being received, but
-        /// never more than twice what has come (or a read more, while that is little).
+        /// never more than 128 times what has come (or a read more, while that is little).
         need: usize,
     },
     /// The bytes are no command. Answer the error and close: where the next command begins is unknown.
@@ -413,7 +416,7 @@ fn inline_command(input: &[u8], state: &mut ParseState) -> Parsed {
 
 /// A buffer length on the way to `end` that announcing alone cannot make large.
 fn worth_reserving(end: usize, len: usize) -> usize {
-    end.min((2 * len).max(len + READ_AHEAD))
+    end.min((TRUST * len).max(len + READ_AHEAD))
 }
 
 /// A decimal number as Redis's `string2ll` takes it: no plus sign, no leading zeros, no blanks.

@@ -56,6 +56,8 @@ pub struct Input {
     pub fast_path: bool,
     /// The same, but that replies may have to be confirmed.
     pub is_unhindered: bool,
+    /// How many bytes to have room for, of the command that has just come in part.
+    needed: usize,
     /// Clients whose input waits for the store, the end of a pause, or for output to leave.
     pub stalled_clients: Vec<ClientRef>,
     /// Reasons why clients wait, whatever they ask for.
@@ -76,6 +78,7 @@ impl Input {
         Input {
             fast_path: true,
             is_unhindered: true,
+            needed: 0,
             stalled_clients: Vec::new(),
             pauses: Pauses::default(),
             batch: None,
@@ -114,6 +117,7 @@ impl Plane {
             let client = &mut self.clients[at];
             client.parse = state;
             if used < bytes.len() {
+                client.input.reserve(std::mem::take(&mut self.input.needed));
                 client.input.extend_from_slice(&bytes[used..]);
                 self.limit_input(at);
             }
@@ -132,7 +136,7 @@ impl Plane {
             if input.is_empty() && input.capacity() > limits::KEEP_INPUT {
                 input = Vec::new();
             }
-            client.input = input;
+            (client.input, self.input.needed) = (input, 0);
             self.limit_input(at);
         }
     }
@@ -329,8 +333,7 @@ impl Plane {
             None if batch.position < input.len() => Continue(()),
             None => Break(Some(*used)),
             Some(Parsed::Incomplete { need }) => {
-                let have = input.len() - *used;
-                self.clients[at].input.reserve(need.saturating_sub(have).min(limits::PAUSE_INPUT));
+                self.input.needed = need;
                 Break(Some(*used))
             }
             Some(Parsed::Inline { consumed, args }) => {

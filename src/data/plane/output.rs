@@ -119,7 +119,8 @@ impl Out {
 
     /// Forgets all of it, keeping a bounded amount of memory.
     pub fn clear(&mut self) {
-        const KEEP: usize = 1 << 20;
+        // A turn that is cut short has more than the limit, and room for twice that.
+        const KEEP: usize = 4 * crate::base::limits::FLUSH_OUTPUT;
         self.bytes.clear();
         self.bytes.shrink_to(KEEP);
         self.segments.clear();

@@ -25,7 +25,7 @@ fn feed<'p>(pieces: impl IntoIterator<Item = &'p [u8]>, limits: &Limits) -> Comm
                 }
                 Parsed::Empty { consumed } => consumed,
                 Parsed::Incomplete { need } => {
-                    assert!(need > buffer.len() && need <= (2 * buffer.len()).max(buffer.len() + READ_AHEAD));
+                    assert!(need > buffer.len() && need <= (TRUST * buffer.len()).max(buffer.len() + READ_AHEAD));
                     assert!(out.is_empty());
                     break;
                 }
@@ -131,12 +131,12 @@ fn before_authentication_little_may_be_sent() {
 }
 
 #[test]
-fn an_announced_length_reserves_no_more_than_what_came() {
+fn an_announced_length_reserves_only_in_proportion_to_what_came() {
     let (mut state, mut out) = (ParseState::default(), Args::new());
     let mut input = b"*1\r\n$100000\r\n".to_vec();
     assert_eq!(parse(&input, &mut state, &authenticated(), &mut out), Parsed::Incomplete { need: 13 + READ_AHEAD });
-    input.resize(40_000, b'x');
-    assert_eq!(parse(&input, &mut state, &authenticated(), &mut out), Parsed::Incomplete { need: 80_000 });
+    input.resize(500, b'x');
+    assert_eq!(parse(&input, &mut state, &authenticated(), &mut out), Parsed::Incomplete { need: 64_000 });
     input.resize(80_000, b'x');
     assert_eq!(parse(&input, &mut state, &authenticated(), &mut out), Parsed::Incomplete { need: 100_015 });
 }

@@ -84,7 +84,9 @@ impl Doomed {
 impl LazyFree {
     /// Frees an object, later if it is large.
     pub fn free_later(&mut self, object: Object) {
-        if is_large(&object) {
+        // What is one step anyway goes at once: the next value gets its memory, in the place of fresh pages.
+        let is_one_step = matches!(object, Object::String(_)) && object.heap_bytes() <= 2 * PIECE;
+        if is_large(&object) && !is_one_step {
             self.objects.push(object);
         }
     }
@@ -347,7 +349,7 @@ mod tests {
             assert_eq!(lazy_free.objects.first().map(Object::heap_bytes), (left > 1).then_some(left * PIECE));
         }
         assert!(!lazy_free.step());
-        lazy_free.free_later(Object::string(vec![1; LARGE]));
+        lazy_free.free_later(Object::string(vec![1; PIECE]));
         assert!(!lazy_free.step(), "this one is freed at once");
     }
 
