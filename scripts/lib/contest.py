@@ -2,15 +2,16 @@
 
 import argparse
 import json
+import signal
 import sys
 import time
 from collections.abc import Sequence
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
 
-from lib.load import Generator, Scenario, split_cpus
+from lib.load import Generator, Sample, Scenario, split_cpus
 from lib.node import Connection, Node, end_on_sigterm
 from lib.record import RESULTS, origin
 
@@ -29,6 +30,12 @@ class Setup:
     port: int
     nodes: Sequence[Node]
     load: Generator
+    # Whether its threads go on spinning after a load, at the cost of the next setup: it is stopped while others are measured.
+    spins: bool = False
+
+    def signal_if_spinning(self, number: signal.Signals) -> None:
+        for node in self.nodes if self.spins else ():
+            node.process.send_signal(number)
 
     def cpu_seconds(self) -> float:
         return sum(node.cpu_seconds() for node in self.nodes)
@@ -52,11 +59,20 @@ def compete(setups: Sequence[Setup], scenarios: Sequence[Scenario], rounds: int,
         print(f"round {turn + 1} of {rounds}", file=sys.stderr)
         for scenario in scenarios:
             for setup in setups:
-                sample = setup.load.run(setup, scenario)
+                sample = run_alone(setup, setups, scenario)
                 samples[setup.name][turn] |= {f"{scenario.name} us": sample.cpu_us, f"{scenario.name} k/s": sample.ops / 1000}
         for setup in setups if lone else ():
             samples[setup.name][turn]["latency us"] = measure_latency(setup.port, lone)
     return {name: {what: median(row[what] for row in rows) for what in rows[0]} for name, rows in samples.items()}
+
+
+def run_alone(setup: Setup, setups: Sequence[Setup], scenario: Scenario) -> Sample:
+    with ExitStack() as stack:
+        for other in setups:
+            if other is not setup:
+                other.signal_if_spinning(signal.SIGSTOP)
+                stack.callback(other.signal_if_spinning, signal.SIGCONT)
+        return setup.load.run(setup, scenario)
 
 
 def measure_latency(port: int, command: Sequence[str]) -> float:
