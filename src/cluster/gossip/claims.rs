@@ -46,8 +46,11 @@ impl Cluster {
         if handed_over && !self.nodes[primary].is_in_handshake() {
             self.set_primary(primary);
             self.redirect_open_slots(sender, primary);
-            self.nodes[primary].learn_epoch(header.config_epoch);
-            let mut slots = *self.slots.bits(primary);
+            if self.nodes[primary].learn_epoch(header.config_epoch) {
+                // Else this node would tell the true owner of a slot that has left there that it has lost it.
+                self.slots.disclaim_others(primary, &header.slots);
+            }
+            let mut slots = *self.slots.claimed_bits(primary);
             slots.iter_mut().zip(header.slots.iter()).for_each(|(own, told)| *own |= told);
             self.claim(primary, header.config_epoch, &slots, None);
         }

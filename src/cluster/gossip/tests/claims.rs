@@ -2,8 +2,10 @@
 
 use super::{line, quick};
 use crate::cluster::options::Options;
+use crate::cluster::slots::{bits_of, slots_in};
 use crate::cluster::stats::MessageKind;
 use crate::cluster::testing::{Machine, Network};
+use crate::cluster::wire::{Body, GossipKind};
 use crate::cluster::{Action, Cluster};
 use crate::slot::Slot;
 
@@ -321,4 +323,19 @@ fn a_primary_whose_last_slot_leaves_stays_one_while_others_are_on_their_way_to_i
         assert_eq!(owner(&network, 1, 7000), Some(target.to_string()));
         assert!(network.view(1, 1).unwrap().is_primary(), "keys may have come with slot 5 already");
     }
+}
+
+#[test]
+fn a_slot_does_not_go_by_an_epoch_of_its_former_owner_that_a_new_replica_tells() {
+    let mut network = Network::cluster(3, 0, Options::default());
+    let ping = Body::Gossip { kind: GossipKind::Ping, entries: Vec::new(), hostname: None };
+    let mut packet = network.members[1].cluster.packet(ping);
+    let (former, told) = (network.id(0), slots_in(&packet.header.slots).collect::<Vec<_>>());
+    // Node 0 has given slot 0 away, and then taken all of node 1's.
+    *packet.header.slots = bits_of((1..told[0].number()).map(slot).chain(told));
+    (packet.header.replicaof, packet.header.config_epoch) = (Some(former), 100);
+    let ip = network.members[1].ip.clone();
+    network.inject(2, packet, &ip);
+    let cluster = &network.members[2].cluster;
+    assert_eq!([0, 1].map(|number| cluster.slots.claimed_owner(slot(number))), [None, cluster.nodes.find(former)]);
 }
