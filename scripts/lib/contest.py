@@ -63,6 +63,10 @@ def compete(setups: Sequence[Setup], scenarios: Sequence[Scenario], rounds: int,
                 samples[setup.name][turn] |= {f"{scenario.name} us": sample.cpu_us, f"{scenario.name} k/s": sample.ops / 1000}
         for setup in setups if lone else ():
             samples[setup.name][turn]["latency us"] = measure_latency(setup.port, lone)
+    return take_medians(samples)
+
+
+def take_medians(samples: dict[str, list[dict[str, float]]]) -> Table:
     return {name: {what: median(row[what] for row in rows) for what in rows[0]} for name, rows in samples.items()}
 
 
