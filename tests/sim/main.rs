@@ -267,6 +267,8 @@ fn rare_moves_lose_no_key() {
         (976, true, "a slot comes to a node that was replaced, right after its start"),
         (1273, true, "a node is started again that knew a slot as let go of"),
         (25160, true, "a replaced node keeps a slot that had just arrived"),
+        (107086, true, "a new replica tells a slot that its primary has let go of"),
+        (104168, true, "an old UPDATE seems to say that a granted slot was taken"),
         (37, false, "a source that has become a replica seems to be its target's successor"),
         (20292, false, "a source's claim is overtaken by one under a newer epoch"),
     ] {

@@ -109,7 +109,9 @@ impl Cluster {
         let node = self.nodes.find(id).filter(|node| *node != self.me && !self.nodes[*node].is_in_handshake())?;
         // Of the epoch that is known it is news only for slots that this node has kept as arrivals. Redis can't be believed in that:
         // started again, it has forgotten which slots their owner has let go of.
-        if self.nodes[node].config_epoch == config_epoch && self.is_voter(node) && self.lease.foreign_nodes == 0 {
+        // Under an epoch that is not above this node's it may be from before a slot came here, and is no word that it has gone back.
+        let is_news = config_epoch > self.myself().config_epoch && self.lease.foreign_nodes == 0;
+        if self.nodes[node].config_epoch == config_epoch && self.is_voter(node) && is_news {
             let is_mine = |slot: &Slot| self.slots.owner(*slot) == Some(self.me);
             let claimed = bits_of(slots_in(slots).filter(is_mine).chain(slots_in(&self.slots.claimed_bits(node))));
             self.claim(node, config_epoch, &claimed, None);

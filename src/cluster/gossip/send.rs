@@ -18,10 +18,16 @@ const TOLD_AT_LEAST: usize = 3;
 impl Cluster {
     /// A packet of this node, as it is now.
     pub(in crate::cluster) fn packet(&self, body: Body) -> Packet {
-        Packet { header: self.header(), body }
+        let mut header = self.header();
+        if let (Body::AuthRequest, Some(primary)) = (&body, self.myself().replicaof) {
+            // Voters judge all that the winner would take.
+            *header.slots = *self.slots.bits(primary);
+        }
+        Packet { header, body }
     }
 
-    /// A replica tells its primary's slots and epoch: it is not in charge of them, but knows them.
+    /// A replica tells its primary's slots and epoch: it is not in charge of them, but knows them. What that has let go of must not
+    /// go by its epoch.
     fn header(&self) -> Header {
         let (myself, options) = (self.myself(), &self.options);
         let owner = myself.replicaof.unwrap_or(self.me);
@@ -35,7 +41,7 @@ impl Cluster {
             current_epoch: self.epochs.current,
             config_epoch: self.nodes[owner].config_epoch,
             offset: self.replication.offset,
-            slots: Box::new(*self.slots.bits(owner)),
+            slots: self.slots.claimed_bits(owner),
             replicaof: myself.replicaof.map(|primary| self.nodes[primary].id),
             down: self.state.down().is_some(),
             message_flags: MessageFlags { extensions: true, ..self.failover_flags() },
