@@ -108,7 +108,7 @@ fn a_cluster_node_and_a_replica_tell_of_their_fellows() {
     let port = replica.spare_port(0);
     replica.connect().run(&format!("CONFIG SET http-port {port}"));
     let up = format!("redis_master_link_up{{master_host=\"127.0.0.1\",master_port=\"{}\"}}", primary.port());
-    assert_eq!(metric(&get(port, "/metrics"), &up), 1.0);
+    eventually("it has loaded what came", || metric(&get(port, "/metrics"), &up) == 1.0);
     pages += &get(port, "/metrics");
     pages += &get(primary.spare_port(0), "/metrics");
     let dashboard = include_str!("../tuning/grafana.json");

@@ -36,6 +36,8 @@ pub struct Confirmations {
     last: u64,
     /// Whose replies wait for each ticket.
     asked: HashMap<u64, Vec<ClientRef>>,
+    /// How many these are.
+    waiting: usize,
     /// Who has waited lately.
     pub group: SyncGroup,
     /// Questions that have not left.
@@ -182,6 +184,7 @@ impl Plane {
     pub(crate) fn confirmed(&mut self, ticket: u64, verdict: Result<(), Shortfall>) {
         let state = &mut self.replication.confirmations;
         for client in state.asked.remove(&ticket).into_iter().flatten() {
+            state.waiting -= 1;
             let Some(withheld) = self.clients.get_mut(client).and_then(|client| client.withheld.as_mut()) else {
                 continue;
             };
@@ -194,7 +197,7 @@ impl Plane {
 impl Confirmations {
     /// Returns how many clients wait.
     pub fn waiting_clients(&self) -> usize {
-        self.asked.values().map(Vec::len).sum()
+        self.waiting
     }
 
     /// Returns whether replies were confirmed in this turn.
@@ -211,6 +214,7 @@ impl Confirmations {
             self.last
         });
         self.asked.entry(ticket).or_default().push(client);
+        self.waiting += 1;
         if policy.is_strict() {
             self.group.join(client.index, policy.disk || policy.replica_disks > 0, now_ns);
         }
