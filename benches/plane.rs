@@ -173,6 +173,11 @@ fn measured_hops(cores: &mut [Core], clients: usize, pipelines: &[Vec<u8>], bump
         there.take_messages(bump);
         there.hand_over();
         here.take_messages(bump);
+        // A core answers its own share of a round by a queue, too.
+        if here.plane.awaits_others() {
+            here.hand_over();
+            here.take_messages(bump);
+        }
         here.plane.output.replies.close();
         assert!(here.plane.output.replies.segments.len() == turn.len() && !here.plane.awaits_others());
         here.plane.output.replies.clear();
