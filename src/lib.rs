@@ -116,6 +116,7 @@
 //! | how is data loaded at the start? | `node/controller/loading.rs` |
 //! | how does what cores change reach replicas? | [`data::plane::replication::write_log`], then [`replication`]; if one falls behind: `replication/primary.rs` |
 //! | what does a reply wait for under `ack-policy`? | [`data::plane::replication::confirm`]; why that is enough: [`cluster::lease`], `cluster/failover/heir.rs` |
+//! | how do many writes share one sync? | [`data::plane::replication::sync_group`], `cores/data_core/gathering.rs` |
 //! | how are commands sent on to other nodes? | [`data::plane::proxy`] |
 //! | where is TLS? | [`tls`]: bytes in, bytes out; clients' connections: `cores/data_core/secure.rs`, other nodes': `cores/bus/tls.rs` |
 //! | what does the status page show, where do metrics come from? | [`node::http`] |

@@ -1,6 +1,6 @@
 //! Short sleeps of the bus core, beside glommio.
 //!
-//! With a log or replicas, the bus core is woken for nearly every turn of a data core. glommio's sleep takes five system calls, one
+//! With a log or replicas, the bus core is woken for nearly every turn of a data core. glommio's sleep takes several system calls, one
 //! of which (`membarrier`) interrupts every core of the node. So the bus core first waits in one `epoll_wait`. A socket that can be
 //! read ends that at once; timers, and writers that wait for room, are late by at most two of [`LONGEST`].
 

@@ -1,7 +1,7 @@
 //! Group commit: how many clients one sync should serve.
 //!
 //! A sync costs as much as some hundred writes. Taken as they come, the first few clients that are back would have one to themselves,
-//! and the others wait behind it. So a busy core waits for those who have lately had to wait for one. Who only reads does not count.
+//! and the others wait behind it. So a busy core waits for those who have lately had to wait for one.
 
 use crate::base::ids::ClientSlot;
 
