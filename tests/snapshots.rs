@@ -194,6 +194,24 @@ fn debug_loadaof_keeps_writes_that_come_meanwhile() {
 }
 
 #[test]
+fn debug_loadaof_serves_no_waiting_client_with_what_was_popped_long_ago() {
+    for cores in ["1", "3"] {
+        let node = start(&["--data-cores", cores, "--appendonly", "yes"]);
+        let (mut waiting, mut client) = (node.connect(), node.connect());
+        for _ in 0..200 {
+            client.call(&["RPUSH", "jobs", &"done".repeat(1000)]);
+            client.run("SET other 1");
+        }
+        client.run("LPOP jobs 200");
+        waiting.begin("BLPOP jobs 0");
+        eventually("it waits", || client.run("INFO clients").contains("blocked_clients:1"));
+        assert_eq!(client.run("DEBUG LOADAOF"), "+OK\r\n");
+        client.run("RPUSH jobs new");
+        assert!(waiting.reply().strings() == ["jobs", "new"], "{cores} cores");
+    }
+}
+
+#[test]
 fn subscribers_hear_of_a_transaction_or_script_when_it_is_in_the_log() {
     let node = start(&["--data-cores", "3", "--appendonly", "yes", "--appendfsync", "always"]);
     let (mut listener, mut client) = (node.connect(), node.connect());

@@ -103,10 +103,16 @@ impl Plane {
         }
     }
 
-    /// Returns whether keys of this core are ready, and no script or transaction stands in between.
+    /// Returns whether keys of this core are ready, and nothing stands in between.
     #[inline]
     fn has_ready(&self) -> bool {
-        !self.cross_core.locked && self.stores.home().has_ready() && self.scripts.job.is_none()
+        !self.cross_core.locked && self.stores.home().has_ready() && self.may_wake()
+    }
+
+    /// Returns whether waiting clients may be served: not in a script, and not from a log that is being replayed, whose own pops
+    /// are yet to come.
+    fn may_wake(&self) -> bool {
+        self.scripts.job.is_none() && !self.replication.state.loading
     }
 
     #[cold]
@@ -140,10 +146,9 @@ impl Plane {
         self.stores.iter_mut().for_each(|(_, store)| store.begin_moment(moment));
     }
 
-    /// Returns whether keys of the cores `held` are ready, whose stores are here, and no script stands in between.
+    /// Returns whether keys of the cores `held` are ready, whose stores are here, and nothing stands in between.
     pub(crate) fn holds_ready(&mut self, held: &[CoreId]) -> bool {
-        self.scripts.job.is_none()
-            && held.iter().any(|core| self.stores.at(*core).is_some_and(|store| store.has_ready()))
+        self.may_wake() && held.iter().any(|core| self.stores.at(*core).is_some_and(|store| store.has_ready()))
     }
 
     /// Runs again what waits for one key of core `core`; the stores of the cores `held` are here.
