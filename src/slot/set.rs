@@ -30,6 +30,13 @@ impl SlotSet {
         is_new
     }
 
+    /// Takes a slot out. Returns whether it was there.
+    pub fn remove(&mut self, slot: Slot) -> bool {
+        let was_there = self.has(slot);
+        self.bits[slot.index() / 64] &= !(1 << (slot.index() % 64));
+        was_there
+    }
+
     /// Returns how many slots there are.
     pub fn len(&self) -> usize {
         self.bits.iter().map(|word| word.count_ones() as usize).sum()
@@ -47,7 +54,11 @@ impl SlotSet {
 
     /// The slots in order.
     pub fn iter(&self) -> impl Iterator<Item = Slot> {
-        Slot::all().filter(|slot| self.has(*slot))
+        let words = self.bits.iter().enumerate().filter(|(_, word)| **word != 0);
+        words.flat_map(|(index, word)| {
+            let rests = std::iter::successors(Some(*word), |rest| Some(rest & (rest - 1)).filter(|rest| *rest != 0));
+            rests.filter_map(move |rest| Slot::new(64 * index as u16 + rest.trailing_zeros() as u16))
+        })
     }
 
     /// The first and the last slot of each range.

@@ -60,13 +60,15 @@ impl Store {
     #[inline(always)]
     pub fn prefetch_entry(&self, db: Db, key: &Key<'_>) {
         let Some(table) = self.databases[db.index()].table(key.slot.index(), key.hash) else { return };
-        let memory = self.arena.memory();
-        table.candidates(memory, key.hash, |handle| {
-            // Two cache lines: most entries are that long, and few start with one.
-            let start = arena::offset(handle);
-            prefetch(&memory[start]);
-            prefetch(&memory[(start + 64).min(memory.len() - GRANULE)]);
-        });
+        table.candidates(self.arena.memory(), key.hash, |handle| self.prefetch_handle(handle));
+    }
+
+    /// Brings an entry nearer: two cache lines, as most entries are that long, and few start with one.
+    #[inline(always)]
+    pub(super) fn prefetch_handle(&self, handle: u32) {
+        let (memory, start) = (self.arena.memory(), arena::offset(handle));
+        prefetch(&memory[start]);
+        prefetch(&memory[(start + 64).min(memory.len() - GRANULE)]);
     }
 
     /// All three stages for a turn's keys.

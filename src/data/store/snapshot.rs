@@ -415,6 +415,7 @@ impl Snapshot {
                 (self.share, self.line, self.generation) = (share, 0, table.generation());
             }
             for line in self.line..table.lines() {
+                table.in_line(store.arena.memory(), line).for_each(|(_, handle)| store.prefetch_handle(handle));
                 for (_, handle) in table.in_line(store.arena.memory(), line) {
                     if *spent >= budget || !self.large.is_empty() {
                         self.pause(store, line, database.slot_len(self.slot), &written);

@@ -35,7 +35,7 @@ const KEEP_WARM: usize = 64;
 /// How far above the frontier pages may stay resident.
 const KEEP_ABOVE: usize = 4 << 20;
 /// How much one step of [`Arena::trim`] gives back at most.
-const TRIM_STEP: usize = 1 << 20;
+const TRIM_STEP: usize = 256 << 10;
 const NONE: u32 = u32::MAX;
 const NO_CELL: u16 = u16::MAX;
 

@@ -229,6 +229,7 @@ impl Store {
                 let mut line = [0; crate::data::store::table::PLACES];
                 let mut count = 0;
                 for (_, handle) in table.in_line(self.arena.memory(), doomed.line) {
+                    self.prefetch_handle(handle);
                     line[count] = handle;
                     count += 1;
                 }
