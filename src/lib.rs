@@ -74,6 +74,7 @@
 //! | takeover | a replica becomes primary; *planned* by CLUSTER FAILOVER, else after an election |
 //! | lease | the time for which a primary knows that nobody is elected in its place |
 //! | heir | a replica that may be elected, and whose acknowledgements count for `ack-policy` |
+//! | successor | a replica that could be elected without hearing its primary again; a *briefing* tells it which slots are open |
 //! | call, wave | a command that the proxy has sent to a node; all that one client has under way |
 //! | controller | the bus core's part that executes what concerns the whole node |
 //!
@@ -97,6 +98,8 @@
 //! | who answers CLUSTER SLOTS? | [`cluster::command`], on the bus core |
 //! | how does a packet come from another node, and go to it? | [`cores::bus::links`], [`cluster::wire`], [`cluster::gossip`] |
 //! | what if a primary starts with less data than its replicas have? | `cluster/failover/comparison.rs` |
+//! | why does no key get lost while a slot moves? | `cluster/failover/successors.rs`, `cluster/gossip/arrivals.rs`; as a whole: `cluster/handover.rs` |
+//! | where does MIGRATE run? | `data/plane/cross_core/migrate.rs`, over a link of the data core ([`data::plane::links`]) |
 //! | what does the control plane have done, and in which order? | `node/controller/cluster.rs` |
 //! | ASK, ASKING, TRYAGAIN, READONLY? | [`data::route`], `data/plane/slot_access.rs` |
 //! | which directives are there, and what do they do? | one row each in [`node::config::table`] |

@@ -179,3 +179,16 @@ fn expire_and_set_refuse_times_out_of_range() {
         ",
     );
 }
+
+/// Each would wait for the next tick of its idle core: a second.
+#[test]
+fn an_idle_node_closes_a_connection_without_sleeping_first() {
+    let node = Node::start(&["--data-cores", "1", "--hz", "1"]);
+    let began = std::time::Instant::now();
+    for _ in 0..20 {
+        let mut client = node.connect();
+        client.begin("QUIT");
+        assert_eq!(client.read_to_end(), "+OK\r\n");
+    }
+    assert!(began.elapsed().as_secs() < 10);
+}

@@ -105,13 +105,60 @@ fn migrate_to_a_silent_target_times_out_and_keeps_the_keys() {
 }
 
 #[test]
+fn migrate_sends_many_and_large_values_to_a_host_name_also_after_its_restart() {
+    let args = ["--data-cores", "3", "--save", "", "--requirepass", "secret", "--enable-debug-command", "yes"];
+    let (source, mut target) = (Node::start(&args), Node::start(&args));
+    let log_in = |node: &Node| {
+        let mut client = node.connect();
+        ok(&mut client, "AUTH secret");
+        client
+    };
+    let (mut from, port) = (log_in(&source), target.port().to_string());
+    let keys: Vec<String> = (0..300).map(|number| format!("key:{number}")).collect();
+    ok(&mut from, "DEBUG POPULATE 300 key 2000");
+    assert_eq!(from.run("SETRANGE key:7 3000000 end").int(), 3_000_003);
+    let digest = from.run("DEBUG DIGEST").text();
+    let mut migrate = |options: &[&str]| {
+        let words = ["MIGRATE", "localhost", &port, "", "0", "5000"].into_iter().chain(options.iter().copied());
+        from.call(&words.chain(["KEYS"]).chain(keys.iter().map(String::as_str)).collect::<Vec<_>>())
+    };
+    assert!(migrate(&["AUTH", "wrong"]).starts_with(b"-ERR Target instance replied with error: WRONGPASS"));
+    assert_eq!(migrate(&["COPY", "AUTH", "secret"]), "+OK\r\n");
+    assert!(migrate(&["AUTH", "secret"]).starts_with(b"-ERR Target instance replied with error: BUSYKEY"));
+    target.signal("KILL");
+    target.wait();
+    target.restart(&args);
+    assert_eq!(migrate(&["AUTH", "secret"]), "+OK\r\n");
+    assert_eq!(log_in(&target).run("DEBUG DIGEST").text(), digest);
+    assert_eq!(from.run("DBSIZE").int(), 0);
+}
+
+#[test]
+fn a_slot_is_opened_when_the_replicas_of_its_owner_know_of_it() {
+    let [source, target, replica] = cluster();
+    let (mut operator, mut client) = (source.connect(), source.connect());
+    eventually("the primary knows its replica", || client.run("CLUSTER NODES").contains(" slave "));
+    replica.signal("STOP");
+    eventually("the replica is stopped", || replica.stands_still());
+    operator.begin(&format!("CLUSTER SETSLOT 3300 MIGRATING {}", id(&target)));
+    std::thread::sleep(Duration::from_millis(200));
+    assert_eq!(client.run("GET {b}new"), "$-1\r\n");
+    replica.signal("CONT");
+    assert_eq!(operator.reply(), "+OK\r\n");
+    assert!(client.run("GET {b}new").starts_with(b"-ASK"));
+}
+
+#[test]
 fn migrating_slots_are_remembered_after_a_kill() {
     let args = [&ARGS[..], &["--appendonly", "no", "--save", ""]].concat();
     let (mut source, target) = (Node::start(&args), Node::start(&args));
     Node::form_cluster(&[&source, &target], 2);
     for slot in [1, 2, 3] {
         let mark = format!("[{slot}->-{}]", id(&target));
-        ok(&mut source.connect(), &format!("CLUSTER SETSLOT {slot} MIGRATING {}", id(&target)));
+        // The first of several makes a file, and the next is written into that.
+        for slot in [100 + slot, slot] {
+            ok(&mut source.connect(), &format!("CLUSTER SETSLOT {slot} MIGRATING {}", id(&target)));
+        }
         source.signal("KILL");
         source.wait();
         source.restart(&args);

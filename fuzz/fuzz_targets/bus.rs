@@ -8,7 +8,7 @@ use coreslot::cluster::now::Now;
 use coreslot::cluster::options::Options;
 use coreslot::contract::topology::{Direction, NodeId};
 use coreslot::cluster::wire::codec::{decode, encode};
-use coreslot::cluster::wire::{Body, OpenSlot, Packet};
+use coreslot::cluster::wire::{Body, OpenSlot, OpenSlots, Packet};
 use coreslot::cluster::{Action, Cluster, LinkEnd, LinkId};
 use coreslot::slot::Slot;
 use libfuzzer_sys::fuzz_target;
@@ -68,7 +68,11 @@ fn packets_of(me: usize) -> Vec<Packet> {
         Body::AuthAck,
         Body::ManualFailoverStart,
         Body::Update { config_epoch: 9, node: second, slots: header.slots.clone() },
-        Body::OpenSlots(vec![OpenSlot { slot, direction: Direction::Migrating, other: second }]),
+        Body::OpenSlots(OpenSlots {
+            by_hand: vec![OpenSlot { slot, direction: Direction::Migrating, other: second }],
+            offer: Some((first, header.slots.clone())),
+        }),
+        Body::OpenSlotsKnown,
         Body::Publish { sharded: false, channel: b"a".into(), message: b"b".into() },
     ];
     packets.extend(bodies.map(|body| Packet { header: header.clone(), body }));

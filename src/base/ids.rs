@@ -46,6 +46,11 @@ pub struct ClientRef {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueryId(pub u64);
 
+impl QueryId {
+    /// The id of questions that get no answer. Others are numbered from 1.
+    pub const UNANSWERED: QueryId = QueryId(0);
+}
+
 /// A borrow of other cores' stores, numbered by the core that borrows. One that begins anew gets another number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BorrowId(pub u64);

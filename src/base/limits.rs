@@ -99,7 +99,7 @@ pub const FREED_AT_ONCE: usize = 1 << 20;
 pub const PARTS_AHEAD: usize = 8;
 
 /// Bytes read at once from a connection of replication.
-pub const STREAM_READ: usize = 64 * 1024;
+pub const STREAM_READ: usize = 128 * 1024;
 
 /// Messages that find no room in the queue of another thread, from which a core takes no more writes.
 pub const MAX_UNSENT: usize = 256;
@@ -144,8 +144,8 @@ pub const READERS_FORGOTTEN: usize = 1000;
 /// Keys active expiry looks at in one turn, for each point of `active-expire-effort`.
 pub const EXPIRE_PER_TURN: usize = 200;
 
-/// Steps in which the store frees values in one turn, each of about 0.2 ms.
-pub const RECLAIM_PER_TURN: usize = 2;
+/// Steps in which the store frees values in one turn, each of less than 0.2 ms.
+pub const RECLAIM_PER_TURN: usize = 1;
 
 /// Nanoseconds for which a node that starts, or a replica that has got its primary's data, may load without anybody
 /// noticing: who connects or asks meanwhile waits, and is not told that it is loading. At a start nor is he before it
@@ -177,8 +177,14 @@ pub const MAX_SUSPECTS_TOLD: usize = 256;
 /// `proto-max-bulk-len` lets them be.
 pub const MAX_BUS_PACKET: usize = 1025 * 1024 * 1024;
 
-/// MIGRATE commands under way at the same time from one core: each has a thread while it lasts.
+/// MIGRATE commands under way at the same time from one core, and host names that are being looked up for them.
 pub const MIGRATIONS: usize = 64;
+
+/// Nanoseconds for which a core stays awake for the next step of a move of slots.
+pub const NEXT_STEP_NS: u64 = 1_500_000;
+
+/// Bytes, about, that MIGRATE serialises in one turn and sends within one timeout. Source: Redis 7.0 `migrateCommand`.
+pub const MIGRATE_PIECE: usize = 64 * 1024;
 
 /// Bytes of a core's snapshot that may wait to be taken away; beyond, the snapshot is lost.
 pub const SNAPSHOT_WAITING: usize = 256 * 1024 * 1024;

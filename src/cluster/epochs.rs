@@ -17,27 +17,16 @@ impl Epochs {
         self.current = self.greatest(nodes);
     }
 
-    /// Gives `node` a configuration epoch greater than all others, without asking anybody. Returns whether it
-    /// needed one: a node that already has the greatest keeps it.
+    /// Returns whether no configuration epoch is greater than that of `node`. Zero is no epoch.
+    pub fn is_greatest(&self, nodes: &NodeTable, node: NodeIx) -> bool {
+        nodes[node].config_epoch != 0 && nodes[node].config_epoch == self.greatest(nodes)
+    }
+
+    /// Gives `node` a configuration epoch greater than all that are known, without asking anybody.
     ///
     /// Two nodes that do this at once get the same epoch; the collision rule of the bus sorts them out.
-    pub fn bump_without_consensus(&mut self, nodes: &mut NodeTable, node: NodeIx) -> bool {
-        let own = nodes[node].config_epoch;
-        if own != 0 && own == self.greatest(nodes) {
-            return false;
-        }
-        self.give_next(nodes, node);
-        true
-    }
-
-    /// Gives `node` a greater configuration epoch than a node can have whose last word nobody has heard.
     pub fn outbid(&mut self, nodes: &mut NodeTable, node: NodeIx) {
-        self.catch_up(nodes);
-        self.give_next(nodes, node);
-    }
-
-    fn give_next(&mut self, nodes: &mut NodeTable, node: NodeIx) {
-        self.current = self.current.saturating_add(1);
+        self.current = self.greatest(nodes).saturating_add(1);
         nodes[node].config_epoch = self.current;
         log::warn!("New configEpoch set to {}", self.current);
     }
@@ -54,15 +43,16 @@ mod tests {
     use crate::contract::topology::{NodeFlags, NodeId};
 
     #[test]
-    fn only_a_node_without_the_greatest_epoch_is_bumped() {
+    fn who_outbids_the_others_has_the_greatest_epoch() {
         let mut nodes = NodeTable::default();
         let a = nodes.insert(Node::new(NodeId::parse(&[b'a'; 40]).unwrap(), NodeFlags::PRIMARY)).unwrap();
         let b = nodes.insert(Node::new(NodeId::parse(&[b'b'; 40]).unwrap(), NodeFlags::PRIMARY)).unwrap();
         let mut epochs = Epochs::default();
-        assert!(epochs.bump_without_consensus(&mut nodes, a), "zero is no epoch");
-        assert!(!epochs.bump_without_consensus(&mut nodes, a));
-        assert!(epochs.bump_without_consensus(&mut nodes, b));
-        assert!(epochs.bump_without_consensus(&mut nodes, a));
+        assert!(!epochs.is_greatest(&nodes, a), "zero is no epoch");
+        for (node, other) in [(a, b), (b, a), (a, b)] {
+            epochs.outbid(&mut nodes, node);
+            assert!(epochs.is_greatest(&nodes, node) && !epochs.is_greatest(&nodes, other));
+        }
         assert_eq!((nodes[a].config_epoch, nodes[b].config_epoch, epochs.current), (3, 2, 3));
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!  source S: serves                             target T: copies
-//!  notes on its disk what T may take
+//!  tells its disk and its replicas what T may take
 //!  writes held, the last changes sent  ------>  has all of them
 //!                                      <------  asks for the slots                      (at time a)
 //!  grants them: takes no write to them ------>  takes them, if it is not later than a + LEASE:
@@ -21,6 +21,7 @@
 //! 3. S believes T's claim of granted slots whatever the epochs. Otherwise it serves again only when T, asked later than any
 //!    lease can last, has answered without the claim, or when an operator says so (`CANCELSLOTMIGRATIONS`, `FORGET`).
 //! 4. If S ends, it does not know at its next start how far it was, and does as if it had granted what it has on its disk.
+//!    So does a replica that takes its place: all that could have confirmed the offer before the grant (`failover/successors.rs`).
 //!
 //! Why nothing is lost: before the grant T does not claim, so S has everything. A claim is made after the last change has come
 //! (2), and S answers for none in between (1), so whoever claims has every write that was answered. Whether there is a claim is
@@ -44,6 +45,7 @@ use super::slots::slots_in;
 use super::wire::Header;
 use super::{Action, Cluster};
 use crate::contract::topology::{Direction, NO_NODE, NodeId};
+use crate::resp::Error;
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
 
@@ -75,6 +77,15 @@ pub(super) struct Handover {
     asked: Option<u64>,
     /// Whether a target was replaced, and this node has not taken a newer epoch since.
     must_outbid: bool,
+    /// The first briefing that tells this node's replicas of it.
+    briefing: u64,
+}
+
+impl Handover {
+    fn new(target: NodeIx, slots: SlotSet, briefing: u64, now: Now) -> Handover {
+        let since = now.mono_ms;
+        Handover { target, slots, is_granted: false, since, is_held: false, asked: None, must_outbid: false, briefing }
+    }
 }
 
 impl Cluster {
@@ -136,7 +147,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Notes that `target` may be granted `slots` soon. It has to be on the disk before they are.
+    /// Notes that `target` may be granted `slots` soon. The disk and all successors must have that before they are.
     ///
     /// # Errors
     /// Says why not: then everything is as before.
@@ -146,11 +157,17 @@ impl Cluster {
             return Err("This node is handing over something else".to_owned());
         }
         let Some(target) = self.nodes.find(target) else { return Err("Unknown node".to_owned()) };
-        let (slots, since) = (slots.clone(), now.mono_ms);
-        self.handover =
-            Some(Handover { target, slots, is_granted: false, since, is_held: false, asked: None, must_outbid: false });
+        self.handover = Some(Handover::new(target, slots.clone(), self.briefing_changed(), now));
         self.pending.save = true;
         Ok(self.settle(now))
+    }
+
+    /// Checks that all who could succeed this node know of its offer.
+    ///
+    /// # Errors
+    /// Names one that does not.
+    pub fn check_offer(&self, now: Now) -> Result<(), Error> {
+        self.check_confirmed(self.handover.as_ref().map_or(0, |handover| handover.briefing), now)
     }
 
     /// Grants `target` the slots that it was offered, all of which it has. From now on this node takes no write to them, until
@@ -168,6 +185,7 @@ impl Cluster {
             return Err("The slots have moved meanwhile".to_owned());
         };
         self.target_of(&offered.slots, target)?;
+        self.check_offer(now).map_err(|error| error.to_string())?;
         self.nodes[offered.target].doubt_answers();
         if let Some(offered) = &mut self.handover {
             (offered.is_granted, offered.since) = (true, now.mono_ms);
@@ -182,20 +200,21 @@ impl Cluster {
         }
     }
 
-    /// Does as if this had been granted: it may have been, before this process began.
+    /// Does as if this had been granted: it may have been, before this process began, or by its former primary.
     pub(super) fn resume_handover(&mut self, target: NodeId, slots: SlotSet, now: Now) {
-        let Some(target) = self.nodes.find(target).filter(|_| self.myself().is_primary()) else { return };
+        let is_due = self.myself().is_primary() && !slots.is_empty();
+        let Some(target) = self.nodes.find(target).filter(|target| is_due && *target != self.me) else { return };
         log::warn!(
             "Slots {slots} may have been granted to node {}: writes to them wait for its answer",
             self.nodes[target].label()
         );
-        let since = now.mono_ms;
-        self.handover =
-            Some(Handover { target, slots, is_granted: true, since, is_held: true, asked: None, must_outbid: false });
+        self.nodes[target].doubt_answers();
+        let offered = Handover::new(target, slots, self.briefing_changed(), now);
+        self.handover = Some(Handover { is_granted: true, is_held: true, ..offered });
     }
 
-    /// What nodes.conf has to say of it.
-    pub(super) fn handover_for_file(&self) -> Option<(NodeId, &SlotSet)> {
+    /// Returns which node may take which slots, for nodes.conf and for replicas.
+    pub(super) fn offered(&self) -> Option<(NodeId, &SlotSet)> {
         self.handover.as_ref().map(|handover| (self.nodes[handover.target].id, &handover.slots))
     }
 
@@ -203,21 +222,21 @@ impl Cluster {
     ///
     /// # Errors
     /// Says why not: then everything is as before.
-    pub fn take(&mut self, slots: &SlotSet, source: NodeId, now: Now) -> Result<Vec<Action>, &'static str> {
-        self.may_come_from(slots, source)?;
+    pub fn take(&mut self, slots: &SlotSet, source: NodeId, now: Now) -> Result<Vec<Action>, Error> {
+        self.may_come_from(slots, source).map_err(Error::new)?;
         if self.has_failed(source) {
-            return Err("The source node counts as failed: a replica may be taking its place");
+            return Err(Error::new("The source node counts as failed: a replica may be taking its place"));
         }
         if self.may_be_replaced(now) {
-            return Err("The target node has just started, or was cut off. Try again in a few seconds");
+            return Err(Error::new("The target node has just started, or was cut off. Try again in a few seconds"));
         }
-        let source = self.nodes.find(source).ok_or("Unknown source node")?;
-        for slot in slots.iter() {
-            self.assign(slot, self.me);
-            self.slots.arrive_whole(slot, source);
-        }
+        self.check_next_epoch(now)?;
+        let source = self.nodes.find(source).ok_or(Error::new("Unknown source node"))?;
+        slots.iter().for_each(|slot| self.assign(slot, self.me));
+        self.slots.arrive_whole(slots.iter(), source);
         self.nodes[source].doubt_answers();
-        self.epochs.bump_without_consensus(&mut self.nodes, self.me);
+        // Also if it has the greatest: voters deny a replica of this node that has not heard of the new one.
+        self.epochs.outbid(&mut self.nodes, self.me);
         self.config_changed();
         self.announce_change();
         self.ask_sources(now);
@@ -269,11 +288,13 @@ impl Cluster {
     pub fn end_handover(&mut self, moved: bool) {
         let Some(handover) = self.handover.take() else { return };
         self.later.write = true;
+        self.briefing_changed();
         if handover.is_granted {
             self.handovers += 1;
             self.handover_ended = Some((moved, None));
             self.routing_changed();
-            self.pending.outgoing.push(Action::HandedOver(self.handovers, moved));
+            let told = Action::HandedOver(self.handovers, moved);
+            if moved { self.pending.urgent = Some(told) } else { self.pending.outgoing.push(told) }
         }
     }
 
@@ -311,14 +332,17 @@ impl Cluster {
         }
         if let Some(handover) = self.handover.as_mut().filter(|handover| handover.target == old) {
             (handover.target, handover.asked, handover.must_outbid) = (successor, None, true);
+            self.briefing_changed();
         }
     }
 
     /// Takes a newer epoch than a target can have that was replaced: it may have claimed the slots with its last breath, and come
     /// back with that. Not while this node may have been replaced itself, as it would win all its slots back.
     pub(super) fn outbid_old_target(&mut self, now: Now) {
-        if let Some(handover) = self.handover.as_mut().filter(|handover| handover.must_outbid)
+        if self.handover.as_ref().is_some_and(|handover| handover.must_outbid)
             && self.state.is_in_touch(&self.options, now)
+            && self.check_next_epoch(now).is_ok()
+            && let Some(handover) = &mut self.handover
         {
             handover.must_outbid = false;
             self.epochs.outbid(&mut self.nodes, self.me);
@@ -356,7 +380,7 @@ impl Cluster {
             if handover.asked.replace(now.mono_ms).is_none() {
                 self.nodes[target].doubt_answers();
             }
-            self.ping(target, now);
+            self.ask_again(target, now);
         }
     }
 

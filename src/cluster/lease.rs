@@ -135,6 +135,7 @@ impl Cluster {
             is_fenced: self.is_fenced(),
             is_foremost: self.is_foremost(),
             is_asking: self.asks_for_votes(),
+            has_arrivals: self.slots.arrivals().next().is_some(),
         }
     }
 
@@ -246,7 +247,7 @@ impl Cluster {
             let promised = &mut self.nodes[primary].lease.promised_until;
             *promised = (now.mono_ms + u64::from(extras.terms.lease_ms)).max(*promised);
         }
-        self.send_lease(&[link], GossipKind::Pong, if is_granted { extras.lease_stamp } else { 0 });
+        self.send_lease(&[link], GossipKind::Pong, if is_granted { extras.stamp } else { 0 });
     }
 
     /// Takes note that `node` grants the lease that was asked for at `stamp`.

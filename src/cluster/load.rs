@@ -38,7 +38,7 @@ impl Cluster {
         for (source, slots) in &conf.arrived {
             let Some(source) = cluster.nodes.find(*source).filter(|source| *source != me) else { continue };
             let mine = slots.iter().filter(|slot| cluster.slots.owner(*slot) == Some(me)).collect::<Vec<_>>();
-            mine.into_iter().for_each(|slot| cluster.slots.arrive_whole(slot, source));
+            cluster.slots.arrive_whole(mine, source);
         }
         if let Some((target, slots)) = conf.handover {
             cluster.resume_handover(target, slots, now);
@@ -50,11 +50,9 @@ impl Cluster {
     pub fn nodes_conf(&self) -> String {
         let lines = Describer::new(&self.nodes, &self.slots).for_file().all(NodeFlags::HANDSHAKE);
         let Epochs { current, last_vote } = self.epochs;
-        let handover =
-            self.handover_for_file().map(|(target, slots)| whole(HANDOVER, target, slots)).unwrap_or_default();
+        let handover = self.offered().map(|(target, slots)| whole(HANDOVER, target, slots)).unwrap_or_default();
         let arrived = self.slots.arrivals_as_whole();
-        let arrived: String =
-            arrived.iter().map(|(source, slots)| whole(ARRIVED, self.nodes[*source].id, slots)).collect();
+        let arrived: String = arrived.map(|(source, slots)| whole(ARRIVED, self.nodes[source].id, slots)).collect();
         let disclaimed = Some(self.slots.disclaimed()).filter(|slots| !slots.is_empty());
         let disclaimed = disclaimed.map(|slots| format!(" {DISCLAIMED} {}", ranges(&slots))).unwrap_or_default();
         format!("{lines}vars currentEpoch {current} lastVoteEpoch {last_vote}{handover}{arrived}{disclaimed}\n")

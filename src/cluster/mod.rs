@@ -17,7 +17,7 @@
 //!   will do, which a crash of the process does not undo. What a crash of the machine does is heard again, but for the
 //!   marks of a slot that is on its way, which `redis-cli --cluster fix` restores (`command/setslot.rs` says what each step
 //!   of a move needs). And but for others' failures, and current epochs that were only heard of: these are written and
-//!   published with the next tick.
+//!   published with the next tick. Granted slots that have moved are published first (`handover.rs`).
 
 pub mod command;
 pub mod describe;
@@ -47,7 +47,7 @@ use failover::Failover;
 use gossip::Bus;
 pub use gossip::LinkStats;
 use handover::Handover;
-use nodes::{Node, NodeIx, NodeTable};
+use nodes::{Confirmed, Node, NodeIx, NodeTable};
 use now::Now;
 use options::{Options, OptionsError};
 use rand_xoshiro::Xoshiro256PlusPlus;
@@ -101,6 +101,8 @@ pub enum Action {
     /// Slots that were granted to another node have moved (true), or are served here again. If [`Cluster::handover_noted`]
     /// says of this number that it is news, writes held for that go on.
     HandedOver(u64, bool),
+    /// A replica, or the source of a slot, has confirmed what it was told: try again what was refused for lack of that.
+    Confirmed,
     /// Hand a message to the subscribers on this node.
     Deliver {
         /// Whether the channel is a shard's.
@@ -203,6 +205,8 @@ struct Pending {
     actions: Vec<Action>,
     /// What comes after: what others are told must survive a crash, and keys go when no client finds them any more.
     outgoing: Vec<Action>,
+    /// That granted slots have moved. It takes effect before it is saved: writes wait for it, and the disk has the offer.
+    urgent: Option<Action>,
     save: bool,
     write: bool,
     publish: bool,
@@ -291,7 +295,6 @@ impl Cluster {
         self.lease_tick(now);
         self.failover_tick(now);
         self.handover_tick(now);
-        self.strays_tick(now);
         self.pending.look |= self.state.down().is_some();
         self.pending.write |= self.later.write;
         self.pending.publish |= self.later.publish;
@@ -421,6 +424,7 @@ impl Cluster {
         self.disconnect_inbound(node);
         self.leave_primary(node);
         self.forget_handover(node);
+        self.drop_intents(|other, _| other == node);
         self.slots.forget(node);
         let was_known = self.nodes.remove(node).is_some_and(|node| !node.is_in_handshake());
         if was_known {
@@ -472,7 +476,7 @@ impl Cluster {
         self.leave_primary(node);
         let entry = &mut self.nodes[node];
         entry.flags = entry.flags.without(NodeFlags::PRIMARY.with(NodeFlags::MIGRATE_TO)).with(NodeFlags::REPLICA);
-        entry.replicaof = Some(primary);
+        (entry.replicaof, entry.confirmed) = (Some(primary), Confirmed::default());
         if let Some(link) = &mut entry.link {
             link.told_open = None;
         }
@@ -535,6 +539,7 @@ impl Cluster {
         self.follow_primary();
         self.notice_lapse(now);
         self.outbid_old_target(now);
+        self.ask_about_strays(now);
         if std::mem::take(&mut self.pending.contested) {
             self.defend_arrivals(now);
         }
@@ -545,21 +550,15 @@ impl Cluster {
         if std::mem::take(&mut self.pending.announce) {
             self.pong_everybody();
         }
-        if self.pending.publish {
-            self.tell_open_slots();
-        }
+        self.brief_on_news();
         let pending = std::mem::take(&mut self.pending);
         self.later.write &= !(pending.save || pending.write);
         self.later.publish &= !pending.publish;
         let mut actions = pending.actions;
-        if pending.save {
-            actions.push(Action::SaveConfig);
-        } else if pending.write {
-            actions.push(Action::WriteConfig);
-        }
-        if pending.publish {
-            actions.push(Action::PublishTopology(Arc::new(self.topology())));
-        }
+        let save = if pending.save { Some(Action::SaveConfig) } else { pending.write.then_some(Action::WriteConfig) };
+        let publish = pending.publish.then(|| Action::PublishTopology(Arc::new(self.topology())));
+        let in_order = if pending.urgent.is_some() { [publish, pending.urgent, save] } else { [save, publish, None] };
+        actions.extend(in_order.into_iter().flatten());
         actions.extend(pending.outgoing);
         actions
     }

@@ -76,6 +76,8 @@ pub struct Node {
     pub hostname: String,
     /// Leases between it and this node.
     pub lease: NodeLease,
+    /// What it has confirmed as this node's replica.
+    pub confirmed: Confirmed,
     /// The ports of its data cores, as it last told.
     pub core_ports: CorePorts,
     /// A hash of its `availability-zone`; 0: none.
@@ -85,6 +87,8 @@ pub struct Node {
     pub config_epoch: u64,
     /// Its current epoch when it last became a replica: an election that it wins has a later one.
     pub demoted_in: u64,
+    /// The epoch of the last claim that it made itself, if none of this node's slots was in that.
+    pub spared_in: Option<u64>,
     /// Its replication offset, as it last told.
     pub replication_offset: u64,
     /// When this node first heard of it; `None`: before the start.
@@ -104,6 +108,15 @@ pub struct NodeLease {
     pub granted_from: u64,
     /// Until when this node has promised it to elect no successor.
     pub promised_until: u64,
+}
+
+/// What a replica knows for sure: see `failover/successors.rs`.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Confirmed {
+    /// The number of the last briefing.
+    pub number: u64,
+    /// Its current epoch then.
+    pub epoch: u64,
 }
 
 /// Another node's word that a node does not answer.
@@ -152,7 +165,7 @@ pub struct Link {
     /// How many pings had been sent over it when something was learnt that the node may not have known as it answered them:
     /// its configuration epoch, or that a slot has come from it.
     pub doubtful_pings: u64,
-    /// Of which version the open slots were that were told over it, if they were.
+    /// The number of the last briefing that was sent over it.
     pub told_open: Option<u64>,
     /// Whether it is read from.
     pub reading: bool,
@@ -200,6 +213,7 @@ impl Node {
             bus_port: 0,
             plain_port: 0,
             lease: NodeLease::default(),
+            confirmed: Confirmed::default(),
             core_ports: CorePorts::default(),
             zone: 0,
             replicaof: None,
@@ -209,6 +223,7 @@ impl Node {
             pong_received: None,
             data_received: None,
             demoted_in: 0,
+            spared_in: None,
             failed_at: None,
             orphaned_since: None,
             replication_offset: 0,

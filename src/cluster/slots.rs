@@ -34,10 +34,10 @@ pub struct SlotMap {
     runs: OnceCell<Vec<Run>>,
     migrating: BTreeMap<Slot, NodeIx>,
     importing: BTreeMap<Slot, NodeIx>,
-    /// Slots of this node whose source has not let go of them yet, as far as this node knows.
+    /// Slots that have come key by key, and whose source has not let go of them yet, as far as this node knows.
     arrived: BTreeMap<Slot, NodeIx>,
-    /// Those of them that have come as a whole: many at once, so that nodes.conf tells of ranges.
-    whole: BTreeSet<Slot>,
+    /// The same for those that have come as a whole, by source: thousands at once, while writes wait. No set is empty.
+    whole: BTreeMap<NodeIx, SlotSet>,
     /// How often open slots have changed.
     version: u64,
 }
@@ -55,6 +55,11 @@ const NO_SLOTS: &SlotBits = &[0; 2048];
 /// Returns whether `slot` is in `bits`.
 pub fn has_slot(bits: &SlotBits, slot: Slot) -> bool {
     bits[slot.index() / 8] & bit_of(slot) != 0
+}
+
+/// Returns whether a slot is in both. They seldom overlap, so all is compared at once.
+pub fn overlap(one: &SlotBits, other: &SlotBits) -> bool {
+    one.iter().zip(other).fold(0, |both, (one, other)| both | (one & other)) != 0
 }
 
 /// The slots in `bits`, of which there are usually few.
@@ -85,7 +90,7 @@ impl Default for SlotMap {
             migrating: BTreeMap::new(),
             importing: BTreeMap::new(),
             arrived: BTreeMap::new(),
-            whole: BTreeSet::new(),
+            whole: BTreeMap::new(),
             version: 0,
         }
     }
@@ -160,6 +165,11 @@ impl SlotMap {
         self.owner(slot).filter(|_| !has_slot(&self.disclaimed, slot))
     }
 
+    /// The slots that their owners have stopped claiming, as a bitmap.
+    pub fn disclaimed_bits(&self) -> &SlotBits {
+        &self.disclaimed
+    }
+
     fn owned_by(&self, node: NodeIx) -> Option<&Owned> {
         self.owned.get(node.index())?.as_ref()
     }
@@ -226,48 +236,62 @@ impl SlotMap {
 
     /// Takes note that `slot`, which is this node's now, has come from `source`, which may still claim it.
     pub fn arrive(&mut self, slot: Slot, source: NodeIx) {
+        if self.settle_whole(slot) {
+            return self.arrive_whole([slot], source);
+        }
         let changes = self.arrived.insert(slot, source) != Some(source);
         self.version += u64::from(changes);
     }
 
-    /// The same for a slot that has come as a whole: see `handover.rs`.
-    pub fn arrive_whole(&mut self, slot: Slot, source: NodeIx) {
-        self.arrived.insert(slot, source);
-        self.whole.insert(slot);
-    }
-
-    /// Takes note that the source of `slot` has let go of it. Returns whether that is news.
-    pub fn settle(&mut self, slot: Slot) -> bool {
-        if self.whole.remove(&slot) {
-            return self.arrived.remove(&slot).is_some();
+    /// The same for slots that have come as a whole: see `handover.rs`.
+    pub fn arrive_whole(&mut self, slots: impl IntoIterator<Item = Slot>, source: NodeIx) {
+        let mut slots = slots.into_iter().peekable();
+        if slots.peek().is_some() {
+            let arrived = self.whole.entry(source).or_default();
+            slots.for_each(|slot| _ = arrived.insert(slot));
         }
-        let changes = self.arrived.remove(&slot).is_some();
-        self.version += u64::from(changes);
-        changes
     }
 
-    /// Those that have come as a whole, by where they came from.
-    pub fn arrivals_as_whole(&self) -> BTreeMap<NodeIx, SlotSet> {
-        let mut sources: BTreeMap<NodeIx, SlotSet> = BTreeMap::new();
-        for (slot, source) in self.arrivals().filter(|(slot, _)| self.whole.contains(slot)) {
-            sources.entry(source).or_default().insert(slot);
+    /// Takes note that the source of `slot` has let go of it.
+    pub fn settle(&mut self, slot: Slot) {
+        self.settle_whole(slot);
+        self.version += u64::from(self.arrived.remove(&slot).is_some());
+    }
+
+    fn settle_whole(&mut self, slot: Slot) -> bool {
+        let Some((&source, slots)) = self.whole.iter_mut().find(|(_, slots)| slots.has(slot)) else { return false };
+        slots.remove(slot);
+        if slots.is_empty() {
+            self.whole.remove(&source);
         }
-        sources
+        true
     }
 
-    /// The slots that have arrived and may still be claimed by where they came from, in slot order.
+    /// The slots that have arrived and may still be claimed by where they came from.
     pub fn arrivals(&self) -> impl Iterator<Item = (Slot, NodeIx)> {
+        let whole = self.arrivals_as_whole().flat_map(|(source, slots)| slots.iter().map(move |slot| (slot, source)));
+        self.arrivals_by_hand().chain(whole)
+    }
+
+    /// Those of them that have come as a whole, by where they came from.
+    pub fn arrivals_as_whole(&self) -> impl Iterator<Item = (NodeIx, &SlotSet)> {
+        self.whole.iter().map(|(source, slots)| (*source, slots))
+    }
+
+    /// Those of them that have come key by key, in slot order.
+    pub fn arrivals_by_hand(&self) -> impl Iterator<Item = (Slot, NodeIx)> {
         self.arrived.iter().map(|(slot, node)| (*slot, *node))
     }
 
-    /// Those of them that have come key by key.
-    pub fn arrivals_by_hand(&self) -> impl Iterator<Item = (Slot, NodeIx)> {
-        self.arrivals().filter(|(slot, _)| !self.whole.contains(slot))
+    /// The nodes from which any have come.
+    pub fn sources(&self) -> BTreeSet<NodeIx> {
+        self.arrived.values().chain(self.whole.keys()).copied().collect()
     }
 
     /// Returns whence `slot` has come, if its source may still claim it.
     pub fn arrived_from(&self, slot: Slot) -> Option<NodeIx> {
-        self.arrived.get(&slot).copied()
+        let whole = || self.arrivals_as_whole().find(|(_, slots)| slots.has(slot)).map(|(source, _)| source);
+        self.arrived.get(&slot).copied().or_else(whole)
     }
 
     /// Closes every slot.
@@ -280,7 +304,9 @@ impl SlotMap {
         let all = self.migrating.values_mut().chain(self.importing.values_mut()).chain(self.arrived.values_mut());
         let count = all.filter(|other| **other == old).map(|other| *other = new).count();
         self.version += count as u64;
-        count > 0
+        let whole = self.whole.remove(&old);
+        whole.iter().for_each(|slots| self.arrive_whole(slots.iter(), new));
+        count > 0 || whole.is_some()
     }
 
     /// Returns how often open slots have changed so far: as long as it is the same, they are.
@@ -310,7 +336,7 @@ impl SlotMap {
             open.retain(|_, other| wanted(*other));
             self.version += (before - open.len()) as u64;
         }
-        self.whole.retain(|slot| self.arrived.contains_key(slot));
+        self.whole.retain(|source, _| wanted(*source));
     }
 
     fn side(&self, direction: Direction) -> &BTreeMap<Slot, NodeIx> {

@@ -1,8 +1,9 @@
-//! Keys of slots that are another node's, on a replica that has become a primary.
+//! Keys of slots that are another node's by hearsay. They are deleted when that node, asked for it, claims the slots. Otherwise they
+//! stay for `redis-cli --cluster fix`: they may be the only copy. There are two ways to have such keys:
 //!
-//! Its former primary was getting the slots as a whole (`handover.rs`), and replicas have what has come, like everything. The
-//! source still has the slots, and all of them: when it has said so to the new primary, the keys are deleted here. If it does
-//! not claim them, they stay: the former primary may have taken them, and ended before anybody heard of it.
+//! - A replica has become a primary, and its former primary was getting the slots as a whole (`handover.rs`). That one may have
+//!   taken them, and ended before anybody heard of it.
+//! - A primary has lost slots that were not on their way. The claim may be an old one, or told by a node that is out of date.
 
 use super::nodes::NodeIx;
 use super::now::Now;
@@ -19,25 +20,27 @@ const ASK_EVERY_MS: u64 = 500;
 #[derive(Debug, Default)]
 pub(super) struct Strays {
     slots: BTreeSet<Slot>,
-    asked: u64,
+    asked: Option<u64>,
 }
 
 impl Cluster {
-    /// Takes note that there are keys of the `populated` slots.
+    /// Takes note that there are keys of the `populated` slots, and asks about them.
     pub fn find_strays(&mut self, populated: impl IntoIterator<Item = Slot>, now: Now) -> Vec<Action> {
         let is_stray = |slot: &Slot| {
             let is_others = self.slots.owner(*slot).is_some_and(|owner| owner != self.me);
             is_others && self.slots.opened(*slot, Direction::Importing).is_none()
         };
-        let slots: BTreeSet<Slot> = populated.into_iter().filter(is_stray).collect();
-        for slot in &slots {
-            if let Some(owner) = self.slots.owner(*slot) {
-                self.nodes[owner].doubt_answers();
-            }
-        }
-        self.strays = Strays { slots, asked: 0 };
-        self.strays_tick(now);
+        self.add_strays(populated.into_iter().filter(is_stray).collect());
         self.settle(now)
+    }
+
+    /// Has the owners of these slots asked when the call under way is over.
+    pub(super) fn add_strays(&mut self, slots: Vec<Slot>) {
+        for owner in slots.iter().filter_map(|slot| self.slots.owner(*slot)) {
+            self.nodes[owner].doubt_answers();
+        }
+        self.strays.slots.extend(slots);
+        self.strays.asked = None;
     }
 
     /// The `slots` come again: what there is of them is no stray.
@@ -45,18 +48,19 @@ impl Cluster {
         self.strays.slots.retain(|slot| !slots.has(*slot));
     }
 
-    /// The regular work: asks who owns them.
-    pub(super) fn strays_tick(&mut self, now: Now) {
-        if self.strays.slots.is_empty() || now.mono_ms < self.strays.asked + ASK_EVERY_MS {
+    /// Asks who owns them, if that is due.
+    pub(super) fn ask_about_strays(&mut self, now: Now) {
+        if self.strays.slots.is_empty() || self.strays.asked.is_some_and(|asked| now.mono_ms < asked + ASK_EVERY_MS) {
             return;
         }
         if !self.myself().is_primary() {
             return self.strays.slots.clear();
         }
-        self.strays.asked = now.mono_ms;
+        self.strays.asked = Some(now.mono_ms);
+        self.strays.slots.retain(|slot| self.slots.owner(*slot) != Some(self.me));
         let owners: BTreeSet<NodeIx> = self.strays.slots.iter().filter_map(|slot| self.slots.owner(*slot)).collect();
-        for owner in owners.into_iter().filter(|owner| *owner != self.me).collect::<Vec<_>>() {
-            self.ping(owner, now);
+        for owner in owners {
+            self.ask_again(owner, now);
         }
     }
 

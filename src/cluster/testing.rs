@@ -2,6 +2,7 @@
 //! [`DELAY_MS`] after it was sent; machines can be dead (they refuse), deaf (nothing arrives) or up.
 
 use super::command::Facts;
+use super::failover::successors::{CONFIRMED_WITHIN_MS, awaits_successors};
 use super::nodes::{Node, NodeIx};
 use super::*;
 use crate::resp::{Proto, Reply};
@@ -121,15 +122,29 @@ impl Network {
         assert_eq!(self.says(member, &format!("CLUSTER MEET {ip} 7000")), "+OK|");
     }
 
-    /// The reply of `member` to `line` in RESP2, with `|` for each line end.
+    /// The reply of `member` to `line` in RESP2, with `|` for each line end. Time passes while it waits for replicas.
     pub fn says(&mut self, member: usize, line: &str) -> String {
+        self.says_within(member, line, CONFIRMED_WITHIN_MS)
+    }
+
+    /// The same, with so many ms to wait.
+    pub fn says_within(&mut self, member: usize, line: &str, ms: u64) -> String {
         let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, Proto::Resp2);
         let facts = self.members[member].facts.clone();
-        match self.members[member].cluster.command(&args, self.now, facts, &mut reply) {
-            Ok(actions) => self.act(member, actions),
-            Err(error) => reply.error(&error),
+        for waited in 0.. {
+            match self.members[member].cluster.command(&args, self.now, facts.clone(), &mut reply) {
+                Ok(actions) => self.act(member, actions),
+                Err(error) if awaits_successors(&error) && waited < ms => {
+                    let actions = self.members[member].cluster.wake(self.now);
+                    self.act(member, actions);
+                    self.run(1);
+                    continue;
+                }
+                Err(error) => reply.error(&error),
+            }
+            break;
         }
         String::from_utf8(out).unwrap().replace("\r\n", "|")
     }
@@ -233,6 +248,7 @@ impl Network {
                     self.members[member].saved = self.members[member].cluster.nodes_conf();
                 }
                 Action::PublishTopology(topology) => self.members[member].topology = Some(topology),
+                Action::Confirmed => {}
                 other => self.members[member].data.push(other),
             }
         }

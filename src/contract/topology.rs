@@ -16,7 +16,7 @@ use std::fmt;
 pub const NO_NODE: u16 = u16::MAX;
 
 /// The way of an open slot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Direction {
     /// Away from this node.
     Migrating,

@@ -69,11 +69,12 @@ pub struct DataCore {
     clients_told: usize,
     connections: Vec<usize>,
     busy: WakeupBatcher,
+    vigil: vigil::Vigil,
     /// Sockets to close once this turn's replies have left.
     to_close: Vec<Socket>,
     handoffs: ReplicaHandoffs,
     secure: Secure,
-    links: proxy_links::LinkSockets,
+    links: links::LinkSockets,
 }
 
 /// The parts the start of the node provides.
@@ -130,9 +131,10 @@ impl DataCore {
             clients_told: 0,
             connections: vec![0; cores],
             busy: WakeupBatcher::default(),
+            vigil: vigil::Vigil::default(),
             to_close: Vec::new(),
             handoffs: ReplicaHandoffs::default(),
-            links: proxy_links::LinkSockets::default(),
+            links: links::LinkSockets::default(),
             secure: Secure::new(parts.identity),
         }
     }
@@ -178,8 +180,7 @@ impl DataCore {
             if self.plane.replication.confirmations.has_news() && completed > 1 {
                 // Later these replies would wait for the log to have this turn's writes.
                 self.plane.replication.confirmations.are_held = true;
-                self.hand_over();
-                self.flush(Wait::Poll)?;
+                self.send_in_mid_turn()?;
             }
             self.plane.set_stamp(self.port.stamp_at(started));
             for _ in 0..completed {
@@ -192,11 +193,16 @@ impl DataCore {
         }
         self.unlock_doors();
         self.plane.end_waits();
+        self.plane.end_late_migrations(&self.bump);
         let mut more = self.plane.has_leftovers();
         if more {
             self.plane.take_up_leftovers(&self.bump);
         }
         self.plane.weigh_changed();
+        if self.plane.has_long_work() && !self.plane.output.replies.bytes.is_empty() {
+            // These clients have waited for the last piece of it already.
+            self.send_in_mid_turn()?;
+        }
         more |= self.cron(started);
         self.serve_links();
         self.plane.show_taken();
@@ -212,9 +218,13 @@ impl DataCore {
             self.plane.now.unix_ms = clock::unix_us() / 1000;
             self.plane.was_stopped();
         }
-        let wait = self.plan_wait(more);
+        let stays_awake = self.vigil.lasts(self.plane.cron.awake_until, self.rests_since);
+        let wait = self.plan_wait(more || stays_awake);
         self.flush(wait)?;
         self.port.end_park();
+        if stays_awake && !more && self.completions.is_empty() && !self.port.has_messages() {
+            self.vigil.give_way(clock::monotonic_ns);
+        }
         if self.bump.allocated_bytes() > limits::KEEP_ARENA {
             self.bump = Bump::new();
         } else {
@@ -345,6 +355,10 @@ impl DataCore {
         if self.plane.output.replies.bytes.len() <= limits::FLUSH_OUTPUT {
             return Ok(());
         }
+        self.send_in_mid_turn()
+    }
+
+    fn send_in_mid_turn(&mut self) -> io::Result<()> {
         self.hand_over();
         self.flush(Wait::Poll)
     }
@@ -433,7 +447,8 @@ impl DataCore {
             || self.plane.push.monitors.holds_lines()
             || self.stopping
             || !self.backlog.is_empty()
-            || !self.plane.proxy.links.orders.is_empty()
+            || self.plane.has_link_orders()
+            || self.has_finished()
             || !self.completions.is_empty()
         {
             return Wait::Poll;
@@ -464,12 +479,13 @@ impl DataCore {
 
 mod admission;
 mod gathering;
+mod links;
 mod output;
-mod proxy_links;
 mod relocation;
 mod replica_handoff;
 mod reply_gate;
 mod secure;
+mod vigil;
 mod wakeup_batcher;
 
 use crate::cores::data_core::replica_handoff::ReplicaHandoffs;

@@ -32,7 +32,7 @@ use crate::node::controller::data_cores::DataCores;
 use crate::node::controller::data_cores::starter::{Blueprint, CoreThread, Starter};
 use crate::node::controller::{AofState, ClusterDriver, Controller, LoadState, Parts, RdbState, ReplicationDriver};
 use crate::node::http::HttpServer;
-use crate::node::migrate_sender::MigrateSender;
+use crate::node::resolver::Resolver;
 use crate::node::start_error::StartError;
 use crate::slot::owner::OwnerMap;
 use crate::tls::Identity;
@@ -115,13 +115,13 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
     node_log::wake_by(bus_waker.try_clone()?);
     let rdb = RdbState::new(hasher, bus_waker.try_clone()?);
     let links = controller::link_settings(&config, &identity);
-    let migrate_sender = MigrateSender::new(bus_waker.try_clone()?, links.tls.clone());
+    let resolver = Resolver::new(bus_waker.try_clone()?);
     let aof = AofState::new(LogWriter::start(log, bus_waker.try_clone()?)?, cores);
     let loading = LoadState::new(has_data(&config));
     let gives_back = config.flag("jemalloc-bg-thread");
     let cpu = bus_cpu.filter(|cpu| pin_bus_core(*cpu));
     http.serve()?;
-    let parts = Parts { cluster: part, replication, rdb, aof, loading, migrate_sender, http, identity, data_cores };
+    let parts = Parts { cluster: part, replication, rdb, aof, loading, resolver, http, identity, data_cores };
     title.show(&config);
     let controller = Controller::new(config, users, parts, listeners, owners, drain, title);
     let parts = driver::Parts {

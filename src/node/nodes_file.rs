@@ -4,8 +4,10 @@
 //!
 //! ```text
 //! write: nodes.conf.tmp, rename to nodes.conf.new                                       outlives the process
+//! overwrite: one write into the first page of nodes.conf.new                            the same
 //! sync:  fsync it -> lock it -> rename over nodes.conf -> fsync the directory -> release the old lock
 //!                                                                                       outlives the machine
+//! prepare: nodes.conf.new of zeros, on the disk; then fill: one write into it, fdatasync  the same, in a third of the time
 //! ```
 //!
 //! A process that is killed between the two leaves a nodes.conf.new, which is what the next one reads. When the machine
@@ -21,11 +23,14 @@ use crate::base::text_file;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 /// How often a file that is replaced under our hands is opened again.
 const OPEN_ATTEMPTS: usize = 16;
+
+/// Bytes at the start of a file that one write changes as a whole, or not at all, when the process is killed.
+const PAGE: usize = 4096;
 
 /// Why the file cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -59,6 +64,12 @@ pub struct NodesFile {
     /// again before the next.
     text: String,
     lost: bool,
+    /// The length of that file: blanks fill up its last line where the text is shorter than one before.
+    length: usize,
+    /// Whether the disk has that file, under its own name.
+    is_filled: bool,
+    /// In its place, a file of so many zeros.
+    prepared: Option<(File, usize)>,
 }
 
 impl NodesFile {
@@ -73,7 +84,16 @@ impl NodesFile {
         let read = (&locked).read_to_end(&mut bytes).and_then(|_| text_file::decode(bytes));
         let text = read.and_then(|bytes| String::from_utf8(bytes).map_err(io::Error::other));
         let text = text.map_err(|error| NodesFileError::Read(name, error))?;
-        let file = NodesFile { path, locked, newer: None, text: String::new(), lost: false };
+        let file = NodesFile {
+            path,
+            locked,
+            newer: None,
+            text: String::new(),
+            lost: false,
+            length: 0,
+            is_filled: false,
+            prepared: None,
+        };
         // Without a text the node is to be new: somebody has taken its file away.
         let text = (!text.is_empty()).then(|| file.left_behind().unwrap_or(text));
         Ok((file, text))
@@ -98,14 +118,54 @@ impl NodesFile {
             Ok(()) => drop(fs::remove_file(temporary)),
             Err(_) => fs::rename(temporary, self.beside("new"))?,
         }
-        self.newer = Some(newer);
-        (self.text, self.lost) = (text.to_owned(), false);
+        (self.newer, self.prepared, self.is_filled) = (Some(newer), None, false);
+        (self.text, self.lost, self.length) = (text.to_owned(), false, text.len());
         Ok(())
     }
 
-    /// Returns when this returns, the last text written is on the disk; when it fails, it or the one before.
+    /// Replaces a text that the disk need not have yet, if there is one and both are short. Returns whether that is done.
+    pub fn overwrite(&mut self, text: &str) -> bool {
+        let length = self.length.max(text.len());
+        let Some(newer) = self.newer.as_ref().filter(|_| !self.lost && !self.is_filled && length <= PAGE) else {
+            return false;
+        };
+        self.lost = write_padded(newer, text, length).is_err();
+        if !self.lost {
+            (self.text, self.length) = (text.to_owned(), length);
+        }
+        !self.lost
+    }
+
+    /// Makes room on the disk for the next text, of about the size of the last.
+    pub fn prepare(&mut self) -> io::Result<()> {
+        self.sync()?;
+        let (mut file, length) =
+            (File::create(self.beside("new"))?, (self.text.len() + PAGE / 2).next_multiple_of(PAGE));
+        file.write_all(&vec![0; length])?;
+        file.sync_all()?;
+        self.sync_directory()?;
+        self.prepared = Some((file, length));
+        Ok(())
+    }
+
+    /// Puts a text into the room that was prepared, if it fits. Returns whether the disk has it now. A sync is to follow.
+    pub fn fill(&mut self, text: &str) -> bool {
+        let Some((file, length)) = self.prepared.take().filter(|(_, length)| text.len() <= *length) else {
+            return false;
+        };
+        self.is_filled = write_padded(&file, text, length).and_then(|()| file.sync_data()).is_ok();
+        if self.is_filled {
+            (self.newer, self.text, self.length) = (Some(file), text.to_owned(), length);
+        }
+        self.is_filled
+    }
+
+    /// Puts the last text written on the disk, as nodes.conf. If that fails, nodes.conf has this text or the one before.
     pub fn sync(&mut self) -> io::Result<()> {
-        if self.lost {
+        if self.prepared.take().is_some() {
+            return fs::remove_file(self.beside("new"));
+        }
+        if self.newer.is_some() && (self.lost || self.length != self.text.len() && !self.is_filled) {
             let text = self.text.clone();
             self.write(&text)?;
         }
@@ -141,6 +201,12 @@ impl NodesFile {
         name.push(ending);
         name.into()
     }
+}
+
+/// Writes `text` over the first `length` bytes of a file, with blanks at the end of its last line.
+fn write_padded(file: &File, text: &str, length: usize) -> io::Result<()> {
+    let lines = text.trim_end_matches('\n');
+    file.write_all_at(format!("{lines}{}\n", " ".repeat(length.saturating_sub(lines.len() + 1))).as_bytes(), 0)
 }
 
 /// Returns whether a text that the disk may not have got in full is all there: what is missing reads as zeros, and the
@@ -289,6 +355,36 @@ mod tests {
         drop(file);
         assert_eq!(read(&directory).as_deref(), Some(OLD));
         assert_eq!(fs::read_dir(&directory.0).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn a_short_text_is_overwritten_in_place_and_reaches_the_disk_without_its_padding() {
+        let directory = Directory::new("overwrite");
+        let (mut file, _) = NodesFile::open(&directory.conf()).unwrap();
+        save(&mut file, OLD);
+        assert!(!file.overwrite(NEW), "nodes.conf itself is never written into");
+        file.write(NEW).unwrap();
+        assert!(!file.overwrite(&NEW.repeat(100)) && file.overwrite(OLD));
+        assert_eq!(file.left_behind().unwrap().trim_end(), OLD.trim_end());
+        file.sync().unwrap();
+        assert_eq!(fs::read_to_string(directory.conf()).unwrap(), OLD);
+    }
+
+    #[test]
+    fn prepared_room_counts_once_it_is_filled_and_goes_if_it_is_not() {
+        let directory = Directory::new("prepared");
+        let (mut file, _) = NodesFile::open(&directory.conf()).unwrap();
+        save(&mut file, OLD);
+        assert!(!file.fill(NEW));
+        file.prepare().unwrap();
+        assert_eq!(file.left_behind(), None);
+        file.sync().unwrap();
+        assert_eq!(fs::read_dir(&directory.0).unwrap().count(), 1);
+        file.prepare().unwrap();
+        assert!(file.fill(NEW) && !file.overwrite(OLD));
+        assert_eq!(file.left_behind().unwrap().trim_end(), NEW.trim_end());
+        file.sync().unwrap();
+        assert_eq!(fs::read_to_string(directory.conf()).unwrap().trim_end(), NEW.trim_end());
     }
 
     #[test]

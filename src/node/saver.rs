@@ -4,12 +4,14 @@
 //! handed over is still written.
 //!
 //! A text that need not outlive the machine costs a tenth of a millisecond, and the disk gets it when a second has
-//! passed, together with all that came meanwhile.
+//! passed, together with all that came meanwhile. Those that follow it in that second, as in a reshard, cost one system call of the
+//! bus core itself, which would wait longer for this thread to wake ([`Saver::overwrite`]).
 
 use super::nodes_file::NodesFile;
 use crate::cores::wake::Waker;
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -25,9 +27,17 @@ pub enum Outlives {
     Machine,
 }
 
+/// What the thread is to do.
+enum Job {
+    Save(String, Outlives),
+    Prepare,
+}
+
 /// The bus core's end.
 pub struct Saver {
-    texts: Option<Sender<(String, Outlives)>>,
+    /// The thread has it while it writes or syncs; the bus core never waits for that.
+    file: Arc<Mutex<NodesFile>>,
+    jobs: Option<Sender<Job>>,
     results: Receiver<io::Result<()>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -38,19 +48,31 @@ impl Saver {
     /// # Errors
     /// When there is no thread to be had.
     pub fn start(file: NodesFile, waker: Waker) -> io::Result<Saver> {
-        let (texts, incoming) = channel();
+        let (jobs, incoming) = channel();
         let (outgoing, results) = channel();
-        let worker = Worker { file, sync_at: None, incoming, outgoing, waker };
+        let file = Arc::new(Mutex::new(file));
+        let worker = Worker { file: file.clone(), sync_at: None, incoming, outgoing, waker };
         let thread = std::thread::Builder::new().name("nodes.conf".into()).spawn(move || worker.run())?;
-        Ok(Saver { texts: Some(texts), results, thread: Some(thread) })
+        Ok(Saver { file, jobs: Some(jobs), results, thread: Some(thread) })
     }
 
     /// Has `text` written.
     pub fn save(&self, text: String, outlives: Outlives) {
-        if let Some(texts) = &self.texts {
+        if let Some(jobs) = &self.jobs {
             // Without the thread there is no result either, which nobody takes for success.
-            let _ = texts.send((text, outlives));
+            let _ = jobs.send(Job::Save(text, outlives));
         }
+    }
+
+    /// Has the disk get ready for a text that clients will wait for. There is no result.
+    pub fn prepare(&self) {
+        self.jobs.iter().for_each(|jobs| _ = jobs.send(Job::Prepare));
+    }
+
+    /// Puts `text` in the place of one that waits for the disk, if that can be done at once. Returns whether it outlives the
+    /// process now. No other text may be under way.
+    pub fn overwrite(&self, text: &str) -> bool {
+        self.file.try_lock().is_ok_and(|mut file| file.overwrite(text))
     }
 
     /// Returns what came of a text, if it is known by now.
@@ -61,7 +83,7 @@ impl Saver {
 
 impl Drop for Saver {
     fn drop(&mut self) {
-        drop(self.texts.take());
+        drop(self.jobs.take());
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
@@ -70,10 +92,10 @@ impl Drop for Saver {
 
 /// The thread's end.
 struct Worker {
-    file: NodesFile,
+    file: Arc<Mutex<NodesFile>>,
     /// When the disk is to have what was only written.
     sync_at: Option<Instant>,
-    incoming: Receiver<(String, Outlives)>,
+    incoming: Receiver<Job>,
     outgoing: Sender<io::Result<()>>,
     waker: Waker,
 }
@@ -82,12 +104,23 @@ impl Worker {
     fn run(mut self) {
         loop {
             match self.next() {
-                Ok((text, outlives)) => {
-                    let result = self.save(&text, outlives);
+                Ok(Job::Save(text, outlives)) => {
+                    let is_filled = outlives == Outlives::Machine && self.file().fill(&text);
+                    let result = if is_filled { Ok(()) } else { self.save(&text, outlives) };
                     if self.outgoing.send(result).is_err() {
                         break;
                     }
                     self.waker.ring();
+                    if is_filled {
+                        // The bus core may wait for this CPU, and clients for the bus core.
+                        std::thread::yield_now();
+                        self.sync();
+                    }
+                }
+                Ok(Job::Prepare) => {
+                    // If it fails, the next text goes the usual way, and that tells what is wrong.
+                    let _ = self.file().prepare();
+                    self.sync_at = Some(Instant::now() + SYNC_AFTER);
                 }
                 Err(RecvTimeoutError::Timeout) => self.sync(),
                 Err(RecvTimeoutError::Disconnected) => break,
@@ -96,8 +129,12 @@ impl Worker {
         self.sync();
     }
 
-    /// The next text, unless the disk's turn comes first.
-    fn next(&self) -> Result<(String, Outlives), RecvTimeoutError> {
+    fn file(&self) -> MutexGuard<'_, NodesFile> {
+        self.file.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The next job, unless the disk's turn comes first.
+    fn next(&self) -> Result<Job, RecvTimeoutError> {
         match self.sync_at {
             None => self.incoming.recv().map_err(|_| RecvTimeoutError::Disconnected),
             // Also if it is over already: a stream of texts must not keep the disk from its turn.
@@ -109,10 +146,10 @@ impl Worker {
     }
 
     fn save(&mut self, text: &str, outlives: Outlives) -> io::Result<()> {
-        self.file.write(text)?;
+        self.file().write(text)?;
         self.sync_at.get_or_insert_with(|| Instant::now() + SYNC_AFTER);
         if outlives == Outlives::Machine {
-            self.file.sync()?;
+            self.file().sync()?;
             self.sync_at = None;
         }
         Ok(())
@@ -122,7 +159,8 @@ impl Worker {
         if self.sync_at.take().is_none() {
             return;
         }
-        if let Err(error) = self.file.sync() {
+        let synced = self.file().sync();
+        if let Err(error) = synced {
             log::error!("The cluster configuration file can't be brought to the disk: {error}");
             self.sync_at = Some(Instant::now() + SYNC_AFTER);
         }

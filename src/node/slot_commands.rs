@@ -36,7 +36,8 @@ impl SlotRewriter {
             // A record may go on in the next part of its core: each has its own.
             let mut rewriters: Vec<Rewriter> = (0..cores).map(|_| begin(hasher)).collect();
             while let Ok(Part { core, bytes, is_last }) = incoming.recv() {
-                let mut commands = Vec::with_capacity(bytes.len());
+                // Commands are longer than records.
+                let mut commands = Vec::with_capacity(2 * bytes.len());
                 let rewritten = match rewriters.get_mut(core.index()) {
                     Some(rewriter) => {
                         rewriter.begin_anew();

@@ -17,12 +17,29 @@ const HOPS: usize = 6;
 /// What was acknowledged.
 #[derive(Default)]
 pub struct Ledger {
-    /// By key: its slot.
-    slots: Vec<u16>,
+    /// By key.
+    writes: Vec<Write>,
     /// What failovers may have lost.
     excused: BTreeSet<u32>,
     /// The most replicas that the first shard had lost in one of its failovers.
     pub most_lost: usize,
+}
+
+/// Where and when a key was written.
+#[derive(Clone, Copy)]
+struct Write {
+    slot: u16,
+    host: HostIx,
+    time: u64,
+}
+
+impl Ledger {
+    /// Tells of keys that are lost, if there are any.
+    fn describe(&self, lost: &[u32]) -> Option<String> {
+        let [first, last] = [lost.first()?, lost.last()?].map(|key| self.writes[*key as usize]);
+        let place = |write: Write| format!("host {} at {} ms", write.host, write.time);
+        Some(format!("{} keys of slot {}, written from {} to {}", lost.len(), first.slot, place(first), place(last)))
+    }
 }
 
 impl World {
@@ -44,7 +61,7 @@ impl World {
 
     /// Writes a key that this ledger does not answer for. Returns it.
     pub fn write_unacknowledged(&mut self, host: HostIx, slot: u16) -> u32 {
-        let key = self.ledger.slots.len() as u32;
+        let key = self.ledger.writes.len() as u32;
         self.ledger.excused.insert(key);
         self.acknowledge(host, slot);
         self.hosts[host].data.offset += 1;
@@ -52,8 +69,8 @@ impl World {
     }
 
     fn acknowledge(&mut self, host: HostIx, slot: u16) {
-        let key = self.ledger.slots.len() as u32;
-        self.ledger.slots.push(slot);
+        let key = self.ledger.writes.len() as u32;
+        self.ledger.writes.push(Write { slot, host, time: self.time });
         self.arrive(host, slot, key);
     }
 
@@ -116,19 +133,19 @@ impl World {
         self.hosts[host].data.keys = deleted.extract_if(.., |slot, _| !is_deleted(*slot)).collect();
         for (slot, keys) in deleted {
             let is_elsewhere = |key: &u32| self.hosts.iter().any(|other| other.data.has(slot, *key));
-            let lost = keys.iter().filter(|key| !is_elsewhere(key) && !self.ledger.excused.contains(key)).count();
-            if lost > 0 {
-                let time = self.time;
-                let what = format!("{time}: host {host} deletes {lost} keys of slot {slot} that nobody else has");
+            let lost = keys.iter().copied().filter(|key| !is_elsewhere(key) && !self.ledger.excused.contains(key));
+            if let Some(lost) = self.ledger.describe(&lost.collect::<Vec<_>>()) {
+                let what = format!("{}: host {host} deletes what nobody else has: {lost}", self.time);
                 self.checker.violation.get_or_insert(what);
             }
         }
     }
 
-    /// Returns which keys of `slot` are lost if `owner` is whose they are.
-    pub fn missing(&self, slot: u16, owner: HostIx) -> Vec<u32> {
-        let keys = self.ledger.slots.iter().zip(0u32..).filter(|(its, _)| **its == slot).map(|(_, key)| key);
-        keys.filter(|key| !self.hosts[owner].data.has(slot, *key) && !self.ledger.excused.contains(key)).collect()
+    /// Tells which keys of `slot` are lost if `owner` is whose they are.
+    pub fn missing(&self, slot: u16, owner: HostIx) -> Option<String> {
+        let keys = self.ledger.writes.iter().zip(0u32..).filter(|(write, _)| write.slot == slot).map(|(_, key)| key);
+        let lost = keys.filter(|key| !self.hosts[owner].data.has(slot, *key) && !self.ledger.excused.contains(key));
+        self.ledger.describe(&lost.collect::<Vec<_>>())
     }
 }
 

@@ -85,6 +85,11 @@ impl Driver {
         (!waits).then_some(self.dropped != number)
     }
 
+    /// Returns whether a save is still to come in the list that is being done.
+    fn saves_next(&self) -> bool {
+        self.lists.front().is_some_and(|(_, list)| list.iter().any(|action| wants(action).is_some()))
+    }
+
     /// The next action that may be done by now.
     fn next(&mut self) -> Option<Action> {
         loop {
@@ -131,7 +136,10 @@ impl World {
     fn proceed(&mut self, host: HostIx) {
         self.save_if_due(host);
         while let Some(action) = self.hosts[host].driver.next() {
-            self.checker.action(host, self.time, &action);
+            // A topology that goes ahead of its save promises nothing: a crash takes it back.
+            if !matches!(action, Action::PublishTopology(_)) || !self.hosts[host].driver.saves_next() {
+                self.checker.action(host, self.time, &action);
+            }
             self.carry_out(host, action);
         }
     }

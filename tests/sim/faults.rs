@@ -119,6 +119,7 @@ impl Faults {
     /// The process dies in its next save: what it starts with is what it had saved before, or what it was saving.
     fn die_saving(&mut self, world: &mut World, host: HostIx, until: u64) {
         if world.hosts[host].is_running() {
+            crate::trace::fault(world.time, format_args!("host {host} dies in its next save"));
             world.hosts[host].driver.dies = true;
             self.until(world, until, Cure::Start(host));
         }

@@ -48,6 +48,8 @@ pub struct Host {
     pub topology: Option<Arc<Topology>>,
     /// When the node wants to be woken between two ticks.
     pub wake_at: Option<u64>,
+    /// Commands that wait for its replicas, and until when.
+    pub postponed: Vec<(u64, Vec<String>)>,
 }
 
 impl Host {
@@ -67,6 +69,7 @@ impl Host {
             data: Data::default(),
             topology: None,
             wake_at: None,
+            postponed: Vec::new(),
         }
     }
 

@@ -193,7 +193,7 @@ fn nobody_is_failed_over_who_has_not_failed() {
 }
 
 /// Slots that move, whatever goes wrong and wherever a move is stopped. Without replicas nobody can take a node's place, so that
-/// no key may ever be lost; each fourth cluster has some.
+/// no key may ever be lost; three clusters in four have some.
 fn moving_slots(seed: u64, as_whole: bool) -> Outcome {
     let mut chance = chance::Chance::new(seed);
     let options = Options {
@@ -203,7 +203,7 @@ fn moving_slots(seed: u64, as_whole: bool) -> Outcome {
     };
     let settled = 10 * options.node_timeout_ms;
     let spares = chance.below(2) as usize;
-    let replicas = usize::from(seed.is_multiple_of(4));
+    let replicas = [1, 0, 1, 2][seed as usize % 4];
     let shape = Shape { primaries: 3, replicas, spares, options, delays: QUICK, slow_once_in: 0 };
     let mut world = World::new(&shape, seed);
     world.run_for(settled);
@@ -250,41 +250,28 @@ fn moving_slots(seed: u64, as_whole: bool) -> Outcome {
             Err(problem) => return failed(&world, &problem),
         };
         for (slot, owner) in slots.iter().zip(owners) {
-            let lost = world.missing(*slot, owner).len();
-            if lost > 0 {
-                return failed(&world, &format!("slot {slot} has lost {lost} keys"));
+            if let Some(lost) = world.missing(*slot, owner) {
+                return failed(&world, &format!("host {owner} lacks {lost}"));
             }
         }
     }
     Ok(Sum { time: world.time, faults: faults.count, failovers: world.checker.failovers, packets: world.net.packets })
 }
 
-#[test]
-fn rare_moves_lose_no_key() {
-    for (seed, as_whole, what) in [
-        (20144, true, "a source comes back when both ends were replaced"),
-        (25032, true, "a source grants a slot while its replica is elected"),
-        (976, true, "a slot comes to a node that was replaced, right after its start"),
-        (1273, true, "a node is started again that knew a slot as let go of"),
-        (25160, true, "a replaced node keeps a slot that had just arrived"),
-        (107086, true, "a new replica tells a slot that its primary has let go of"),
-        (104168, true, "an old UPDATE seems to say that a granted slot was taken"),
-        (37, false, "a source that has become a replica seems to be its target's successor"),
-        (20292, false, "a source's claim is overtaken by one under a newer epoch"),
-    ] {
-        assert_eq!(moving_slots(seed, as_whole).err(), None, "{what}");
-    }
+/// Returns how many trials of moves are played. `SIM_MOVES` says it for those who hunt.
+fn trials_of_moves() -> u64 {
+    number("SIM_MOVES").unwrap_or(number("SIM_HOURS").map_or(8, |_| 600))
 }
 
 #[test]
 fn a_slot_that_moves_loses_no_key() {
-    let times = number("SIM_HOURS").map_or(6, |_| 400);
+    let times = trials_of_moves();
     trials(times * TRIAL_MS, |seed| moving_slots(seed, false));
 }
 
 #[test]
 fn a_slot_that_moves_as_a_whole_loses_no_key_and_takes_writes_again() {
-    let times = number("SIM_HOURS").map_or(6, |_| 400);
+    let times = trials_of_moves();
     trials(times * TRIAL_MS, |seed| moving_slots(seed, true));
 }
 

@@ -37,8 +37,8 @@ fn length(packet: &Packet) -> u64 {
         Body::Gossip { entries, .. } => 104 * entries.len() as u64,
         Body::Fail(_) => 40,
         Body::Update { .. } => 2096,
-        Body::OpenSlots(open) => 13 + 44 * open.len() as u64,
-        Body::TakeOver => 13,
+        Body::OpenSlots(open) => 13 + 44 * open.by_hand.len() as u64 + 2088 * u64::from(open.offer.is_some()),
+        Body::OpenSlotsKnown | Body::TakeOver => 13,
         _ => 0,
     }
 }

@@ -4,6 +4,7 @@
 use crate::clients::{importing, is_mine, migrating};
 use crate::net::HostIx;
 use crate::world::{World, share};
+use coreslot::cluster::failover::successors::CONFIRMED_WITHIN_MS;
 use coreslot::contract::topology::Topology;
 use std::collections::VecDeque;
 
@@ -49,6 +50,8 @@ struct Move {
     steps: VecDeque<Step>,
     asked: Option<Asked>,
     next: u64,
+    /// Since when the next step waits for replicas.
+    waits_since: Option<u64>,
 }
 
 /// All moves under way, each of another slot.
@@ -75,7 +78,7 @@ impl Moves {
 
     fn add(&mut self, world: &World, slot: u16, source: HostIx, target: HostIx, steps: VecDeque<Step>) {
         crate::trace::fault(world.time, format_args!("slot {slot}: {source} to {target}: {steps:?}"));
-        self.under_way.push(Move { slot, source, target, steps, asked: None, next: world.time });
+        self.under_way.push(Move { slot, source, target, steps, asked: None, next: world.time, waits_since: None });
     }
 
     fn is_under_way(&self, slot: u16) -> bool {
@@ -150,13 +153,21 @@ impl Move {
                 true
             }
         };
-        self.steps.pop_front();
+        if self.waits_since.is_none() {
+            self.steps.pop_front();
+        }
         done
     }
 
     fn ask(&mut self, world: &mut World, host: HostIx, what: &str, other: HostIx) -> bool {
-        let other = world.hosts[other].id;
-        let done = world.hosts[host].is_running() && world.setslot(host, self.slot.into(), what, Some(other));
+        if !world.hosts[host].is_running() {
+            return false;
+        }
+        let (slot, other) = (self.slot.to_string(), world.hosts[other].id);
+        let Some(done) = world.try_command(host, &["CLUSTER", "SETSLOT", &slot, what, other.as_str()]) else {
+            return world.time < *self.waits_since.get_or_insert(world.time) + CONFIRMED_WITHIN_MS;
+        };
+        self.waits_since = None;
         if done {
             let host_is = &world.hosts[host];
             self.asked = Some(Asked { host, life: host_is.life, list: host_is.driver.last() });

@@ -56,9 +56,7 @@ impl World {
         let (slot, node) = (slot.to_string(), node.map(|node| node.to_string()));
         let words = ["CLUSTER", "SETSLOT", &slot, what];
         let words: Vec<&str> = words.into_iter().chain(node.as_deref()).collect();
-        let done = self.command(host, &words);
-        crate::trace::fault(self.time, format_args!("host {host}: {words:?}: {done}"));
-        done
+        self.command(host, &words)
     }
 
     /// A replica is taken out: it forgets all, and some forget it. Returns whether that is done: not while somebody lacks a node,

@@ -5,6 +5,7 @@ use crate::clients::is_mine;
 use crate::net::HostIx;
 use crate::world::World;
 use coreslot::cluster::Cluster;
+use coreslot::cluster::failover::successors::awaits_successors;
 use coreslot::cluster::handover::LEASE_MS;
 use coreslot::slot::Slot;
 use coreslot::slot::set::SlotSet;
@@ -103,8 +104,10 @@ impl Handover {
         let slots: SlotSet = Slot::new(self.slot).into_iter().collect();
         let (source_id, target_id) = (world.hosts[source].id, world.hosts[target].id);
         let now = world.hosts[actor].now(world.time);
+        crate::trace::set(world.time, actor);
         let Some(cluster) = world.hosts[actor].cluster.as_mut() else { return self.give_up(world) };
         match self.step {
+            Step::Hold if cluster.check_offer(now).is_err() => !world.chance.once_in(50) || self.give_up(world),
             Step::Hold => {
                 match world.hosts[source].driver.has_done(self.offer) {
                     None => return true,
@@ -133,8 +136,13 @@ impl Handover {
                 if now.mono_ms > self.asked + LEASE_MS {
                     return false;
                 }
-                if let Ok(actions) = cluster.take(&slots, source_id, now) {
+                let taken_now = cluster.take(&slots, source_id, now);
+                if taken_now.as_ref().is_err_and(awaits_successors) {
+                    return true;
+                }
+                if let Ok(actions) = taken_now {
                     *taken += 1;
+                    crate::trace::fault(world.time, format_args!("slot {}: host {target} takes it", self.slot));
                     for key in self.keys.iter() {
                         world.hosts[target].data.add(self.slot, *key);
                     }

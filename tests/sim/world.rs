@@ -8,6 +8,7 @@ use crate::host::{Condition, Host, PORT, address, host_at};
 use crate::meter::Meter;
 use crate::net::{ConnIx, Delays, HostIx, Item, Net, Travelling};
 use coreslot::cluster::command::Facts;
+use coreslot::cluster::failover::successors::{CONFIRMED_WITHIN_MS, awaits_successors};
 use coreslot::cluster::now::Now;
 use coreslot::cluster::options::Options;
 use coreslot::cluster::{Action, Cluster, LinkEnd, LinkId, Replication};
@@ -152,12 +153,14 @@ impl World {
         crate::trace::set(self.time, host);
         let random = self.chance.fork();
         let at = self.time + self.chance.below(TICK_MS);
+        self.hosts[host].postponed.clear();
         self.hosts[host].start(random, self.time);
         self.schedule(at, host, Event::Tick);
     }
 
     /// Ends a process: its kernel tells the others.
     pub fn kill(&mut self, host: HostIx) {
+        crate::trace::fault(self.time, format_args!("host {host} is killed"));
         for (conn, side) in self.hosts[host].end(Condition::Dead, &mut self.chance) {
             self.close_side(conn, side);
         }
@@ -274,6 +277,7 @@ impl World {
     fn wake(&mut self, host: HostIx) {
         self.hosts[host].wake_at = None;
         self.feed(host, Cluster::wake);
+        self.retry_postponed(host);
     }
 
     /// A tick's worth of writes, or of copying.
@@ -426,7 +430,8 @@ impl World {
             Action::SaveConfig | Action::WriteConfig => {}
             Action::FlushAll => self.delete(host, |_| true),
             Action::DropSlots(slots) => self.delete(host, |slot| slots.iter().any(|lost| lost.number() == slot)),
-            Action::Deliver { .. } => {}
+            Action::Confirmed if !self.hosts[host].postponed.is_empty() => self.schedule(self.time, host, Event::Wake),
+            Action::Deliver { .. } | Action::Confirmed => {}
         }
     }
 
@@ -441,6 +446,26 @@ impl World {
 
     /// Runs a CLUSTER command on a host; false: the host is down, or refuses.
     pub fn command(&mut self, host: HostIx, words: &[&str]) -> bool {
+        let done = self.try_command(host, words);
+        if done.is_none() {
+            let words = words.iter().map(ToString::to_string).collect();
+            self.hosts[host].postponed.push((self.time + CONFIRMED_WITHIN_MS, words));
+        }
+        done == Some(true)
+    }
+
+    /// Tries the commands again that wait for replicas, as the controller does.
+    fn retry_postponed(&mut self, host: HostIx) {
+        for (until, words) in std::mem::take(&mut self.hosts[host].postponed) {
+            let args: Vec<&str> = words.iter().map(String::as_str).collect();
+            if self.time <= until && self.try_command(host, &args).is_none() {
+                self.hosts[host].postponed.push((until, words));
+            }
+        }
+    }
+
+    /// Runs a CLUSTER command once; none: it waits for the host's replicas.
+    pub fn try_command(&mut self, host: HostIx, words: &[&str]) -> Option<bool> {
         let args: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
         let (mut out, now) = (Vec::new(), self.hosts[host].now(self.time));
         let mut reply = coreslot::resp::Reply::new(&mut out, coreslot::resp::Proto::Resp2);
@@ -452,13 +477,18 @@ impl World {
             keys_in_slot: slot.map_or(0, |slot| data.count(slot) as u64),
             ..Facts::default()
         };
-        let Some(cluster) = &mut self.hosts[host].cluster else { return false };
+        let Some(cluster) = &mut self.hosts[host].cluster else { return Some(false) };
         match cluster.command(&args, now, facts, &mut reply) {
             Ok(actions) => {
+                crate::trace::fault(self.time, format_args!("host {host}: {words:?}"));
                 self.perform(host, actions);
-                true
+                Some(true)
             }
-            Err(_) => false,
+            Err(error) if awaits_successors(&error) => {
+                self.feed(host, Cluster::wake);
+                None
+            }
+            Err(_) => Some(false),
         }
     }
 }

@@ -11,11 +11,7 @@ pub(super) fn bump_epoch(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Rep
     if cluster.may_be_replaced(call.now) {
         return Err(Error::new("TRYAGAIN This master does not know yet whether a replica has taken its place"));
     }
-    let bumped = cluster.epochs.bump_without_consensus(&mut cluster.nodes, cluster.me);
-    if bumped {
-        cluster.config_changed();
-    }
-    let word = if bumped { "BUMPED" } else { "STILL" };
+    let word = if cluster.bump_epoch(call.now)? { "BUMPED" } else { "STILL" };
     reply.simple(&format!("{word} {}", cluster.myself().config_epoch));
     Ok(())
 }

@@ -17,6 +17,7 @@ use super::{Action, Cluster};
 use crate::resp::{Error, Reply};
 use crate::slot::Slot;
 use refusal::Refusal;
+pub use refusal::awaits_confirmation;
 use std::borrow::Cow;
 
 /// What a call may have to know of the data plane. Whoever calls asks the data cores first, for what

@@ -1,5 +1,6 @@
 //! Why a CLUSTER command is refused. Texts are Redis 7.0's, to the letter, where it has one.
 
+use crate::cluster::failover::successors::awaits_successors;
 use crate::contract::topology::NodeId;
 use crate::resp::Error;
 
@@ -79,6 +80,11 @@ pub(super) enum Refusal {
     ReplicateWithData,
     #[error("ERR CLUSTER RESET can't be called with master nodes containing keys")]
     ResetWithKeys,
+}
+
+/// Returns whether a command that was refused in this way may succeed after [`Action::Confirmed`](crate::cluster::Action).
+pub fn awaits_confirmation(error: &Error) -> bool {
+    awaits_successors(error) || error.to_string().ends_with("has not confirmed that yet. Try again.")
 }
 
 impl From<Refusal> for Error {

@@ -9,10 +9,13 @@
 //! | NODE, at the target | the disk has it, where a new epoch is taken | give one epoch to two claims |
 //! | NODE, at the source | the system has the text | claim the slot again, after the target was told that it does not |
 //! | NODE elsewhere, STABLE | nothing: it is written with the next tick | be made good by the next ping, or by `fix` |
+//!
+//! MIGRATING, IMPORTING and a new epoch also wait for this node's replicas (`failover/successors.rs`).
 
 use super::{Call, Refusal, parse_slot, shown};
 use crate::cluster::Cluster;
 use crate::cluster::nodes::NodeIx;
+use crate::cluster::now::Now;
 use crate::contract::topology::{Direction, NodeId};
 use crate::resp::{Error, Reply};
 use crate::slot::Slot;
@@ -27,8 +30,8 @@ pub(super) fn set_slot(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply
         return Err(Refusal::SlotHandedOver(slot.number()).into());
     }
     match call.parameters()[1..] {
-        [_, id] if call.is(1, "migrating") => migrating(cluster, slot, id)?,
-        [_, id] if call.is(1, "importing") => importing(cluster, slot, id)?,
+        [_, id] if call.is(1, "migrating") => migrating(cluster, slot, id, call.now)?,
+        [_, id] if call.is(1, "importing") => importing(cluster, slot, id, call.now)?,
         [_, id] if call.is(1, "node") => node(cluster, slot, id, call)?,
         [_] if call.is(1, "stable") => stable(cluster, slot),
         _ => return Err(Refusal::SetSlotGrammar.into()),
@@ -37,27 +40,23 @@ pub(super) fn set_slot(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply
     Ok(())
 }
 
-fn migrating(cluster: &mut Cluster, slot: Slot, id: &[u8]) -> Result<(), Refusal> {
+fn migrating(cluster: &mut Cluster, slot: Slot, id: &[u8], now: Now) -> Result<(), Error> {
     if cluster.slots.owner(slot) != Some(cluster.me) {
-        return Err(Refusal::NotOwner(slot.number()));
+        return Err(Refusal::NotOwner(slot.number()).into());
     }
     let target = find_primary(cluster, id, Refusal::NodeNotKnown)?;
     if let Some(source) = cluster.slots.arrived_from(slot) {
-        return Err(Refusal::SlotNotSettled(slot.number(), cluster.nodes[source].id));
+        return Err(Refusal::SlotNotSettled(slot.number(), cluster.nodes[source].id).into());
     }
-    cluster.slots.open(slot, Direction::Migrating, target);
-    cluster.slots_moved();
-    Ok(())
+    cluster.open_slot(slot, Direction::Migrating, target, now)
 }
 
-fn importing(cluster: &mut Cluster, slot: Slot, id: &[u8]) -> Result<(), Refusal> {
+fn importing(cluster: &mut Cluster, slot: Slot, id: &[u8], now: Now) -> Result<(), Error> {
     if cluster.slots.owner(slot) == Some(cluster.me) {
-        return Err(Refusal::AlreadyOwner(slot.number()));
+        return Err(Refusal::AlreadyOwner(slot.number()).into());
     }
     let source = find_primary(cluster, id, Refusal::NodeNotKnown)?;
-    cluster.slots.open(slot, Direction::Importing, source);
-    cluster.slots_moved();
-    Ok(())
+    cluster.open_slot(slot, Direction::Importing, source, now)
 }
 
 fn stable(cluster: &mut Cluster, slot: Slot) {
@@ -69,13 +68,19 @@ fn stable(cluster: &mut Cluster, slot: Slot) {
     cluster.slots_heard_of();
 }
 
-fn node(cluster: &mut Cluster, slot: Slot, id: &[u8], call: &Call<'_>) -> Result<(), Refusal> {
+fn node(cluster: &mut Cluster, slot: Slot, id: &[u8], call: &Call<'_>) -> Result<(), Error> {
     let keys = call.facts.keys_in_slot;
     let owner = find_primary(cluster, id, Refusal::UnknownNode)?;
     let was_mine = cluster.slots.owner(slot) == Some(cluster.me);
     let is_mine = owner == cluster.me;
     if was_mine && !is_mine && keys != 0 {
-        return Err(Refusal::SlotHasKeys(slot.number()));
+        return Err(Refusal::SlotHasKeys(slot.number()).into());
+    }
+    let source = cluster.slots.opened(slot, Direction::Importing).filter(|_| is_mine);
+    // A slot that was migrated by hand is claimed under a new epoch, or the others would not believe it.
+    let is_bumped = source.is_some() && cluster.bump_epoch(call.now)?;
+    if is_bumped {
+        log::warn!("configEpoch updated after importing slot {}", slot.number());
     }
     if keys == 0 {
         cluster.slots.close(slot, Direction::Migrating);
@@ -86,9 +91,9 @@ fn node(cluster: &mut Cluster, slot: Slot, id: &[u8], call: &Call<'_>) -> Result
     if was_mine && !is_mine {
         follow_if_left_empty(cluster, owner);
     }
-    if is_mine && let Some(source) = cluster.slots.opened(slot, Direction::Importing) {
+    if let Some(source) = source {
         finish_import(cluster, slot, source);
-        cluster.ask_sources(call.now);
+        cluster.spread_arrival(is_bumped, call.now);
     }
     if was_mine || is_mine {
         cluster.slots_moved();
@@ -110,18 +115,12 @@ fn follow_if_left_empty(cluster: &mut Cluster, new_owner: NodeIx) {
     }
 }
 
-/// A slot that was migrated by hand is claimed under a new epoch, or the others would not believe it. Its source may
-/// still claim it, and under a newer one.
+/// The source may still claim the slot, and under a newer epoch.
 fn finish_import(cluster: &mut Cluster, slot: Slot, source: NodeIx) {
-    if cluster.epochs.bump_without_consensus(&mut cluster.nodes, cluster.me) {
-        log::warn!("configEpoch updated after importing slot {}", slot.number());
-        cluster.config_changed();
-    }
     cluster.slots.close(slot, Direction::Importing);
     if source != cluster.me {
         cluster.slot_arrived(slot, source);
     }
-    cluster.announce_change();
 }
 
 fn find_primary(cluster: &Cluster, id: &[u8], unknown: fn(String) -> Refusal) -> Result<NodeIx, Refusal> {

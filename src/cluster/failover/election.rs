@@ -14,8 +14,10 @@
 use crate::cluster::Cluster;
 use crate::cluster::nodes::NodeIx;
 use crate::cluster::now::Now;
+use crate::cluster::slots::slots_in;
 use crate::cluster::wire::{Body, GossipKind, Header};
 use crate::contract::topology::NodeId;
+use crate::slot::Slot;
 use rand_xoshiro::rand_core::Rng;
 
 /// The first retry time.
@@ -167,7 +169,7 @@ impl Cluster {
             Stage::Asking { voters, .. } if voters.len() < quorum => Err(FailoverBlocker::Votes),
             Stage::Asking { epoch, .. } => {
                 let epoch = *epoch;
-                self.win(epoch);
+                self.win(epoch, now);
                 Ok(())
             }
         }
@@ -178,17 +180,19 @@ impl Cluster {
         if self.replication.data_missing {
             return Err(FailoverBlocker::NoData);
         }
-        let factor = self.options.replica_validity_factor;
-        if factor == 0 {
-            return Ok(());
-        }
-        // As long as it takes to find out that the primary has failed, everybody is without news of it.
-        let timeout = self.options.node_timeout_ms;
-        let oldest = self.options.repl_ping_period_ms.saturating_add(timeout.saturating_mul(factor));
-        match self.replication.primary_silent_ms {
-            Some(silent) if silent <= timeout || silent - timeout <= oldest => Ok(()),
+        match (self.longest_silence_ms(), self.replication.primary_silent_ms) {
+            (None, _) => Ok(()),
+            (Some(longest), Some(silent)) if silent <= longest => Ok(()),
             _ => Err(FailoverBlocker::DataAge),
         }
+    }
+
+    /// Returns for how long a replica may not have heard its primary, and still stand; none: for ever.
+    pub(super) fn longest_silence_ms(&self) -> Option<u64> {
+        let (factor, timeout) = (self.options.replica_validity_factor, self.options.node_timeout_ms);
+        let oldest = self.options.repl_ping_period_ms.saturating_add(timeout.saturating_mul(factor));
+        // As long as it takes to find out that the primary has failed, everybody is without news of it.
+        (factor > 0).then_some(oldest.saturating_add(timeout))
     }
 
     /// Returns whether a try to succeed `primary` is under way that is not yet to be given up.
@@ -255,24 +259,25 @@ impl Cluster {
         self.config_changed();
     }
 
-    fn win(&mut self, epoch: u64) {
+    fn win(&mut self, epoch: u64, now: Now) {
         log::warn!("Failover election won: I'm the new master.");
         if self.myself().config_epoch < epoch {
             self.nodes[self.me].config_epoch = epoch;
             log::warn!("configEpoch set to {epoch} after successful failover");
         }
-        self.replace_primary();
+        self.replace_primary(now);
     }
 
     /// Takes the primary's place and slots, under a configuration epoch that this node already has.
-    pub(in crate::cluster) fn replace_primary(&mut self) {
+    pub(in crate::cluster) fn replace_primary(&mut self, now: Now) {
         let Some(old) = self.myself().replicaof else { return };
         let inherited = self.inheritance();
         self.become_primary();
-        for slot in crate::slot::Slot::all().filter(|slot| self.slots.owner(*slot) == Some(old)).collect::<Vec<_>>() {
+        let has_left = |slot: &Slot| inherited.departed.has(*slot) && self.slots.claimed_owner(*slot).is_none();
+        for slot in slots_in(self.slots.bits(old)).filter(|slot| !has_left(slot)).collect::<Vec<_>>() {
             self.assign(slot, self.me);
         }
-        self.reopen(inherited);
+        self.reopen(inherited, now);
         self.failover.election = None;
         self.reset_manual_failover();
         self.config_changed();

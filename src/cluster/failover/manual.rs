@@ -70,10 +70,8 @@ impl Cluster {
             }
             How::Takeover => {
                 log::warn!("Taking over the master (user request).");
-                // What this node has is its primary's epoch, and would not be greater than it.
-                self.nodes[self.me].config_epoch = 0;
-                self.epochs.bump_without_consensus(&mut self.nodes, self.me);
-                self.replace_primary();
+                self.epochs.outbid(&mut self.nodes, self.me);
+                self.replace_primary(now);
             }
         }
     }

@@ -10,7 +10,8 @@
 //! ```
 //!
 //! To read in this order: `election` (a replica's side), `delay` (when it starts), `vote` (a primary's side), `manual`,
-//! `heir` (which replica may), `open_slots` (what becomes of slots on their way), `comparison` (a primary that starts with old data), `migration`.
+//! `heir` (which replica may), `successors` (what replicas must know first), `open_slots` (what becomes of slots on their way),
+//! `comparison` (a primary that starts with old data), `migration`.
 //!
 //! Invariants:
 //! - At most one vote an epoch, and it is on the disk before the ACK leaves: [`Action::SaveConfig`](super::Action)
@@ -26,14 +27,17 @@ mod heir;
 pub(super) mod manual;
 mod migration;
 mod open_slots;
+pub mod successors;
 mod vote;
 
 use super::Cluster;
 use super::now::Now;
-use super::wire::{MessageFlags, OpenSlot};
+use super::wire::MessageFlags;
 use comparison::Comparison;
 use election::{Election, FailoverBlocker};
 use manual::Manual;
+use open_slots::Inheritance;
+use successors::Briefing;
 use vote::Ballot;
 
 /// Votes are worth something for this many node timeouts, and the voter keeps from voting for another replica of the
@@ -58,13 +62,16 @@ pub(super) struct Failover {
     /// When the orphaned primaries were last looked for.
     looked_for_orphans: Option<Now>,
     /// This replica's: what its primary has said to be open.
-    inherited: Vec<OpenSlot>,
+    inherited: Inheritance,
+    /// This primary's: what it tells its replicas of that.
+    briefing: Briefing,
 }
 
 impl Cluster {
     /// The regular work of failover, ten times a second: called by [`tick`](Cluster::tick) after the failure detection.
     pub(super) fn failover_tick(&mut self, now: Now) {
         self.manual_failover_tick(now);
+        self.briefing_tick(now);
         self.compare_further(now);
         if self.myself().is_replica() {
             // Its primary can have become a replica without a slot changing hands in this node's view.
@@ -86,12 +93,14 @@ impl Cluster {
     /// When, by the monotonic clock, [`wake`](Cluster::wake) has something to do that should not wait for the next
     /// tick.
     pub fn wake_at(&self) -> Option<u64> {
-        self.failover.election.as_ref().and_then(Election::starts_at).filter(|at| *at != u64::MAX)
+        let election = self.failover.election.as_ref().and_then(Election::starts_at).filter(|at| *at != u64::MAX);
+        election.into_iter().chain(self.spread_at()).min()
     }
 
     /// To be called at [`wake_at`](Cluster::wake_at). At any other time it does no harm.
     pub fn wake(&mut self, now: Now) -> Vec<super::Action> {
         self.failover_step(now);
+        self.spread_if_due(now);
         self.settle(now)
     }
 

@@ -16,7 +16,7 @@ pub(super) fn three_shards(options: Options) -> Network {
 }
 
 /// Every replica has its primary's data.
-fn settle(network: &mut Network) {
+pub(super) fn settle(network: &mut Network) {
     for member in 0..network.members.len() {
         tell(network, member, 100, 0);
     }
@@ -546,7 +546,7 @@ fn a_primary_that_is_back_leaves_its_slots_to_who_was_elected_in_the_epoch_that_
         let Some((old, heir)) = pair.map(|old| (old, old + 3)) else { continue };
         // It takes an epoch by itself, saves it, and ends before anybody hears of it.
         let cluster = &mut network.members[old].cluster;
-        assert!(cluster.epochs.bump_without_consensus(&mut cluster.nodes, cluster.me));
+        cluster.epochs.outbid(&mut cluster.nodes, cluster.me);
         let taken = cluster.epochs.current;
         network.members[old].saved = network.members[old].cluster.nodes_conf();
         network.set(old, Machine::Dead);

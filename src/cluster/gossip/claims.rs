@@ -2,7 +2,7 @@
 
 use crate::cluster::nodes::NodeIx;
 use crate::cluster::now::Now;
-use crate::cluster::slots::{bits_of, has_slot, slots_in};
+use crate::cluster::slots::{bits_of, has_slot, overlap, slots_in};
 use crate::cluster::wire::{Body, Header, SlotBits};
 use crate::cluster::{Action, Cluster};
 use crate::contract::topology::{Direction, NodeFlags, NodeId};
@@ -16,6 +16,13 @@ impl Cluster {
     /// epoch is known tells which.
     pub(super) fn may_be_of_an_older_epoch(&self, sender: NodeIx, header: &Header) -> bool {
         header.replicaof.is_some() && self.is_voter(sender) && header.config_epoch < self.nodes[sender].config_epoch
+    }
+
+    /// Returns whether a packet of a replica was sent when it was still a primary. Believed, it would hide the node from its fellows,
+    /// who would stand for election without asking it. It can also be of a replica that was reset.
+    pub(super) fn may_be_older_than_demotion(&self, sender: NodeIx, header: &Header) -> bool {
+        let node = &self.nodes[sender];
+        header.replicaof.is_none() && node.is_replica() && header.config_epoch <= node.demoted_in
     }
 
     /// Takes over a known node's role.
@@ -40,9 +47,10 @@ impl Cluster {
         let node = &mut self.nodes[sender];
         node.flags = node.flags.without(NodeFlags::PRIMARY.with(NodeFlags::MIGRATE_TO)).with(NodeFlags::REPLICA);
         node.demoted_in = header.current_epoch;
+        node.doubt_answers();
         self.config_changed();
         let Some(primary) = primary.filter(|primary| *primary != self.me) else { return };
-        let handed_over = lost.iter().zip(header.slots.iter()).any(|(lost, told)| lost & told != 0);
+        let handed_over = overlap(&lost, &header.slots);
         if handed_over && !self.nodes[primary].is_in_handshake() {
             self.set_primary(primary);
             self.redirect_open_slots(sender, primary);
@@ -63,10 +71,10 @@ impl Cluster {
         self.set_primary(node);
         let is_succeeded = |before: &NodeIx| {
             let had = self.slots.bits(*before);
-            let has_arrived = self.slots.arrivals().any(|(slot, source)| source == *before && has_slot(claimed, slot));
-            has_arrived
-                || self.nodes[*before].config_epoch < epoch
-                    && had.iter().zip(claimed).any(|(had, claimed)| had & claimed != 0)
+            let is_of_shard = |source: NodeIx| source == *before || self.nodes[source].replicaof == Some(*before);
+            let has_arrived =
+                self.slots.arrivals().any(|(slot, source)| is_of_shard(source) && has_slot(claimed, slot));
+            has_arrived || self.nodes[*before].config_epoch < epoch && overlap(had, claimed)
         };
         if let Some(before) = before.filter(is_succeeded) {
             self.redirect_open_slots(before, node);
@@ -84,13 +92,14 @@ impl Cluster {
     pub(super) fn note_slots(&mut self, sender: NodeIx, header: &Header) {
         let owner = if self.nodes[sender].is_primary() { Some(sender) } else { self.nodes[sender].replicaof };
         let agrees = owner.is_none_or(|owner| *self.slots.bits(owner) == *header.slots);
-        if agrees {
-            return;
-        }
-        if owner == Some(sender) {
+        if owner == Some(sender) && (!agrees || overlap(self.slots.disclaimed_bits(), &header.slots)) {
             self.claim(sender, header.config_epoch, &self.believed_slots(sender, header), None);
         }
-        self.correct_stale_claim(sender, header);
+        let spares = agrees || !overlap(self.slots.bits(self.me), &header.slots);
+        self.nodes[sender].spared_in = (owner == Some(sender) && spares).then_some(header.config_epoch);
+        if !agrees {
+            self.correct_stale_claim(sender, header);
+        }
     }
 
     /// Returns what counts of a primary's claim. One that was overtaken by a claim under a newer epoch takes no slot from anybody:
@@ -110,7 +119,9 @@ impl Cluster {
         // Of the epoch that is known it is news only for slots that this node has kept as arrivals. Redis can't be believed in that:
         // started again, it has forgotten which slots their owner has let go of.
         // Under an epoch that is not above this node's it may be from before a slot came here, and is no word that it has gone back.
-        let is_news = config_epoch > self.myself().config_epoch && self.lease.foreign_nodes == 0;
+        // And what the node has said itself under that epoch counts for more: it may have let go of a slot since the other heard it.
+        let is_denied = self.nodes[node].spared_in == Some(config_epoch);
+        let is_news = config_epoch > self.myself().config_epoch && self.lease.foreign_nodes == 0 && !is_denied;
         if self.nodes[node].config_epoch == config_epoch && self.is_voter(node) && is_news {
             let is_mine = |slot: &Slot| self.slots.owner(*slot) == Some(self.me);
             let claimed = bits_of(slots_in(slots).filter(is_mine).chain(slots_in(&self.slots.claimed_bits(node))));
@@ -131,7 +142,8 @@ impl Cluster {
     pub(super) fn resolve_epoch_collision(&mut self, sender: NodeIx, header: &Header, now: Now) {
         let (other, myself) = (&self.nodes[sender], self.myself());
         let collide = other.is_primary() && myself.is_primary() && header.config_epoch == myself.config_epoch;
-        if !collide || other.id <= myself.id || !self.state.is_in_touch(&self.options, now) {
+        let may_take_epoch = || self.state.is_in_touch(&self.options, now) && self.check_next_epoch(now).is_ok();
+        if !collide || other.id <= myself.id || !may_take_epoch() {
             return;
         }
         self.epochs.current = self.epochs.current.saturating_add(1);
@@ -192,13 +204,18 @@ impl Cluster {
             self.lease.depose();
         }
         self.look_after_handover();
-        let stays = have_moved && self.imports_slots();
+        let is_defended =
+            |primary: NodeIx| self.nodes[primary].terms().has_arrivals && !self.nodes[primary].has_failed();
+        let stays = have_moved && self.imports_slots() || self.myself().replicaof.is_some_and(is_defended);
         let left_empty = taken_from_mine > 0 && !stays && mine.is_some_and(|mine| self.slots.count(mine) == 0);
         let whole_shard_moved = left_empty && slots_in(claimed).count() == taken_from_mine;
         if left_empty && (self.options.allow_replica_migration || whole_shard_moved) {
             self.follow(claimer);
         } else if !self.follow_grand_primary() && !lost.is_empty() {
-            self.pending.outgoing.push(Action::DropSlots(lost));
+            match have_moved {
+                true => self.pending.outgoing.push(Action::DropSlots(lost)),
+                false => self.add_strays(lost),
+            }
         }
     }
 

@@ -20,6 +20,7 @@ impl Cluster {
         }
         self.watch_primary(now);
         self.probe_lag(now);
+        self.spread_if_due(now);
         self.ask_sources(now);
         self.ask_everybody_if_cut_off(now);
         self.tell_overdue(now);

@@ -263,7 +263,7 @@ impl Cluster {
         entry.flags = entry.flags.without(NodeFlags::MEET);
         self.send_gossip(link, kind, node);
         self.nodes[node].ping_sent = waiting.or(Some(now));
-        self.tell_open_slots();
+        self.brief_replicas();
     }
 
     fn lost(&mut self, node: NodeIx, end: LinkEnd, now: Now) {

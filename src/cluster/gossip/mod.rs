@@ -59,6 +59,7 @@ pub(super) struct Bus {
     /// How far this replica is behind: the question under way, and what has come of the last.
     probe: Option<lag::Probe>,
     level_at: Option<u64>,
+    spreading: arrivals::Spreading,
     /// Whom this node suspects since the last tick.
     new_suspects: Vec<NodeIx>,
 }

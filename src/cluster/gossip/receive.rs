@@ -66,8 +66,16 @@ impl Cluster {
                 self.manual_failover_requested(replica, heard.header, heard.now);
             }
             Body::OpenSlots(open) => {
-                sender.filter(|sender| self.myself().replicaof == Some(*sender))?;
-                self.inherit(open);
+                let primary = sender.filter(|sender| self.myself().replicaof == Some(*sender))?;
+                self.inherit(open, heard.header);
+                if heard.header.replicaof.is_none() {
+                    self.note_slots(primary, heard.header);
+                }
+                self.confirm_briefing(heard.link, heard.header);
+            }
+            Body::OpenSlotsKnown => {
+                let replica = sender.filter(|sender| self.nodes[*sender].replicaof == Some(self.me))?;
+                self.briefing_confirmed(replica, heard.header);
             }
             Body::TakeOver => {
                 let primary = sender.filter(|sender| self.myself().replicaof == Some(*sender))?;
@@ -149,7 +157,7 @@ impl Cluster {
         hostname: Option<String>,
     ) -> Option<()> {
         let (link, header, now) = (heard.link, heard.header, heard.now);
-        let stamp = header.extras.map_or(0, |extras| extras.lease_stamp);
+        let stamp = header.extras.map_or(0, |extras| extras.stamp);
         if kind != GossipKind::Pong {
             let met = kind == GossipKind::Meet;
             self.learn_own_address(link, met);
@@ -180,13 +188,15 @@ impl Cluster {
             self.update_address(sender, link, header, heard.ip, now);
         }
         self.note_flags(sender, header);
-        let may_be_old = self.may_be_of_an_older_epoch(sender, header) || self.may_be_older_than_grant(sender, header);
+        let may_be_old = self.may_be_of_an_older_epoch(sender, header)
+            || self.may_be_older_than_demotion(sender, header)
+            || self.may_be_older_than_grant(sender, header);
         if is_fresh || !may_be_old {
             self.note_role(sender, header);
             self.note_slots(sender, header);
             self.resolve_epoch_collision(sender, header, now);
             if is_fresh {
-                self.settle_arrivals(sender, header);
+                self.settle_arrivals(sender, header, now);
                 self.handover_answered(sender);
                 self.strays_answered(sender);
             }

@@ -45,12 +45,7 @@ impl Cluster {
             replicaof: myself.replicaof.map(|primary| self.nodes[primary].id),
             down: self.state.down().is_some(),
             message_flags: MessageFlags { extensions: true, ..self.failover_flags() },
-            extras: Some(Extras {
-                core_ports: myself.core_ports,
-                zone: myself.zone,
-                terms: self.terms(),
-                lease_stamp: 0,
-            }),
+            extras: Some(Extras { core_ports: myself.core_ports, zone: myself.zone, terms: self.terms(), stamp: 0 }),
         }
     }
 
@@ -84,6 +79,11 @@ impl Cluster {
         }
     }
 
+    /// Pings a node, which has been waited for since the first ping that it has not answered.
+    pub(in crate::cluster) fn ask_again(&mut self, node: NodeIx, now: Now) {
+        self.ping(node, self.nodes[node].ping_sent.unwrap_or(now));
+    }
+
     /// Tells everybody, once the call under way is over, how this node sees itself now.
     pub(in crate::cluster) fn announce_change(&mut self) {
         self.pending.announce = true;
@@ -114,9 +114,7 @@ impl Cluster {
 
     /// Asks for a lease over these links, or answers such a question.
     pub(in crate::cluster) fn send_lease(&mut self, links: &[LinkId], kind: GossipKind, stamp: u64) {
-        let mut packet = self.gossip(kind, Vec::new());
-        packet.header.extras.iter_mut().for_each(|extras| extras.lease_stamp = stamp);
-        self.send_shared(links, kind, packet);
+        self.send_shared(links, kind, self.gossip(kind, Vec::new()).stamped(stamp));
     }
 
     fn send_over(&mut self, links: &[LinkId], kind: GossipKind, entries: Vec<GossipEntry>) {

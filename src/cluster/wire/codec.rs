@@ -12,7 +12,9 @@
 //!
 //! Invariant: nothing is read or kept that was not checked: lengths, counts, names, addresses.
 
-use super::{Body, Extras, GossipEntry, GossipKind, Header, Ip, MessageFlags, OpenSlot, Packet, SlotBits, Terms};
+use super::{
+    Body, Extras, GossipEntry, GossipKind, Header, Ip, MessageFlags, OpenSlot, OpenSlots, Packet, SlotBits, Terms,
+};
 use crate::base::limits;
 use crate::cluster::options::{MAX_HOSTNAME_LENGTH, is_hostname, is_ip_text};
 use crate::cluster::stats::MessageKind;
@@ -39,6 +41,10 @@ const HOSTNAME: u16 = 0;
 const MODULE: &[u8; 8] = b"coreslot";
 const OPEN_SLOTS: u8 = 0;
 const TAKE_OVER: u8 = 1;
+const OPEN_SLOTS_KNOWN: u8 = 2;
+/// Open slots behind an offer: its target's name, and its slots.
+const OFFER_AND_OPEN_SLOTS: u8 = 3;
+const OFFER: usize = NodeId::LENGTH + size_of::<SlotBits>();
 
 /// What the extras of a header begin with.
 const EXTRAS: &[u8; 2] = b"cs";
@@ -226,11 +232,11 @@ impl<'p> Reader<'p> {
     fn extras(&mut self) -> Result<Option<Extras>, Malformed> {
         let (mark, zone) = (self.array::<2>()?, self.u32()?);
         let (bases, [cores]) = ([self.u16()?, self.u16()?], self.array()?);
-        let ([bits], lease_ms, lease_stamp) = (self.array()?, self.u32()?, self.u64()?);
-        let [is_strict, lapses, is_heir, is_fenced, is_foremost, is_asking] =
+        let ([bits], lease_ms, stamp) = (self.array()?, self.u32()?, self.u64()?);
+        let [is_strict, lapses, is_heir, is_fenced, is_foremost, is_asking, has_arrivals] =
             std::array::from_fn(|bit| bits >> bit & 1 != 0);
-        let terms = Terms { lease_ms, is_strict, lapses, is_heir, is_fenced, is_foremost, is_asking };
-        Ok((&mark == EXTRAS).then_some(Extras { core_ports: CorePorts { bases, cores }, zone, terms, lease_stamp }))
+        let terms = Terms { lease_ms, is_strict, lapses, is_heir, is_fenced, is_foremost, is_asking, has_arrivals };
+        Ok((&mark == EXTRAS).then_some(Extras { core_ports: CorePorts { bases, cores }, zone, terms, stamp }))
     }
 
     /// An address, or a host name in place of one, as some announce it.
@@ -296,18 +302,20 @@ impl<'p> Reader<'p> {
     /// Returns what nodes of this project say.
     fn module(&mut self) -> Result<Body, Malformed> {
         let (module, length, [kind]) = (self.array::<8>()?, self.u32()? as usize, self.array()?);
-        let unit = match kind {
-            OPEN_SLOTS if &module == MODULE => OPEN_SLOT,
-            TAKE_OVER if &module == MODULE => usize::MAX,
-            _ => return Err(Malformed::Kind(MessageKind::Module as u16)),
-        };
-        if length != self.0.len() || !length.is_multiple_of(unit) {
+        if &module != MODULE || kind > OFFER_AND_OPEN_SLOTS {
+            return Err(Malformed::Kind(MessageKind::Module as u16));
+        }
+        if length != self.0.len() {
             return Err(Malformed::Length);
         }
-        if kind == TAKE_OVER {
-            return Ok(Body::TakeOver);
-        }
-        Ok(Body::OpenSlots((0..length / OPEN_SLOT).map(|_| self.open_slot()).collect::<Result<_, _>>()?))
+        let offer = match kind {
+            TAKE_OVER => return Ok(Body::TakeOver),
+            OPEN_SLOTS_KNOWN => return Ok(Body::OpenSlotsKnown),
+            OPEN_SLOTS => None,
+            _ => Some((self.name()?, self.slots()?)),
+        };
+        let by_hand = (0..self.0.len() / OPEN_SLOT).map(|_| self.open_slot()).collect::<Result<_, _>>()?;
+        Ok(Body::OpenSlots(OpenSlots { by_hand, offer }))
     }
 
     fn open_slot(&mut self) -> Result<OpenSlot, Malformed> {
@@ -370,14 +378,15 @@ pub fn encode(packet: &Packet, out: &mut Vec<u8>) {
 
 fn put_extras(out: &mut Vec<u8>, extras: Option<Extras>) {
     out.extend_from_slice(if extras.is_some() { EXTRAS } else { &[0; 2] });
-    let Extras { core_ports, zone, terms, lease_stamp } = extras.unwrap_or_default();
+    let Extras { core_ports, zone, terms, stamp } = extras.unwrap_or_default();
     out.extend_from_slice(&zone.to_be_bytes());
     put_u16s(out, core_ports.bases);
     out.push(core_ports.cores);
-    let bits = [terms.is_strict, terms.lapses, terms.is_heir, terms.is_fenced, terms.is_foremost, terms.is_asking];
+    let Terms { lease_ms, is_strict, lapses, is_heir, is_fenced, is_foremost, is_asking, has_arrivals } = terms;
+    let bits = [is_strict, lapses, is_heir, is_fenced, is_foremost, is_asking, has_arrivals];
     out.push(bits.into_iter().zip(0..).map(|(is_set, bit)| u8::from(is_set) << bit).sum());
-    out.extend_from_slice(&terms.lease_ms.to_be_bytes());
-    out.extend_from_slice(&lease_stamp.to_be_bytes());
+    out.extend_from_slice(&lease_ms.to_be_bytes());
+    out.extend_from_slice(&stamp.to_be_bytes());
 }
 
 fn message_flags(header: &Header, extensions: u16) -> u8 {
@@ -409,6 +418,7 @@ fn put_body(out: &mut Vec<u8>, body: &Body) {
             out.extend_from_slice(&slots[..]);
         }
         Body::OpenSlots(open) => put_open_slots(out, open),
+        Body::OpenSlotsKnown => put_module(out, OPEN_SLOTS_KNOWN, 0),
         Body::TakeOver => put_module(out, TAKE_OVER, 0),
         Body::AuthRequest | Body::AuthAck | Body::ManualFailoverStart => {}
     }
@@ -430,9 +440,14 @@ fn put_module(out: &mut Vec<u8>, kind: u8, length: usize) {
     out.push(kind);
 }
 
-fn put_open_slots(out: &mut Vec<u8>, open: &[OpenSlot]) {
-    put_module(out, OPEN_SLOTS, open.len() * OPEN_SLOT);
-    for OpenSlot { slot, direction, other } in open {
+fn put_open_slots(out: &mut Vec<u8>, OpenSlots { by_hand, offer }: &OpenSlots) {
+    let (kind, length) = if offer.is_some() { (OFFER_AND_OPEN_SLOTS, OFFER) } else { (OPEN_SLOTS, 0) };
+    put_module(out, kind, length + by_hand.len() * OPEN_SLOT);
+    if let Some((target, slots)) = offer {
+        out.extend_from_slice(target.as_bytes());
+        out.extend_from_slice(&slots[..]);
+    }
+    for OpenSlot { slot, direction, other } in by_hand {
         put_u16s(out, [slot.number()]);
         out.extend_from_slice(&[u8::from(*direction == Direction::Importing), 0]);
         out.extend_from_slice(other.as_bytes());

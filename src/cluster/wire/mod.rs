@@ -66,8 +66,9 @@ pub struct Extras {
     pub zone: u32,
     /// Its part in leases and elections.
     pub terms: Terms,
-    /// In a ping: the sender wants a lease from this time of its clock. In the pong: that is granted. Else 0.
-    pub lease_stamp: u64,
+    /// What the answer is to repeat; 0: nothing. A ping asks for a lease from this time of the sender's clock, and its pong grants
+    /// that. [`Body::OpenSlots`] are numbered by it.
+    pub stamp: u64,
 }
 
 /// What a node says of its part in leases (`lease.rs`) and elections (`failover/heir.rs`).
@@ -87,6 +88,8 @@ pub struct Terms {
     pub is_foremost: bool,
     /// It has asked for votes, and still counts them.
     pub is_asking: bool,
+    /// It has slots that it keeps whatever their source claims.
+    pub has_arrivals: bool,
 }
 
 /// `mflags[0]` of a packet.
@@ -140,10 +143,21 @@ pub enum Body {
     ManualFailoverStart,
     /// A primary tells its replicas all of its slots that are on their way. Travels as a module's packet, which Redis
     /// drops without a word.
-    OpenSlots(Vec<OpenSlot>),
+    OpenSlots(OpenSlots),
+    /// A replica confirms that. Travels in the same way.
+    OpenSlotsKnown,
     /// A primary asks its replica to take its place: the replica has more of the data. Travels as
     /// [`OpenSlots`](Self::OpenSlots) does.
     TakeOver,
+}
+
+/// The slots that are on their way from or to a primary, or about to be.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct OpenSlots {
+    /// Those that move key by key.
+    pub by_hand: Vec<OpenSlot>,
+    /// Those that another node may take as a whole, and that node.
+    pub offer: Option<(NodeId, Box<SlotBits>)>,
 }
 
 /// A slot that is on its way from or to a primary.
@@ -192,6 +206,15 @@ pub struct GossipEntry {
     pub plain_port: u16,
 }
 
+impl Packet {
+    /// Returns the packet with this [`Extras::stamp`].
+    #[must_use]
+    pub fn stamped(mut self, stamp: u64) -> Packet {
+        self.header.extras.iter_mut().for_each(|extras| extras.stamp = stamp);
+        self
+    }
+}
+
 impl Body {
     /// Its kind, for the counters.
     pub fn kind(&self) -> MessageKind {
@@ -206,7 +229,7 @@ impl Body {
             Body::AuthAck => MessageKind::FailoverAuthAck,
             Body::Update { .. } => MessageKind::Update,
             Body::ManualFailoverStart => MessageKind::ManualFailoverStart,
-            Body::OpenSlots(_) | Body::TakeOver => MessageKind::Module,
+            Body::OpenSlots(_) | Body::OpenSlotsKnown | Body::TakeOver => MessageKind::Module,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! What leaves a data core: the replies of a turn, and what slow sockets did not take of earlier ones.
 
 use super::DataCore;
+use crate::base::ids::ClientRef;
 use crate::base::limits;
 use crate::cores::sockets::{client_of, socket_of};
 use crate::data::plane::output::Action;
@@ -53,6 +54,22 @@ impl DataCore {
         self.close_finished();
         self.begin_relocations();
         Ok(())
+    }
+
+    /// Returns whether connections are closed or handed over after this turn's replies, which must not wait for a sleep.
+    #[inline]
+    pub(super) fn has_finished(&self) -> bool {
+        let is_done =
+            |client: &&ClientRef| self.plane.clients.get(**client).is_some() && self.plane.may_close(client.index);
+        let mut finished = self
+            .plane
+            .output
+            .closing
+            .iter()
+            .filter(is_done)
+            .copied()
+            .chain(self.to_close.iter().copied().map(client_of));
+        finished.any(|client| !self.reply_gate.has_replies_for(client))
     }
 
     /// Makes sends of the plane's segments; those of busy sockets wait behind what they owe already.

@@ -38,6 +38,8 @@ pub struct Cron {
     pub(super) peak_memory: u64,
     /// How many keys of this core's store have readers, as the other cores were told.
     pub(crate) readers_told: usize,
+    /// Until when the core does not sleep, in ns: it expects the next step of a move of slots.
+    pub awake_until: u64,
 }
 
 impl Cron {
@@ -95,6 +97,12 @@ impl Plane {
         }
     }
 
+    /// Keeps this core awake for a moment, as the next step of a move of slots is about to come. Such steps follow one another
+    /// across three threads or more, and waking a CPU takes longer than any of them.
+    pub(crate) fn expect_next_step(&mut self) {
+        self.cron.awake_until = self.now.mono_ns + limits::NEXT_STEP_NS;
+    }
+
     /// The regular work. Returns whether [`idle_work`](Self::idle_work) has something to do.
     pub fn tick(&mut self, bump: &Bump) -> bool {
         self.cron.sample(
@@ -114,6 +122,7 @@ impl Plane {
         }
         self.apply_after_pause();
         self.tend_proxy(bump);
+        self.cross_core.migrations.close_idle(self.now.unix_ms);
         self.refresh_profile();
         let samples = std::mem::take(&mut self.stats.sampler.samples);
         self.choose_relocations(&samples);
@@ -132,6 +141,12 @@ impl Plane {
         self.memory.maxmemory.forget_denial();
         self.evict_soon();
         self.idle_work()
+    }
+
+    /// Returns whether a snapshot is being made, or keys expire or are freed in many steps.
+    #[inline]
+    pub fn has_long_work(&self) -> bool {
+        self.cron.has_more() || self.wants_parts()
     }
 
     /// A bounded piece of background work; whether there is more.

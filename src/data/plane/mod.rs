@@ -25,6 +25,7 @@ pub mod cross_core;
 pub mod dispatch;
 pub(crate) mod execute;
 pub mod input;
+pub mod links;
 pub mod memory_limit;
 pub mod message;
 pub mod output;

@@ -17,15 +17,14 @@ use crate::contract::topology::{NO_NODE, NodeFlags, NodeId, NodeView, Topology};
 use crate::data::command::spec::Spec;
 use crate::data::command::testing::START;
 use crate::data::key::KeyHasher;
+use crate::data::plane::links::Order;
 use crate::data::plane::memory_limit::usage::SharedState;
-use crate::data::plane::message::migrate::{MigrateRequest, MigrateResult};
 use crate::data::plane::message::query::{Answer, DebugAction, Query, StatsQuery};
 use crate::data::plane::message::replication::SnapshotPart;
 use crate::data::plane::output::Action;
 use crate::data::plane::registry::Registry;
 use crate::data::store::{Store, StoreOptions};
 use crate::mesh::{Endpoint, Mesh};
-use crate::resp::Error;
 use crate::slot::owner::OwnerMap;
 use bumpalo::Bump;
 use rand_xoshiro::Xoshiro256PlusPlus;
@@ -377,6 +376,11 @@ impl Node {
     fn end_turn(&mut self, core: usize) {
         let cores = self.planes.len();
         let plane = &mut self.planes[core];
+        for order in plane.take_link_orders() {
+            if let Order::Dial(link, _) = order {
+                plane.link_lost(link, &self.bump);
+            }
+        }
         plane.show_taken();
         if plane.end_turn() {
             self.endpoints[core].order_next_flush();
@@ -436,13 +440,7 @@ fn bus_answer(message: Message) -> Option<Message> {
             Some(Message::Answer(number, Answer::Done))
         }
         Message::Ask(number, Query::ClientKill(_)) => Some(Message::Answer(number, Answer::Count(0))),
-        Message::MigrateRequest(number, request) => match *request {
-            MigrateRequest::Connect(_) => {
-                let error = Error::new("IOERR error or timeout connecting to the client");
-                Some(Message::MigrateResult(number, MigrateResult::Connected(Err(error))))
-            }
-            MigrateRequest::Send(_) | MigrateRequest::Forget => None,
-        },
+        Message::Resolve(number, _) => Some(Message::Resolved(number, Vec::new())),
         Message::Ask(number, Query::Stats(StatsQuery::Report { .. })) => {
             Some(Message::Answer(number, Answer::Replication(Box::default())))
         }

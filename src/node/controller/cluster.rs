@@ -11,7 +11,8 @@
 //! succeeded. (redis-server ends when it can't write the file.)
 
 use crate::base::ids::QueryId;
-use crate::cluster::command::Facts;
+use crate::cluster::command::{Facts, awaits_confirmation};
+use crate::cluster::failover::successors::CONFIRMED_WITHIN_MS;
 use crate::cluster::gossip::LinkStats;
 use crate::cluster::{Action, Cluster, LinkId, Replication};
 use crate::cores::bus::driver::Outgoing;
@@ -44,6 +45,15 @@ pub struct ClusterDriver {
     saved: u64,
     /// When it was last said that texts can't be written, ms, if they can't.
     complained: Option<u64>,
+    /// Commands that wait for other nodes: one of a client at most.
+    postponed: Vec<Postponed>,
+}
+
+struct Postponed {
+    asker: (ThreadId, QueryId),
+    command: BusCommand,
+    keys: u64,
+    until: u64,
 }
 
 /// What one call of the control plane decided.
@@ -92,7 +102,13 @@ impl ClusterDriver {
             written: 0,
             saved: 0,
             complained: None,
+            postponed: Vec::new(),
         }
+    }
+
+    /// Gets ready for a save that clients will wait for.
+    pub(super) fn prepare_save(&self) {
+        self.saver.prepare();
     }
 
     /// Adds a list.
@@ -148,8 +164,14 @@ impl ClusterDriver {
     /// Has a text written, if one is wanted. It holds what all lists up to now have decided.
     pub(crate) fn save_rest(&mut self) {
         if let Some(outlives) = self.unsaved.take() {
-            self.saver.save(self.cluster.nodes_conf(), outlives);
-            self.rdb = Some((self.last, outlives));
+            let text = self.cluster.nodes_conf();
+            if outlives == Outlives::Process && self.rdb.is_none() && self.saver.overwrite(&text) {
+                self.cluster.saved();
+                self.written = self.last;
+            } else {
+                self.saver.save(text, outlives);
+                self.rdb = Some((self.last, outlives));
+            }
         }
     }
 }
@@ -185,6 +207,7 @@ impl Controller {
             }
             cluster.tick(now())
         });
+        self.retry_unconfirmed(outgoing);
         if let Some(time) = self.part.as_mut().and_then(|part| part.cluster.take_level_time()) {
             (0..self.cores as u16)
                 .for_each(|core| outgoing.push((ThreadId(core), Message::Tell(Notice::LevelAt(time)))));
@@ -235,9 +258,20 @@ impl Controller {
         keys: u64,
         outgoing: &mut Outgoing,
     ) {
-        if self.slot_migration_command(from, number, command, outgoing) {
-            return;
+        if !self.slot_migration_command(from, number, command, outgoing) {
+            self.try_cluster_command((from, number), command, keys, now().mono_ms + CONFIRMED_WITHIN_MS, outgoing);
         }
+    }
+
+    /// Executes a command, or keeps it `until` some time if it waits for other nodes to confirm something.
+    fn try_cluster_command(
+        &mut self,
+        (from, number): (ThreadId, QueryId),
+        command: &BusCommand,
+        keys: u64,
+        until: u64,
+        outgoing: &mut Outgoing,
+    ) {
         let args: Vec<&[u8]> = command.args.iter().map(Vec::as_slice).collect();
         let reached = command.reached.clone();
         let replication_offset = self.replication().offset;
@@ -250,8 +284,22 @@ impl Controller {
         let mut reply = Reply::new(&mut bytes, command.proto);
         match part.cluster.command(&args, now(), facts, &mut reply) {
             Ok(actions) => self.act(actions, Then::Reply(from, number, bytes), outgoing),
+            Err(error) if awaits_confirmation(&error) && now().mono_ms < until => {
+                part.postponed.push(Postponed { asker: (from, number), command: command.clone(), keys, until });
+                self.with_cluster(outgoing, |cluster| cluster.wake(now()));
+            }
             Err(error) => answer(from, number, command, outgoing, |_| Err(error)),
         }
+    }
+
+    /// Tries again what waits for that.
+    fn retry_unconfirmed(&mut self, outgoing: &mut Outgoing) {
+        let postponed = self.part.as_mut().map(|part| std::mem::take(&mut part.postponed));
+        for Postponed { asker, command, keys, until } in postponed.unwrap_or_default() {
+            self.try_cluster_command(asker, &command, keys, until, outgoing);
+        }
+        self.advance_exports(outgoing);
+        self.take_granted_slots(outgoing);
     }
 
     /// Does what the control plane decided, and then what follows, once all data cores know.
@@ -281,7 +329,10 @@ impl Controller {
                     let Some(List { then, .. }) = part.lists.pop_front() else { return };
                     match then {
                         // Behind whatever was sent above: the queues keep their order.
-                        Then::Reply(..) => self.ask_all(&Query::Barrier, then, outgoing),
+                        Then::Reply(to, number, bytes) => {
+                            let then = Then::ReplyAfterChanges(to, number, bytes);
+                            self.ask_all_but(Some(to), &Query::Barrier, then, outgoing);
+                        }
                         then => self.go_on(then, 0, outgoing),
                     }
                 }
@@ -319,7 +370,7 @@ impl Controller {
             Action::PublishTopology(topology) => {
                 let is_needed = |slot| topology.is_mine(slot) || topology.importing_from(slot).is_some();
                 self.finish_lost_slots(is_needed, outgoing);
-                self.ask_all(&Query::Adopt(None, Some(topology)), Then::Nothing, outgoing);
+                self.tell_all(&Query::Adopt(None, Some(topology)), outgoing);
             }
             Action::Connect { link, ip, port } => outgoing.links.push(LinkCommand::Connect { link, ip, port }),
             Action::Send(link, packet) => outgoing.links.push(LinkCommand::Send(link, packet)),
@@ -327,6 +378,7 @@ impl Controller {
             Action::DropSlots(slots) => self.drop_lost_slots(slots, outgoing),
             Action::PauseWrites(until) => self.pause_writes(until, outgoing),
             Action::HandedOver(number, moved) => self.handed_over(number, moved, outgoing),
+            Action::Confirmed => self.retry_unconfirmed(outgoing),
             Action::Deliver { sharded, channel, message } => self.deliver(sharded, &channel, &message, outgoing),
         }
     }

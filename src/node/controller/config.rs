@@ -162,7 +162,6 @@ impl Controller {
         self.with_replication(outgoing, |part| part.configure(replication));
         self.reconfigure_log(outgoing);
         let links = link_settings(&self.config, &self.identity);
-        self.migrate_sender.configure(links.tls.clone());
         outgoing.links.extend(self.part.is_some().then_some(LinkCommand::Configure(links)));
         self.reconfigure_cluster(outgoing);
     }

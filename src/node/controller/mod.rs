@@ -47,7 +47,7 @@ use crate::node::controller::rdb::After;
 pub use crate::node::controller::rdb::RdbState;
 use crate::node::listeners::Listeners;
 use crate::node::log::LogDrain;
-use crate::node::migrate_sender::MigrateSender;
+use crate::node::resolver::Resolver;
 use crate::node::title::Title;
 use crate::replication::LinkId as StreamId;
 use crate::resp::{Error, Reply};
@@ -79,8 +79,8 @@ pub struct Parts {
     pub aof: AofState,
     /// For loading from disk.
     pub loading: LoadState,
-    /// For MIGRATE.
-    pub migrate_sender: MigrateSender,
+    /// For the host names of MIGRATE.
+    pub resolver: Resolver,
     /// For the status page and metrics.
     pub http: HttpServer,
     /// What the node shows over TLS.
@@ -98,7 +98,7 @@ pub struct Controller {
     rdb: RdbState,
     aof: AofState,
     loading: LoadState,
-    migrate_sender: MigrateSender,
+    resolver: Resolver,
     http: HttpServer,
     slot_migrations: SlotMigrations,
     identity: Identity,
@@ -143,7 +143,7 @@ impl Controller {
             rdb,
             aof,
             loading,
-            migrate_sender,
+            resolver,
             http,
             identity,
             data_cores,
@@ -156,7 +156,7 @@ impl Controller {
             rdb,
             aof,
             loading,
-            migrate_sender,
+            resolver,
             http,
             slot_migrations: SlotMigrations::default(),
             identity,
@@ -289,6 +289,9 @@ impl ControlPlane for Controller {
             Message::Ask(number, Query::Stats(StatsQuery::Report { .. })) => {
                 outgoing.push((from, Message::Answer(number, self.report())));
             }
+            Message::Ask(number, Query::Barrier) => {
+                self.ask_all(&Query::Barrier, Then::Reply(from, number, Vec::new()), outgoing);
+            }
             Message::Ask(number, Query::ClientList(filter)) => {
                 let lines = self.client_lines(&filter);
                 outgoing.push((from, Message::Answer(number, Answer::Clients(lines))));
@@ -313,7 +316,7 @@ impl ControlPlane for Controller {
                 self.with_replication(outgoing, |replication| replication.logged(batch));
             }
             Message::Tell(Notice::Confirm(ticket, policy)) => self.confirm(from, ticket, policy, outgoing),
-            Message::MigrateRequest(number, request) => self.migrate_sender.take(from, number, *request),
+            Message::Resolve(number, target) => self.resolver.resolve(from, number, *target),
             Message::Reassign(step) => self.halt_answered(from, step, outgoing),
             Message::Tell(Notice::Load(samples)) => self.data_cores.balancer.add(&samples),
             Message::Applied(batch) => self.applied(&batch, outgoing),
@@ -352,7 +355,6 @@ impl ControlPlane for Controller {
     }
 
     fn tick(&mut self, loads: &[(LinkId, usize)], outgoing: &mut Outgoing) {
-        self.migrate_sender.tick();
         self.hand_out_parts(outgoing);
         self.tick_loading(outgoing);
         self.tick_saving(outgoing);
@@ -384,9 +386,7 @@ impl ControlPlane for Controller {
         self.look_after_log(outgoing);
         self.serve_endpoint(outgoing);
         self.look_after_export(outgoing);
-        for (to, number, report) in self.migrate_sender.reports() {
-            outgoing.push((to, Message::MigrateResult(number, report)));
-        }
+        outgoing.messages.extend(std::iter::from_fn(|| self.resolver.next_answer()));
         self.proceed(outgoing);
     }
 

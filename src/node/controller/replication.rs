@@ -285,7 +285,6 @@ impl Controller {
             waiting: waiting as u64,
             unexpected_errors: self.obeying.unexpected_errors,
             ends_in: ending.map(Ending::left),
-            migrate_connections: self.migrate_sender.kept(),
             own_memory: self.memory.own,
             peak_buffers: self.memory.peak,
             process: process_facts(),

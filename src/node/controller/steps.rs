@@ -9,6 +9,7 @@ use crate::cores::bus::replica_links::StreamCommand;
 use crate::data::plane::message::query::{Answer, BusCommand, Query};
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::node::http::Figures;
+use crate::replication::LinkId;
 use crate::replication::primary::DiskWait;
 use std::sync::mpsc::Sender;
 
@@ -22,6 +23,8 @@ pub(crate) struct Pending {
 pub(crate) enum Then {
     /// Give this reply to the core that asked.
     Reply(ThreadId, QueryId, Vec<u8>),
+    /// The same for a CLUSTER command, whose core may not have heard yet what it has changed.
+    ReplyAfterChanges(ThreadId, QueryId, Vec<u8>),
     /// The data cores go by a new limit for clients: the largest are closed until the rest are within it; then the core
     /// that asked is told that all is done. So many were closed when last asked; the sum is how many are now.
     Evicted(ThreadId, QueryId, Option<u64>),
@@ -63,8 +66,8 @@ pub(crate) enum Then {
     Import(u64, ImportStep),
     /// The disk has which slots the target of the export with this number may take.
     Offered(u64),
-    /// Slots that were coming are this node's.
-    Arrived,
+    /// Slots that were coming over this connection are this node's.
+    Arrived(Option<LinkId>),
     /// Keys of some slots that this node has lost are deleted.
     LostSlotsDropped,
     /// The data cores have told which slots hold keys; this node has become a primary.
@@ -82,17 +85,34 @@ pub(crate) enum Then {
 impl Controller {
     /// Asks all data cores.
     pub(super) fn ask_all(&mut self, query: &Query, then: Then, outgoing: &mut Outgoing) {
-        self.last.0 += 1;
-        self.pending.insert(self.last, Pending { missing: self.cores, sum: 0, then });
-        for core in 0..self.cores as u16 {
-            outgoing.push((ThreadId(core), Message::Ask(self.last, query.clone())));
+        self.ask_all_but(None, query, then, outgoing);
+    }
+
+    /// Asks all data cores but one.
+    pub(super) fn ask_all_but(&mut self, spared: Option<ThreadId>, query: &Query, then: Then, outgoing: &mut Outgoing) {
+        let cores = (0..self.cores as u16).map(ThreadId).filter(|core| Some(*core) != spared);
+        let missing = cores.clone().count();
+        if missing == 0 {
+            return self.go_on(then, 0, outgoing);
         }
+        self.last.0 += 1;
+        self.pending.insert(self.last, Pending { missing, sum: 0, then });
+        outgoing.messages.extend(cores.map(|core| (core, Message::Ask(self.last, query.clone()))));
+    }
+
+    /// Has all data cores do something, and wakes the bus core for no answer.
+    pub(super) fn tell_all(&self, query: &Query, outgoing: &mut Outgoing) {
+        let cores = (0..self.cores as u16).map(ThreadId);
+        outgoing.messages.extend(cores.map(|core| (core, Message::Ask(QueryId::UNANSWERED, query.clone()))));
     }
 
     /// All data cores have answered.
     pub(super) fn go_on(&mut self, then: Then, sum: u64, outgoing: &mut Outgoing) {
         match then {
             Then::Reply(to, number, bytes) => outgoing.push((to, Message::Answer(number, Answer::Reply(Ok(bytes))))),
+            Then::ReplyAfterChanges(to, number, bytes) => {
+                outgoing.push((to, Message::Answer(number, Answer::ReplyAfterChanges(bytes))));
+            }
             Then::Evicted(to, number, Some(before)) if sum == before => {
                 self.go_on(Then::Reply(to, number, b"+OK\r\n".to_vec()), 0, outgoing);
             }
@@ -127,7 +147,10 @@ impl Controller {
             Then::Loaded => self.nothing_has_changed(sum),
             Then::Import(number, step) => self.import_step(number, step, sum, outgoing),
             Then::Offered(number) => self.slots_offered(number, outgoing),
-            Then::Arrived => self.slots_arrived(),
+            Then::Arrived(link) => {
+                outgoing.streams.extend(link.map(StreamCommand::Close));
+                self.slots_arrived();
+            }
             Then::LostSlotsDropped => self.lost_slots_dropped(outgoing),
             Then::Strays => {
                 let slots = self.loading.take_populated();

@@ -138,6 +138,7 @@ fn a_replaced_target_does_not_come_back_with_a_slot_that_nobody_heard_of() {
         let (source, target, now) = (network.id(0), network.id(1), network.now);
         let actions = network.members[0].cluster.offer(&slots, target, now).unwrap();
         network.act(0, actions);
+        network.run(2);
         network.members[0].cluster.grant(target, now).unwrap();
         network.set(1, Machine::Deaf);
         let actions = network.members[1].cluster.take(&slots, source, now).unwrap();

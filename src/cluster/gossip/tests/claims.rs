@@ -22,7 +22,7 @@ fn take_over(network: &mut Network, member: usize, from: usize) {
     let owned: Vec<Slot> = Slot::all().filter(|slot| cluster.slots.owner(*slot) == Some(old)).collect();
     cluster.become_primary();
     owned.into_iter().for_each(|slot| cluster.assign(slot, cluster.me));
-    cluster.epochs.bump_without_consensus(&mut cluster.nodes, cluster.me);
+    cluster.epochs.outbid(&mut cluster.nodes, cluster.me);
     cluster.config_changed();
     cluster.announce_change();
     let actions = cluster.settle(now);
@@ -88,7 +88,7 @@ fn a_primary_that_keeps_some_slots_drops_the_keys_of_those_it_lost() {
     let mut network = Network::cluster(2, 0, quick());
     let cluster = &mut network.members[1].cluster;
     cluster.assign(slot(7), cluster.me);
-    cluster.epochs.bump_without_consensus(&mut cluster.nodes, cluster.me);
+    cluster.epochs.outbid(&mut cluster.nodes, cluster.me);
     network.run(3000);
     assert_eq!(owner(&network, 0, 7), Some(network.id(1).to_string()));
     assert_eq!(dropped(&network, 0), [7]);
@@ -119,7 +119,7 @@ fn a_primary_without_the_slots_it_left_stays_alone_if_replicas_do_not_migrate() 
     let cluster = &mut network.members[1].cluster;
     let all: Vec<Slot> = Slot::all().collect();
     all.into_iter().for_each(|slot| cluster.assign(slot, cluster.me));
-    cluster.epochs.bump_without_consensus(&mut cluster.nodes, cluster.me);
+    cluster.epochs.outbid(&mut cluster.nodes, cluster.me);
     network.run(3000);
     assert!(line(&mut network, 0, 0).contains(" myself,master - "));
     assert_eq!(dropped(&network, 0).len(), 8192);
@@ -132,7 +132,7 @@ fn a_slot_on_its_way_here_is_left_to_the_administrator() {
     network.says(0, &format!("CLUSTER SETSLOT 6000 IMPORTING {source}"));
     let cluster = &mut network.members[2].cluster;
     cluster.assign(slot(6000), cluster.me);
-    cluster.epochs.bump_without_consensus(&mut cluster.nodes, cluster.me);
+    cluster.epochs.outbid(&mut cluster.nodes, cluster.me);
     network.run(5000);
     assert_eq!(owner(&network, 1, 6000), Some(network.id(2).to_string()));
     assert_eq!(owner(&network, 0, 6000), Some(source.to_string()));
@@ -338,4 +338,15 @@ fn a_slot_does_not_go_by_an_epoch_of_its_former_owner_that_a_new_replica_tells()
     network.inject(2, packet, &ip);
     let cluster = &network.members[2].cluster;
     assert_eq!([0, 1].map(|number| cluster.slots.claimed_owner(slot(number))), [None, cluster.nodes.find(former)]);
+}
+
+#[test]
+fn a_late_packet_does_not_make_a_replica_the_primary_that_it_was() {
+    let mut network = Network::cluster(3, 1, quick());
+    let late =
+        network.members[0].cluster.packet(Body::Gossip { kind: GossipKind::Pong, entries: Vec::new(), hostname: None });
+    take_over(&mut network, 3, 0);
+    network.run(3000);
+    network.inject(1, late, "10.0.0.1");
+    assert!(line(&mut network, 1, 0).contains(" slave "));
 }

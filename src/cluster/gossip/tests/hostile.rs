@@ -3,7 +3,7 @@
 use super::quick;
 use crate::cluster::now::Now;
 use crate::cluster::testing::{Machine, Network};
-use crate::cluster::wire::{Body, GossipEntry, GossipKind, Header, Ip, MessageFlags, OpenSlot, Packet};
+use crate::cluster::wire::{Body, GossipEntry, GossipKind, Header, Ip, MessageFlags, OpenSlot, OpenSlots, Packet};
 use crate::cluster::{Action, LinkEnd, LinkId};
 use crate::contract::topology::{Direction, NodeFlags, NodeId};
 use crate::slot::Slot;
@@ -41,8 +41,9 @@ fn stranger() -> NodeId {
     NodeId::parse(&[b'z'; 40]).unwrap()
 }
 
-fn open_slot() -> OpenSlot {
-    OpenSlot { slot: Slot::new(1).unwrap(), direction: Direction::Importing, other: stranger() }
+fn open_slots() -> Body {
+    let open = OpenSlot { slot: Slot::new(1).unwrap(), direction: Direction::Importing, other: stranger() };
+    Body::OpenSlots(OpenSlots { by_hand: vec![open], offer: Some((stranger(), Box::new([1; 2048]))) })
 }
 
 fn conf(network: &Network) -> String {
@@ -63,7 +64,7 @@ fn a_stranger_changes_nothing() {
         Body::AuthRequest,
         Body::AuthAck,
         Body::ManualFailoverStart,
-        Body::OpenSlots(vec![open_slot()]),
+        open_slots(),
         Body::Publish { sharded: false, channel: b"c".to_vec(), message: b"m".to_vec() },
     ];
     for body in bodies {
@@ -140,7 +141,7 @@ fn known_nodes_can_say_the_oddest_things_of_me_and_themselves() {
         Body::Fail(stranger()),
         Body::Update { config_epoch: 99, node: stranger(), slots: Box::new([255; 2048]) },
         Body::ManualFailoverStart,
-        Body::OpenSlots(vec![open_slot()]),
+        open_slots(),
     ];
     for body in bodies {
         network.inject(0, Packet { header: odd.clone(), body }, "10.0.0.2");
@@ -229,7 +230,8 @@ fn packets(ids: Vec<NodeId>) -> impl Strategy<Value = Packet> {
         1 => Just(Body::AuthRequest),
         1 => Just(Body::AuthAck),
         1 => Just(Body::ManualFailoverStart),
-        1 => Just(Body::OpenSlots(vec![open_slot()])),
+        1 => Just(open_slots()),
+        1 => Just(Body::OpenSlotsKnown),
     ];
     (headers, body).prop_map(|(header, body)| Packet { header, body })
 }

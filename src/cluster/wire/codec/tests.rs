@@ -81,9 +81,11 @@ fn packets_have_the_lengths_of_redis() {
     assert_eq!(length(Body::AuthRequest), 2256);
     assert_eq!(length(Body::Publish { sharded: false, channel: b"ab".into(), message: b"cde".into() }), 2256 + 8 + 5);
     let open = OpenSlot { slot: Slot::new(258).unwrap(), direction: Direction::Importing, other: id(b'a') };
-    assert_eq!(length(Body::OpenSlots(vec![open; 3])), 2256 + 13 + 3 * 44, "as a module's");
+    let told = |count, offer| Body::OpenSlots(OpenSlots { by_hand: vec![open; count], offer });
+    assert_eq!(length(told(3, None)), 2256 + 13 + 3 * 44, "as a module's");
+    assert_eq!(length(told(1, Some((id(b'a'), Box::new([0; 2048]))))), 2256 + 13 + 40 + 2048 + 44);
     assert_eq!(length(Body::TakeOver), 2256 + 13);
-    let bytes = bytes(&packet(Body::OpenSlots(vec![open])));
+    let bytes = bytes(&packet(told(1, None)));
     assert_eq!(bytes[2256..2273], *b"coreslot\0\0\0\x2c\0\x01\x02\x01\0");
     let with = |at: usize, byte: u8| {
         let mut bad = bytes.clone();
@@ -194,7 +196,9 @@ fn any_body() -> impl Strategy<Value = Body> {
         Just(Body::AuthAck),
         Just(Body::ManualFailoverStart),
         Just(Body::TakeOver),
-        vec(any_open_slot(), 0..5).prop_map(Body::OpenSlots),
+        Just(Body::OpenSlotsKnown),
+        (vec(any_open_slot(), 0..5), proptest::option::of((any_id(), any_slots())))
+            .prop_map(|(by_hand, offer)| Body::OpenSlots(OpenSlots { by_hand, offer })),
         (any::<u64>(), any_id(), any_slots()).prop_map(|(config_epoch, node, slots)| Body::Update {
             config_epoch,
             node,

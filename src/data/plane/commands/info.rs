@@ -229,7 +229,7 @@ fn stats(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "pubsubshard_channels", report.pubsub.2);
     field(out, "latest_fork_usec", 0);
     field(out, "total_forks", report.saves.begun);
-    field(out, "migrate_cached_sockets", report.node.migrate_connections);
+    field(out, "migrate_cached_sockets", report.migrate_connections);
     field(out, "slave_expires_tracked_keys", report.own_deadlines);
     field(out, "active_defrag_hits", 0);
     field(out, "active_defrag_misses", 0);

@@ -73,7 +73,7 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("cluster|reset", to_bus),
     ("cluster|saveconfig", to_bus),
     ("cluster|set-config-epoch", to_bus),
-    ("cluster|setslot", to_bus),
+    ("cluster|setslot", set_slot),
     ("cluster|shards", to_bus),
     ("cluster|slaves", to_bus),
     ("cluster|slots", to_bus),
@@ -207,6 +207,14 @@ fn to_bus(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         return Err(Error::new("ERR This instance has cluster support disabled"));
     }
     plane.ask_bus(at, request.args)
+}
+
+fn set_slot(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
+    // All primaries are told NODE; only the two ends of a move have more to do.
+    if !request.args[3].eq_ignore_ascii_case(b"node") {
+        plane.expect_next_step();
+    }
+    to_bus(plane, at, request)
 }
 
 fn keyslot(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {

@@ -170,6 +170,7 @@ impl Plane {
             clients: self.clients.len() as u64,
             census: self.stats.census,
             own_deadlines: self.replication.own_deadlines.len() as u64,
+            migrate_connections: self.cross_core.migrations.kept() as u64,
             scripts: ScriptFacts {
                 scripts: self.scripts.known.len() as u64,
                 bytes: self.scripts.known.bytes() as u64,

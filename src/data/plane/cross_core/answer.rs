@@ -42,6 +42,9 @@ impl Plane {
             }
             Query::PauseWrites(until) => {
                 self.input.pauses.failover = *until;
+                if until.is_some() {
+                    self.expect_next_step();
+                }
                 self.refresh();
                 Answer::Done
             }

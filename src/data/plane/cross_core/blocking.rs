@@ -397,13 +397,10 @@ impl Plane {
 
     /// Returns when the next client has waited long enough: Unix time in milliseconds.
     pub fn next_deadline(&self) -> Option<u64> {
+        let blocked = self.cross_core.blocking.deadlines.first().filter(|_| !self.input.pauses.halted);
+        let both = blocked.map(|(deadline, _)| *deadline).into_iter().chain(self.cross_core.migrations.next_deadline());
         // A deadline is over when it lies in the past, as in Redis.
-        self.cross_core
-            .blocking
-            .deadlines
-            .first()
-            .filter(|_| !self.input.pauses.halted)
-            .map(|(deadline, _)| deadline + 1)
+        both.min().map(|deadline| deadline.saturating_add(1))
     }
 
     /// Answers clients that have waited long enough.

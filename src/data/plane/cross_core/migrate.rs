@@ -1,15 +1,17 @@
 //! MIGRATE: keys of this node move to another one.
 //!
 //! ```text
-//! client's core                        bus core's migrate sender             target
-//!   are there such keys? -> NOKEY
-//!   -- connect ----------------------------> connects  -------------->
-//!   <------------------------------ connected
-//!   borrow the stores, serialise the keys
-//!   -- send -------------------------------> RESTORE ... ------------->
-//!   <---------------------------- delivered  <-------------------------
-//!   delete what the target has, give the stores back, answer
+//! the client's core                                            target
+//!   borrow the stores: are there such keys? -> NOKEY
+//!   without a kept connection: give them back, connect,
+//!     AUTH, SELECT  <------------------------------------------>
+//!     and borrow them again
+//!   RESTORE ..., a piece in each turn  ------------------------>
+//!   delete what the target has  <-------------------------------
+//!   give the stores back, answer
 //! ```
+//!
+//! The core talks to the target over its own ring ([`links`](crate::data::plane::links)); only a host name goes to the bus core.
 //!
 //! The keys' stores stay borrowed while the keys are under way, so that no write is lost and no client finds a key on
 //! both nodes or on neither: what needs those stores waits, as for a transaction; the cores themselves go on serving
@@ -19,40 +21,44 @@
 //! A pause for a failover waits for all of it, so that the successor hears which keys have left. Where the node is made a
 //! replica without one, its keys are its new primary's: none is sent any more, and none that was is deleted.
 
+mod args;
+mod connection;
+mod transfer;
+
 use crate::base::ids::{ClientRef, ClientSlot, CoreId, Db};
 use crate::base::limits;
 use crate::base::notify::Class;
-use crate::base::number::parse_i64;
-use crate::contract::log::select;
 use crate::data::exec::Event;
 use crate::data::plane::Plane;
 use crate::data::plane::client::SCRIPT_CLIENT;
-use crate::data::plane::message::Message;
-use crate::data::plane::message::migrate::{Address, MigratePayload, MigrateRequest, MigrateResult};
-use crate::data::plane::request::{Flow, Request, SessionHandler};
+use crate::data::plane::links::{LinkId, Order};
+use crate::data::plane::request::{Flow, Request, SessionHandler, StallReason};
 use crate::data::plane::scripts::job::Caller;
 use crate::data::rdb::dump;
 use crate::data::rdb::write::Style;
 use crate::data::write_log::Unit;
-use crate::resp::{Error, Proto, Reply};
+use crate::resp::Error;
+use args::MigrateArgs;
 use bumpalo::Bump;
-use std::collections::{BTreeSet, HashMap};
-use std::time::Duration;
+use connection::Connection;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::SocketAddr;
+use transfer::{Item, Transfer};
 
 /// Handlers of this file.
 pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[("migrate", migrate)];
 
-/// What MIGRATE waits for at most, if it is told no sensible time.
-const DEFAULT_TIMEOUT: Duration = Duration::from_millis(1000);
-
-/// What a MIGRATE wants.
-struct MigrateArgs {
-    address: Address,
-    db: i64,
-    copy: bool,
-    replace: bool,
-    auth: Option<Vec<u8>>,
-    keys: Vec<Vec<u8>>,
+/// What a MIGRATE waits for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// The stores of its keys.
+    Borrowing,
+    /// The addresses of its target.
+    Resolving,
+    /// A connection, and the replies to AUTH and SELECT.
+    Greeting,
+    /// The replies to its keys.
+    Sending,
 }
 
 /// A MIGRATE that waits for something.
@@ -61,8 +67,16 @@ struct Migration {
     /// The database the keys are in.
     db: Db,
     wanted: MigrateArgs,
-    /// Whether there is a connection.
-    connected: bool,
+    stage: Stage,
+    /// When the target has taken too long: Unix time in ms.
+    deadline: u64,
+    connection: Option<Connection>,
+    is_link_lost: bool,
+    /// Further addresses of the target, the next one last.
+    untried: Vec<SocketAddr>,
+    transfer: Transfer,
+    /// When the keys were last found to be there: one that expires while it waits for its turn is sent all the same.
+    found_at: u64,
     /// Whether the node copied another when the command came, and was writable all the same.
     of_replica: bool,
     /// Whether it is part of a transaction or a script, which holds the stores.
@@ -71,11 +85,23 @@ struct Migration {
     cores: Vec<CoreId>,
 }
 
-/// The commands under way, by number.
+impl Migration {
+    /// Gives the target its time anew.
+    fn enter(&mut self, stage: Stage, now: u64) {
+        (self.stage, self.deadline) = (stage, now.saturating_add(self.wanted.timeout_ms));
+    }
+}
+
+/// The commands under way, by number, and their connections.
 #[derive(Default)]
 pub struct Migrations {
-    pending: HashMap<u64, Migration>,
+    pending: BTreeMap<u64, Migration>,
+    /// The last number of a command or a link.
     last: u64,
+    /// Connections that no command uses, by their targets.
+    kept: HashMap<(String, u16), Connection>,
+    /// What the driver is to do, in this order.
+    pub(crate) orders: Vec<Order>,
 }
 
 impl Migrations {
@@ -98,9 +124,23 @@ fn migrate(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Result<F
     let is_part = plane.transacting(at);
     plane.cross_core.migrations.last += 1;
     let number = plane.cross_core.migrations.last;
-    let of_replica = plane.replication.state.replica;
-    let migration = Migration { client, db, wanted, connected: false, of_replica, is_part, cores: Vec::new() };
+    let migration = Migration {
+        client,
+        db,
+        wanted,
+        stage: Stage::Borrowing,
+        deadline: 0,
+        connection: None,
+        is_link_lost: false,
+        untried: Vec::new(),
+        transfer: Transfer::default(),
+        found_at: 0,
+        of_replica: plane.replication.state.replica,
+        is_part,
+        cores: Vec::new(),
+    };
     plane.cross_core.migrations.pending.insert(number, migration);
+    plane.expect_next_step();
     if is_part {
         return Ok(plane.migration_has_stores(number, &[]).0);
     }
@@ -116,107 +156,134 @@ impl Plane {
 
     /// The stores of the keys are here. True: they are to stay.
     pub(crate) fn migration_has_stores(&mut self, number: u64, cores: &[CoreId]) -> (Flow, bool) {
-        let Some(mut migration) = self.cross_core.migrations.pending.remove(&number) else {
-            return (Flow::Done, false);
-        };
-        if migration.connected {
-            let cargo = self.load(&mut migration);
-            self.send(self.bus(), Message::MigrateRequest(number, Box::new(MigrateRequest::Send(cargo))));
-            migration.cores = cores.to_vec();
-            self.cross_core.migrations.pending.insert(number, migration);
-            return (Flow::Wait, true);
-        }
+        let migrations = &mut self.cross_core.migrations;
+        let Some(migration) = migrations.pending.get_mut(&number) else { return (Flow::Done, false) };
         let (now, db) = (self.now.unix_ms, migration.db);
+        migration.found_at = now;
         migration.wanted.keys.retain(|key| {
             let key = self.options.hasher.key(key);
             self.stores.of(key.slot).find(db, &key, now).is_some()
         });
         if migration.wanted.keys.is_empty() {
-            self.reply(migration.client.index).simple("NOKEY");
+            let at = migration.client.index;
+            self.forget_migration(number);
+            self.reply(at).simple("NOKEY");
             return (Flow::Done, false);
         }
-        let address = migration.wanted.address.clone();
-        self.send(self.bus(), Message::MigrateRequest(number, Box::new(MigrateRequest::Connect(address))));
-        self.cross_core.migrations.pending.insert(number, migration);
-        (Flow::Wait, false)
-    }
-
-    /// Serialises the keys; those that are gone meanwhile are left out.
-    fn load(&mut self, migration: &mut Migration) -> MigratePayload {
-        let (now, db) = (self.now.unix_ms, migration.db);
-        let name: &[u8] = if self.settings.cluster_enabled { b"RESTORE-ASKING" } else { b"RESTORE" };
-        let style = Style::of(&self.settings);
-        let wanted = &mut migration.wanted;
-        let (mut commands, mut in_other_format, mut count) = (Vec::new(), Vec::new(), 0);
-        wanted.keys.retain(|bytes| {
-            let key = self.options.hasher.key(bytes);
-            let store = self.stores.of(key.slot);
-            let Some(handle) = store.peek(db, &key, now) else { return false };
-            // 0 would be no deadline. The other node adds its own time, which may be later, and has 63 bits for the sum.
-            const MOST: u64 = i64::MAX as u64 / 2;
-            let ttl = store.deadline(handle).map_or(0, |deadline| deadline.saturating_sub(now).clamp(1, MOST));
-            let restore = |out: &mut Vec<u8>, style| {
-                let payload = dump::dump(store.value(handle), style);
-                let mut command = Reply::new(out, Proto::Resp2);
-                command.array(if wanted.replace { 5 } else { 4 });
-                [name, bytes, ttl.to_string().as_bytes(), &payload].into_iter().for_each(|arg| command.bulk(arg));
-                if wanted.replace {
-                    command.bulk(b"REPLACE");
-                }
-            };
-            restore(&mut commands, style);
-            if dump::depends_on_server(store.value(handle)) {
-                let mut command = Vec::new();
-                restore(&mut command, Style { for_valkey: !style.for_valkey, ..style });
-                in_other_format.push((count, command));
+        if migration.connection.is_none() {
+            migration.connection = migrations.kept.remove(&migration.wanted.target);
+            if migration.connection.is_none_or(|kept| kept.db != Some(migration.wanted.db)) {
+                self.connect_migration(number);
+                return (Flow::Wait, false);
             }
-            count += 1;
-            true
-        });
-        let db = (wanted.db, select(wanted.db));
-        MigratePayload { auth: wanted.auth.take(), db, commands, count, in_other_format }
-    }
-
-    /// The migrate sender has news.
-    pub(crate) fn reported(&mut self, number: u64, report: MigrateResult, bump: &Bump) {
-        let Some(migration) = self.cross_core.migrations.pending.get_mut(&number) else { return };
-        let client = migration.client;
-        let is_demoted = self.replication.state.replica && !migration.of_replica;
-        match report {
-            MigrateResult::Connected(Ok(())) if is_demoted => {
-                self.forget_migration(number);
-                self.answer_migration(client, Some(Error::ReadOnly), bump);
-            }
-            MigrateResult::Connected(Ok(())) if self.clients.get(client).is_some() => {
-                migration.connected = true;
-                if migration.is_part {
-                    self.migration_has_stores(number, &[]);
-                    return;
-                }
-                let keys = migration.wanted.keys.clone();
-                let cores = self.cores_of_keys(&keys);
-                self.borrow_for_migration(client, number, cores, bump);
-            }
-            MigrateResult::Connected(Ok(())) => self.forget_migration(number),
-            MigrateResult::Connected(Err(error)) => {
-                self.cross_core.migrations.pending.remove(&number);
-                self.answer_migration(client, Some(error), bump);
-            }
-            MigrateResult::Delivered(mut arrived, mut error) => {
-                let Some(migration) = self.cross_core.migrations.pending.remove(&number) else { return };
-                if is_demoted {
-                    arrived.clear();
-                    error = Some(Error::ReadOnly);
-                }
-                if migration.is_part {
-                    self.in_unit_of(client.index, |plane| plane.unload(&migration, &arrived));
-                } else {
-                    self.unload(&migration, &arrived);
-                    self.give_back(&migration.cores);
-                }
-                self.answer_migration(client, error, bump);
-            }
+            migration.transfer.add_prelude(&migration.wanted, Some(migration.wanted.db));
         }
+        migration.cores = cores.to_vec();
+        if !self.redial_if_lost(number) {
+            self.send_keys(number);
+        }
+        (Flow::Wait, true)
+    }
+
+    fn send_keys(&mut self, number: u64) {
+        let migrations = &mut self.cross_core.migrations;
+        let Some(migration) = migrations.pending.get_mut(&number) else { return };
+        migration.enter(Stage::Sending, self.now.unix_ms);
+        let keys = 0..migration.wanted.keys.len();
+        migration.transfer.unsent = keys.map(|key| Item { key, in_other_format: false }).collect();
+        migrations.orders.extend(migration.connection.map(|connection| Order::Send(connection.link)));
+    }
+
+    /// Serialises as many keys as make a piece, and returns that. They are not compressed: that takes longer than to send them.
+    pub(crate) fn take_migration_output(&mut self, link: LinkId) -> Vec<u8> {
+        // 0 would be no deadline. The other node adds its own time, which may be later, and has 63 bits for the sum.
+        const LONGEST_TTL: u64 = i64::MAX as u64 / 2;
+        let Some((_, migration)) = self.cross_core.migrations.of_link(link) else { return Vec::new() };
+        let Migration { wanted, transfer, .. } = migration;
+        let name: &[u8] = if self.settings.cluster_enabled { b"RESTORE-ASKING" } else { b"RESTORE" };
+        let (usual, now) = (Style { compressed: false, ..Style::of(&self.settings) }, self.now.unix_ms);
+        while transfer.has_room()
+            && let Some(Item { key: place, in_other_format }) = transfer.unsent.pop_front()
+        {
+            let key = self.options.hasher.key(&wanted.keys[place]);
+            let store = self.stores.of(key.slot);
+            let Some(handle) = store.peek(migration.db, &key, migration.found_at) else { continue };
+            let ttl = store.deadline(handle).map_or(0, |deadline| deadline.saturating_sub(now).clamp(1, LONGEST_TTL));
+            let payload =
+                dump::dump(store.value(handle), Style { for_valkey: usual.for_valkey != in_other_format, ..usual });
+            let mut digits = itoa::Buffer::new();
+            let words = [name, key.bytes, digits.format(ttl).as_bytes(), &payload, b"REPLACE"];
+            let has_other_format = !in_other_format && dump::depends_on_server(store.value(handle));
+            transfer.add_key(&words[..4 + usize::from(wanted.replace)], place, has_other_format);
+        }
+        let piece = transfer.take_piece();
+        if !piece.is_empty() {
+            migration.enter(migration.stage, now);
+        }
+        piece
+    }
+
+    /// Takes bytes of a target.
+    pub(crate) fn migration_received(&mut self, link: LinkId, bytes: &[u8], bump: &Bump) {
+        let waits = |(_, migration): &(u64, &mut Migration)| migration.stage != Stage::Borrowing;
+        let Some((number, migration)) = self.cross_core.migrations.of_link(link).filter(waits) else {
+            // Nothing was asked: replies would be taken for those of later commands.
+            return self.migration_link_lost(link, bump);
+        };
+        let before = migration.transfer.replies;
+        if migration.transfer.receive(bytes).is_err() {
+            return self.fail_migration(number, true, bump);
+        }
+        if migration.transfer.replies > before {
+            migration.enter(migration.stage, self.now.unix_ms);
+        }
+        if migration.transfer.has_more() {
+            self.cross_core.migrations.orders.push(Order::Send(link));
+        } else if migration.transfer.is_done() && migration.stage == Stage::Greeting {
+            self.target_greeted(number, bump);
+        } else if migration.transfer.is_done() {
+            self.end_migration(number, None, bump);
+        }
+    }
+
+    fn target_greeted(&mut self, number: u64, bump: &Bump) {
+        let Some(migration) = self.cross_core.migrations.pending.get_mut(&number) else { return };
+        let (client, is_demoted) = (migration.client, self.replication.state.replica && !migration.of_replica);
+        if migration.transfer.refusal.is_some() || is_demoted || self.clients.get(client).is_none() {
+            return self.end_migration(number, None, bump);
+        }
+        migration.connection.iter_mut().for_each(|connection| connection.db = Some(migration.wanted.db));
+        if migration.is_part || !migration.cores.is_empty() {
+            return self.send_keys(number);
+        }
+        migration.stage = Stage::Borrowing;
+        let keys = migration.wanted.keys.clone();
+        if self.borrow_for_migration(client, number, self.cores_of_keys(&keys), bump) == Flow::Done {
+            self.release(client.index, StallReason::Answer, bump);
+        }
+    }
+
+    /// Deletes the keys that have arrived, and answers. `failure`: what has happened to the connection.
+    fn end_migration(&mut self, number: u64, failure: Option<Error>, bump: &Bump) {
+        let Some(mut migration) = self.cross_core.migrations.pending.remove(&number) else { return };
+        let refusal = migration.transfer.refusal.take();
+        if let Some(connection) = migration.connection.as_mut().filter(|_| refusal.is_some()) {
+            connection.db = None;
+        }
+        self.cross_core.migrations.release(&migration, failure.is_none(), self.now.unix_ms);
+        let is_demoted = self.replication.state.replica && !migration.of_replica;
+        let keeps_keys = is_demoted || migration.wanted.copy || migration.transfer.arrived.is_empty();
+        match migration.is_part {
+            _ if keeps_keys => {}
+            true => self.in_unit_of(migration.client.index, |plane| plane.unload(&migration)),
+            false => self.unload(&migration),
+        }
+        if !migration.cores.is_empty() {
+            self.give_back(&migration.cores);
+        }
+        let error = if is_demoted { Some(Error::ReadOnly) } else { refusal.or(failure) };
+        self.answer_migration(migration.client, error, bump);
+        self.serve_ready(bump);
     }
 
     /// Does `work` as part of what client `at`, a script's or one in a transaction, has logged so far.
@@ -243,24 +310,20 @@ impl Plane {
     }
 
     /// Deletes the keys that the target has.
-    fn unload(&mut self, migration: &Migration, arrived: &[bool]) {
-        if migration.wanted.copy {
-            return;
-        }
+    fn unload(&mut self, migration: &Migration) {
         let (now, db) = (self.now.unix_ms, migration.db);
-        let mut deleted: Vec<Box<[u8]>> = vec![Box::from(&b"DEL"[..])];
-        for (bytes, _) in migration.wanted.keys.iter().zip(arrived).filter(|(_, arrived)| **arrived) {
+        let mut deleted: Vec<&[u8]> = vec![b"DEL"];
+        for bytes in migration.transfer.arrived.iter().map(|place| &migration.wanted.keys[*place]) {
             let key = self.options.hasher.key(bytes);
             self.stores.of(key.slot).remove(db, &key, now);
             if self.settings.notify.contains(Class::GENERIC) {
                 let key = bytes.as_slice().into();
                 self.effects.events.push(Event { class: Class::GENERIC, event: "del", key, db });
             }
-            deleted.push(bytes.as_slice().into());
+            deleted.push(bytes);
         }
         self.effects.changed += deleted.len() as u64 - 1;
-        let args: Vec<&[u8]> = deleted.iter().map(|arg| &**arg).collect();
-        self.propagate_effects(db, &args, None);
+        self.propagate_effects(db, &deleted, None);
     }
 
     fn answer_migration(&mut self, client: ClientRef, error: Option<Error>, bump: &Bump) {
@@ -276,74 +339,10 @@ impl Plane {
         self.go_on(at, bump);
     }
 
-    /// Nothing will be sent: the client is gone, or the node is no primary any more.
+    /// Drops a command that has sent no key.
     pub(crate) fn forget_migration(&mut self, number: u64) {
-        if self.cross_core.migrations.pending.remove(&number).is_some() {
-            self.send(self.bus(), Message::MigrateRequest(number, Box::new(MigrateRequest::Forget)));
+        if let Some(migration) = self.cross_core.migrations.pending.remove(&number) {
+            self.cross_core.migrations.release(&migration, !migration.is_link_lost, self.now.unix_ms);
         }
     }
-}
-
-impl MigrateArgs {
-    fn parse(args: &[&[u8]]) -> Result<MigrateArgs, Error> {
-        let [_, host, port, key, db, timeout, rest @ ..] = args else { return Err(Error::Arity("migrate".into())) };
-        let address = Address {
-            host: String::from_utf8_lossy(host).into_owned(),
-            port: std::str::from_utf8(port).ok().and_then(|port| port.parse().ok()).unwrap_or(0),
-            timeout: DEFAULT_TIMEOUT,
-        };
-        let keys = vec![key.to_vec()];
-        let mut wanted = MigrateArgs { address, db: 0, copy: false, replace: false, auth: None, keys };
-        wanted.options(rest, key)?;
-        let timeout = parse_i64(timeout).ok_or(Error::NotAnInteger)?;
-        if let Ok(timeout @ 1..) = u64::try_from(timeout) {
-            wanted.address.timeout = Duration::from_millis(timeout);
-        }
-        wanted.db = parse_i64(db).ok_or(Error::NotAnInteger)?;
-        Ok(wanted)
-    }
-
-    fn options(&mut self, mut rest: &[&[u8]], key: &[u8]) -> Result<(), Error> {
-        loop {
-            rest = match rest {
-                [] => return Ok(()),
-                [word, rest @ ..] if word.eq_ignore_ascii_case(b"copy") => {
-                    self.copy = true;
-                    rest
-                }
-                [word, rest @ ..] if word.eq_ignore_ascii_case(b"replace") => {
-                    self.replace = true;
-                    rest
-                }
-                [word, password, rest @ ..] if word.eq_ignore_ascii_case(b"auth") => {
-                    self.auth = Some(auth(&[password]));
-                    rest
-                }
-                [word, user, password, rest @ ..] if word.eq_ignore_ascii_case(b"auth2") => {
-                    self.auth = Some(auth(&[user, password]));
-                    rest
-                }
-                [word, keys @ ..] if word.eq_ignore_ascii_case(b"keys") => {
-                    if !key.is_empty() {
-                        return Err(Error::new(
-                            "ERR When using MIGRATE KEYS option, the key argument must be set to the empty string",
-                        ));
-                    }
-                    self.keys = keys.iter().map(|key| key.to_vec()).collect();
-                    return Ok(());
-                }
-                _ => return Err(Error::Syntax),
-            };
-        }
-    }
-}
-
-/// AUTH with these words.
-fn auth(words: &[&[u8]]) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    let mut command = Reply::new(&mut bytes, Proto::Resp2);
-    command.array(words.len() + 1);
-    command.bulk(b"AUTH");
-    words.iter().for_each(|word| command.bulk(word));
-    bytes
 }

@@ -9,11 +9,13 @@ use crate::contract::settings::Settings;
 use crate::contract::topology::Topology;
 use crate::data::plane::Plane;
 use crate::data::plane::client::SCRIPT_CLIENT;
-use crate::data::plane::message::query::{Answer, BusCommand, Query, Scope, StoreQuery};
+use crate::data::plane::message::query::{Answer, BusCommand, Query, StoreQuery};
 use crate::data::plane::message::script::LateBorrow;
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::plane::request::{Finish, Flow, Next, StallReason};
+use crate::data::store::Store;
 use crate::resp::Error;
+use crate::slot::Slot;
 use bumpalo::Bump;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -117,7 +119,7 @@ impl Plane {
 
     /// Asks the bus core to execute a command, and passes its reply on.
     pub fn ask_bus(&mut self, at: ClientSlot, args: &[&[u8]]) -> Result<Flow, Error> {
-        let keys = self.transacting(at).then(|| self.keys_for_bus(args));
+        let keys = self.keys_for_bus(at, args);
         let answered_ns = self.clients[at].answered_at();
         let session = &self.clients[at].session;
         // The bus core knows commands by their own names, whatever `rename-command` says.
@@ -133,31 +135,26 @@ impl Plane {
             keys,
             answered_ns,
         };
-        let next: Next = Box::new(|plane, at, answers| match answers.into_iter().next() {
-            Some(Answer::Reply(reply)) => {
-                plane.reply(at).raw(&reply?);
-                Ok(Flow::Done)
-            }
-            _ => Ok(Flow::Done),
-        });
-        self.ask_then(at, std::iter::once(self.bus()), Query::Command(Box::new(command)), next)
+        self.ask_then(at, std::iter::once(self.bus()), Query::Command(Box::new(command)), Box::new(pass_on_reply))
     }
 
-    /// Returns how many keys a command for the bus core may depend on: of its slot if it names one, or of all.
-    fn keys_for_bus(&mut self, args: &[&[u8]]) -> u64 {
+    /// Returns how many keys a command for the bus core may depend on, if they can be counted here: those of its slot if it names
+    /// one, or all. A transaction has every store.
+    fn keys_for_bus(&mut self, at: ClientSlot, args: &[&[u8]]) -> Option<u64> {
         let slot = match args {
             [_, subcommand, slot, ..] if subcommand.eq_ignore_ascii_case(b"setslot") => std::str::from_utf8(slot).ok(),
             _ => None,
         };
-        let query = match slot.and_then(|slot| slot.parse().ok()) {
-            Some(slot) => StoreQuery::SlotKeys { slot, scope: Scope::All, limit: 0 },
-            None => StoreQuery::Size(Scope::All),
+        let (slot, has_all) = (slot.and_then(|slot| Slot::new(slot.parse().ok()?)), self.transacting(at));
+        let count = |store: &mut Store| match slot {
+            Some(slot) => store.slot_size(slot) as u64,
+            None => Db::all(store.databases()).map(|db| store.len(db) as u64).sum(),
         };
-        let count = |answer| match answer {
-            Answer::Count(count) | Answer::Scan(count, _) => count,
-            _ => 0,
-        };
-        self.answer_for_all(&query).into_iter().map(count).sum()
+        match slot.map(|slot| self.routes.owners().of(slot)) {
+            _ if has_all => Some(self.stores.iter_mut().map(|(_, store)| count(store)).sum()),
+            Some(core) if core == self.core() && !self.is_store_wanted() => self.stores.at(core).map(count),
+            _ => None,
+        }
     }
 
     /// An answer came.
@@ -211,6 +208,9 @@ impl Plane {
             && self.uses_former_rights(asked_by)
         {
             return self.answer_after_begun(from, number, Query::Barrier);
+        }
+        if number == QueryId::UNANSWERED {
+            return;
         }
         if from == self.bus() {
             // What was done before the answer is in the log before it.
@@ -295,14 +295,14 @@ impl Plane {
             Message::Tell(Notice::HearOf(prefixes)) => self.note_prefixes(CoreId(from.0 as u8), prefixes),
             Message::Tell(notice) => self.told(notice),
             Message::Apply(batch) => self.apply(from, batch),
-            Message::MigrateResult(number, report) => self.reported(number, report, bump),
+            Message::Resolved(number, addresses) => self.migration_resolved(number, addresses, bump),
             Message::Reassign(step) => self.take_step(step, bump),
             // The driver, or the bus core, takes these.
             Message::Attach(..)
             | Message::Adopt(_)
             | Message::Relocate(_)
             | Message::Listen(_)
-            | Message::MigrateRequest(..) => {}
+            | Message::Resolve(..) => {}
             Message::Log(_) | Message::Applied(_) | Message::Snapshot(_) | Message::Depart(_) => {}
         }
         self.serve_ready(bump);
@@ -363,6 +363,20 @@ impl Plane {
             | Notice::Broadcast { .. } => {}
         }
     }
+}
+
+/// Gives a client the bus core's reply.
+fn pass_on_reply(plane: &mut Plane, at: ClientSlot, answers: Vec<Answer>) -> Result<Flow, Error> {
+    match answers.into_iter().next() {
+        Some(Answer::ReplyAfterChanges(reply)) if plane.must_wait_for_begun(&Query::Barrier) => {
+            let next: Next = Box::new(|plane, at, _| pass_on_reply(plane, at, vec![Answer::Reply(Ok(reply))]));
+            return plane.ask_then(at, std::iter::once(plane.bus()), Query::Barrier, next);
+        }
+        Some(Answer::ReplyAfterChanges(reply)) => plane.reply(at).raw(&reply),
+        Some(Answer::Reply(reply)) => plane.reply(at).raw(&reply?),
+        _ => {}
+    }
+    Ok(Flow::Done)
 }
 
 impl Query {

@@ -2,7 +2,6 @@
 
 pub mod client_filter;
 pub mod hop;
-pub mod migrate;
 pub mod push;
 pub mod query;
 pub mod reassign;
@@ -15,7 +14,6 @@ use crate::contract::ack_policy::{AckPolicy, Shortfall};
 use crate::contract::log::{LogBatch, LogEnd};
 use crate::data::origin::Origin;
 use crate::data::plane::message::hop::{HopBatch, SlowCommand};
-use crate::data::plane::message::migrate::{MigrateRequest, MigrateResult};
 use crate::data::plane::message::push::{Invalidation, Line};
 use crate::data::plane::message::query::{Answer, Query};
 use crate::data::plane::message::replication::{ApplyBatch, ReplicaHandoff, SnapshotPart};
@@ -104,10 +102,10 @@ pub enum Message {
     Applied(Box<ApplyBatch>),
     /// To be carried out when the stores of all cores are at the receiver; answered under this number.
     GlobalOp(QueryId, Box<GlobalOp>),
-    /// Something for the bus core's migrate sender to do, under this number.
-    MigrateRequest(u64, Box<MigrateRequest>),
-    /// How far the request with this number is.
-    MigrateResult(u64, MigrateResult),
+    /// A host name and port for the bus core to look up, under this number.
+    Resolve(u64, Box<(String, u16)>),
+    /// The addresses that were found for this number.
+    Resolved(u64, Vec<std::net::SocketAddr>),
     /// An accepted connection for the receiver to serve.
     Adopt(Box<NewClient>),
     /// A connection that the sender has served so far.

@@ -275,8 +275,8 @@ pub struct BusCommand {
     pub reached: String,
     /// Whether it came over TLS.
     pub tls: bool,
-    /// Inside a transaction, which holds every store so that nobody else can count: how many keys there are, for a
-    /// command on one slot in that slot.
+    /// How many keys there are, for a command on one slot in that slot, if the core could count them. Inside a transaction, which
+    /// holds every store, nobody else can.
     pub keys: Option<u64>,
     /// When all was done that the client has been answered for; `u64::MAX`: just now.
     pub answered_ns: u64,
@@ -326,6 +326,8 @@ pub enum Answer {
     Kill(Kill),
     /// A reply as it goes on the wire, or why there is none.
     Reply(Result<Vec<u8>, Error>),
+    /// A reply that leaves when the receiver goes by all that it was told before. The other cores do.
+    ReplyAfterChanges(Vec<u8>),
 }
 
 /// DEBUG POPULATE's keys.

@@ -106,6 +106,8 @@ pub struct StatsReport {
     pub trackers: u64,
     /// Keys whose deadlines clients of a writable replica have set.
     pub own_deadlines: u64,
+    /// Connections that are kept for MIGRATE.
+    pub migrate_connections: u64,
     /// What there is for scripts.
     pub scripts: ScriptFacts,
     /// The most bytes that the data and clients of all cores have had together, as far as it has seen.
@@ -231,6 +233,7 @@ impl StatsReport {
         self.clients += other.clients;
         self.census.add(other.census);
         self.own_deadlines += other.own_deadlines;
+        self.migrate_connections += other.migrate_connections;
         // Every core has the same scripts and functions, each with an interpreter of its own: the largest is told.
         self.scripts.bytes += other.scripts.bytes;
         self.scripts.interpreter_bytes = self.scripts.interpreter_bytes.max(other.scripts.interpreter_bytes);
@@ -333,8 +336,6 @@ pub struct NodeReport {
     pub unexpected_errors: u64,
     /// Milliseconds until the node ends without waiting for replicas any longer, if it is about to end.
     pub ends_in: Option<u64>,
-    /// Connections that are kept for MIGRATE.
-    pub migrate_connections: usize,
     /// Resident bytes of the process before it had data.
     pub own_memory: u64,
     /// The most bytes that the bus core's buffers have had.

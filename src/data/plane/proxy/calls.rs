@@ -1,12 +1,13 @@
 //! Sending calls: over which link, and again when they were refused.
 
 use super::forwarder::{Call, Forwarder, Kind, Sink, State, Target, Wave};
-use super::links::{Expected, Identity, LinkId, Purpose, encode};
+use super::links::{Expected, Identity, Purpose, encode};
 use crate::base::ids::ClientSlot;
 use crate::base::limits;
 use crate::contract::topology::{NO_NODE, NodeFlags, NodeView};
 use crate::data::plane::Plane;
 use crate::data::plane::client::tracking::Mode;
+use crate::data::plane::links::LinkId;
 use crate::resp::Error;
 use crate::slot::Slot;
 use hashbrown::HashMap;

@@ -6,10 +6,11 @@
 //! no more join, and when all others are answered the refused ones are sent again in their order. One that a later call for its slot
 //! has overtaken is not: its client gets an error instead. Calls for different nodes are executed side by side.
 
-use super::links::{Identity, LinkId};
+use super::links::Identity;
 use super::merge::Merge;
 use crate::base::ids::ClientRef;
 use crate::base::limits;
+use crate::data::plane::links::LinkId;
 use crate::slot::Slot;
 use std::ops::Range;
 use std::sync::Arc;

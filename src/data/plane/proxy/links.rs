@@ -5,27 +5,13 @@
 use crate::base::ids::{ClientRef, Db};
 use crate::contract::ack_policy::AckPolicy;
 use crate::contract::topology::NodeId;
+use crate::data::plane::links::{LinkId, Order};
 use crate::resp::frame::Framer;
 use crate::resp::{Proto, Reply};
 use hashbrown::HashMap;
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
-
-/// A link's number; none is used twice.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct LinkId(u64);
-
-/// What the driver is to do.
-#[derive(Debug)]
-pub enum Order {
-    /// Connect.
-    Dial(LinkId, SocketAddr),
-    /// Send what [`Links::take_output`] gives, when the socket is free.
-    Send(LinkId),
-    /// Close.
-    Close(LinkId),
-}
 
 /// What a node is told of the clients of a link. Those with the same share one.
 #[derive(Clone, PartialEq, Eq, Hash)]

@@ -7,12 +7,13 @@
 use super::calls::is_gone;
 use super::dispatch::Part;
 use super::forwarder::{Forwarder, Kind, Target};
-use super::links::{LinkId, Order, Purpose, encode};
+use super::links::{Purpose, encode};
 use super::merge::Merge;
 use crate::base::ids::ClientRef;
 use crate::contract::topology::Topology;
 use crate::data::plane::Plane;
 use crate::data::plane::client::tracking::Mode;
+use crate::data::plane::links::{LinkId, Order};
 use crate::resp::frame::{content, elements};
 use crate::slot::Slot;
 use std::collections::{BTreeMap, BTreeSet};

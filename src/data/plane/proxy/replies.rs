@@ -2,10 +2,11 @@
 
 use super::calls::{UNREACHED, is_gone};
 use super::forwarder::{Forwarder, Kind, Sink, State, Target};
-use super::links::{Expected, Link, LinkId, Order, Purpose};
+use super::links::{Expected, Link, Purpose};
 use crate::base::ids::{ClientRef, ClientSlot};
 use crate::base::limits;
 use crate::data::plane::Plane;
+use crate::data::plane::links::{LinkId, Order};
 use crate::resp::Error;
 use crate::resp::frame::{Framer, NoReply, elements, integer};
 use bumpalo::Bump;
@@ -39,7 +40,7 @@ fn is_refusal(reply: &[u8]) -> bool {
 
 impl Plane {
     /// Takes bytes that came over a link.
-    pub fn link_received(&mut self, id: LinkId, bytes: &[u8], bump: &Bump) {
+    pub(crate) fn proxy_received(&mut self, id: LinkId, bytes: &[u8], bump: &Bump) {
         let now = self.proxy_now();
         let Some(link) = self.proxy.links.all.get_mut(&id) else { return };
         link.active_at = now;
@@ -54,7 +55,7 @@ impl Plane {
             match framer.length(rest) {
                 Ok(Some(length)) => self.take_frame(id, rest.split_off(..length).unwrap_or_default(), bump),
                 Ok(None) => break,
-                Err(NoReply) => return self.link_lost(id, bump),
+                Err(NoReply) => return self.proxy_link_lost(id, bump),
             }
         }
         if let Some(link) = self.proxy.links.all.get_mut(&id) {
@@ -97,7 +98,7 @@ impl Plane {
             return self.take_greeting(id, frame, bump);
         }
         let Some(next) = link.expected.front_mut().filter(|_| !is_error || link.purpose != Purpose::Pushes) else {
-            return self.link_lost(id, bump);
+            return self.proxy_link_lost(id, bump);
         };
         if next.skip > 0 {
             next.skip -= 1;
@@ -201,7 +202,7 @@ impl Plane {
     }
 
     /// Takes note that a link has ended, or could not be made.
-    pub fn link_lost(&mut self, id: LinkId, bump: &Bump) {
+    pub(crate) fn proxy_link_lost(&mut self, id: LinkId, bump: &Bump) {
         self.give_up_link(id, None, bump);
     }
 
@@ -213,7 +214,7 @@ impl Plane {
         }
         if link.purpose == Purpose::Pushes && link.identity.tracking.is_some() {
             let tracked = self.proxy.links.find(link.node, Purpose::Commands, &link.identity);
-            tracked.into_iter().for_each(|tracked| self.link_lost(tracked, bump));
+            tracked.into_iter().for_each(|tracked| self.proxy_link_lost(tracked, bump));
         }
         let unknown = Error::new(format!(
             "UNCONFIRMED The node at {} did not answer: the command may have been executed",
@@ -251,7 +252,7 @@ impl Plane {
         let now = self.proxy_now();
         let gone: Vec<_> = self.topology.nodes.iter().filter(|node| is_gone(node)).map(|node| node.id).collect();
         for link in self.proxy.links.select(|link| gone.contains(&link.node) || self.is_overdue(link, now)) {
-            self.link_lost(link, bump);
+            self.proxy_link_lost(link, bump);
         }
         let clients: Vec<ClientRef> =
             self.proxy.forwarders.iter().flatten().map(|forwarder| forwarder.client).collect();

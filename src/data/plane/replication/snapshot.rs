@@ -1,7 +1,7 @@
 //! This core's share of a snapshot: parts of it, made when the bus core asks for them.
 //!
 //! Owned by the data core. The bus core allows several parts at a time ([`limits::PARTS_AHEAD`]), so that a core does not
-//! wait a turn of another thread for each. Of these one is made a turn, after the clients' commands: a turn is longer
+//! wait a turn of another thread for each. Of these one is made a turn, after the clients' replies: a turn is longer
 //! by a part at most, however many are wanted, and a core under load makes as many parts as it has turns.
 
 use crate::base::limits;

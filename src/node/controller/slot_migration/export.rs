@@ -6,6 +6,7 @@
 use super::{ACK_EVERY, FOR_SLOTS, Job, LONGEST_WORD, say, seconds};
 use crate::base::ids::{CoreId, Db};
 use crate::base::limits;
+use crate::cluster::failover::successors::CONFIRMED_WITHIN_MS;
 use crate::cluster::now::Now;
 use crate::contract::log::{Audience, LogBatch, LogPart, select};
 use crate::contract::replica_info::snapshot_kind;
@@ -82,8 +83,8 @@ pub(crate) struct Export {
     bytes: usize,
     /// Whether changes are noted: the snapshot has begun.
     is_cut: bool,
-    /// Whether the disk has that the target may take the slots.
-    is_offered: bool,
+    /// Since when the disk has that the target may take the slots.
+    offered_at: Option<u64>,
     /// Bytes that its socket has not taken yet.
     in_flight: usize,
 }
@@ -110,7 +111,7 @@ impl Export {
             selected: None,
             bytes: 0,
             is_cut: false,
-            is_offered: false,
+            offered_at: None,
             in_flight: 0,
         }
     }
@@ -395,7 +396,7 @@ impl Controller {
     /// It is noted. If it could not be, the grant is refused.
     pub(crate) fn slots_offered(&mut self, number: u64, outgoing: &mut Outgoing) {
         if let Some(export) = self.export().filter(|export| export.number == number) {
-            export.is_offered = true;
+            export.offered_at = Some(now().mono_ms);
             self.advance_exports(outgoing);
         }
     }
@@ -444,10 +445,17 @@ impl Controller {
             -1 => usize::MAX,
             bytes => FEW.max(bytes as usize),
         };
-        let Some(export) = self.export().filter(|export| is_free && export.is_offered && export.waiting() <= few)
-        else {
+        let known = self.part.as_ref().map_or(Ok(()), |part| part.cluster.check_offer(now()));
+        let Some(export) = self.export() else { return };
+        let Some(offered_at) = export.offered_at else { return };
+        if let Err(error) = &known
+            && now().mono_ms > offered_at + CONFIRMED_WITHIN_MS
+        {
+            return self.end_export("failed", &error.to_string(), outgoing);
+        }
+        if !is_free || known.is_err() || export.waiting() > few {
             return;
-        };
+        }
         export.paused_at = now().mono_ms;
         export.enter(Stage::Pausing);
         export.holds_writes = true;

@@ -7,6 +7,7 @@
 use super::{ACK_EVERY, FOR_SLOTS, Job, read_ranges, say, seconds};
 use crate::base::ids::Db;
 use crate::base::limits;
+use crate::cluster::failover::successors::awaits_successors;
 use crate::cluster::handover::LEASE_MS;
 use crate::contract::topology::NodeId;
 use crate::cores::bus::driver::Outgoing;
@@ -18,7 +19,7 @@ use crate::data::plane::replication::apply::OUT_OF_MEMORY;
 use crate::data::plane::request::Run;
 use crate::node::controller::replication::refuse;
 use crate::node::controller::replication::windows::spread;
-use crate::node::controller::{Controller, Then, now};
+use crate::node::controller::{ClusterDriver, Controller, Then, now};
 use crate::replication::LinkId;
 use crate::replication::stream_splitter::{StreamSplitter, Target, Window};
 use crate::resp::Error;
@@ -43,6 +44,8 @@ pub(super) enum Stage {
     /// The cores let the keys be seen.
     Revealing,
     Requested,
+    /// They are taken as soon as this node's replicas know its epoch.
+    Granted,
     /// This node ended while they came, and has loaded what was there by then.
     Interrupted,
     /// It has come to nothing: what came is deleted.
@@ -89,9 +92,13 @@ impl Import {
             Stage::Arriving | Stage::Preparing | Stage::WaitingForAck => "waiting-for-ack",
             Stage::ReceivingSnapshot | Stage::Levelling => "receiving-snapshot",
             Stage::WaitingForPaused | Stage::Revealing => "waiting-for-paused",
-            Stage::Requested => "failover-requested",
+            Stage::Requested | Stage::Granted => "failover-requested",
             Stage::Interrupted | Stage::CleaningUp => "cleaning-up",
         });
+    }
+
+    fn is_revealed(&self) -> bool {
+        (Stage::Revealing..=Stage::Granted).contains(&self.stage)
     }
 
     fn send(&self, bytes: Vec<u8>, outgoing: &mut Outgoing) {
@@ -201,7 +208,7 @@ impl Controller {
 
     /// Has the cores hide the slots that are coming, and show all others.
     pub(super) fn hide_imports(&mut self, then: Then, outgoing: &mut Outgoing) {
-        let hidden = |import: &&Import| !matches!(import.stage, Stage::Revealing | Stage::Requested);
+        let hidden = |import: &&Import| !import.is_revealed();
         let imports = self.slot_migrations.imports.iter().filter(hidden);
         let slots: SlotSet = imports.flat_map(|import| import.job.slots.iter()).collect();
         let slots = (!slots.is_empty()).then(|| Arc::new(slots));
@@ -357,6 +364,7 @@ impl Controller {
             }
             (Stage::ReceivingSnapshot, b"SNAPSHOT-EOF") => {
                 import.enter(Stage::Levelling);
+                self.part.iter().for_each(ClusterDriver::prepare_save);
                 self.after_log(Then::Import(number, ImportStep::Logged), outgoing);
             }
             (Stage::WaitingForPaused, b"PAUSED") => self.source_paused(number, outgoing),
@@ -394,18 +402,28 @@ impl Controller {
         let (Some(part), now) = (&mut self.part, now()) else { return };
         let imports = &mut self.slot_migrations.imports;
         let Some(place) = imports.iter().position(|import| import.number == number) else { return };
-        let import = &imports[place];
+        let import = &mut imports[place];
+        import.stage = Stage::Granted;
         if now.mono_ms > import.requested_at + LEASE_MS {
             return self.fail_import(number, "the grant came too late", outgoing);
         }
         let actions = match part.cluster.take(&import.job.slots, import.job.source, now) {
             Ok(actions) => actions,
-            Err(reason) => return self.fail_import(number, reason, outgoing),
+            Err(error) if awaits_successors(&error) && now.mono_ms < import.requested_at + LEASE_MS / 2 => return,
+            Err(error) => return self.fail_import(number, &error.to_string(), outgoing),
         };
         let import = imports.remove(place);
-        outgoing.streams.extend(import.link.map(StreamCommand::Close));
         self.slot_migrations.arrived.push_back(import.job);
-        self.act(actions, Then::Arrived, outgoing);
+        // The link is closed afterwards: that takes a while, and the source's clients wait.
+        self.act(actions, Then::Arrived(import.link), outgoing);
+    }
+
+    /// Tries again to take the slots that were granted.
+    pub(crate) fn take_granted_slots(&mut self, outgoing: &mut Outgoing) {
+        let granted = self.slot_migrations.imports.iter().filter(|import| import.stage == Stage::Granted);
+        for number in granted.map(|import| import.number).collect::<Vec<_>>() {
+            self.take_slots(number, outgoing);
+        }
     }
 
     /// The slots of the first import that has arrived are served.
@@ -430,7 +448,7 @@ impl Controller {
     fn fail_import(&mut self, number: u64, reason: &str, outgoing: &mut Outgoing) {
         let Some(import) = self.import(number).filter(|import| import.stage != Stage::CleaningUp) else { return };
         outgoing.streams.extend(import.link.take().map(StreamCommand::Close));
-        let was_seen = matches!(import.stage, Stage::Revealing | Stage::Requested);
+        let was_seen = import.is_revealed();
         import.enter(Stage::CleaningUp);
         import.job.message = reason.to_owned();
         log::warn!("Slot migration {}: {reason}", import.job.name);

@@ -12,7 +12,7 @@ use crate::slot::set::SlotSet;
 use std::collections::VecDeque;
 
 /// Slots whose keys are deleted at once.
-const AT_ONCE: usize = 64;
+const AT_ONCE: usize = 16;
 
 /// What is to be deleted.
 #[derive(Default)]

@@ -1,8 +1,8 @@
-//! The sockets of the [`proxy`](crate::data::plane::proxy)'s links. They share the ring with those of clients.
+//! The sockets of a core's [`links`](crate::data::plane::links) to other nodes. They share the ring with those of clients.
 
 use super::DataCore;
 use super::admission::prepare;
-use crate::data::plane::proxy::links::{LinkId, Order};
+use crate::data::plane::links::{LinkId, Order};
 use crate::ring::{Completion, Socket};
 use crate::tls::Session;
 use hashbrown::HashMap;
@@ -33,14 +33,20 @@ impl LinkSockets {
 }
 
 impl DataCore {
-    /// Does what the proxy asks for.
+    /// Does what the plane asks for.
     #[inline]
     pub(super) fn serve_links(&mut self) {
-        for order in std::mem::take(&mut self.plane.proxy.links.orders) {
+        if self.plane.has_link_orders() {
+            self.carry_out_link_orders();
+        }
+    }
+
+    fn carry_out_link_orders(&mut self) {
+        for order in self.plane.take_link_orders() {
             match order {
                 Order::Dial(link, address) => {
                     if let Err(error) = self.dial(link, address) {
-                        log::debug!("The proxy can't connect to {address}: {error}");
+                        log::debug!("Can't connect to {address}: {error}");
                         self.plane.link_lost(link, &self.bump);
                     }
                 }
@@ -79,7 +85,7 @@ impl DataCore {
         if self.sockets.is_sending(*socket) {
             return;
         }
-        let mut bytes = self.plane.proxy.links.take_output(link);
+        let mut bytes = self.plane.take_link_output(link);
         if let Some(session) = session {
             if session.send(&std::mem::take(&mut bytes)).is_err() {
                 return self.plane.link_lost(link, &self.bump);
@@ -99,9 +105,13 @@ impl DataCore {
                 if let Some((_, Some(session))) = self.links.sockets.get_mut(&link) {
                     is_alive = session.receive(bytes, &mut plain).is_ok();
                     bytes = &plain;
-                    self.plane.proxy.links.orders.extend(session.has_output().then_some(Order::Send(link)));
+                    if session.has_output() {
+                        self.plane.send_later(link);
+                    }
                 }
-                self.plane.link_received(link, bytes, &self.bump);
+                if !bytes.is_empty() {
+                    self.plane.link_received(link, bytes, &self.bump);
+                }
                 self.ring.release(buffer);
                 is_alive
             }
@@ -115,7 +125,11 @@ impl DataCore {
             }
             Completion::Sent(socket, _, result) => {
                 self.sockets.sent(&mut self.ring, socket);
-                self.plane.proxy.links.orders.push(Order::Send(link));
+                self.plane.send_later(link);
+                let session = self.links.sockets.get(&link).and_then(|(_, session)| session.as_ref());
+                if result.is_ok() && !session.is_some_and(Session::is_handshaking) {
+                    self.plane.link_connected(link);
+                }
                 result.is_ok()
             }
             _ => true,

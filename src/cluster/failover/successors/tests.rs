@@ -1,0 +1,165 @@
+//! Slots that move while a replica is out of reach, or is elected. Slot 0 goes from member 0 to member 1; their replicas are 5 and 6.
+
+use crate::cluster::Action;
+use crate::cluster::failover::tests::{all_agree, is_primary, owner_of_slot_0, settle};
+use crate::cluster::handover::ASK_AFTER_MS;
+use crate::cluster::options::Options;
+use crate::cluster::testing::{Machine, Network};
+use crate::cluster::wire::Body;
+use crate::slot::Slot;
+use crate::slot::set::SlotSet;
+
+const SOURCE: usize = 0;
+const TARGET: usize = 1;
+const HEIR: usize = 5;
+
+fn five_shards() -> Network {
+    let mut network = Network::cluster(5, 1, Options { node_timeout_ms: 2000, ..Options::default() });
+    settle(&mut network);
+    network
+}
+
+fn slot_0() -> Slot {
+    Slot::new(0).unwrap()
+}
+
+fn set_slot(network: &mut Network, member: usize, what: &str, other: usize) -> String {
+    let other = network.id(other);
+    network.says(member, &format!("CLUSTER SETSLOT 0 {what} {other}"))
+}
+
+fn offer(network: &mut Network) -> SlotSet {
+    let (slots, target, now): (SlotSet, _, _) = ([slot_0()].into_iter().collect(), network.id(TARGET), network.now);
+    let actions = network.members[SOURCE].cluster.offer(&slots, target, now).unwrap();
+    network.act(SOURCE, actions);
+    network.run(2);
+    slots
+}
+
+fn grant(network: &mut Network) -> Result<(), String> {
+    let (target, now) = (network.id(TARGET), network.now);
+    network.members[SOURCE].cluster.grant(target, now)
+}
+
+fn has_dropped(network: &Network, member: usize) -> bool {
+    network.members[member].data.iter().any(|action| matches!(action, Action::DropSlots(_)))
+}
+
+#[test]
+fn no_slot_sets_out_while_a_silent_replica_could_be_elected() {
+    let mut network = five_shards();
+    network.set(HEIR, Machine::Deaf);
+    assert!(set_slot(&mut network, SOURCE, "MIGRATING", TARGET).starts_with("-NOREPLICAS Replica "));
+    assert!(!network.says(SOURCE, "CLUSTER NODES").contains('['), "a refusal changes nothing");
+    offer(&mut network);
+    assert!(grant(&mut network).unwrap_err().starts_with("NOREPLICAS"));
+    network.run(35_000);
+    assert_eq!(grant(&mut network), Ok(()), "its data is too old by now");
+}
+
+#[test]
+fn a_replica_whose_process_is_gone_is_not_waited_for() {
+    let mut network = five_shards();
+    network.set(HEIR, Machine::Dead);
+    assert_eq!(set_slot(&mut network, SOURCE, "MIGRATING", TARGET), "+OK|");
+}
+
+#[test]
+fn a_primary_takes_one_epoch_at_most_that_its_replica_does_not_know() {
+    let mut network = five_shards();
+    network.set(HEIR, Machine::Deaf);
+    for member in [SOURCE, TARGET] {
+        assert!(network.says(member, "CLUSTER BUMPEPOCH").starts_with("+BUMPED"));
+        network.run(2000);
+    }
+    assert!(network.says(SOURCE, "CLUSTER BUMPEPOCH").starts_with("-NOREPLICAS"));
+    network.set(HEIR, Machine::Up);
+    assert!(network.says(SOURCE, "CLUSTER BUMPEPOCH").starts_with("+BUMPED"));
+}
+
+#[test]
+fn the_successor_of_a_source_takes_no_write_to_granted_slots_until_their_target_has_answered() {
+    let mut network = five_shards();
+    let slots = offer(&mut network);
+    grant(&mut network).unwrap();
+    network.set(TARGET, Machine::Deaf);
+    network.set(TARGET + 5, Machine::Dead);
+    let (source, now) = (network.id(SOURCE), network.now);
+    let actions = network.members[TARGET].cluster.take(&slots, source, now).unwrap();
+    network.act(TARGET, actions);
+    network.set(SOURCE, Machine::Dead);
+    network.run_until(2000, |network| is_primary(network, HEIR));
+    network.run(2 * ASK_AFTER_MS);
+    assert!(network.members[HEIR].topology.as_ref().unwrap().is_held(slot_0()));
+    assert!(network.view(HEIR, TARGET).unwrap().has_failed());
+    network.set(TARGET, Machine::Up);
+    network.run_until(20_000, |network| all_agree(network, TARGET));
+    assert!(!has_dropped(&network, TARGET));
+}
+
+#[test]
+fn a_source_suspects_a_silent_target_however_often_it_asks() {
+    let mut network = Network::cluster(3, 0, Options::default());
+    offer(&mut network);
+    grant(&mut network).unwrap();
+    network.set(TARGET, Machine::Deaf);
+    network.run_until(30_000, |network| network.view(SOURCE, TARGET).unwrap().has_failed());
+}
+
+#[test]
+fn a_target_guards_a_slot_until_the_replicas_of_its_source_have_let_go_of_it() {
+    let mut network = five_shards();
+    set_slot(&mut network, TARGET, "IMPORTING", SOURCE);
+    set_slot(&mut network, SOURCE, "MIGRATING", TARGET);
+    network.set(HEIR, Machine::Deaf);
+    set_slot(&mut network, TARGET, "NODE", TARGET);
+    network.run(500);
+    assert_eq!(owner_of_slot_0(&network, SOURCE), Some(TARGET));
+    // The one that has heard nothing takes the source's place, with all its slots and the newest epoch.
+    network.members[HEIR].cluster.epochs.current += 5;
+    assert_eq!(network.says(HEIR, "CLUSTER FAILOVER TAKEOVER"), "+OK|");
+    network.set(HEIR, Machine::Up);
+    network.run(10_000);
+    assert!(all_agree(&network, TARGET) && !has_dropped(&network, TARGET));
+}
+
+#[test]
+fn keys_are_not_deleted_on_hearsay() {
+    let mut network = five_shards();
+    let mut slots = network.members[TARGET].cluster.packet(Body::AuthAck).header.slots;
+    slots[0] = 1;
+    let update = network.members[2].cluster.packet(Body::Update { config_epoch: 99, node: network.id(TARGET), slots });
+    network.inject(SOURCE, update, "10.0.0.3");
+    assert_eq!(owner_of_slot_0(&network, SOURCE), Some(TARGET));
+    network.run(2000);
+    assert!(!has_dropped(&network, SOURCE), "its new owner knows nothing of it");
+    network.members[TARGET].cluster.epochs.current = 99;
+    set_slot(&mut network, TARGET, "IMPORTING", SOURCE);
+    set_slot(&mut network, TARGET, "NODE", TARGET);
+    network.run_until(2000, |network| has_dropped(network, SOURCE));
+}
+
+#[test]
+fn what_a_node_says_of_its_slots_counts_for_more_than_hearsay_of_the_same_epoch() {
+    let mut network = five_shards();
+    let mut told = network.members[TARGET].cluster.packet(Body::AuthAck).header;
+    assert!(told.config_epoch > network.members[SOURCE].cluster.myself().config_epoch);
+    told.slots[0] = 1;
+    let update = Body::Update { config_epoch: told.config_epoch, node: network.id(TARGET), slots: told.slots };
+    network.inject(SOURCE, network.members[2].cluster.packet(update), "10.0.0.3");
+    assert_eq!(owner_of_slot_0(&network, SOURCE), Some(SOURCE));
+}
+
+#[test]
+fn two_operators_who_open_one_slot_take_turns() {
+    let mut network = five_shards();
+    let mut waiting = vec![TARGET, 2];
+    for _ in 0..3 {
+        waiting.retain(|target| {
+            let words = format!("CLUSTER SETSLOT 0 MIGRATING {}", network.id(*target));
+            network.says_within(SOURCE, &words, 0) != "+OK|"
+        });
+        network.run(200);
+    }
+    assert_eq!(waiting, []);
+}

@@ -1,0 +1,77 @@
+//! The arguments of MIGRATE.
+
+use crate::base::number::parse_i64;
+use crate::resp::Error;
+
+/// What MIGRATE waits for at most, in ms, if it is told no sensible time.
+const DEFAULT_TIMEOUT_MS: u64 = 1000;
+
+/// What a MIGRATE wants.
+pub(super) struct MigrateArgs {
+    /// The target's name or IP address, and its port; 0: what was given is none.
+    pub target: (String, u16),
+    /// How long connecting, each piece that is sent and each reply may take.
+    pub timeout_ms: u64,
+    pub db: i64,
+    pub copy: bool,
+    pub replace: bool,
+    /// The arguments of AUTH; none: the target wants no password.
+    pub auth: Vec<Vec<u8>>,
+    pub keys: Vec<Vec<u8>>,
+}
+
+impl MigrateArgs {
+    pub fn parse(args: &[&[u8]]) -> Result<MigrateArgs, Error> {
+        let [_, host, port, key, db, timeout, rest @ ..] = args else { return Err(Error::Arity("migrate".into())) };
+        let port = std::str::from_utf8(port).ok().and_then(|port| port.parse().ok()).unwrap_or(0);
+        let mut wanted = MigrateArgs {
+            target: (String::from_utf8_lossy(host).into_owned(), port),
+            timeout_ms: DEFAULT_TIMEOUT_MS,
+            db: 0,
+            copy: false,
+            replace: false,
+            auth: Vec::new(),
+            keys: vec![key.to_vec()],
+        };
+        wanted.read_options(rest, key)?;
+        if let Ok(timeout @ 1..) = u64::try_from(parse_i64(timeout).ok_or(Error::NotAnInteger)?) {
+            wanted.timeout_ms = timeout;
+        }
+        wanted.db = parse_i64(db).ok_or(Error::NotAnInteger)?;
+        Ok(wanted)
+    }
+
+    fn read_options(&mut self, mut rest: &[&[u8]], key: &[u8]) -> Result<(), Error> {
+        loop {
+            rest = match rest {
+                [] => return Ok(()),
+                [word, rest @ ..] if word.eq_ignore_ascii_case(b"copy") => {
+                    self.copy = true;
+                    rest
+                }
+                [word, rest @ ..] if word.eq_ignore_ascii_case(b"replace") => {
+                    self.replace = true;
+                    rest
+                }
+                [word, password, rest @ ..] if word.eq_ignore_ascii_case(b"auth") => {
+                    self.auth = vec![password.to_vec()];
+                    rest
+                }
+                [word, user, password, rest @ ..] if word.eq_ignore_ascii_case(b"auth2") => {
+                    self.auth = vec![user.to_vec(), password.to_vec()];
+                    rest
+                }
+                [word, keys @ ..] if word.eq_ignore_ascii_case(b"keys") => {
+                    if !key.is_empty() {
+                        return Err(Error::new(
+                            "ERR When using MIGRATE KEYS option, the key argument must be set to the empty string",
+                        ));
+                    }
+                    self.keys = keys.iter().map(|key| key.to_vec()).collect();
+                    return Ok(());
+                }
+                _ => return Err(Error::Syntax),
+            };
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! What one MIGRATE says to its target and hears from it. It knows neither stores nor sockets.
+
+use super::args::MigrateArgs;
+use crate::base::limits;
+use crate::resp::{Error, Proto, Reply};
+use std::collections::VecDeque;
+
+/// The longest reply that is read.
+const LONGEST_LINE: usize = 1024;
+
+/// A key to send.
+#[derive(Clone, Copy)]
+pub(super) struct Item {
+    /// Its place among the command's keys.
+    pub key: usize,
+    /// Whether the target has refused its usual format: Redis and Valkey differ in that of some values.
+    pub in_other_format: bool,
+}
+
+/// What a reply will be to.
+enum Expected {
+    /// AUTH or SELECT.
+    Prelude,
+    /// The RESTORE of this key; whether there is another format to try.
+    Key(usize, bool),
+}
+
+/// A reply that does not end.
+pub(super) struct Endless;
+
+/// See the module's header.
+#[derive(Default)]
+pub(super) struct Transfer {
+    /// Keys that are not in the output yet.
+    pub unsent: VecDeque<Item>,
+    output: Vec<u8>,
+    /// How much of the output has left.
+    taken: usize,
+    expected: VecDeque<Expected>,
+    input: Vec<u8>,
+    /// The keys that the target has.
+    pub arrived: Vec<usize>,
+    /// The first error that it has answered with.
+    pub refusal: Option<Error>,
+    is_prelude_refused: bool,
+    /// How many replies have come.
+    pub replies: usize,
+}
+
+impl Transfer {
+    /// Adds AUTH, if the target wants it, and SELECT, unless the database is `selected`.
+    pub fn add_prelude(&mut self, wanted: &MigrateArgs, selected: Option<i64>) {
+        let db = wanted.db.to_string();
+        let auth = [&b"AUTH"[..]].into_iter().chain(wanted.auth.iter().map(Vec::as_slice)).collect::<Vec<_>>();
+        let select = [b"SELECT", db.as_bytes()];
+        for (words, is_due) in [(&auth[..], auth.len() > 1), (&select, selected != Some(wanted.db))] {
+            if is_due {
+                self.add(words, Expected::Prelude);
+            }
+        }
+    }
+
+    /// Adds the RESTORE of a key.
+    pub fn add_key(&mut self, words: &[&[u8]], key: usize, has_other_format: bool) {
+        self.add(words, Expected::Key(key, has_other_format));
+    }
+
+    fn add(&mut self, words: &[&[u8]], expected: Expected) {
+        let mut command = Reply::new(&mut self.output, Proto::Resp2);
+        command.array(words.len());
+        words.iter().for_each(|word| command.bulk(word));
+        self.expected.push_back(expected);
+    }
+
+    /// Returns whether the output is less than one piece.
+    pub fn has_room(&self) -> bool {
+        self.output.len() < limits::MIGRATE_PIECE
+    }
+
+    /// Returns whether something is still to be sent.
+    pub fn has_more(&self) -> bool {
+        !self.output.is_empty() || !self.unsent.is_empty()
+    }
+
+    /// Returns whether all is sent and answered.
+    pub fn is_done(&self) -> bool {
+        self.expected.is_empty() && self.unsent.is_empty()
+    }
+
+    /// Returns the next piece of the output. A large value leaves in several, as each has to within the timeout.
+    pub fn take_piece(&mut self) -> Vec<u8> {
+        let start = self.taken;
+        if self.output.len() - start > 2 * limits::MIGRATE_PIECE {
+            self.taken += limits::MIGRATE_PIECE;
+            return self.output[start..self.taken].to_vec();
+        }
+        self.taken = 0;
+        let mut rest = std::mem::take(&mut self.output);
+        if start == 0 { rest } else { rest.split_off(start) }
+    }
+
+    /// Takes bytes of the target.
+    pub fn receive(&mut self, bytes: &[u8]) -> Result<(), Endless> {
+        let mut input = std::mem::take(&mut self.input);
+        input.extend_from_slice(bytes);
+        let mut start = 0;
+        for end in memchr::memchr_iter(b'\n', &input) {
+            self.take_reply(input[start..end].trim_ascii_end());
+            start = end + 1;
+        }
+        input.drain(..start);
+        self.input = input;
+        if self.input.len() < LONGEST_LINE { Ok(()) } else { Err(Endless) }
+    }
+
+    fn take_reply(&mut self, line: &[u8]) {
+        let Some(expected) = self.expected.pop_front() else { return };
+        self.replies += 1;
+        match (expected, line.strip_prefix(b"-").map(String::from_utf8_lossy)) {
+            // A key is not where it should be if the target has not let this node in.
+            (Expected::Key(key, _), None) if !self.is_prelude_refused => self.arrived.push(key),
+            (_, None) => {}
+            (Expected::Key(key, true), Some(text)) if is_of_format(&text) => {
+                self.unsent.push_back(Item { key, in_other_format: true });
+            }
+            (expected, Some(text)) => {
+                self.is_prelude_refused |= matches!(expected, Expected::Prelude);
+                self.refusal
+                    .get_or_insert_with(|| Error::new(format!("ERR Target instance replied with error: {text}")));
+            }
+        }
+    }
+}
+
+/// Returns whether a RESTORE was refused because of its payload's format.
+fn is_of_format(refusal: &str) -> bool {
+    refusal.contains("DUMP payload version") || refusal.contains("Bad data format")
+}

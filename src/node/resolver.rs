@@ -1,0 +1,48 @@
+//! Looks up host names for MIGRATE, beside the bus core's thread: a name server can take seconds. Each question has a thread.
+
+use crate::base::limits;
+use crate::cores::wake::Waker;
+use crate::data::plane::message::{Message, ThreadId};
+use std::io;
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::sync::mpsc::{Receiver, Sender, channel};
+
+/// The bus core's end.
+pub struct Resolver {
+    under_way: usize,
+    outgoing: Sender<(ThreadId, Message)>,
+    answers: Receiver<(ThreadId, Message)>,
+    waker: Waker,
+}
+
+impl Resolver {
+    /// A resolver that rings `waker` when it has an answer.
+    pub fn new(waker: Waker) -> Resolver {
+        let (outgoing, answers) = channel();
+        Resolver { under_way: 0, outgoing, answers, waker }
+    }
+
+    /// Looks up a host and port for the core `from`, under its `number`. Without a thread for that, no address is found.
+    pub fn resolve(&mut self, from: ThreadId, number: u64, target: (String, u16)) {
+        self.under_way += 1;
+        if self.under_way > limits::MIGRATIONS || self.start(from, number, target).is_err() {
+            let _ = self.outgoing.send((from, Message::Resolved(number, Vec::new())));
+        }
+    }
+
+    fn start(&self, from: ThreadId, number: u64, target: (String, u16)) -> io::Result<()> {
+        let (outgoing, waker) = (self.outgoing.clone(), self.waker.try_clone()?);
+        std::thread::Builder::new().name("resolver".into()).spawn(move || {
+            let found: Vec<SocketAddr> = target.to_socket_addrs().into_iter().flatten().collect();
+            // The node ends if nobody listens.
+            let _ = outgoing.send((from, Message::Resolved(number, found)));
+            waker.ring();
+        })?;
+        Ok(())
+    }
+
+    /// Returns the next answer, and whom it is for.
+    pub fn next_answer(&mut self) -> Option<(ThreadId, Message)> {
+        self.answers.try_recv().ok().inspect(|_| self.under_way -= 1)
+    }
+}
