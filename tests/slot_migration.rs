@@ -432,7 +432,11 @@ fn a_script_gives_a_new_node_its_share_and_takes_it_back() {
     assert_eq!(rebalance(&nodes[0], &["--at-once", "3000"]).matches("slots moved").count(), 2);
     assert!(rebalance(&nodes[0], &[]).contains("nothing is to be moved"));
     let address = format!("127.0.0.1:{}", nodes[2].port());
-    rebalance(&nodes[1], &["--without", &address, "--at-once", "16384"]);
+    let mut leaving = nodes[2].connect();
+    let keys = (0..).filter(|number| leaving.run(&format!("SET key:{number} value")).starts_with(b"+OK"));
+    assert_eq!(keys.take(30).count(), 30);
+    let told = rebalance(&nodes[1], &["--without", &address, "--at-once", "16384", "--rate", "10"]);
+    assert!(told.matches("slots moved").count() >= 3, "no move has more than a second's keys: {told}");
     let told = nodes[0].connect().run("CLUSTER NODES").text();
     let line = told.lines().find(|line| line.contains(&id(&nodes[2]))).expect("it is known");
     assert!(line.ends_with("connected"), "{line}");
