@@ -136,6 +136,7 @@ impl Cluster {
             is_foremost: self.is_foremost(),
             is_asking: self.asks_for_votes(),
             has_arrivals: self.slots.arrivals().next().is_some(),
+            confirms: true,
         }
     }
 

@@ -16,7 +16,7 @@
 //!
 //! A replica is no successor if it says that it does not stand, if its port refuses connections (after its next start it must
 //! reach its primary before it stands), or if it has been silent for longer than `cluster-replica-validity-factor` allows. Where
-//! that is 0, it is given up when it is marked as failed. Redis and Valkey confirm nothing, and are not waited for.
+//! that is 0, it is given up when it is marked as failed. Redis, Valkey and older releases confirm nothing, and are not waited for.
 
 use crate::cluster::nodes::{Confirmed, Node, NodeIx};
 use crate::cluster::now::Now;
@@ -73,9 +73,7 @@ impl Cluster {
     /// Returns a successor of this node that has not confirmed what `is_enough`.
     fn unconfirmed(&self, is_enough: impl Fn(Confirmed) -> bool, now: Now) -> Option<&Node> {
         let replicas = self.nodes.replicas_of(self.me).map(|(_, node)| node).filter(|_| self.is_voter(self.me));
-        replicas
-            .filter(|node| !node.is_foreign() && self.may_succeed(node, now))
-            .find(|node| !is_enough(node.confirmed))
+        replicas.filter(|node| may_confirm(node) && self.may_succeed(node, now)).find(|node| !is_enough(node.confirmed))
     }
 
     /// Checks that all successors have confirmed the briefing with this number, or a later one.
@@ -179,7 +177,7 @@ impl Cluster {
         }
         self.failover.briefing.retold_at = now.mono_ms;
         let number = self.briefing_number();
-        let is_late = |node: &Node| node.confirmed.number < number && !node.is_foreign() && !node.has_failed();
+        let is_late = |node: &Node| node.confirmed.number < number && may_confirm(node) && !node.has_failed();
         let late: Vec<NodeIx> =
             self.nodes.replicas_of(self.me).filter(|(_, node)| is_late(node)).map(|(ix, _)| ix).collect();
         for replica in late {
@@ -205,6 +203,11 @@ impl Cluster {
             self.pending.outgoing.push(Action::Confirmed);
         }
     }
+}
+
+/// Returns whether a node confirms briefings, or has not been heard yet.
+fn may_confirm(node: &Node) -> bool {
+    node.data_received.is_none() || node.terms().confirms
 }
 
 fn refusal(replica: &Node) -> Error {

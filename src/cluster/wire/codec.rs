@@ -233,9 +233,10 @@ impl<'p> Reader<'p> {
         let (mark, zone) = (self.array::<2>()?, self.u32()?);
         let (bases, [cores]) = ([self.u16()?, self.u16()?], self.array()?);
         let ([bits], lease_ms, stamp) = (self.array()?, self.u32()?, self.u64()?);
-        let [is_strict, lapses, is_heir, is_fenced, is_foremost, is_asking, has_arrivals] =
+        let [is_strict, lapses, is_heir, is_fenced, is_foremost, is_asking, has_arrivals, confirms] =
             std::array::from_fn(|bit| bits >> bit & 1 != 0);
-        let terms = Terms { lease_ms, is_strict, lapses, is_heir, is_fenced, is_foremost, is_asking, has_arrivals };
+        let terms =
+            Terms { lease_ms, is_strict, lapses, is_heir, is_fenced, is_foremost, is_asking, has_arrivals, confirms };
         Ok((&mark == EXTRAS).then_some(Extras { core_ports: CorePorts { bases, cores }, zone, terms, stamp }))
     }
 
@@ -382,8 +383,9 @@ fn put_extras(out: &mut Vec<u8>, extras: Option<Extras>) {
     out.extend_from_slice(&zone.to_be_bytes());
     put_u16s(out, core_ports.bases);
     out.push(core_ports.cores);
-    let Terms { lease_ms, is_strict, lapses, is_heir, is_fenced, is_foremost, is_asking, has_arrivals } = terms;
-    let bits = [is_strict, lapses, is_heir, is_fenced, is_foremost, is_asking, has_arrivals];
+    let Terms { lease_ms, is_strict, lapses, is_heir, is_fenced, is_foremost, is_asking, has_arrivals, confirms } =
+        terms;
+    let bits = [is_strict, lapses, is_heir, is_fenced, is_foremost, is_asking, has_arrivals, confirms];
     out.push(bits.into_iter().zip(0..).map(|(is_set, bit)| u8::from(is_set) << bit).sum());
     out.extend_from_slice(&lease_ms.to_be_bytes());
     out.extend_from_slice(&stamp.to_be_bytes());

@@ -90,6 +90,8 @@ pub struct Terms {
     pub is_asking: bool,
     /// It has slots that it keeps whatever their source claims.
     pub has_arrivals: bool,
+    /// Whether it confirms what its primary tells of open slots. Older releases do not.
+    pub confirms: bool,
 }
 
 /// `mflags[0]` of a packet.

@@ -163,3 +163,13 @@ fn two_operators_who_open_one_slot_take_turns() {
     }
     assert_eq!(waiting, []);
 }
+
+#[test]
+fn a_replica_of_an_older_release_is_not_waited_for() {
+    let mut network = five_shards();
+    let (heir, words) = (network.id(HEIR), format!("CLUSTER SETSLOT 0 MIGRATING {}", network.id(TARGET)));
+    let nodes = &mut network.members[SOURCE].cluster.nodes;
+    let heir = nodes.find(heir).unwrap();
+    nodes[heir].lease.terms.as_mut().unwrap().confirms = false;
+    assert_eq!(network.says_within(SOURCE, &words, 0), "+OK|");
+}
