@@ -381,6 +381,7 @@ impl Plane {
     #[inline(always)]
     fn execute_at_once(&mut self, at: ClientSlot, request: &Request<'_>, handler: Handler) -> Flow {
         request.outcome.set(Outcome::Done);
+        let deletes_expired = request.command.is_some_and(|command| self.deletes_expired(command));
         let client = &mut self.clients[at];
         let (db, proto) = (client.session.db, client.session.proto);
         let may_block = client.session.multi.is_none();
@@ -392,7 +393,7 @@ impl Plane {
             settings: &self.settings,
             hasher: self.options.hasher,
         };
-        let call = Call { db, now, proto, key, bump, may_block, woken: None };
+        let call = Call { db, now, proto, key, bump, may_block, woken: None, deletes_expired };
         let start = out.len();
         if let Err(error) = surroundings.run(handler, request.args, call, out) {
             request.outcome.set(Outcome::Failed);

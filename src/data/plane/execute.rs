@@ -1,8 +1,10 @@
 //! Running the handler of a keyed command: the one place where its surroundings are put together.
 
 use super::Plane;
-use crate::base::ids::Db;
+use super::request::Command;
+use crate::base::ids::{CoreId, Db};
 use crate::contract::settings::Settings;
+use crate::data::command::spec::flag;
 use crate::data::exec::{Effects, Exec, Handler};
 use crate::data::key::{Key, KeyHasher};
 use crate::data::store::Stores;
@@ -25,6 +27,8 @@ pub(crate) struct Call<'c> {
     pub may_block: bool,
     /// The key whose readiness made a waiting command run again.
     pub woken: Option<&'c [u8]>,
+    /// Whether it deletes the expired keys that it meets, also where a store keeps them: see [`Plane::deletes_expired`].
+    pub deletes_expired: bool,
 }
 
 /// What all calls of a core share: parts of its [`Plane`].
@@ -57,7 +61,11 @@ impl Surroundings<'_> {
             woken: call.woken,
             routed: call.key,
         };
-        let result = handler(&mut exec, args);
+        let result = if call.deletes_expired {
+            run_deleting_expired(handler, &mut exec, args)
+        } else {
+            handler(&mut exec, args)
+        };
         if let Err(error) = &result {
             exec.reply.truncate(start);
             exec.reply.error(error);
@@ -66,7 +74,29 @@ impl Surroundings<'_> {
     }
 }
 
+/// Runs a handler while no store keeps expired keys.
+#[inline(never)]
+fn run_deleting_expired(handler: Handler, exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
+    let stores = exec.stores.iter_mut();
+    let keeping: Vec<CoreId> =
+        stores.filter_map(|(core, store)| std::mem::take(&mut store.policy.keep_expired).then_some(core)).collect();
+    let result = handler(exec, args);
+    for core in keeping {
+        exec.stores.at(core).into_iter().for_each(|store| store.policy.keep_expired = true);
+    }
+    result
+}
+
 impl Plane {
+    /// Returns whether this is a primary's write that may meet a store which keeps expired keys. Cores begin and end a pause one
+    /// after the other, so writes do reach paused stores. Replicas would apply them to keys that count as absent here.
+    #[inline(always)]
+    pub(crate) fn deletes_expired(&self, command: &Command) -> bool {
+        (!self.input.is_unhindered || self.stores.has_lent())
+            && command.spec.flags() & (flag::WRITE | flag::MAY_REPLICATE) != 0
+            && !self.replication.state.replica
+    }
+
     /// Runs a handler on the stores that are here, as [`Surroundings::run`] does.
     #[inline(always)]
     pub(crate) fn run_handler(

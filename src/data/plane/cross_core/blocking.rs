@@ -195,7 +195,8 @@ impl Plane {
 
     /// Runs a waiting command again, for the sake of `key`; answers it unless it goes on waiting.
     fn run_again(&mut self, waiter: &Waiter, key: &Key<'_>, bump: &Bump) {
-        let Run::Keyed(handler) = &self.registry.by_id(waiter.command).run else { return };
+        let command = self.registry.by_id(waiter.command);
+        let Run::Keyed(handler) = &command.run else { return };
         let args = bump.alloc_slice_fill_iter(waiter.args.iter().map(|arg| &**arg));
         let mut out = Vec::new();
         let call = Call {
@@ -206,6 +207,7 @@ impl Plane {
             bump,
             may_block: true,
             woken: Some(key.bytes),
+            deletes_expired: self.deletes_expired(command),
         };
         let result = self.run_handler(*handler, args, call, &mut out);
         if let Err(error) = &result {

@@ -439,6 +439,7 @@ impl Plane {
             bump,
             may_block: true,
             woken: None,
+            deletes_expired: self.deletes_expired(command),
         };
         if let Err(error) = self.run_handler(handler, args, call, replies) {
             self.stats.errors.replied(error.to_string().as_bytes());

@@ -152,8 +152,16 @@ impl Plane {
         let mut reply = std::mem::take(&mut self.output.unwanted);
         reply.clear();
         let (key, bump) = (request.key, request.bump);
-        let call =
-            execute::Call { db, now: 0, proto: Proto::Resp2, key: key.as_ref(), bump, may_block: false, woken: None };
+        let call = execute::Call {
+            db,
+            now: 0,
+            proto: Proto::Resp2,
+            key: key.as_ref(),
+            bump,
+            may_block: false,
+            woken: None,
+            deletes_expired: false,
+        };
         let result = self.run_handler(handler, request.args, call, &mut reply);
         self.output.unwanted = reply;
         self.propagate_effects(db, request.args, None);

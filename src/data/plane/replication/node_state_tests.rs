@@ -59,6 +59,34 @@ fn a_new_primary_has_no_core_write_what_another_would_not_log() {
 }
 
 #[test]
+fn a_write_that_reaches_a_store_which_is_still_paused_logs_the_expired_keys_that_it_meets() {
+    let script = "EVAL return(redis.call('incr',KEYS[1])) 1 a";
+    for (write, logged) in [("INCR a", "INCR a"), ("PFMERGE b a", "PFMERGE b a"), (script, "incr a")] {
+        for (paused, free) in [(0, 1), (1, 0)] {
+            let mut node = Node::new(2, 1, Settings::default());
+            let primary = NodeState { log: true, ..NodeState::default() };
+            tell(&mut node, free, primary.clone());
+            let (writer, reader) = (node.connect(free.into()), node.connect(paused.into()));
+            node.planes.iter_mut().for_each(|plane| plane.cron.keeps_expired = true);
+            node.call(writer, "SET a 7 PX 5");
+            tell(&mut node, paused, NodeState { waits: PausedClients::Writers, ..primary });
+            node.pass(10);
+            node.logs.clear();
+            assert!(!node.call(writer, write).starts_with('-'), "{write}");
+            let log: Vec<u8> = node.logs.iter().flat_map(|batch| batch.bytes.clone()).collect();
+            assert_eq!(
+                log,
+                ["MULTI", "DEL a", logged, "EXEC"].map(encode).concat(),
+                "{write}, core {paused} is paused"
+            );
+            // Reads go on deleting nothing there.
+            assert_eq!(node.call(reader, "GET nothing"), "$-1\r\n");
+            assert!(node.planes[usize::from(paused)].stores.home().policy.keep_expired);
+        }
+    }
+}
+
+#[test]
 fn a_replica_that_comes_in_the_midst_of_a_transaction_waits_for_its_end() {
     let mut node = Node::new(2, 1, Settings::default());
     let replica = node.connect(1);

@@ -192,7 +192,16 @@ impl Plane {
         };
         let mut reply = Vec::new();
         let now = self.now.unix_ms;
-        let call = Call { db, now, proto: Proto::Resp2, key: None, bump: &bump, may_block: false, woken: None };
+        let call = Call {
+            db,
+            now,
+            proto: Proto::Resp2,
+            key: None,
+            bump: &bump,
+            may_block: false,
+            woken: None,
+            deletes_expired: false,
+        };
         // An error is a reply like any other.
         let _ = self.run_handler(*handler, args, call, &mut reply);
         self.forget_effects();
