@@ -291,7 +291,7 @@ fn await_words(client: &mut Client, words: &[&str]) {
 
 /// Two nodes, the second of which announces a port of this test for its own.
 fn with_a_false_target() -> ([Node; 2], TcpListener) {
-    let source = Node::start(&args("3"));
+    let source = Node::start(&[&args("3")[..], &["--enable-debug-command", "yes"]].concat());
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = listener.local_addr().expect("an address").port().to_string();
     let target = Node::start(&[&args("3")[..], &["--cluster-announce-port", &port]].concat());
@@ -319,6 +319,39 @@ fn a_grant_that_comes_to_nothing_stops_writes_to_its_slots_alone_until_the_targe
     assert!(client.run("CLUSTER CANCELSLOTMIGRATIONS").starts_with(b"-ERR the slots are changing hands"));
     eventually("it serves again", || client.run("SET {b}key new") == "+OK\r\n");
     assert_eq!(state(&source), "failed");
+}
+
+#[test]
+fn the_pause_holds_writes_to_the_moving_slots_alone_and_outlasts_other_pauses() {
+    let ([source, target], listener) = with_a_false_target();
+    let mut client = source.connect();
+    ok(&mut client, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", id(&target)));
+    let mut false_target = receive(&listener);
+    let mut writers = ["SET {b}key new", "EVAL redis.call('set','{b}key','new') 1 {f}other"].map(|line| {
+        let mut writer = source.connect();
+        writer.begin(line);
+        writer
+    });
+    ok(&mut client, "SET {f}other value");
+    assert_eq!(state(&source), "failover-paused");
+    say(&mut false_target, "REQUEST-FAILOVER");
+    await_words(&mut false_target, &["FAILOVER-GRANTED"]);
+    ok(&mut client, "DEBUG RELOAD");
+    writers.iter_mut().for_each(|writer| assert!(writer.reply().starts_with(b"-")));
+    assert_eq!(client.run("EXISTS {b}key"), ":0\r\n");
+}
+
+#[test]
+fn values_of_many_megabytes_move_with_their_slots() {
+    let [source, target] = pair(&args("2"));
+    let mut client = source.connect();
+    assert_eq!(client.run("SETRANGE {b}large 20000000 x"), ":20000001\r\n");
+    assert_eq!(client.call(&["RPUSH", "{b}list", &"y".repeat(3_000_000), "z"]), ":2\r\n");
+    ok(&mut client, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", id(&target)));
+    eventually("they have moved", || state(&source) == "success");
+    let mut client = target.connect();
+    assert_eq!(client.run("GETRANGE {b}large 20000000 -1").strings(), ["x"]);
+    assert_eq!(client.run("LINDEX {b}list 0").strings(), ["y".repeat(3_000_000)]);
 }
 
 #[test]

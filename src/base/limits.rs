@@ -58,6 +58,9 @@ pub const HELD_REPLIES: usize = 8 * 1024;
 /// Bytes of the longest script whose text is read to see whether it keeps to the keys that it names.
 pub const JUDGED_SCRIPT: usize = 32 * 1024;
 
+/// Bytes that a turn takes from clients whose input fills whole receive buffers.
+pub const BULK_INPUT_PER_TURN: usize = 256 * 1024;
+
 /// Output of a turn, in bytes, from which it is sent before the turn is over.
 pub const FLUSH_OUTPUT: usize = 1024 * 1024;
 

@@ -35,6 +35,15 @@ impl Pages {
         Ok(Pages(vec![0; most.min(1 << 20)]))
     }
 
+    /// Has the system provide the memory behind `range`, as far as that lies inside: one call costs less than a fault for each
+    /// page. Only a hint.
+    #[cfg_attr(miri, allow(unused_variables))]
+    pub fn populate(&mut self, range: Range<usize>) {
+        #[cfg(not(miri))]
+        let _ =
+            self.0.advise_range(memmap2::Advice::PopulateWrite, range.start, range.end.min(self.0.len()) - range.start);
+    }
+
     /// Gives the memory behind `range` back to the system; the range reads as zeroes afterwards.
     /// Both ends are page aligned, or less is given back.
     #[cfg(not(miri))]

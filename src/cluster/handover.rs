@@ -53,9 +53,9 @@ use crate::slot::set::SlotSet;
 pub const LEASE_MS: u64 = 1500;
 /// How long a source waits until it asks what has become of them: clocks of two machines do not go equally fast.
 pub const ASK_AFTER_MS: u64 = 2 * LEASE_MS;
-/// How long all writes of the source wait for the claim; from then on those to these slots are refused, and the others go on.
+/// How long writes to granted slots wait for the claim; from then on they are refused.
 /// Until the lease is over the claim may only be late, as on a slow disk: clients rather wait than see an error.
-const HOLD_ALL_MS: u64 = LEASE_MS;
+const HOLD_MS: u64 = LEASE_MS;
 /// How often the target is asked.
 const ASK_EVERY_MS: u64 = 500;
 
@@ -71,7 +71,7 @@ pub(super) struct Handover {
     is_granted: bool,
     /// When they were.
     since: u64,
-    /// Whether writes to other slots go on.
+    /// Whether writes to them are refused.
     is_held: bool,
     /// When the target was last asked.
     asked: Option<u64>,
@@ -363,7 +363,7 @@ impl Cluster {
         self.repeat_end(now);
         let Some(handover) = self.handover.as_mut().filter(|handover| handover.is_granted) else { return };
         let age = now.mono_ms.saturating_sub(handover.since);
-        if age >= HOLD_ALL_MS && !handover.is_held {
+        if age >= HOLD_MS && !handover.is_held {
             handover.is_held = true;
             log::warn!(
                 "Slots {} were granted to node {}, which has not claimed them yet: writes to them have to wait",
@@ -371,7 +371,7 @@ impl Cluster {
                 self.nodes[handover.target].label()
             );
             self.pending.publish = true;
-            self.pending.outgoing.push(Action::PauseWrites(None));
+            self.pending.outgoing.push(Action::HandoverIsLate);
         }
         let Some(handover) = &mut self.handover else { return };
         let is_due = handover.asked.is_none_or(|asked| now.mono_ms >= asked + ASK_EVERY_MS);

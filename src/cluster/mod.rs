@@ -101,6 +101,8 @@ pub enum Action {
     /// Slots that were granted to another node have moved (true), or are served here again. If [`Cluster::handover_noted`]
     /// says of this number that it is news, writes held for that go on.
     HandedOver(u64, bool),
+    /// Granted slots were not claimed in time: writes that are held for them go on, to be refused.
+    HandoverIsLate,
     /// A replica, or the source of a slot, has confirmed what it was told: try again what was refused for lack of that.
     Confirmed,
     /// Hand a message to the subscribers on this node.

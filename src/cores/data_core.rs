@@ -51,6 +51,7 @@ pub struct DataCore {
     send_buffer: SendBuffer,
     completions: VecDeque<Completion>,
     fresh: Vec<Completion>,
+    intake: intake::Intake,
     /// Messages that found a full queue.
     backlog: VecDeque<(ThreadId, Message)>,
     /// Whether a round is among the messages that have not left: a full queue or the gate can keep it for some turns.
@@ -119,6 +120,7 @@ impl DataCore {
             send_buffer: SendBuffer::default(),
             completions: VecDeque::new(),
             fresh: Vec::new(),
+            intake: intake::Intake::default(),
             backlog: VecDeque::new(),
             has_round: false,
             log_full: false,
@@ -185,11 +187,13 @@ impl DataCore {
             self.plane.set_stamp(self.port.stamp_at(started));
             for _ in 0..completed {
                 let Some(completion) = self.completions.pop_front_if(|_| !self.reply_gate.is_full()) else { break };
+                let Some(completion) = self.intake.admit(completion, self.ring.buffer_size()) else { continue };
                 match self.links.link_of(&completion) {
                     Some(link) => self.complete_for_link(link, completion)?,
                     None => self.complete(completion)?,
                 }
             }
+            self.intake.end_turn(&mut self.completions);
         }
         self.unlock_doors();
         self.plane.end_waits();
@@ -479,6 +483,7 @@ impl DataCore {
 
 mod admission;
 mod gathering;
+mod intake;
 mod links;
 mod output;
 mod relocation;

@@ -160,6 +160,11 @@ impl NodesFile {
         self.is_filled
     }
 
+    /// Returns whether a text was filled in, and no sync has followed.
+    pub fn is_filled(&self) -> bool {
+        self.is_filled && self.newer.is_some()
+    }
+
     /// Puts the last text written on the disk, as nodes.conf. If that fails, nodes.conf has this text or the one before.
     pub fn sync(&mut self) -> io::Result<()> {
         if self.prepared.take().is_some() {

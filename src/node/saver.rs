@@ -10,13 +10,16 @@
 use super::nodes_file::NodesFile;
 use crate::cores::wake::Waker;
 use std::io;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// How long a text that was only written stays without the disk having it.
 const SYNC_AFTER: Duration = Duration::from_secs(1);
+
+/// How long the file that was prepared keeps its own name after it was filled: clients wait for other work in that moment.
+const RENAME_AFTER: Duration = Duration::from_millis(20);
 
 /// Whose end a text has to survive before it counts as saved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,7 +33,8 @@ pub enum Outlives {
 /// What the thread is to do.
 enum Job {
     Save(String, Outlives),
-    Prepare,
+    /// The sender is dropped when it is done.
+    Prepare(Sender<()>),
 }
 
 /// The bus core's end.
@@ -39,6 +43,7 @@ pub struct Saver {
     file: Arc<Mutex<NodesFile>>,
     jobs: Option<Sender<Job>>,
     results: Receiver<io::Result<()>>,
+    preparation: Option<Receiver<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -53,7 +58,7 @@ impl Saver {
         let file = Arc::new(Mutex::new(file));
         let worker = Worker { file: file.clone(), sync_at: None, incoming, outgoing, waker };
         let thread = std::thread::Builder::new().name("nodes.conf".into()).spawn(move || worker.run())?;
-        Ok(Saver { file, jobs: Some(jobs), results, thread: Some(thread) })
+        Ok(Saver { file, jobs: Some(jobs), results, preparation: None, thread: Some(thread) })
     }
 
     /// Has `text` written.
@@ -64,9 +69,18 @@ impl Saver {
         }
     }
 
-    /// Has the disk get ready for a text that clients will wait for. There is no result.
-    pub fn prepare(&self) {
-        self.jobs.iter().for_each(|jobs| _ = jobs.send(Job::Prepare));
+    /// Has the disk get ready for a text that clients will wait for. The waker rings when it is.
+    pub fn prepare(&mut self) {
+        let (done, preparation) = channel();
+        self.preparation = Some(preparation);
+        if let Some(jobs) = &self.jobs {
+            let _ = jobs.send(Job::Prepare(done));
+        }
+    }
+
+    /// Returns whether that is under way.
+    pub fn is_preparing(&self) -> bool {
+        self.preparation.as_ref().is_some_and(|done| done.try_recv() == Err(TryRecvError::Empty))
     }
 
     /// Puts `text` in the place of one that waits for the disk, if that can be done at once. Returns whether it outlives the
@@ -105,6 +119,10 @@ impl Worker {
         loop {
             match self.next() {
                 Ok(Job::Save(text, outlives)) => {
+                    if self.file().is_filled() {
+                        // The next text takes that name, and the disk must not lose this one before it has the next.
+                        self.sync();
+                    }
                     let is_filled = outlives == Outlives::Machine && self.file().fill(&text);
                     let result = if is_filled { Ok(()) } else { self.save(&text, outlives) };
                     if self.outgoing.send(result).is_err() {
@@ -112,15 +130,15 @@ impl Worker {
                     }
                     self.waker.ring();
                     if is_filled {
-                        // The bus core may wait for this CPU, and clients for the bus core.
-                        std::thread::yield_now();
-                        self.sync();
+                        self.sync_at = Some(Instant::now() + RENAME_AFTER);
                     }
                 }
-                Ok(Job::Prepare) => {
+                Ok(Job::Prepare(done)) => {
                     // If it fails, the next text goes the usual way, and that tells what is wrong.
                     let _ = self.file().prepare();
                     self.sync_at = Some(Instant::now() + SYNC_AFTER);
+                    drop(done);
+                    self.waker.ring();
                 }
                 Err(RecvTimeoutError::Timeout) => self.sync(),
                 Err(RecvTimeoutError::Disconnected) => break,

@@ -41,7 +41,7 @@ impl SlotRewriter {
                 let rewritten = match rewriters.get_mut(core.index()) {
                     Some(rewriter) => {
                         rewriter.begin_anew();
-                        rewriter.push(&bytes, &mut commands).map_err(|error| error.to_string())
+                        rewriter.push(bytes, &mut commands).map_err(|error| error.to_string())
                     }
                     None => Err("there is no such core".to_owned()),
                 };
@@ -70,6 +70,6 @@ fn begin(hasher: KeyHasher) -> Rewriter {
     let (mut rewriter, mut header) = (Rewriter::new(hasher), Vec::new());
     write::header(&mut header, 0);
     // There is nothing in a header that could fail; what follows would.
-    let _ = rewriter.push(&header, &mut Vec::new());
+    let _ = rewriter.push(header, &mut Vec::new());
     rewriter
 }

@@ -188,7 +188,7 @@ impl Form {
             }
             Form::Commands(rewriter, _) => {
                 let mut commands = Vec::new();
-                rewriter.push(&bytes, &mut commands).map_err(io::Error::other)?;
+                rewriter.push(bytes, &mut commands).map_err(io::Error::other)?;
                 Ok(commands)
             }
         }

@@ -8,8 +8,11 @@ use crate::base::ids::{CoreId, Db};
 use crate::resp::parse::{self, Args, Limits, ParseState, Parsed, Span};
 use std::sync::Arc;
 
-/// Bytes from which a window is not made longer: some hundred commands, which a core executes in one go.
-const PIECE: usize = 16 * 1024;
+/// Bytes from which a window is not made longer: a core executes it in one go.
+pub const WINDOW_BYTES: usize = 60 * 1024;
+
+/// The same for arguments, which take longer than their bytes if they are short.
+const WINDOW_ARGUMENTS: usize = 512;
 
 /// Memory that is kept for what comes: about as much as waits when a primary sends faster than the cores execute.
 const KEPT: usize = 4 * crate::base::limits::LINK_INPUT;
@@ -122,7 +125,7 @@ impl StreamSplitter {
     /// # Errors
     /// What came is not a stream of commands.
     pub fn next(&mut self, target: impl Fn(&[&[u8]]) -> Target) -> Result<Option<Window>, String> {
-        while !self.alone && !self.wants_ack && self.whole.bytes < PIECE {
+        while !self.alone && !self.wants_ack && self.whole.bytes < WINDOW_BYTES && self.whole.spans < WINDOW_ARGUMENTS {
             let first = self.spans.len();
             let start = self.parsed;
             match parse::parse(&self.bytes[self.given + start..], &mut self.state, &Limits::primary(), &mut self.spans)
@@ -202,8 +205,10 @@ impl StreamSplitter {
 
     /// Takes the first bytes that were not given out.
     fn give(&mut self, count: usize) -> Vec<u8> {
-        if self.given == 0 && count == self.bytes.len() {
-            return std::mem::take(&mut self.bytes);
+        if self.given == 0 && self.bytes.len() - count <= count + count / 4 {
+            // What stays is hardly more to copy.
+            let rest = self.bytes.split_off(count);
+            return std::mem::replace(&mut self.bytes, rest);
         }
         let part = self.bytes[self.given..self.given + count].to_vec();
         self.given += count;

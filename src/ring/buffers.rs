@@ -20,7 +20,7 @@ pub(super) struct BufferPool {
     /// The buffers themselves, `count` times `size` bytes. Only reached through raw pointers, since the
     /// kernel writes to those it holds.
     memory: MmapMut,
-    size: usize,
+    pub(super) size: usize,
     count: u16,
     tail: u16,
 }

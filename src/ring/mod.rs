@@ -247,6 +247,11 @@ impl Ring {
         self.buffers.bytes(buffer, length)
     }
 
+    /// Returns how many bytes a receive buffer has room for.
+    pub fn buffer_size(&self) -> usize {
+        self.buffers.size
+    }
+
     /// Gives a buffer back to the kernel.
     pub fn release(&mut self, buffer: BufferId) {
         self.buffers.release(buffer);

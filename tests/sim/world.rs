@@ -426,6 +426,7 @@ impl World {
                 let is_news = host.cluster.as_mut().is_some_and(|cluster| cluster.handover_noted(number));
                 host.data.paused &= !is_news;
             }
+            Action::HandoverIsLate => self.hosts[host].data.paused = false,
             Action::PauseWrites(until) => self.hosts[host].data.paused = until.is_some(),
             Action::SaveConfig | Action::WriteConfig => {}
             Action::FlushAll => self.delete(host, |_| true),

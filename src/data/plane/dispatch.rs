@@ -160,7 +160,9 @@ impl Plane {
         let guard = match self.guard_for(at, request, command) {
             Ok(None) => return self.dispatch_admitted(at, request, command),
             // Another node may be serving by the end of that.
-            Ok(Some(_)) if self.input.pauses.failover.is_some() => return Flow::Retry(StallReason::Pause),
+            Ok(Some(_)) if self.input.pauses.failover.is_some() || self.may_use_paused_slots(request, command) => {
+                return Flow::Retry(StallReason::Pause);
+            }
             Ok(Some(guard)) => guard,
             Err(error) => return self.refuse(at, request, error),
         };
@@ -431,6 +433,13 @@ impl Plane {
     /// Returns whether a pause stands against this command.
     pub(super) fn paused(&self, at: ClientSlot, request: &Request<'_>, command: &Command) -> bool {
         self.input.pauses.client.is_some_and(|pause| pause.all)
-            || self.is_paused() && self.flags_of(at, request.args, command) & (flag::WRITE | flag::MAY_REPLICATE) != 0
+            || (self.pauses_all_writes() || self.may_use_paused_slots(request, command))
+                && self.flags_of(at, request.args, command) & (flag::WRITE | flag::MAY_REPLICATE) != 0
+    }
+
+    /// Returns whether a command may use slots that are about to leave. Of scripts and transactions that is not known.
+    fn may_use_paused_slots(&self, request: &Request<'_>, command: &Command) -> bool {
+        let key = request.key.filter(|_| matches!(command.run, Run::Keyed(_)));
+        self.input.pauses.slots.as_ref().is_some_and(|slots| key.is_none_or(|key| slots.has(key.slot)))
     }
 }

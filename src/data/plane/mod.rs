@@ -253,6 +253,11 @@ impl Plane {
 
     /// Returns whether clients' writes, at least, are held back.
     fn is_paused(&self) -> bool {
+        self.pauses_all_writes() || self.input.pauses.slots.is_some()
+    }
+
+    /// Returns whether they do so whatever their slot.
+    fn pauses_all_writes(&self) -> bool {
         let paused =
             self.input.pauses.client.is_some() || self.input.pauses.failover.is_some() || self.input.pauses.in_doubt;
         paused || self.replication.state.waits != PausedClients::Nobody

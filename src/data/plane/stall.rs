@@ -6,7 +6,9 @@ use crate::data::plane::Plane;
 use crate::data::plane::client::Client;
 use crate::data::plane::message::query::Pause;
 use crate::data::plane::request::StallReason;
+use crate::slot::set::SlotSet;
 use bumpalo::Bump;
+use std::sync::Arc;
 
 /// Reasons why clients wait, whatever they ask for.
 #[derive(Default)]
@@ -15,6 +17,8 @@ pub struct Pauses {
     pub client: Option<Pause>,
     /// Unix time in ms until which writes wait for a manual failover, whatever CLIENT UNPAUSE says.
     pub failover: Option<u64>,
+    /// Slots whose writes wait, as they are about to be another node's.
+    pub slots: Option<Arc<SlotSet>>,
     /// How often this core did not run for a while.
     pub stops: u64,
     /// Whether writes wait since the last time it did not.

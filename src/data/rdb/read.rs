@@ -138,6 +138,14 @@ impl Reader {
         self.buffer.extend_from_slice(bytes);
     }
 
+    /// Takes the next bytes, without a copy if all before them were read.
+    pub fn push_owned(&mut self, bytes: Vec<u8>) {
+        if self.read < self.buffer.len() {
+            return self.push(&bytes);
+        }
+        (self.buffer, self.wanted, self.read) = (bytes, self.wanted.saturating_sub(self.read), 0);
+    }
+
     /// The next item; none: more bytes are needed. After an error or the end there is nothing more to ask for.
     pub fn item(&mut self) -> Result<Option<Item>, Error> {
         loop {

@@ -41,8 +41,8 @@ impl Rewriter {
     ///
     /// # Errors
     /// When they are not of a snapshot.
-    pub fn push(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<(), Error> {
-        self.reader.push(bytes);
+    pub fn push(&mut self, bytes: Vec<u8>, out: &mut Vec<u8>) -> Result<(), Error> {
+        self.reader.push_owned(bytes);
         while let Some(item) = self.reader.item()? {
             match item {
                 Item::Function(source) => command(out, &[b"FUNCTION", b"LOAD", &source]),
@@ -169,7 +169,7 @@ mod tests {
             write::record(&mut snapshot, &record, Style::default());
         }
         let (mut rewriter, mut out) = (Rewriter::new(hasher), Vec::new());
-        snapshot.chunks(3).for_each(|bytes| rewriter.push(bytes, &mut out).unwrap());
+        snapshot.chunks(3).for_each(|bytes| rewriter.push(bytes.to_vec(), &mut out).unwrap());
         let text = String::from_utf8(out).unwrap();
         let words = text.split("\r\n").filter(|word| !word.starts_with('$'));
         words.collect::<Vec<_>>().join(" ")

@@ -275,6 +275,9 @@ impl Snapshot {
         loop {
             // What waits goes between two records. What waits behind a large value has no part in the work before it.
             if !self.is_in_record() {
+                if out.is_empty() {
+                    std::mem::swap(out, &mut self.out);
+                }
                 out.append(&mut self.out);
                 self.selected = None;
                 if complete || spent >= budget {
@@ -282,6 +285,7 @@ impl Snapshot {
                 }
             }
             let Some(mut large) = self.large.pop_front() else {
+                self.out.reserve(budget.min(limits::SNAPSHOT_PART) * 5 / 4);
                 complete = self.walk(store, &mut spent, budget);
                 continue;
             };

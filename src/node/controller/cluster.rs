@@ -107,8 +107,13 @@ impl ClusterDriver {
     }
 
     /// Gets ready for a save that clients will wait for.
-    pub(super) fn prepare_save(&self) {
+    pub(super) fn prepare_save(&mut self) {
         self.saver.prepare();
+    }
+
+    /// Returns whether that is under way.
+    pub(super) fn prepares_save(&self) -> bool {
+        self.saver.is_preparing()
     }
 
     /// Adds a list.
@@ -378,6 +383,7 @@ impl Controller {
             Action::DropSlots(slots) => self.drop_lost_slots(slots, outgoing),
             Action::PauseWrites(until) => self.pause_writes(until, outgoing),
             Action::HandedOver(number, moved) => self.handed_over(number, moved, outgoing),
+            Action::HandoverIsLate => self.handover_is_late(outgoing),
             Action::Confirmed => self.retry_unconfirmed(outgoing),
             Action::Deliver { sharded, channel, message } => self.deliver(sharded, &channel, &message, outgoing),
         }
@@ -393,12 +399,6 @@ impl Controller {
 
     /// Has clients' writes wait until this time, or go on.
     pub(crate) fn pause_writes(&mut self, until: Option<u64>, outgoing: &mut Outgoing) {
-        self.other_pause(outgoing);
-        self.set_pause(until, outgoing);
-    }
-
-    /// The same, for slots that leave.
-    pub(crate) fn set_pause(&mut self, until: Option<u64>, outgoing: &mut Outgoing) {
         self.writes = until.map_or(Writes::Free, Writes::Pausing);
         let then = until.map_or(Then::Nothing, |until| Then::Hold(Held::Paused(until)));
         self.ask_all(&Query::PauseWrites(until), then, outgoing);
@@ -422,7 +422,6 @@ impl Controller {
             (Writes::Draining(until), Held::Drained(ending)) if ending == until => {
                 self.writes = Writes::Held(until);
                 self.writes_stand_still(outgoing);
-                self.export_stands_still(outgoing);
             }
             _ => {}
         }

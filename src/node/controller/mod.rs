@@ -386,6 +386,7 @@ impl ControlPlane for Controller {
         self.look_after_log(outgoing);
         self.serve_endpoint(outgoing);
         self.look_after_export(outgoing);
+        self.request_pauses(outgoing);
         outgoing.messages.extend(std::iter::from_fn(|| self.resolver.next_answer()));
         self.proceed(outgoing);
     }

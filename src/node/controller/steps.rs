@@ -1,7 +1,7 @@
 //! Steps that the controller takes with all data cores: it asks each, and goes on when the last has answered.
 
 use super::cluster::Held;
-use super::slot_migration::ImportStep;
+use super::slot_migration::{ExportStep, ImportStep};
 use super::{Controller, now};
 use crate::base::ids::{ClientId, QueryId};
 use crate::cores::bus::driver::Outgoing;
@@ -64,8 +64,8 @@ pub(crate) enum Then {
     Loaded,
     /// That has been done for the import with this number; the sum is how many cores may have lost keys that were hidden.
     Import(u64, ImportStep),
-    /// The disk has which slots the target of the export with this number may take.
-    Offered(u64),
+    /// That has been done for the export with this number.
+    Export(u64, ExportStep),
     /// Slots that were coming over this connection are this node's.
     Arrived(Option<LinkId>),
     /// Keys of some slots that this node has lost are deleted.
@@ -146,7 +146,7 @@ impl Controller {
             Then::KeysAreThere => self.keys_are_there(sum, outgoing),
             Then::Loaded => self.nothing_has_changed(sum),
             Then::Import(number, step) => self.import_step(number, step, sum, outgoing),
-            Then::Offered(number) => self.slots_offered(number, outgoing),
+            Then::Export(number, step) => self.export_step(number, step, outgoing),
             Then::Arrived(link) => {
                 outgoing.streams.extend(link.map(StreamCommand::Close));
                 self.slots_arrived();

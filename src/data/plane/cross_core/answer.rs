@@ -42,7 +42,12 @@ impl Plane {
             }
             Query::PauseWrites(until) => {
                 self.input.pauses.failover = *until;
-                if until.is_some() {
+                self.refresh();
+                Answer::Done
+            }
+            Query::PauseSlots(slots) => {
+                self.input.pauses.slots = slots.clone();
+                if slots.is_some() {
                     self.expect_next_step();
                 }
                 self.refresh();

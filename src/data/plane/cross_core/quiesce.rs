@@ -60,8 +60,8 @@ impl Plane {
             // Whether the primary can be reached, for one, is nothing that a script goes by.
             Query::Stand(node_state) => self.keeps_conditions() && self.changes_role(node_state),
             Query::Adopt(_, Some(_)) | Query::Pause(Some(_)) => self.keeps_conditions(),
-            // The end of a pause does not overtake its beginning.
-            Query::Pause(None) => !self.cross_core.quiesce.changes.is_empty(),
+            // The end of a pause does not overtake its beginning, nor the news that its slots have left.
+            Query::Pause(None) | Query::PauseSlots(None) => !self.cross_core.quiesce.changes.is_empty(),
             // It stands for the changes before it. A script that waits for an answer may wait for this one.
             Query::Barrier => !self.cross_core.quiesce.changes.is_empty() && self.scripts.wants_time(),
             _ => false,

@@ -52,7 +52,8 @@ impl Plane {
     /// Looks before the turn is over whether keys have to be evicted.
     #[inline]
     pub(crate) fn evict_soon(&mut self) {
-        self.memory.maxmemory.look = self.settings.maxmemory != 0 && !self.is_paused() && !self.leaves_eviction();
+        self.memory.maxmemory.look =
+            self.settings.maxmemory != 0 && !self.pauses_all_writes() && !self.leaves_eviction();
     }
 
     /// Returns whether evicting is the primary's business.
@@ -205,7 +206,7 @@ impl Plane {
         let fits =
             self.settings.maxmemory == 0 || self.stores.at(core).is_none_or(|s| s.used_bytes() as u64 <= allowed);
         // Even if all fits: the other may have evicted what it added, and so lack room all the same.
-        if self.settings.maxmemory != 0 && !self.is_paused() && !self.leaves_eviction() {
+        if self.settings.maxmemory != 0 && !self.pauses_all_writes() && !self.leaves_eviction() {
             self.shrink(core, allowed.saturating_sub(ahead));
         }
         let made = fits || evicted(self) > before;

@@ -71,6 +71,8 @@ pub enum Query {
     Pause(Option<Pause>),
     /// Hold back writes until this time (Unix, ms), for a manual failover; none: no longer.
     PauseWrites(Option<u64>),
+    /// Hold back writes to these slots, which are about to be another node's; none: no longer.
+    PauseSlots(Option<Arc<SlotSet>>),
     /// Answered when all that the receiver's clients had under way when it came is done, on other cores too.
     Quiet,
     /// SCRIPT LOAD: its SHA-1.

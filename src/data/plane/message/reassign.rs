@@ -10,6 +10,7 @@ use crate::data::plane::message::query::Pause;
 use crate::data::store::{Prefixes, Store};
 use crate::data::waiter::Waiter;
 use crate::slot::owner::OwnerMap;
+use crate::slot::set::SlotSet;
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -58,7 +59,7 @@ pub struct Briefing {
     pub(crate) users: (Arc<Users>, u64),
     pub(crate) state: Arc<NodeState>,
     /// CLIENT PAUSE, and that of a failover.
-    pub(crate) pauses: (Option<Pause>, Option<u64>),
+    pub(crate) pauses: (Option<Pause>, Option<u64>, Option<Arc<SlotSet>>),
     pub(crate) scripts: Vec<Arc<[u8]>>,
     pub(crate) functions: Vec<Vec<u8>>,
     pub(crate) monitors: Vec<CoreId>,

@@ -54,7 +54,7 @@ impl Plane {
         let mut plane = Plane::new(options, settings, topology, registry, store);
         (plane.access.users, plane.access.users_number) = users;
         plane.replication.state = state;
-        (plane.input.pauses.client, plane.input.pauses.failover) = pauses;
+        (plane.input.pauses.client, plane.input.pauses.failover, plane.input.pauses.slots) = pauses;
         [plane.cron.paused, plane.cron.keeps_expired, plane.scripts.may_all] = debug;
         plane.push.monitors.cores = monitors;
         scripts.into_iter().for_each(|body| plane.scripts.known.learn(body));
@@ -72,7 +72,7 @@ impl Plane {
             topology: self.topology.clone(),
             users: (self.access.users.clone(), self.access.users_number),
             state: self.replication.state.clone(),
-            pauses: (self.input.pauses.client, self.input.pauses.failover),
+            pauses: (self.input.pauses.client, self.input.pauses.failover, self.input.pauses.slots.clone()),
             scripts: self.scripts.known.bodies().collect(),
             functions: self.scripts.libraries.libraries.values().map(|library| library.code.to_vec()).collect(),
             monitors: self.push.monitors.cores.clone(),

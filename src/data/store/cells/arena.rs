@@ -34,6 +34,8 @@ const CLASSES: usize = FINE_CLASSES + COARSE_CLASSES;
 const KEEP_WARM: usize = 64;
 /// How far above the frontier pages may stay resident.
 const KEEP_ABOVE: usize = 4 << 20;
+/// How much memory is fetched at once at the frontier.
+const POPULATED_AHEAD: usize = 4 * RUN;
 /// How much one step of [`Arena::trim`] gives back at most.
 const TRIM_STEP: usize = 256 << 10;
 const NONE: u32 = u32::MAX;
@@ -278,10 +280,24 @@ impl Arena {
     /// Makes an empty run one of `class` and lists it.
     #[cold]
     fn open_run(&mut self, class: Class) -> u32 {
-        let number = self.warm.pop().or_else(|| self.cold.pop()).unwrap_or_else(|| self.extend());
+        let number = self.warm.pop().unwrap_or_else(|| self.take_cold_run());
         self.runs[number as usize] =
             Run { previous: NONE, next: NONE, live: 0, free: NO_CELL, fresh: 0, class: class as u16 };
         self.list(number, class);
+        number
+    }
+
+    /// Returns an empty run that has no memory yet, after giving it some.
+    fn take_cold_run(&mut self) -> u32 {
+        let reused = self.cold.pop();
+        let number = reused.unwrap_or_else(|| self.extend());
+        let start = number as usize * RUN;
+        if reused.is_some() {
+            self.pages.populate(start..start + RUN);
+        } else if start + RUN > self.touched {
+            self.touched = self.pages.len().min(start + POPULATED_AHEAD);
+            self.pages.populate(start..self.touched);
+        }
         number
     }
 

@@ -3,20 +3,20 @@
 //! The slots' changes since the snapshot are found in the merged log of all cores, and wait here until the snapshot has left.
 //! What waits is bounded by `client-output-buffer-limit replica`; a move that comes to that fails.
 
+mod changes;
+
 use super::{ACK_EVERY, FOR_SLOTS, Job, LONGEST_WORD, say, seconds};
 use crate::base::ids::{CoreId, Db};
 use crate::base::limits;
 use crate::cluster::failover::successors::CONFIRMED_WITHIN_MS;
 use crate::cluster::now::Now;
-use crate::contract::log::{Audience, LogBatch, LogPart, select};
 use crate::contract::replica_info::snapshot_kind;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::replica_links::StreamCommand;
 use crate::cores::clock;
+use crate::data::plane::message::query::Query;
 use crate::data::plane::message::replication::SnapshotPart;
 use crate::data::plane::message::{Message, Notice};
-use crate::data::plane::registry::Registry;
-use crate::data::plane::request::Run;
 use crate::data::store::Progress;
 use crate::node::controller::cluster::Writes;
 use crate::node::controller::{Controller, Then, now};
@@ -24,7 +24,6 @@ use crate::node::slot_commands::{Part, SlotRewriter};
 use crate::replication::LinkId;
 use crate::resp::parse::{self, Args, Limits, ParseState, Parsed};
 use crate::resp::{Proto, Reply};
-use crate::slot::Slot;
 use crate::slot::set::SlotSet;
 use std::collections::VecDeque;
 
@@ -54,6 +53,17 @@ enum Stage {
     Granted,
 }
 
+/// Something that has been done for an export.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ExportStep {
+    /// The disk has which slots the target may take. If it could not be written, the grant is refused.
+    Offered,
+    /// Writes to the slots wait, and those that were under way are done.
+    Quiet,
+    /// They are in the log, too.
+    Drained,
+}
+
 /// Slots on their way to another node.
 pub(crate) struct Export {
     pub(super) job: Job,
@@ -66,9 +76,8 @@ pub(crate) struct Export {
     heard_at: u64,
     said_at: u64,
     paused_at: u64,
-    /// Whether writes wait because of it, and since when, in ns.
-    holds_writes: bool,
-    paused_ns: u64,
+    /// Since when writes to the slots wait, in ns.
+    paused_ns: Option<u64>,
     /// The snapshot's number.
     number: u64,
     rewriter: Option<SlotRewriter>,
@@ -100,8 +109,7 @@ impl Export {
             heard_at: 0,
             said_at: 0,
             paused_at: 0,
-            holds_writes: false,
-            paused_ns: 0,
+            paused_ns: None,
             number: 0,
             rewriter: None,
             missing: 0,
@@ -154,15 +162,6 @@ impl Export {
             self.send(bytes, outgoing);
         }
     }
-}
-
-/// What a logged command means for slots that leave.
-enum Concern {
-    None,
-    /// It is of this slot.
-    Slot(Slot),
-    /// All keys.
-    Everything,
 }
 
 impl Controller {
@@ -363,7 +362,8 @@ impl Controller {
 
     /// Sends the target what there is, and goes on as it takes it.
     fn feed_export(&mut self, outgoing: &mut Outgoing) {
-        let Some(export) = self.export().filter(|export| export.is_cut && export.stage < Stage::Granted) else {
+        // Only eviction changes the slots in the pause, and the target may as well keep those keys.
+        let Some(export) = self.export().filter(|export| export.is_cut && export.stage < Stage::Paused) else {
             return;
         };
         export.feed(IN_FLIGHT, outgoing);
@@ -388,16 +388,25 @@ impl Controller {
     fn offer_slots(&mut self, outgoing: &mut Outgoing) {
         let (Some(part), Some(export)) = (&mut self.part, self.slot_migrations.exports.front()) else { return };
         match part.cluster.offer(&export.job.slots, export.job.target, now()) {
-            Ok(actions) => self.act(actions, Then::Offered(export.number), outgoing),
+            Ok(actions) => self.act(actions, Then::Export(export.number, ExportStep::Offered), outgoing),
             Err(reason) => self.end_export("failed", &reason, outgoing),
         }
     }
 
-    /// It is noted. If it could not be, the grant is refused.
-    pub(crate) fn slots_offered(&mut self, number: u64, outgoing: &mut Outgoing) {
-        if let Some(export) = self.export().filter(|export| export.number == number) {
-            export.offered_at = Some(now().mono_ms);
-            self.advance_exports(outgoing);
+    /// Goes on with the export of this number, if it is still under way.
+    pub(crate) fn export_step(&mut self, number: u64, step: ExportStep, outgoing: &mut Outgoing) {
+        let Some(export) = self.export().filter(|export| export.number == number) else { return };
+        match step {
+            ExportStep::Offered => {
+                export.offered_at = Some(now().mono_ms);
+                self.advance_exports(outgoing);
+            }
+            ExportStep::Quiet => self.after_log(Then::Export(number, ExportStep::Drained), outgoing),
+            ExportStep::Drained => {
+                export.feed(usize::MAX, outgoing);
+                export.send(say(&[b"PAUSED"]), outgoing);
+                export.enter(Stage::Paused);
+            }
         }
     }
 
@@ -410,35 +419,7 @@ impl Controller {
         true
     }
 
-    /// Something is next in the one order of all cores.
-    pub(crate) fn record_for_export(&mut self, batch: &LogBatch, outgoing: &mut Outgoing) {
-        if self.slot_migrations.exports.front().is_none_or(|export| export.number == 0) {
-            return;
-        }
-        let (mut start, registry) = (0, self.replication_driver.registry);
-        for part in &batch.parts {
-            match *part {
-                LogPart::Commands { db, to, end } => {
-                    if to != Audience::Disk && self.export().is_some_and(|export| export.is_cut) {
-                        let commands = &batch.bytes[start..end];
-                        if self.export().is_some_and(|export| !export.note(registry, db, commands)) {
-                            return self.end_export("failed", "all keys were deleted", outgoing);
-                        }
-                    }
-                    start = end;
-                }
-                LogPart::Cut(number) if number & FOR_SLOTS != 0 => self.export_cut(number, outgoing),
-                LogPart::Cut(_) | LogPart::At(_) | LogPart::Begin(..) | LogPart::End(_) => {}
-            }
-        }
-        let limit = self.config.settings().output_limit_replica.hard as usize;
-        if limit > 0 && self.export().is_some_and(|export| export.bytes > limit) {
-            return self.end_export("failed", "the slots change faster than they can be sent", outgoing);
-        }
-        self.feed_export(outgoing);
-    }
-
-    /// Has writes wait when the target lacks little.
+    /// Has writes to the slots wait when the target lacks little.
     fn pause_for_export(&mut self, outgoing: &mut Outgoing) {
         let is_free = self.writes == Writes::Free && self.ending.is_none();
         let few = match self.config.number::<i64>("slot-migration-max-failover-repl-bytes") {
@@ -458,17 +439,10 @@ impl Controller {
         }
         export.paused_at = now().mono_ms;
         export.enter(Stage::Pausing);
-        export.holds_writes = true;
-        export.paused_ns = clock::monotonic_ns();
-        self.set_pause(Some(u64::MAX), outgoing);
-    }
-
-    /// No write is under way any more, and all that were are in the log.
-    pub(crate) fn export_stands_still(&mut self, outgoing: &mut Outgoing) {
-        let Some(export) = self.export().filter(|export| export.stage == Stage::Pausing) else { return };
-        export.feed(usize::MAX, outgoing);
-        export.send(say(&[b"PAUSED"]), outgoing);
-        export.enter(Stage::Paused);
+        export.paused_ns = Some(clock::monotonic_ns());
+        let (slots, number) = (export.job.slots.clone(), export.number);
+        self.tell_all(&Query::PauseSlots(Some(slots)), outgoing);
+        self.ask_all(&Query::Quiet, Then::Export(number, ExportStep::Quiet), outgoing);
     }
 
     /// The target has everything, and asks for the slots.
@@ -494,11 +468,10 @@ impl Controller {
         self.advance_exports(outgoing);
     }
 
-    /// Somebody else says from now on whether writes wait.
-    pub(crate) fn other_pause(&mut self, outgoing: &mut Outgoing) {
-        let Some(export) = self.export() else { return };
-        if std::mem::take(&mut export.holds_writes) && export.stage != Stage::Granted {
-            self.end_export("failed", "writes were stopped for another reason", outgoing);
+    /// Lets the writes go on that wait for granted slots: the cores refuse them by now.
+    pub(crate) fn handover_is_late(&mut self, outgoing: &mut Outgoing) {
+        if self.export().is_some_and(|export| export.stage == Stage::Granted) {
+            self.tell_all(&Query::PauseSlots(None), outgoing);
         }
     }
 
@@ -520,10 +493,10 @@ impl Controller {
         if let Some(part) = &mut self.part {
             part.cluster.withdraw();
         }
-        if export.holds_writes {
-            export.job.paused_us = clock::monotonic_ns().saturating_sub(export.paused_ns) / 1000;
+        if let Some(since) = export.paused_ns {
+            export.job.paused_us = clock::monotonic_ns().saturating_sub(since) / 1000;
             log::info!("Slot migration {}: writes waited for {} us", export.job.name, export.job.paused_us);
-            self.set_pause(None, outgoing);
+            self.tell_all(&Query::PauseSlots(None), outgoing);
         }
         if export.stage == Stage::Snapshotting {
             self.abandon_snapshot(export.number, outgoing);
@@ -561,50 +534,6 @@ impl Controller {
             self.end_export("failed", reason, outgoing);
         }
     }
-}
-
-impl Export {
-    /// Keeps those of the logged `commands` that concern the slots; false: all keys are gone.
-    fn note(&mut self, registry: &Registry, db: Db, commands: &[u8]) -> bool {
-        let (mut at, mut spans, mut parser) = (0, Args::new(), ParseState::default());
-        let mut kept = Vec::new();
-        while at < commands.len() {
-            spans.clear();
-            let rest = &commands[at..];
-            let Parsed::Command { consumed } = parse::parse(rest, &mut parser, &Limits::primary(), &mut spans) else {
-                break;
-            };
-            let args: Vec<&[u8]> = spans.iter().map(|span| span.of(rest)).collect();
-            match concern(registry, &args) {
-                Concern::Everything => return false,
-                Concern::Slot(slot) if self.job.slots.has(slot) => kept.extend_from_slice(&rest[..consumed]),
-                _ => {}
-            }
-            at += consumed;
-        }
-        if !kept.is_empty() {
-            if self.selected.replace(db) != Some(db) {
-                kept.splice(..0, select(db));
-            }
-            self.bytes += kept.len();
-            self.changes.push_back(kept);
-        }
-        true
-    }
-}
-
-fn concern(registry: &Registry, args: &[&[u8]]) -> Concern {
-    let Some(command) = registry.find_logged(args) else { return Concern::None };
-    match command.spec.full_name() {
-        "flushall" | "flushdb" | "swapdb" => return Concern::Everything,
-        _ if !matches!(command.run, Run::Keyed(_)) || !command.spec.arity_fits(args.len()) => return Concern::None,
-        _ => {}
-    }
-    let key = match command.single_key {
-        0 => command.spec.key_indexes(args).first().copied(),
-        position => Some(usize::from(position)),
-    };
-    key.and_then(|position| args.get(position)).map_or(Concern::None, |key| Concern::Slot(Slot::of_key(key)))
 }
 
 const _: () = assert!(FEW < IN_FLIGHT);

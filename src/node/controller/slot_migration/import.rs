@@ -21,7 +21,7 @@ use crate::node::controller::replication::refuse;
 use crate::node::controller::replication::windows::spread;
 use crate::node::controller::{ClusterDriver, Controller, Then, now};
 use crate::replication::LinkId;
-use crate::replication::stream_splitter::{StreamSplitter, Target, Window};
+use crate::replication::stream_splitter::{self, StreamSplitter, Target, Window};
 use crate::resp::Error;
 use crate::slot::Slot;
 use crate::slot::owner::OwnerMap;
@@ -40,6 +40,8 @@ pub(super) enum Stage {
     ReceivingSnapshot,
     /// It is here; replicas and the disk are to have it, too.
     Levelling,
+    /// The disk gets ready for the claim, so that the pause is short.
+    PreparingClaim,
     WaitingForPaused,
     /// The cores let the keys be seen.
     Revealing,
@@ -90,7 +92,7 @@ impl Import {
         self.stage = stage;
         self.job.enter(match stage {
             Stage::Arriving | Stage::Preparing | Stage::WaitingForAck => "waiting-for-ack",
-            Stage::ReceivingSnapshot | Stage::Levelling => "receiving-snapshot",
+            Stage::ReceivingSnapshot | Stage::Levelling | Stage::PreparingClaim => "receiving-snapshot",
             Stage::WaitingForPaused | Stage::Revealing => "waiting-for-paused",
             Stage::Requested | Stage::Granted => "failover-requested",
             Stage::Interrupted | Stage::CleaningUp => "cleaning-up",
@@ -298,10 +300,10 @@ impl Controller {
         self.limit_import(number, outgoing);
     }
 
-    /// Stops reading while too much waits.
+    /// Stops reading while whole commands wait: in the socket they cost no copy.
     fn limit_import(&mut self, number: u64, outgoing: &mut Outgoing) {
         let Some(import) = self.import(number) else { return };
-        let is_full = import.splitter.waiting() > limits::LINK_INPUT;
+        let is_full = !import.splitter.is_exhausted() && import.splitter.waiting() > stream_splitter::WINDOW_BYTES;
         if std::mem::replace(&mut import.is_paused, is_full) != is_full {
             outgoing.streams.extend(import.link.map(|link| StreamCommand::Pause(link, is_full)));
         }
@@ -364,7 +366,6 @@ impl Controller {
             }
             (Stage::ReceivingSnapshot, b"SNAPSHOT-EOF") => {
                 import.enter(Stage::Levelling);
-                self.part.iter().for_each(ClusterDriver::prepare_save);
                 self.after_log(Then::Import(number, ImportStep::Logged), outgoing);
             }
             (Stage::WaitingForPaused, b"PAUSED") => self.source_paused(number, outgoing),
@@ -392,6 +393,15 @@ impl Controller {
                 import.enter(Stage::Revealing);
                 return self.hide_imports(Then::Import(number, ImportStep::Revealed), outgoing);
             }
+            import.enter(Stage::PreparingClaim);
+            self.part.iter_mut().for_each(ClusterDriver::prepare_save);
+        }
+    }
+
+    /// Has the sources stop writes for whose slots the disk is ready.
+    pub(crate) fn request_pauses(&mut self, outgoing: &mut Outgoing) {
+        let ready = self.slot_migrations.imports.iter_mut().filter(|import| import.stage == Stage::PreparingClaim);
+        for import in ready.filter(|_| !self.part.as_ref().is_some_and(ClusterDriver::prepares_save)) {
             import.enter(Stage::WaitingForPaused);
             import.send(say(&[b"REQUEST-PAUSE"]), outgoing);
         }

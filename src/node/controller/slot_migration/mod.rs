@@ -42,6 +42,7 @@ use std::sync::Arc;
 
 pub(crate) use crate::contract::replica_info::FOR_SLOTS;
 use export::Export;
+pub(crate) use export::ExportStep;
 use import::Import;
 pub(crate) use import::ImportStep;
 use lost::LostSlots;
