@@ -1,0 +1,70 @@
+"""The latency that a client sees while its server does something else, on a machine that has few CPUs for both."""
+
+import os
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from itertools import cycle
+from pathlib import Path
+
+from lib.node import Connection, Node
+
+THINK_SECONDS = 0.0001
+
+
+class Client:
+    """Sends its commands in turn, one at a time. One that is answered with MOVED is not sent again."""
+
+    def __init__(self, node: Node, commands: Sequence[Sequence[str]]) -> None:
+        self.connection, self.commands, self.times = Connection(node.port), list(commands), list[float]()
+        self.turns = cycle(self.commands)
+
+    def work(self, seconds: float) -> None:
+        end = time.perf_counter() + seconds
+        while (began := time.perf_counter()) < end:
+            command = next(self.turns)
+            try:
+                self.connection.call(*command)
+            except RuntimeError as error:
+                if not str(error).startswith("MOVED"):
+                    raise
+                self.commands.remove(command)
+                self.turns = cycle(self.commands)
+            self.times.append(time.perf_counter() - began)
+            time.sleep(THINK_SECONDS)
+
+    def take_times(self) -> list[float]:
+        times, self.times = self.times, []
+        return times
+
+
+def find_p999_us(times: Sequence[float]) -> float:
+    return sorted(times)[len(times) * 999 // 1000] * 1e6
+
+
+def can_isolate() -> bool:
+    return os.geteuid() == 0 and len(os.sched_getaffinity(0)) > 1
+
+
+def list_threads(node: Node) -> dict[int, str]:
+    return {int(task.name): (task / "comm").read_text() for task in Path(f"/proc/{node.process.pid}/task").iterdir()}
+
+
+@contextmanager
+def isolate(server: Node, others: Sequence[Node] = ()) -> Iterator[None]:
+    """Gives the first CPU to the threads of `server` that serve clients and to this process, and the rest to all other threads.
+
+    This process has real-time priority, as if it were on another machine."""
+    first, *rest = cpus = sorted(os.sched_getaffinity(0))
+    threads = list_threads(server)
+    serving = [thread for thread, name in threads.items() if name.startswith("data")] or [server.process.pid]
+    for node in (server, *others):
+        for thread in list_threads(node):
+            os.sched_setaffinity(thread, [first] if thread in serving else rest)
+    os.sched_setaffinity(0, [first])
+    os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
+    try:
+        yield
+    finally:
+        os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
+        os.sched_setaffinity(0, cpus)
