@@ -116,3 +116,20 @@ fn the_folder_of_redis_server_is_read_as_well() {
     assert!(whole && text.contains("it starts empty"), "{text}");
     assert!(!check(Path::new("/no/such/folder")).0);
 }
+
+#[test]
+fn every_script_in_python_starts_and_tells_what_it_takes() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let files = ["scripts", "scripts/measure", "tuning"].map(|folder| fs::read_dir(root.join(folder)).expect(folder));
+    let is_python = |path: &std::path::PathBuf| {
+        !path.is_symlink() && fs::read(path).is_ok_and(|text| text.starts_with(b"#!/usr/bin/env python3"))
+    };
+    let scripts: Vec<_> =
+        files.into_iter().flatten().map(|file| file.expect("a file").path()).filter(is_python).collect();
+    assert!(scripts.len() > 10, "{scripts:?}");
+    for script in scripts {
+        let output = Command::new(&script).arg("--help").output().expect("python3");
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() && output.stdout.starts_with(b"usage:"), "{}: {said}", script.display());
+    }
+}

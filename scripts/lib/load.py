@@ -1,5 +1,4 @@
-"""The load generators of `bench`: memtier_benchmark where it is installed, else redis-benchmark. Commands other than GET
-and SET (`bench --types`) are always sent by redis-benchmark, the same for every server.
+"""The load generators of `bench`: memtier_benchmark where it is installed, else redis-benchmark.
 
 One run gives a `Sample`: what was done, how long it took the clients, and what CPU time it took the server.
 Requests per second are always counted requests over the time that the load was asked to last: memtier_benchmark's own
@@ -10,6 +9,8 @@ import csv
 import io
 import json
 import os
+import re
+import shlex
 import shutil
 import subprocess
 import tempfile
@@ -44,34 +45,30 @@ class Scenario:
     write: bool
     pipeline: int
     clients: int
-    command: tuple[str, ...] = ()  # what redis-benchmark sends; none: GET or SET of the keys that were filled in
-    before: tuple[str, ...] = ()  # what is sent once beforehand
+    # Lines that each client sends in turn, with memtier_benchmark's __key__ and __data__. None: GET or SET.
+    commands: tuple[str, ...] = ()
+    # A Lua script that makes what they need. It runs before each load; ARGV[1] is the number of requests, and
+    # `number(n)` is how the load writes n in a key.
+    before: str = ""
+    # Requests for each second of a run. None: the run goes by the clock.
+    rate: int | None = None
+    # Where they differ from the generator's.
+    keys: int | None = None
+    size: int | None = None
+    prefix: str = "memtier-"
+    # More for memtier_benchmark.
+    options: tuple[str, ...] = ()
+    # The share of Valkey's CPU that the project aims at.
+    goal: float | None = None
+
+    def needs_memtier(self) -> bool:
+        return bool(self.options) or len(self.commands) > 1
 
 
 SCENARIOS = [
-    Scenario(f"{'SET' if write else 'GET'} P{pipeline}", write, pipeline, clients)
-    for pipeline, clients in ((1, 50), (16, 20), (100, 10))
-    for write in (False, True)
-]
-
-VALUE = "x" * 64
-TYPES = [  # name, what is sent once beforehand, the command; the pops come after what fills their keys
-    ("LPUSH", (), ("LPUSH", "bench:list", VALUE)),
-    ("LPOP", (), ("LPOP", "bench:list")),
-    ("LRANGE_100", ("RPUSH", "bench:hundred", *("element:%03d" % n for n in range(100))), ("LRANGE", "bench:hundred", "0", "99")),
-    ("HSET", (), ("HSET", "bench:hash", "field:__rand_int__", VALUE)),
-    ("HGET", (), ("HGET", "bench:hash", "field:__rand_int__")),
-    ("SADD", (), ("SADD", "bench:set", "element:__rand_int__")),
-    ("SPOP", (), ("SPOP", "bench:set")),
-    ("ZADD", (), ("ZADD", "bench:zset", "__rand_int__", "element:__rand_int__")),
-    ("ZRANGE", ("ZADD", "bench:zset", "1", "one", "2", "two", "3", "three"), ("ZRANGE", "bench:zset", "0", "9")),
-    ("XADD", (), ("XADD", "bench:stream", "MAXLEN", "~", "100000", "*", "field", VALUE)),
-    ("EVAL", ("SET", "bench:key", VALUE), ("EVAL", "return redis.call('get', KEYS[1])", "1", "bench:key")),
-]
-TYPE_SCENARIOS = [
-    Scenario(f"{name} P{pipeline}", True, pipeline, clients, command, before)
-    for pipeline, clients in ((1, 50), (16, 20))
-    for name, before, command in TYPES
+    Scenario(f"{'SET' if write else 'GET'} P{pipeline}", write, pipeline, clients, goal=goal)
+    for pipeline, clients, goals in ((1, 50, (0.65, 0.58)), (16, 20, (0.45, 0.35)), (100, 10, (0.40, 0.27)))
+    for write, goal in zip((False, True), goals, strict=True)
 ]
 
 
@@ -101,7 +98,8 @@ class Generator:
         if not self.memtier and not shutil.which("redis-benchmark"):
             raise SystemExit(f"no load generator: apt-get install redis-tools, or\n{HOW_TO_GET_MEMTIER}")
         self.threads = len(cpus) if cpus else 1
-        self.guessed: dict[tuple[int, Scenario], float] = {}  # requests a second, for redis-benchmark, which knows no time limit
+        # Requests a second, for redis-benchmark, which knows no time limit.
+        self.guessed: dict[tuple[int, Scenario], float] = {}
 
     def describe(self) -> str:
         """Name and version, for the record."""
@@ -111,63 +109,74 @@ class Generator:
 
     def fill(self, node: Any) -> None:
         """Writes every key once, so that GET finds it."""
+        filling = Scenario("fill", True, 50, 10)
         if self.memtier:
-            each = -(-self.keys // (10 * self.threads))
-            self._memtier(node.port, 10, 50, "1:0", ["--key-pattern", "P:P", "-n", str(each)])
+            self._memtier(node.port, filling, ["--key-pattern", "P:P", "-n", str(-(-self.keys // 10))])
         else:  # redis-benchmark draws keys at random: enough requests that few are missing
-            self._redis_benchmark(node.port, ["-t", "set"], 10, 50, self.keys * 3)
+            self._redis_benchmark(node.port, filling, self.keys * 3)
+
+    def prepare(self, node: Any, scenario: Scenario) -> None:
+        if scenario.before:
+            number = "tostring(n)" if self.memtier else "string.format('%012d', n)"
+            script = f"local function number(n) return {number} end {scenario.before}"
+            node.call("EVAL", script, 0, (scenario.rate or 0) * self.seconds, timeout=60)
 
     def run(self, node: Any, scenario: Scenario) -> Sample:
         """Puts `scenario` on `node` for the time that was chosen."""
-        if scenario.before:
-            node.call(*scenario.before)
+        count = scenario.rate and scenario.rate * self.seconds
+        self.prepare(node, scenario)
         cpu_before = node.cpu_seconds()
-        if self.memtier and not scenario.command:
-            requests, seconds, latencies, errors = self._timed_memtier(node, scenario)
-        else:
-            requests, seconds, latencies, errors = self._timed_redis_benchmark(node, scenario)
+        timed = self._timed_memtier if self.memtier else self._timed_redis_benchmark
+        requests, seconds, (p50, p99, p999), errors = timed(node.port, scenario, count)
         cpu_us = (node.cpu_seconds() - cpu_before) / requests * 1e6
-        p50, p99, p999 = latencies
         return Sample(requests, seconds, requests / seconds, cpu_us, p50, p99, p999, errors)
 
-    def _timed_memtier(self, node: Any, scenario: Scenario) -> Timed:
-        clients = max(1, scenario.clients // self.threads)
-        ratio = "1:0" if scenario.write else "0:1"
-        more = ["--test-time", str(self.seconds), "--print-percentiles", "50,99,99.9"]
-        totals = self._memtier(node.port, clients, scenario.pipeline, ratio, more)
-        percentiles = totals["Percentile Latencies"]
-        latencies = [percentiles.get(name) for name in ("p50.00", "p99.00", "p99.90")]
-        errors = int(totals.get("Connection Errors") or 0)
-        return int(totals["Count"]), float(self.seconds), latencies, errors
+    def _timed_memtier(self, port: int, scenario: Scenario, count: int | None) -> Timed:
+        length = ["-n", str(count // scenario.clients)] if count else ["--test-time", str(self.seconds)]
+        stats = self._memtier(port, scenario, [*length, "--distinct-client-seed", "--print-percentiles", "50,99,99.9"])
+        totals = stats["Totals"]
+        latencies = [totals["Percentile Latencies"].get(name) for name in ("p50.00", "p99.00", "p99.90")]
+        seconds = stats["Runtime"]["Total duration"] / 1000 if count else self.seconds
+        return int(totals["Count"]), seconds, latencies, int(totals.get("Connection Errors") or 0)
 
-    def _memtier(self, port: int, clients: int, pipeline: int, ratio: str, more: list[str]) -> Any:
+    def _memtier(self, port: int, scenario: Scenario, more: list[str]) -> Any:
+        threads = min(self.threads, scenario.clients)
+        command = [str(self.memtier), "-s", "127.0.0.1", "-p", str(port), "-t", str(threads)]
+        command += ["-c", str(scenario.clients // threads), "--pipeline", str(scenario.pipeline), "--hide-histogram"]
+        command += ["--key-prefix", scenario.prefix, "--key-maximum", str(scenario.keys or self.keys)]
+        command += [] if "--data-size-list" in scenario.options else ["-d", str(scenario.size or self.size)]
+        for line in scenario.commands:
+            # Of commands that belong together, each client's go through its own keys in step.
+            pattern = "P" if len(scenario.commands) > 1 and "MULTI" not in scenario.commands else "R"
+            command += ["--command", line, "--command-key-pattern", pattern]
+        command += [] if scenario.commands else ["--ratio", "1:0" if scenario.write else "0:1"]
+        command += [*more, *scenario.options] + ["--cluster-mode"] * self.cluster
         with tempfile.TemporaryDirectory() as folder:
             out = os.path.join(folder, "out.json")
-            command = [str(self.memtier), "-s", "127.0.0.1", "-p", str(port), "-t", str(self.threads), "-c", str(clients)]
-            command += ["--pipeline", str(pipeline), "--ratio", ratio, "-d", str(self.size), "--key-maximum", str(self.keys)]
-            command += ["--hide-histogram", "--json-out-file", out, *more] + ["--cluster-mode"] * self.cluster
-            self._run(command)
+            self._run([*command, "--json-out-file", out])
             try:
                 with open(out) as file:
-                    return json.load(file)["ALL STATS"]["Totals"]
+                    return json.load(file)["ALL STATS"]
             except (OSError, KeyError, ValueError) as error:
                 raise RuntimeError(f"memtier_benchmark gave no figures ({error}): {' '.join(command)}") from error
 
-    def _timed_redis_benchmark(self, node: Any, scenario: Scenario) -> Timed:
-        known = self.guessed.get((node.port, scenario), 20_000 * min(scenario.pipeline, 10))
-        requests = max(1000, int(known * self.seconds))
+    def _timed_redis_benchmark(self, port: int, scenario: Scenario, count: int | None) -> Timed:
+        known = self.guessed.get((port, scenario), 20_000 * min(scenario.pipeline, 10))
+        requests = count or max(1000, int(known * self.seconds))
         started = time.monotonic()
-        what = list(scenario.command) or ["-t", "set" if scenario.write else "get"]
-        row = self._redis_benchmark(node.port, what, scenario.clients, scenario.pipeline, requests)
+        row = self._redis_benchmark(port, scenario, requests)
         seconds = time.monotonic() - started
-        self.guessed[node.port, scenario] = requests / seconds
+        self.guessed[port, scenario] = requests / seconds
         return requests, seconds, [float(row["p50_latency_ms"]), float(row["p99_latency_ms"]), None], 0
 
-    def _redis_benchmark(self, port: int, what: list[str], clients: int, pipeline: int, requests: int) -> dict[str, str]:
-        command = ["redis-benchmark", "-p", str(port), "-c", str(clients), "-P", str(pipeline), "-n", str(requests)]
-        command += ["-d", str(self.size), "-r", str(self.keys), "--csv"] + ["--cluster"] * self.cluster
-        command += (["--threads", str(self.threads)] if self.threads > 1 else []) + what
-        out = self._run(command)
+    def _redis_benchmark(self, port: int, scenario: Scenario, requests: int) -> dict[str, str]:
+        size = scenario.size or self.size
+        command = ["redis-benchmark", "-p", str(port), "-c", str(scenario.clients), "-P", str(scenario.pipeline)]
+        command += ["-n", str(requests), "-d", str(size), "-r", str(scenario.keys or self.keys), "--csv"]
+        command += ["--cluster"] * self.cluster + (["--threads", str(self.threads)] if self.threads > 1 else [])
+        placeholders = {"__key__": f"{scenario.prefix}__rand_int__", "__data__": "x" * size}
+        words = [placeholders.get(word, word) for line in scenario.commands for word in shlex.split(line)]
+        out = self._run(command + (words or ["-t", "set" if scenario.write else "get"]))
         table = out[out.index('"test"') :] if '"test"' in out else ""
         rows = list(csv.DictReader(io.StringIO(table)))
         if not rows:
@@ -180,4 +189,6 @@ class Generator:
             done = subprocess.run(pinned, capture_output=True, text=True, timeout=self.seconds + 120)
         except subprocess.TimeoutExpired as expired:
             raise RuntimeError(f"the load did not end: {' '.join(command)}") from expired
+        if refused := re.search(r"handle error response.*", done.stderr):
+            raise RuntimeError(f"the load was refused, {refused[0]}: {' '.join(command)}")
         return done.stdout

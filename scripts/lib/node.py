@@ -23,6 +23,7 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
 START_SECONDS = 20
+LOADING_SECONDS = 100
 SLOTS = 16384
 
 
@@ -183,6 +184,7 @@ class Node:
 
     def start(self) -> None:
         """Starts the server and waits until it answers; again in the same folder, after `kill`."""
+        began = time.monotonic()
         self.process = subprocess.Popen(
             self.command, cwd=self.folder, stdin=subprocess.DEVNULL, stdout=self.log, stderr=self.log
         )
@@ -191,6 +193,7 @@ class Node:
         except BaseException:
             self.stop()
             raise
+        self.start_seconds = time.monotonic() - began
 
     def __enter__(self) -> Node:
         return self
@@ -199,7 +202,7 @@ class Node:
         self.stop()
 
     def _wait_until_it_answers(self) -> None:
-        end = time.monotonic() + START_SECONDS
+        end, loaded_by = time.monotonic() + START_SECONDS, time.monotonic() + LOADING_SECONDS
         while time.monotonic() < end:
             if self.process.poll() is not None:
                 code = self.process.returncode
@@ -207,7 +210,9 @@ class Node:
             try:
                 self.call("PING")
                 return
-            except (OSError, ConnectionError, RuntimeError):
+            except (OSError, ConnectionError, RuntimeError) as error:
+                if str(error).startswith("LOADING") and time.monotonic() < loaded_by:
+                    end = time.monotonic() + START_SECONDS
                 time.sleep(0.05)
         raise RuntimeError(f"{self.name} does not answer on port {self.port}:\n{self.log_tail()}")
 

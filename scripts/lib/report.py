@@ -1,16 +1,21 @@
 """Tables and pictures out of a result file of `bench`."""
 
+from pathlib import Path
 from statistics import median
+from typing import Any
 
 from lib.node import require
 
 # One colour for each server, whatever picture it is in; told apart by colour-blind readers too.
 COLOURS = ["#d1495b", "#30638e", "#edae49", "#003d5b", "#66a182"]
 
+Result = dict[str, Any]
+Figures = dict[tuple[int, str, str], dict[str, float]]
 
-def medians(result):
+
+def medians(result: Result) -> Figures:
     """{(cores, scenario, server): {measure: median over rounds}}, with `_low` and `_high` beside each."""
-    out = {}
+    out: Figures = {}
     for row in result["results"]:
         figures = out[row["cores"], row["scenario"], row["server"]] = {}
         for measure in ("ops", "cpu_us", "p50", "p99", "p999"):
@@ -21,12 +26,12 @@ def medians(result):
     return out
 
 
-def in_order(result, key):
+def in_order(result: Result, key: str) -> list[Any]:
     """The values of `key` in the order in which they first occur."""
     return list(dict.fromkeys(row[key] for row in result["results"]))
 
 
-def print_table(result, ruler=None):
+def print_table(result: Result, ruler: str | None = None) -> None:
     """The medians as text, and the least CPU of all rounds: what else a machine does only adds to it, so of many short rounds
     that is the figure to compare. The ruler for CPU, unless told, is valkey where it was measured, else the last server."""
     figures = medians(result)
@@ -51,12 +56,10 @@ def print_table(result, ruler=None):
                 print(f"{scenario:12s} {server:26s}{cpu} {row['ops']:11,.0f}{late}")
 
 
-def draw(result, path):
+def draw(result: Result, path: Path) -> list[Path]:
     """Writes three PNGs beside `path` (a result file): throughput, CPU per request, latency. Returns their paths."""
-    matplotlib = require("matplotlib")
-    matplotlib.use("Agg")
-    from matplotlib import pyplot
-
+    require("matplotlib").use("Agg")
+    pyplot = require("matplotlib.pyplot")
     pyplot.rcParams.update({"font.size": 10, "axes.spines.top": False, "axes.spines.right": False, "axes.axisbelow": True})
     figures = medians(result)
     pictures = [
@@ -86,7 +89,7 @@ def draw(result, path):
     return written
 
 
-def bars(axes, result, figures, cores, measure):
+def bars(axes: Any, result: Result, figures: Figures, cores: int, measure: str) -> None:
     """One group of bars for each scenario, one bar for each server; whiskers from the least to the most of the rounds."""
     scenarios, servers = in_order(result, "scenario"), in_order(result, "server")
     width = 0.8 / len(servers)
@@ -105,7 +108,7 @@ def bars(axes, result, figures, cores, measure):
     axes.yaxis.set_major_formatter(lambda value, _: short(value))
 
 
-def short(value):
+def short(value: float) -> str:
     """A number as people say it."""
     for limit, unit in ((1e6, "M"), (1e3, "k")):
         if value >= limit:

@@ -1,0 +1,120 @@
+"""The suites about what a server does besides commands: loading, saving, and the memory that it takes."""
+
+import os
+import shutil
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from pathlib import Path
+
+from lib.bench.contest import OWN, Contest
+from lib.cluster import fields, wait_until
+from lib.latency import Client, can_isolate, find_p999_us, isolate
+from lib.node import Connection, Node
+
+LOADED_KEYS, SAVED_KEYS, WEIGHED_KEYS = 10_000_000, 2_000_000, 2_000_000
+MOST_ROUNDS = 3
+DEBUG = ["--enable-debug-command", "yes"]
+
+
+def read_info(node: Node, section: str) -> dict[str, str]:
+    return fields(node.call("INFO", section))
+
+
+def is_saving(node: Node) -> bool:
+    info = read_info(node, "persistence")
+    return any(info[name] == "1" for name in ("rdb_bgsave_in_progress", "aof_rewrite_in_progress", "aof_rewrite_scheduled"))
+
+
+def measure_loading(contest: Contest) -> None:
+    """From the start of the process until it serves. All load the same files, which this project's node has made."""
+    with tempfile.TemporaryDirectory() as folder:
+        files = {kind: Path(folder) / kind for kind in ("RDB", "AOF")}
+        with contest.start(OWN, [*DEBUG, "--aof-use-rdb-preamble", "no"], pinned=False) as maker:
+            maker.call("DEBUG", "POPULATE", LOADED_KEYS, "key", 64, timeout=120)
+            maker.call("SAVE", timeout=120)
+            maker.call("CONFIG", "SET", "appendonly", "yes")
+            wait_until("a rewrite", lambda: not is_saving(maker))
+            for kind, name in (("RDB", "dump.rdb"), ("AOF", "appendonlydir")):
+                files[kind].mkdir()
+                shutil.move(maker.folder / name, files[kind])
+        for kind in [*files] * min(contest.rounds, MOST_ROUNDS):
+            for name in contest.list_servers():
+                with contest.start(name, ["--appendonly", "yes" if kind == "AOF" else "no"], files[kind]) as node:
+                    contest.note("loading", f"10 million keys from {kind}, s", node.name, node.start_seconds)
+                    if node.call("DBSIZE") != LOADED_KEYS:
+                        raise RuntimeError(f"{node.name} has not loaded all keys")
+                    node.kill()
+
+
+def list_chores(node: Node, replica: Node) -> Iterator[tuple[str, Callable[[], bool]]]:
+    """Begins one after the other. Each comes with what tells whether it is still under way."""
+    until = time.monotonic() + 1
+    yield "nothing", lambda: time.monotonic() < until
+    node.call("BGSAVE")
+    yield "a snapshot", lambda: is_saving(node)
+    node.call("BGREWRITEAOF")
+    yield "a rewrite", lambda: is_saving(node)
+    replica.call("REPLICAOF", "127.0.0.1", node.port)
+    yield "a full synchronisation", lambda: "state=online" not in read_info(node, "replication").get("slave0", "")
+    wait_until("a replica", lambda: read_info(replica, "replication")["master_link_status"] == "up")
+    replica.call("REPLICAOF", "NO", "ONE")
+
+
+def measure_background(contest: Contest) -> None:
+    """The latency of GETs of one client, over all rounds together."""
+    if not can_isolate():
+        raise SystemExit("bench: the suite 'background' needs root and two CPUs")
+    rest = ",".join(map(str, sorted(os.sched_getaffinity(0))[1:]))
+    for name in contest.list_servers():
+        apart = ["--pin-cores", "no"] if name == OWN else ["--bgsave_cpulist", rest, "--aof_rewrite_cpulist", rest]
+        options, times = [*DEBUG, "--repl-diskless-sync-delay", "0", *apart], dict[str, list[float]]()
+        with contest.start(name, options, pinned=False) as node, contest.start(name, options, pinned=False) as replica:
+            node.call("DEBUG", "POPULATE", SAVED_KEYS, "key", 64, timeout=120)
+            client = Client(node, [("GET", f"key:{number}") for number in range(0, SAVED_KEYS, 997)])
+            with isolate(node, [replica]):
+                for _ in range(min(contest.rounds, MOST_ROUNDS)):
+                    for chore, is_under_way in list_chores(node, replica):
+                        while is_under_way():
+                            client.work(0.05)
+                        times.setdefault(chore, []).extend(client.take_times())
+        for chore, taken in times.items():
+            contest.note("background", f"p99.9 of GET during {chore}, us", node.name, find_p999_us(taken))
+
+
+def read_resident(node: Node) -> int:
+    return int(Path(f"/proc/{node.process.pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+
+
+def weigh(contest: Contest, name: str, command: bytes, count: int) -> tuple[str, float]:
+    """Returns a new server's name, and by how many bytes it grows for each of `count` commands. They have a place for a key."""
+    with contest.start(name) as node, closing(Connection(node.port)) as connection:
+        before, step = read_resident(node), max(1, 100_000 // len(command))
+        for first in range(0, count, step):
+            numbers = range(first, min(count, first + step))
+            connection.socket.sendall(b"".join(command % number for number in numbers))
+            for _ in numbers:
+                connection.file.readline()
+        time.sleep(1)
+        if node.call("DBSIZE") != count:
+            raise RuntimeError(f"{node.name} has not taken all keys")
+        return node.name, (read_resident(node) - before) / count
+
+
+def make_command(name: str, words: list[str]) -> bytes:
+    """Returns a command whose key of 16 bytes is yet to be filled in."""
+    tail = "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
+    return f"*{len(words) + 2}\r\n${len(name)}\r\n{name}\r\n$16\r\n%016d\r\n{tail}".encode()
+
+
+def measure_memory(contest: Contest) -> None:
+    """By the growth of the resident memory."""
+    hash_of_100 = make_command("HSET", [word for n in range(100) for word in (f"field:{n}", f"value-{n:04}")])
+    set_of_100 = make_command("SADD", [f"member:{n}" for n in range(100)])
+    for name in contest.list_servers():
+        for size in (8, 64, 256):
+            server, grown = weigh(contest, name, make_command("SET", ["x" * size]), WEIGHED_KEYS)
+            contest.note("memory", f"bytes beyond key and value of {size}", server, grown - 16 - size)
+        for kind, command in (("hash", hash_of_100), ("set", set_of_100)):
+            contest.note("memory", f"bytes of a {kind} of 100", *weigh(contest, name, command, 30_000))
