@@ -61,6 +61,18 @@ pub const JUDGED_SCRIPT: usize = 32 * 1024;
 /// Bytes that a turn takes from clients whose input fills whole receive buffers.
 pub const BULK_INPUT_PER_TURN: usize = 256 * 1024;
 
+/// Clients whose first keys a turn fetches before it serves any of them.
+pub const INPUTS_AHEAD: usize = 64;
+
+/// Bytes of a string from which GET sends it from where it lies, without a copy.
+pub const ATTACHED_FROM: usize = 512 * 1024;
+
+/// Bytes of such a string that are encrypted and given to a socket at once.
+pub const ATTACHMENT_PIECE: usize = 256 * 1024;
+
+/// Bytes of messages that wait beside a turn's output, from which they are moved into it.
+pub const SPILLED_OUTPUT: usize = 512 * 1024;
+
 /// Output of a turn, in bytes, from which it is sent before the turn is over.
 pub const FLUSH_OUTPUT: usize = 1024 * 1024;
 

@@ -11,6 +11,7 @@ pub mod limits;
 pub mod notify;
 pub mod number;
 pub mod pages;
+pub mod parcel;
 pub mod prefetch;
 pub mod random;
 pub mod text_file;

@@ -3,6 +3,12 @@
 //! Changes nothing but the caches, so it may be called with anything at any time.
 #![allow(unsafe_code)] // The one instruction has no safe form.
 
+/// Brings the first `lines` cache lines of `bytes` nearer, or all if they are fewer.
+#[inline(always)]
+pub fn prefetch_lines(bytes: &[u8], lines: usize) {
+    bytes.iter().step_by(64).take(lines).for_each(prefetch);
+}
+
 /// Brings the cache line in which `place` starts nearer; does nothing on processors without such a hint.
 #[inline(always)]
 pub fn prefetch<T: ?Sized>(place: &T) {

@@ -185,6 +185,9 @@ impl DataCore {
                 self.send_in_mid_turn()?;
             }
             self.plane.set_stamp(self.port.stamp_at(started));
+            if completed > 1 {
+                self.prefetch_inputs();
+            }
             for _ in 0..completed {
                 let Some(completion) = self.completions.pop_front_if(|_| !self.reply_gate.is_full()) else { break };
                 let Some(completion) = self.intake.admit(completion, self.ring.buffer_size()) else { continue };
@@ -235,6 +238,17 @@ impl DataCore {
             self.bump.reset();
         }
         Ok(())
+    }
+
+    /// Lets the plane look ahead at what has come from clients.
+    fn prefetch_inputs(&self) {
+        let inputs = self.completions.iter().take(limits::INPUTS_AHEAD).filter_map(|completion| match completion {
+            Completion::Received(socket, buffer, length) if !self.secure.has(*socket) => {
+                Some((client_of(*socket), self.ring.buffer(buffer, *length)))
+            }
+            _ => None,
+        });
+        self.plane.prefetch_inputs(inputs, &self.bump);
     }
 
     /// Deals with one completion.

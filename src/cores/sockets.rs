@@ -5,6 +5,7 @@
 //! close has been handed to the kernel.
 
 use crate::base::ids::{ClientRef, ClientSlot};
+use crate::base::parcel::Parcel;
 use crate::ring::{Ring, Socket};
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -100,7 +101,7 @@ impl Sockets {
     }
 
     /// Sends `bytes` in the ring's own time.
-    pub fn send_owned(&mut self, ring: &mut Ring, socket: Socket, bytes: Vec<u8>) {
+    pub fn send_owned(&mut self, ring: &mut Ring, socket: Socket, bytes: impl Into<Parcel>) {
         if let Some(state) = self.state(socket) {
             state.sending = true;
             ring.send_owned(socket, bytes);

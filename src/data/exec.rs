@@ -9,6 +9,7 @@ use crate::contract::settings::Settings;
 use crate::resp::{Error, Reply};
 use crate::slot::Slot;
 use bumpalo::Bump;
+use std::sync::Arc;
 
 /// A keyed command's code: `args[0]` is the name. Either it has written exactly one reply, or it
 /// returns an error and the caller takes back what it wrote.
@@ -127,6 +128,8 @@ pub struct Effects {
     pub events: Vec<Event>,
     /// The command waits, and has written no reply.
     pub block: Option<Block>,
+    /// A long string of whose reply only the head is written. Only of a command that may block: nobody reads its reply here.
+    pub attachment: Option<Arc<Vec<u8>>>,
     /// The commands to replicate instead; empty means the command as it was sent.
     pub rewritten: Vec<Box<[Box<[u8]>]>>,
 }

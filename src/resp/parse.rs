@@ -428,5 +428,22 @@ fn decimal(text: &[u8]) -> Option<i64> {
     }
 }
 
+/// Returns the first argument of the command that `input` seems to begin with, if all lengths are of one or two digits. A guess:
+/// nothing is checked.
+#[inline]
+pub fn peek_argument(input: &[u8]) -> Option<&[u8]> {
+    fn read_length(input: &[u8]) -> Option<(usize, &[u8])> {
+        match input {
+            [_, ones, b'\r', _, rest @ ..] => Some((usize::from(ones & 15), rest)),
+            [_, tens, ones, b'\r', _, rest @ ..] => Some((usize::from((tens & 15) * 10 + (ones & 15)), rest)),
+            _ => None,
+        }
+    }
+    let (_, rest) = read_length(input)?;
+    let (name, rest) = read_length(rest)?;
+    let (length, rest) = read_length(rest.get(name + 2..)?)?;
+    rest.get(..length)
+}
+
 #[cfg(test)]
 mod tests;

@@ -105,6 +105,11 @@ impl<'b> Reply<'b> {
         self.raw(b"\r\n");
     }
 
+    /// Writes what comes before a bulk string of `length` bytes. They and a CRLF are to follow.
+    pub fn bulk_head(&mut self, length: usize) {
+        self.prefixed(b'$', length as i64);
+    }
+
     /// A byte string or null.
     pub fn bulk_or_null(&mut self, bytes: Option<&[u8]>) {
         match bytes {

@@ -23,13 +23,20 @@ pub(super) struct BufferPool {
     pub(super) size: usize,
     count: u16,
     tail: u16,
+    /// How many of them are in use. The kernel takes them in turn, so each one more costs memory and room in the caches.
+    offered: u16,
+    /// How many the kernel has filled and not got back.
+    taken: u16,
 }
+
+/// Buffers that are in use at first.
+const FIRST_OFFER: u16 = 32;
 
 impl BufferPool {
     /// The only buffer group of a ring.
     pub(super) const GROUP: u16 = 0;
 
-    /// Makes `count` (a power of two) buffers of `size` bytes and hands all of them to the kernel.
+    /// Makes `count` (a power of two) buffers of `size` bytes and hands some of them to the kernel.
     pub(super) fn register(uring: &IoUring, count: u16, size: usize) -> Result<BufferPool, Unavailable> {
         assert!(count.is_power_of_two());
         let map = |bytes| MmapMut::map_anon(bytes).map_err(Unavailable::Memory);
@@ -39,12 +46,28 @@ impl BufferPool {
         // reads it (fields of `Ring` drop in order, the io_uring first).
         unsafe { uring.submitter().register_buf_ring_with_flags(ring.as_ptr() as u64, count, Self::GROUP, 0) }
             .map_err(Unavailable::BufferRing)?;
-        let mut pool = BufferPool { ring, memory, size, count, tail: 0 };
-        for id in 0..count {
-            pool.release(BufferId(id));
-        }
+        let mut pool = BufferPool { ring, memory, size, count, tail: 0, offered: 0, taken: 0 };
+        pool.offer(FIRST_OFFER);
         pool.publish();
         Ok(pool)
+    }
+
+    /// Notes that the kernel has filled a buffer.
+    pub(super) fn take(&mut self, id: u16) -> BufferId {
+        self.taken += 1;
+        BufferId(id)
+    }
+
+    /// Doubles the buffers in use, if there are more, when few of them are left.
+    pub(super) fn offer_more_if_short(&mut self) {
+        if self.taken > self.offered - self.offered / 4 {
+            self.offer(self.offered.saturating_mul(2));
+        }
+    }
+
+    fn offer(&mut self, wanted: u16) {
+        let wanted = wanted.min(self.count);
+        (std::mem::replace(&mut self.offered, wanted)..wanted).for_each(|id| self.put(BufferId(id)));
     }
 
     pub(super) fn bytes(&self, id: &BufferId, length: usize) -> &[u8] {
@@ -58,6 +81,11 @@ impl BufferPool {
 
     /// Puts a buffer back; the kernel sees it after [`publish`](Self::publish).
     pub(super) fn release(&mut self, id: BufferId) {
+        self.taken -= 1;
+        self.put(id);
+    }
+
+    fn put(&mut self, id: BufferId) {
         let index = (self.tail & (self.count - 1)) as usize;
         let address = self.memory.as_ptr() as u64 + (id.0 as usize * self.size) as u64;
         // SAFETY: `index` is below `count`, and the kernel does not read an entry beyond the published

@@ -20,6 +20,7 @@ mod setup;
 pub use buffers::BufferId;
 pub use setup::{RingOptions, Unavailable, locked_kib};
 
+use crate::base::parcel::Parcel;
 use buffers::BufferPool;
 use io_uring::squeue::Flags;
 use io_uring::{IoUring, cqueue, opcode, squeue, types};
@@ -48,7 +49,7 @@ pub enum Completion {
     /// A planned send of the last turn took only this many bytes (0: none); or failed.
     SendShort(u32, io::Result<usize>),
     /// An owned send is over; the buffer comes back, all of it sent or an error.
-    Sent(Socket, Vec<u8>, io::Result<()>),
+    Sent(Socket, Parcel, io::Result<()>),
     /// A socket is here as a descriptor of its own; or not.
     Installed(Socket, io::Result<OwnedFd>),
     /// Another core rang.
@@ -110,7 +111,7 @@ pub struct Ring {
     uring: IoUring,
     buffers: BufferPool,
     /// Buffers of owned sends in flight, by index; the kernel reads them until their completion.
-    owned: Vec<Option<(Socket, Vec<u8>)>>,
+    owned: Vec<Option<(Socket, Parcel)>>,
     owned_free: Vec<u32>,
     can_install: bool,
 }
@@ -181,7 +182,8 @@ impl Ring {
     }
 
     /// Sends all of `bytes`, however long it takes; [`Completion::Sent`] gives the buffer back.
-    pub fn send_owned(&mut self, socket: Socket, bytes: Vec<u8>) {
+    pub fn send_owned(&mut self, socket: Socket, bytes: impl Into<Parcel>) {
+        let bytes = bytes.into();
         let index = self.owned_free.pop().unwrap_or_else(|| {
             self.owned.push(None);
             self.owned.len() as u32 - 1
@@ -199,7 +201,7 @@ impl Ring {
     /// Ends an owned send early; its [`Completion::Sent`] still comes. (Shutting the socket down would end it, too. But the
     /// kernel does that in a thread of its own, which looks the slot up when it gets there: it may find its next user.)
     pub fn stop_sending(&mut self, socket: Socket) {
-        let is_its = |owned: &Option<(Socket, Vec<u8>)>| owned.as_ref().is_some_and(|(to, _)| *to == socket);
+        let is_its = |owned: &Option<(Socket, Parcel)>| owned.as_ref().is_some_and(|(to, _)| *to == socket);
         if let Some(index) = self.owned.iter().position(is_its) {
             self.cancel(user_data(Op::OwnedSend, socket.generation, index as u32));
         }
@@ -287,6 +289,7 @@ impl Ring {
         for entry in uring.completion() {
             decode(&entry, buffers, owned, owned_free, out);
         }
+        buffers.offer_more_if_short();
     }
 
     fn push(&mut self, entry: squeue::Entry) {
@@ -350,7 +353,7 @@ impl Drop for Ring {
 fn decode(
     entry: &cqueue::Entry,
     buffers: &mut BufferPool,
-    owned: &mut [Option<(Socket, Vec<u8>)>],
+    owned: &mut [Option<(Socket, Parcel)>],
     owned_free: &mut Vec<u32>,
     out: &mut Vec<Completion>,
 ) {
@@ -365,7 +368,7 @@ fn decode(
     match op {
         op if op == Op::Receive as u8 => {
             if let Some(id) = cqueue::buffer_select(entry.flags()) {
-                let id = BufferId(id);
+                let id = buffers.take(id);
                 match result {
                     Ok(length) if length > 0 => out.push(Completion::Received(socket, id, length)),
                     _ => buffers.release(id),

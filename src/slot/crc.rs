@@ -1,5 +1,5 @@
 //! CRC16 (XMODEM) eight bytes at a time. The `crc16` crate goes byte by byte, each waiting for the one
-//! before it; it is the reference here, and serves keys too short for a step.
+//! before it; it is the reference here, and serves the shortest keys.
 
 /// `TABLES[zeros][byte]` is the CRC of `byte` and that many zero bytes behind it.
 static TABLES: [[u16; 256]; 8] = tables();
@@ -11,7 +11,14 @@ static TABLES: [[u16; 256]; 8] = tables();
 /// that is no multiple of eight is filled up there.
 #[inline]
 pub fn crc16(bytes: &[u8]) -> u16 {
-    let Some(first) = bytes.first_chunk() else { return crc16::State::<crc16::XMODEM>::calculate(bytes) };
+    let Some(first) = bytes.first_chunk() else {
+        let Some((front, back)) = bytes.first_chunk().zip(bytes.last_chunk()) else {
+            return crc16::State::<crc16::XMODEM>::calculate(bytes);
+        };
+        // The two halves overlap.
+        let (front, back) = (u64::from(u32::from_be_bytes(*front)), u64::from(u32::from_be_bytes(*back)));
+        return step(0, front << (8 * (bytes.len() - 4)) | back);
+    };
     let (head, words) = bytes.as_rchunks::<8>();
     let mut crc = match head.len() {
         0 => 0,

@@ -3,6 +3,7 @@
 use super::DataCore;
 use crate::base::ids::ClientRef;
 use crate::base::limits;
+use crate::base::parcel::Parcel;
 use crate::cores::sockets::{client_of, socket_of};
 use crate::data::plane::output::Action;
 use crate::ring::{Completion, PlannedSend, Socket, Wait};
@@ -77,18 +78,29 @@ impl DataCore {
         self.plane.output.replies.close();
         std::mem::swap(&mut self.plane.output.replies.bytes, &mut self.send_buffer.bytes);
         let segments = std::mem::take(&mut self.plane.output.replies.segments);
+        let mut attachments = std::mem::take(&mut self.plane.output.replies.attachments);
         self.plane.output.replies.clear();
         for segment in &segments {
-            let socket = socket_of(segment.client);
+            let (socket, attached) = (socket_of(segment.client), attachments.bytes_of(segment.client));
+            let length = segment.end - segment.start + attached;
             self.plane.stats.counters.writes += 1;
-            self.plane.stats.counters.net_output += (segment.end - segment.start) as u64;
+            self.plane.stats.counters.net_output += length as u64;
             if let Some(client) = self.plane.clients.get_mut(segment.client) {
                 client.segment = crate::data::plane::client::NO_SEGMENT;
                 client.answered_ns = self.logged_by;
-                if self.plane.over_output_limit(segment.client.index, segment.end - segment.start) {
+                let has_parcels = attached > 0 || client.backlog.parcels.is_some();
+                if self.plane.over_output_limit(segment.client.index, length) {
                     self.plane.close(segment.client.index);
                     continue;
                 }
+                if has_parcels {
+                    let parts =
+                        attachments.take_parts(segment.client, &self.send_buffer.bytes[segment.start..segment.end]);
+                    self.send_parcels(socket, parts);
+                    continue;
+                }
+            } else if attached > 0 {
+                continue;
             }
             let part = self.secure.seal(socket, &mut self.send_buffer.bytes, segment.start..segment.end);
             self.plan_send(socket, part);
@@ -96,6 +108,15 @@ impl DataCore {
         self.plan_handshakes();
         self.plane.output.replies.segments = segments;
         self.plane.output.replies.segments.clear();
+    }
+
+    /// Has replies leave piece by piece, behind all that the socket is owed.
+    #[cold]
+    fn send_parcels(&mut self, socket: Socket, parcels: Vec<Parcel>) {
+        let client = client_of(socket).index;
+        self.plane.clients[client].backlog.add_parcels(parcels);
+        self.plane.weigh(client);
+        self.send_rest(socket);
     }
 
     /// Plans to send a part of the outbox's bytes.
@@ -141,17 +162,20 @@ impl DataCore {
         }
     }
 
-    /// Sends what a slow socket is owed, all in one piece.
+    /// Sends what a slow socket is owed: all its bytes at once, then the next piece of its parcels.
     pub(super) fn send_rest(&mut self, socket: Socket) {
         let Some(client) = self.plane.clients.get_mut(client_of(socket)) else { return };
-        if client.backlog.unsent.is_empty() || client.backlog.in_flight > 0 {
+        if client.backlog.in_flight > 0 {
             return;
         }
-        let mut bytes = std::mem::take(&mut client.backlog.unsent);
-        const MOST: usize = 1 << 30;
-        if bytes.len() > MOST {
-            client.backlog.unsent = bytes.split_off(MOST);
-        }
+        let bytes = if client.backlog.unsent.is_empty() {
+            let Some(piece) = client.backlog.take_piece() else { return };
+            self.secure.seal_parcel(socket, piece)
+        } else {
+            const MOST: usize = 1 << 30;
+            let rest = client.backlog.unsent.split_off(MOST.min(client.backlog.unsent.len()));
+            std::mem::replace(&mut client.backlog.unsent, rest).into()
+        };
         client.backlog.in_flight = bytes.len();
         self.sockets.send_owned(&mut self.ring, socket, bytes);
         if self.plane.over_output_limit(client_of(socket).index, 0) {

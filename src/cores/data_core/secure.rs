@@ -7,6 +7,7 @@
 use super::admission::{PROTECTED, is_protected};
 use super::{DataCore, hear};
 use crate::base::limits;
+use crate::base::parcel::Parcel;
 use crate::cores::sockets::client_of;
 use crate::ring::{BufferId, Socket};
 use crate::tls::{Identity, Session};
@@ -65,6 +66,18 @@ impl Secure {
             Some(Some(session)) => encrypt(session, bytes, part),
             _ => part,
         }
+    }
+
+    /// Returns what is to be sent for a parcel.
+    pub(super) fn seal_parcel(&mut self, socket: Socket, parcel: Parcel) -> Parcel {
+        let Some(Some(session)) = self.sessions.get_mut(socket.slot as usize) else { return parcel };
+        let mut sealed = Vec::with_capacity(parcel.len() + parcel.len() / 64 + 64);
+        for piece in parcel.chunks(PIECE) {
+            // If that fails, nothing can be received either, which ends the connection.
+            let _ = session.send(piece);
+            session.take_output(&mut sealed);
+        }
+        sealed.into()
     }
 }
 

@@ -98,7 +98,7 @@ impl Plane {
         let client = &mut self.clients[at];
         client.session.reply_mode = ReplyMode::Nobody;
         client.refresh_fast_path();
-        client.backlog.unsent = Vec::new();
+        (client.backlog.unsent, client.backlog.parcels) = (Vec::new(), None);
         for owed in &mut client.queue {
             *owed = match owed {
                 PendingReply::Ready(_) | PendingReply::Guard(_) => PendingReply::Ready(Vec::new()),

@@ -3,7 +3,7 @@
 use super::Plane;
 use super::client::ReplyMode;
 use super::commands::connection;
-use crate::base::ids::{ClientSlot, Db};
+use crate::base::ids::{ClientRef, ClientSlot, Db};
 use crate::contract::node_state::PausedClients;
 use crate::data::command::spec::flag;
 use crate::data::exec::Handler;
@@ -11,7 +11,7 @@ use crate::data::origin::Origin;
 use crate::data::plane::execute::{Call, Surroundings};
 use crate::data::plane::request::{Command, Flow, Outcome, Request, Run, SessionHandler, StallReason};
 use crate::data::route::{Route, SlotService};
-use crate::resp::Error;
+use crate::resp::{Error, parse};
 use bumpalo::Bump;
 use std::cell::Cell;
 
@@ -42,6 +42,33 @@ impl Plane {
         });
         keys().for_each(|key| store.prefetch_line(db, key));
         keys().for_each(|key| store.prefetch_entry(db, key));
+        let is_of_collection = |request: &&Request<'_>| request.command.is_some_and(|command| command.is_of_collection);
+        // A pipeline mostly repeats one command.
+        if requests.last().as_ref().is_some_and(is_of_collection) {
+            let wanted = requests.iter().filter(is_of_collection);
+            let members = wanted
+                .filter_map(|request| Some((request.key.as_ref()?, *request.args.get(2).unwrap_or(&request.args[0]))));
+            store.prefetch_collections(db, members);
+        }
+    }
+
+    /// Brings nearer what several clients are about to ask for, by a guess at the key in what has come from each. Without
+    /// pipelines, this is all that lets the waits for memory overlap.
+    pub fn prefetch_inputs<'a>(&self, inputs: impl Iterator<Item = (ClientRef, &'a [u8])>, bump: &Bump) {
+        if self.cross_core.locked {
+            return;
+        }
+        let guesses = inputs.filter_map(|(client, bytes)| {
+            let key = self.options.hasher.key(parse::peek_argument(bytes)?);
+            (self.routes.owners().of(key.slot) == self.core()).then_some((self.clients.get(client)?.session.db, key))
+        });
+        let (keys, store) = (bumpalo::collections::Vec::from_iter_in(guesses, bump), self.stores.home());
+        for (db, key) in &keys {
+            self.routes.prefetch(key.slot);
+            store.prefetch_slot(*db, key.slot);
+        }
+        keys.iter().for_each(|(db, key)| store.prefetch_line(*db, key));
+        keys.iter().for_each(|(db, key)| store.prefetch_entry(*db, key));
     }
 
     /// Executes one command, or sends it where it belongs.
@@ -401,7 +428,10 @@ impl Plane {
             request.outcome.set(Outcome::Failed);
             self.stats.errors.replied(error.to_string().as_bytes());
         }
-        let replied = out.len() - start;
+        let mut replied = out.len() - start;
+        if self.effects.attachment.is_some() {
+            replied += self.attach_string(at);
+        }
         if replied >= self.stats.profile.notable_reply {
             self.note_reply(at, request, self.now.mono_ns, replied);
         }
@@ -413,6 +443,17 @@ impl Plane {
         }
         self.serve_ready(request.bump);
         Flow::Done
+    }
+
+    /// Completes a reply with the long string that its command has left. Returns how many bytes that adds.
+    #[cold]
+    fn attach_string(&mut self, at: ClientSlot) -> usize {
+        let Some(string) = self.effects.attachment.take() else { return 0 };
+        let (client, bytes) = (&mut self.clients[at], string.len() + 2);
+        if !client.session.reply_mode.is_silent() {
+            self.output.replies.attach(client, string);
+        }
+        bytes
     }
 
     /// The same, unless the node's memory is used up and the command may take more.

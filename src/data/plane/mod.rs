@@ -230,12 +230,11 @@ impl Plane {
     pub fn message_to(&mut self, at: ClientSlot) -> Reply<'_> {
         let client = &mut self.clients[at];
         let proto = client.session.proto;
-        if client.waiting.is_some() && client.queue.len() == 1 {
-            // It waits for a key: that may take long, and its reply is still to be made.
+        if client.takes_messages_at_once() {
             self.output.replies.open(client);
             return Reply::new(&mut self.output.replies.bytes, proto);
         }
-        Reply::new(self.output.replies.ordered_buffer_for(client), proto)
+        Reply::new(client.tail(), proto)
     }
 
     /// The protocol client `at` speaks.

@@ -4,7 +4,10 @@ use super::client::withheld::Guard;
 use super::client::{Client, NO_SEGMENT};
 use super::message::{Message, ThreadId};
 use crate::base::ids::ClientRef;
+use crate::base::limits;
+use crate::base::parcel::Parcel;
 use crate::data::plane::message::replication::ReplicaHandoff;
+use std::sync::Arc;
 
 /// See the module's header.
 #[derive(Default)]
@@ -54,6 +57,36 @@ pub struct Out {
     pub segments: Vec<Segment>,
     /// The segment being written, whose end is the end of `bytes`.
     open: Option<u32>,
+    /// Long strings that are a part of segments, though not of `bytes`.
+    pub attachments: Attachments,
+    /// By segment, messages that are to follow it; and their bytes in all.
+    spills: Vec<Vec<u8>>,
+    spilled: usize,
+}
+
+/// Long strings among the replies, each with its client and the place in that one's segment where it belongs.
+#[derive(Default)]
+pub struct Attachments(Vec<(ClientRef, usize, Arc<Vec<u8>>)>);
+
+impl Attachments {
+    /// Returns how many bytes of them are a client's.
+    #[inline]
+    pub fn bytes_of(&self, client: ClientRef) -> usize {
+        self.0.iter().filter(|(of, ..)| *of == client).map(|(.., string)| string.len()).sum()
+    }
+
+    /// Returns all that a client gets, in order: `bytes` of its segment, and its strings between them.
+    pub fn take_parts(&mut self, client: ClientRef, bytes: &[u8]) -> Vec<Parcel> {
+        let (mut parts, mut start) = (Vec::new(), 0);
+        for (_, place, string) in self.0.extract_if(.., |(of, ..)| *of == client) {
+            // A segment may have been thrown away.
+            let Some(before) = bytes.get(start..place) else { continue };
+            parts.extend([before.to_vec().into(), string.into()]);
+            start = place;
+        }
+        parts.push(bytes[start..].to_vec().into());
+        parts
+    }
 }
 
 impl Out {
@@ -82,25 +115,76 @@ impl Out {
     }
 
     fn switch_to(&mut self, client: &mut Client) {
-        self.close();
+        self.end_segment();
         if client.segment == NO_SEGMENT {
             client.segment = self.segments.len() as u32;
             let start = self.bytes.len();
             self.segments.push(Segment { client: client.reference, start, end: start });
         } else {
-            // It wrote earlier in this turn: its bytes move to the end, to stay in one piece.
-            let segment = &mut self.segments[client.segment as usize];
-            let start = self.bytes.len();
-            self.bytes.extend_from_within(segment.start..segment.end);
-            segment.start = start;
+            self.move_to_end(client.segment as usize);
         }
         self.open = Some(client.segment);
     }
 
+    /// Moves a segment that was written earlier in this turn to the end, where it can grow in one piece.
+    fn move_to_end(&mut self, index: usize) {
+        let (segment, start) = (&mut self.segments[index], self.bytes.len());
+        self.bytes.extend_from_within(segment.start..segment.end);
+        if let Some(spill) = self.spills.get_mut(index) {
+            self.spilled -= spill.len();
+            self.bytes.append(spill);
+        }
+        (segment.start, segment.end) = (start, self.bytes.len());
+    }
+
+    /// Adds a published message to what a client gets. Subscribers get theirs in turns, so it waits beside the segment, which
+    /// would otherwise move for each.
+    pub fn push_message(&mut self, client: &mut Client, message: &[u8]) {
+        if !client.takes_messages_at_once() {
+            return client.tail().extend_from_slice(message);
+        }
+        if client.segment == NO_SEGMENT || self.open == Some(client.segment) {
+            self.open(client);
+            return self.bytes.extend_from_slice(message);
+        }
+        let index = client.segment as usize;
+        self.spills.resize_with(self.spills.len().max(index + 1), Vec::new);
+        self.spills[index].extend_from_slice(message);
+        self.spilled += message.len();
+        if self.spilled > limits::SPILLED_OUTPUT {
+            self.close();
+        }
+    }
+
+    /// Goes on with a reply that is the head of `string` so far: without a copy if nothing holds up the client's replies.
+    #[cold]
+    pub fn attach(&mut self, client: &mut Client, string: Arc<Vec<u8>>) {
+        if !client.queue.is_empty() {
+            let tail = client.tail();
+            tail.extend_from_slice(&string);
+            return tail.extend_from_slice(b"\r\n");
+        }
+        self.attach_in_place(client, string);
+    }
+
+    /// The same, where that head is the last of the client's segment.
+    pub fn attach_in_place(&mut self, client: &mut Client, string: Arc<Vec<u8>>) {
+        self.open(client);
+        self.attachments.0.push((client.reference, self.length_of(client), string));
+        self.bytes.extend_from_slice(b"\r\n");
+    }
+
     /// Returns how many bytes a client has of these replies.
     pub fn bytes_of(&self, client: &Client) -> usize {
+        self.length_of(client) + self.attachments.bytes_of(client.reference)
+    }
+
+    /// The same without its attachments.
+    fn length_of(&self, client: &Client) -> usize {
+        let index = client.segment as usize;
         let end = |segment: &Segment| if self.open == Some(client.segment) { self.bytes.len() } else { segment.end };
-        self.segments.get(client.segment as usize).map_or(0, |segment| end(segment).saturating_sub(segment.start))
+        let spilled = self.spills.get(index).map_or(0, Vec::len);
+        self.segments.get(index).map_or(0, |segment| end(segment).saturating_sub(segment.start) + spilled)
     }
 
     /// Has the next reply that is written here for a client wait to be confirmed.
@@ -110,8 +194,21 @@ impl Out {
         client.withheld.get_or_insert_default().guard(made, guard);
     }
 
-    /// Fixes the end of the segment being written.
+    /// Makes the segments tell all that was written.
     pub fn close(&mut self) {
+        self.end_segment();
+        while self.spilled > 0
+            && let Some(spill) = self.spills.last()
+        {
+            if !spill.is_empty() {
+                self.move_to_end(self.spills.len() - 1);
+            }
+            self.spills.pop();
+        }
+    }
+
+    /// Fixes the end of the segment being written.
+    fn end_segment(&mut self) {
         if let Some(open) = self.open.take() {
             self.segments[open as usize].end = self.bytes.len();
         }
@@ -120,10 +217,13 @@ impl Out {
     /// Forgets all of it, keeping a bounded amount of memory.
     pub fn clear(&mut self) {
         // A turn that is cut short has more than the limit, and room for twice that.
-        const KEEP: usize = 4 * crate::base::limits::FLUSH_OUTPUT;
+        const KEEP: usize = 4 * limits::FLUSH_OUTPUT;
         self.bytes.clear();
         self.bytes.shrink_to(KEEP);
         self.segments.clear();
         self.open = None;
+        self.attachments.0.clear();
+        self.spills.clear();
+        self.spilled = 0;
     }
 }

@@ -38,6 +38,7 @@ impl Registry {
             commands[spec.id()] = Some(Command {
                 spec,
                 is_simple: matches!(run, Run::Keyed(_)) && spec.single_key() > 0 && !spec.is(flag::BLOCKING),
+                is_of_collection: spec.single_key() == 1 && matches!(spec.group(), "hash" | "set" | "sorted-set"),
                 run,
                 quick,
                 is_subcommand: spec.container().is_some(),

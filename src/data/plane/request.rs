@@ -20,6 +20,8 @@ pub struct Command {
     pub quick: bool,
     /// Whether it has one key, needs nothing but that key's store, and never waits.
     pub is_simple: bool,
+    /// Whether its one key is a hash, a set or a sorted set.
+    pub is_of_collection: bool,
     /// Whether it is called by two words.
     pub is_subcommand: bool,
     /// Its only key's index, when it has exactly one at a fixed place; 0 otherwise.

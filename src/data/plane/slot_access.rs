@@ -107,7 +107,9 @@ impl Plane {
         request: &Request<'_>,
         command: &'static Command,
     ) -> Flow {
-        let Some((owner, question)) = self.question_of_keys(at, command, &command_keys(command, request.args)) else {
+        let may_be_open = request.key.is_some_and(|key| self.routes.core(key.slot).is_none());
+        let keys = if may_be_open { command_keys(command, request.args) } else { Vec::new() };
+        let Some((owner, question)) = self.question_of_keys(at, command, &keys) else {
             return self.queue_command(at, request, command);
         };
         if !self.clients[at].queue.is_empty() {

@@ -408,13 +408,14 @@ impl Node {
         steps.into_iter().for_each(|step| self.halt_answered(core, step));
         let plane = &mut self.planes[core];
         plane.output.replies.close();
-        let out = std::mem::take(&mut plane.output.replies);
+        let mut out = std::mem::take(&mut plane.output.replies);
         for segment in &out.segments {
             if let Some(client) = plane.clients.get_mut(segment.client) {
                 client.segment = NO_SEGMENT;
                 let who = Connection { core, client: segment.client };
                 let replies = self.replies.get_mut(&who).expect("a connection of this node");
-                replies.extend_from_slice(&out.bytes[segment.start..segment.end]);
+                let parts = out.attachments.take_parts(segment.client, &out.bytes[segment.start..segment.end]);
+                parts.iter().for_each(|part| replies.extend_from_slice(part));
             }
         }
         for client in std::mem::take(&mut plane.output.closing) {

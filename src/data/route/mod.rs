@@ -167,6 +167,9 @@ impl Routes {
         here: CoreId,
         topology: &Topology,
     ) -> Route {
+        if !self.cluster && self.owners.cores().eq([here]) {
+            return Route::Local(SlotService::Full);
+        }
         let keys: Vec<&[u8]> = spec.key_indexes(args).into_iter().map(|index| args[index]).collect();
         let service = match self.one_slot(&keys, slot_access, topology) {
             Ok(service) if spec.has_keys() => service,

@@ -209,3 +209,11 @@ proptest! {
         feed(stream.chunks(7), &Limits::new(MAX_BULK, !unauthenticated));
     }
 }
+
+#[test]
+fn the_first_argument_is_guessed_where_it_has_come() {
+    let command = b"*3\r\n$3\r\nSET\r\n$12\r\nuser:1234567\r\n$1\r\nv\r\n";
+    for length in 0..=command.len() {
+        assert_eq!(peek_argument(&command[..length]), (length >= 30).then_some(&b"user:1234567"[..]), "{length}");
+    }
+}

@@ -2,6 +2,7 @@
 
 use super::set::reply_old_value;
 use super::{missed, read, remove, write};
+use crate::base::limits;
 use crate::base::notify::Class;
 use crate::data::command::expiry_args::{Base, Expiry, deadline};
 use crate::data::exec::Exec;
@@ -12,7 +13,23 @@ use crate::resp::Error;
 /// `GET key`
 pub fn get(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let key = exec.key(args[1]);
-    reply_old_value(exec, &key)
+    let store = exec.stores.of(key.slot);
+    let Some(entry) = store.find(exec.db, &key, exec.now) else {
+        exec.reply.null();
+        missed(exec, &key);
+        return Ok(());
+    };
+    let value = store.string(entry).ok_or(Error::WrongType)?;
+    if value.len() >= limits::ATTACHED_FROM
+        && exec.may_block
+        && let Some(shared) = store.share_string(entry)
+    {
+        exec.reply.bulk_head(value.len());
+        exec.effects.attachment = Some(shared);
+    } else {
+        exec.reply.bulk(value);
+    }
+    Ok(())
 }
 
 /// `GETSET key value`

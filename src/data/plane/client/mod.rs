@@ -12,6 +12,8 @@ pub mod transaction;
 pub mod withheld;
 
 use crate::base::ids::{ClientId, ClientRef, ClientSlot, CoreId, Db};
+use crate::base::limits;
+use crate::base::parcel::Parcel;
 use crate::contract::ack_policy::AckPolicy;
 use crate::contract::replica_info::ReplicaInfo;
 use crate::data::acl::User;
@@ -229,8 +231,38 @@ pub struct Backlog {
     pub unsent: Vec<u8>,
     /// Bytes of replies in flight to its slow socket, beyond `unsent`.
     pub in_flight: usize,
+    /// Replies with long strings, and all behind them. They follow `unsent` piece by piece, and are not encrypted yet.
+    pub parcels: Option<Box<Parcels>>,
     /// Unix time, ms, since which the soft output limit is exceeded; 0: it is not.
     pub over_soft_since: u64,
+}
+
+/// See [`Backlog::parcels`].
+#[derive(Default)]
+pub struct Parcels {
+    queue: VecDeque<Parcel>,
+    bytes: usize,
+}
+
+impl Backlog {
+    /// Adds parcels behind all else.
+    pub fn add_parcels(&mut self, more: Vec<Parcel>) {
+        for parcel in more.into_iter().filter(|parcel| !parcel.is_empty()) {
+            let parcels = self.parcels.get_or_insert_default();
+            parcels.bytes += parcel.len();
+            parcels.queue.push_back(parcel);
+        }
+    }
+
+    /// Takes the next piece of the parcels.
+    pub fn take_piece(&mut self) -> Option<Parcel> {
+        let parcels = self.parcels.as_mut()?;
+        let piece = parcels.queue.front_mut()?.take_front(limits::ATTACHMENT_PIECE);
+        parcels.bytes -= piece.len();
+        parcels.queue.pop_front_if(|rest| rest.is_empty());
+        self.parcels.take_if(|parcels| parcels.bytes == 0);
+        Some(piece)
+    }
 }
 
 /// The commands of a client that have hopped since it last had none under way.
@@ -445,6 +477,11 @@ impl Client {
         matches!(self.queue.get(place), Some(PendingReply::Waiting | PendingReply::Unwanted))
     }
 
+    /// Returns whether a message need not wait for replies: none is owed, or only one that waits for a key, which may take long.
+    pub fn takes_messages_at_once(&self) -> bool {
+        self.queue.is_empty() || self.waiting.is_some() && self.queue.len() == 1
+    }
+
     /// The buffer for a reply that is ready but has earlier ones to wait for.
     pub fn tail(&mut self) -> &mut Vec<u8> {
         if !matches!(self.queue.back(), Some(PendingReply::Ready(_))) {
@@ -487,7 +524,8 @@ impl Client {
     pub fn output_bytes(&self) -> usize {
         let queued: usize =
             self.queue.iter().map(|owed| if let PendingReply::Ready(bytes) = owed { bytes.len() } else { 0 }).sum();
-        self.backlog.unsent.len() + self.backlog.in_flight + queued + self.withheld_bytes()
+        let parcels = self.backlog.parcels.as_ref().map_or(0, |parcels| parcels.bytes);
+        self.backlog.unsent.len() + self.backlog.in_flight + parcels + queued + self.withheld_bytes()
     }
 
     /// Returns how many bytes of replies wait to be confirmed.

@@ -2,16 +2,19 @@
 
 use crate::base::ids::{CoreId, Db};
 use crate::data::acl::User;
+use crate::data::plane::request::Command;
 use crate::data::write_log::Unit;
 use crate::slot::Slot;
+use bumpalo::Bump;
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Commands between MULTI and EXEC.
 #[derive(Default)]
 pub struct Transaction {
     /// The queued commands.
-    pub commands: VecDeque<Vec<Vec<u8>>>,
+    pub commands: Queue,
     /// Bytes of their arguments.
     pub bytes: usize,
     /// Flags that any of them has.
@@ -36,6 +39,62 @@ pub struct Transaction {
     pub said: Option<Vec<u8>>,
     /// What it has logged so far, while it executes.
     pub unit: Unit,
+}
+
+/// Commands with their arguments, which lie in one piece of memory.
+#[derive(Default)]
+pub struct Queue {
+    bytes: Vec<u8>,
+    /// Where each argument lies in `bytes`.
+    args: Vec<Range<usize>>,
+    /// Each with its part of `args`.
+    commands: VecDeque<(&'static Command, Range<usize>)>,
+}
+
+impl Queue {
+    /// Returns how many commands there are.
+    pub fn len(&self) -> usize {
+        self.commands.len()
+    }
+
+    /// Returns whether there is none.
+    pub fn is_empty(&self) -> bool {
+        self.commands.is_empty()
+    }
+
+    /// Forgets all commands.
+    pub fn clear(&mut self) {
+        self.commands.clear();
+    }
+
+    /// Adds a command.
+    pub fn push(&mut self, command: &'static Command, args: &[&[u8]]) {
+        if self.commands.capacity() == 0 {
+            // Most transactions are this short.
+            (self.bytes, self.args) = (Vec::with_capacity(512), Vec::with_capacity(32));
+            self.commands.reserve(16);
+        }
+        self.commands.push_back((command, self.args.len()..self.args.len() + args.len()));
+        for arg in args {
+            self.args.push(self.bytes.len()..self.bytes.len() + arg.len());
+            self.bytes.extend_from_slice(arg);
+        }
+    }
+
+    /// Takes the first command, with a copy of its arguments.
+    pub fn pop<'b>(&mut self, bump: &'b Bump) -> Option<(&'static Command, &'b [&'b [u8]])> {
+        let (command, args) = self.commands.pop_front()?;
+        Some((command, bump.alloc_slice_fill_iter(self.read(args).map(|arg| &*bump.alloc_slice_copy(arg)))))
+    }
+
+    /// Returns all commands with their arguments.
+    pub fn iter(&self) -> impl Iterator<Item = (&'static Command, impl ExactSizeIterator<Item = &[u8]>)> {
+        self.commands.iter().map(|(command, args)| (*command, self.read(args.clone())))
+    }
+
+    fn read(&self, args: Range<usize>) -> impl ExactSizeIterator<Item = &[u8]> {
+        self.args[args].iter().map(|arg| &self.bytes[arg.clone()])
+    }
 }
 
 /// A watched key.

@@ -27,8 +27,9 @@ use crate::data::store::Store;
 use crate::mesh::Cut;
 use crate::resp::Error;
 use bumpalo::Bump;
+use hashbrown::HashMap;
 use joint::Wish;
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 
 /// What the stores are wanted for.
 enum Purpose {
@@ -330,8 +331,9 @@ impl Plane {
         let of_client = |client: ClientRef, command: Option<&Vec<Vec<u8>>>| {
             let Some(client) = self.clients.get(client) else { return Vec::new() };
             let queued = client.session.multi.iter().flat_map(|multi| multi.commands.iter());
-            let commands: Vec<&Vec<Vec<u8>>> = command.map_or_else(|| queued.collect(), |command| vec![command]);
-            commands.into_iter().map(|args| (client.session.db, args.clone())).collect()
+            let queued = queued.map(|(_, args)| args.map(<[u8]>::to_vec).collect());
+            let commands: Vec<Vec<Vec<u8>>> = command.map_or_else(|| queued.collect(), |command| vec![command.clone()]);
+            commands.into_iter().map(|args| (client.session.db, args)).collect()
         };
         match purpose {
             Purpose::Command(client, args) => of_client(*client, Some(args)),

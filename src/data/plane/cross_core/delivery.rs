@@ -6,6 +6,7 @@ use crate::data::plane::client::{Client, PendingReply};
 use crate::data::plane::message::ThreadId;
 use crate::data::plane::message::hop::HopBatch;
 use crate::data::plane::output::Out;
+use std::sync::Arc;
 
 impl Plane {
     /// Puts the reply number `number` of a client in its place; sends what has become ready.
@@ -17,7 +18,7 @@ impl Plane {
 
     /// Delivers the replies of a batch. Returns whether the input of one of their clients may be waiting.
     pub(super) fn deliver_batch(&mut self, from: ThreadId, batch: &HopBatch) -> bool {
-        if !batch.deferred.is_empty() || !batch.is_done() {
+        if !batch.deferred.is_empty() || !batch.attachments.is_empty() || !batch.is_done() {
             self.deliver_one_by_one(from, batch);
             return true;
         }
@@ -59,12 +60,25 @@ impl Plane {
         let mut start = 0;
         let mut deferred = batch.deferred.iter().peekable();
         for (index, (entry, end)) in batch.commands.iter().zip(&batch.ends).enumerate() {
-            match deferred.next_if(|deferred| deferred.index == index) {
-                Some(deferred) => self.deferred(from, entry, deferred),
-                None => self.deliver(entry.client, entry.number, &batch.replies[start..*end]),
+            let reply = &batch.replies[std::mem::replace(&mut start, *end)..*end];
+            match (deferred.next_if(|deferred| deferred.index == index), batch.attachment_of(index)) {
+                (Some(deferred), _) => self.deferred(from, entry, deferred),
+                (None, Some(string)) => self.deliver_string(entry.client, entry.number, reply, string),
+                (None, None) => self.deliver(entry.client, entry.number, reply),
             }
-            start = *end;
         }
+    }
+
+    /// Delivers a reply that is `head` and a long string: without a copy, if it waits for no other.
+    fn deliver_string(&mut self, to: ClientRef, number: u32, head: &[u8], string: &Arc<Vec<u8>>) {
+        let (Some(client), out) = (self.clients.get_mut(to), &mut self.output.replies) else { return };
+        if number != client.front || !matches!(client.queue.front(), Some(PendingReply::Waiting)) {
+            return deliver(out, client, number, &[head, string, b"\r\n"].concat());
+        }
+        out.open(client);
+        out.bytes.extend_from_slice(head);
+        out.attach_in_place(client, string.clone());
+        deliver(out, client, number, b"");
     }
 }
 

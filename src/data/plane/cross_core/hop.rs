@@ -299,6 +299,7 @@ impl Plane {
         let mut ends = std::mem::take(&mut batch.ends);
         let mut deferred = std::mem::take(&mut batch.deferred);
         let mut slow = std::mem::take(&mut batch.slow);
+        let mut attachments = std::mem::take(&mut batch.attachments);
         let args = batch.args(bump);
         let mut outcomes = bumpalo::collections::Vec::with_capacity_in(batch.commands.len(), bump);
         if batch.commands.len() > 1 {
@@ -325,7 +326,11 @@ impl Plane {
             if alone && self.effects.block.is_none() {
                 let took = (self.options.clock)().saturating_sub(began) / 1000;
                 slow.extend(self.is_slow(took).then_some((ends.len(), took)));
-                self.note_cost(command, args, began, replies.len() - ends.last().unwrap_or(&0));
+                let attached = self.effects.attachment.as_ref().map_or(0, |string| string.len() + 2);
+                self.note_cost(command, args, began, replies.len() - ends.last().unwrap_or(&0) + attached);
+            }
+            if self.effects.attachment.is_some() {
+                attachments.extend(self.effects.attachment.take().map(|string| (ends.len(), string)));
             }
             ends.push(replies.len());
             if let Some(block) = self.effects.block.take() {
@@ -353,10 +358,8 @@ impl Plane {
                 self.stats.commands.called(command, run.len() as u64, each, outcome == Outcome::Failed, track);
             }
         }
-        batch.replies = replies;
-        batch.ends = ends;
-        batch.deferred = deferred;
-        batch.slow = slow;
+        (batch.replies, batch.ends, batch.attachments) = (replies, ends, attachments);
+        (batch.deferred, batch.slow) = (deferred, slow);
         if wakes {
             return self.borrow_for_batch(from, batch, bump);
         }
@@ -455,7 +458,8 @@ impl Plane {
 
     /// Hands the replies of a batch that came back to its clients.
     pub(crate) fn batch_done(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
-        if !batch.slow.is_empty() || batch.replies.len() >= self.settings.large_replies.from {
+        let is_large = batch.replies.len() >= self.settings.large_replies.from || !batch.attachments.is_empty();
+        if !batch.slow.is_empty() || is_large {
             self.log_hops(&batch, bump);
         }
         if self.deliver_batch(from, &batch) {
@@ -522,6 +526,7 @@ impl Plane {
         for (index, (entry, end)) in batch.commands.iter().zip(&batch.ends).enumerate() {
             let args = rest.split_off(..entry.argc as usize).unwrap_or_default();
             let (slow, bytes) = (slow.next_if(|(slow, _)| *slow == index), end - std::mem::replace(&mut start, *end));
+            let bytes = bytes + batch.attachment_of(index).map_or(0, |string| string.len() + 2);
             if self.clients.get(entry.client).is_some() {
                 let (at, command) = (entry.client.index, self.registry.by_id(entry.command));
                 slow.into_iter().for_each(|(_, took)| self.note_slowness(at, command, args, *took));

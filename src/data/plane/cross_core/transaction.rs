@@ -23,7 +23,6 @@ use crate::data::route::SlotAccess;
 use crate::resp::Error;
 use crate::slot::Slot;
 use bumpalo::Bump;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub(crate) const WATCH_INSIDE_MULTI: &str = "ERR WATCH inside MULTI is not allowed";
@@ -200,7 +199,7 @@ impl Plane {
         const ALLOWS: u32 = flag::STALE | flag::LOADING;
         let before = if transaction.commands.is_empty() { ALLOWS } else { transaction.flags };
         transaction.flags = (before | flags) & !ALLOWS | before & flags & ALLOWS;
-        transaction.commands.push_back(request.args.iter().map(|arg| arg.to_vec()).collect());
+        transaction.commands.push(command, request.args);
         self.reply(at).simple("QUEUED");
         Flow::Done
     }
@@ -214,37 +213,35 @@ impl Plane {
     fn cores_needed(&self, at: ClientSlot, bump: &Bump) -> Result<(Vec<CoreId>, Option<Slot>), Error> {
         let session = &self.clients[at].session;
         let Some(transaction) = &session.multi else { return Ok((Vec::new(), None)) };
-        let mut cores = BTreeSet::new();
-        let mut keys: Vec<&[u8]> = Vec::new();
-        for command in &transaction.commands {
-            let args: &[&[u8]] = bump.alloc_slice_fill_iter(command.iter().map(|arg| &*bump.alloc_slice_copy(arg)));
-            let request = self.resolve(args, bump);
-            match request.command.map(|command| (&command.run, command)) {
-                Some((Run::Keyed(_) | Run::Script, command)) => {
-                    cores.extend(self.routes.cores_of(command.spec, args));
-                    keys.extend(command.spec.key_indexes(args).into_iter().map(|index| args[index]));
-                }
-                Some((Run::Node(_), _)) => cores.extend(self.all_cores()),
-                _ => {}
+        let mut keys = bumpalo::collections::Vec::with_capacity_in(transaction.commands.len(), bump);
+        let (mut needs_all, mut needs_own) = (false, false);
+        for (command, args) in transaction.commands.iter() {
+            let args: &[&[u8]] = bump.alloc_slice_fill_iter(args);
+            match (&command.run, usize::from(command.single_key)) {
+                (Run::Session(_), _) => {}
+                (Run::Node(_), _) => needs_all = true,
+                (_, 0) => keys.extend(command_keys(command, args)),
+                (_, position) => keys.push(args[position]),
             }
-            match request.command.filter(|command| matches!(command.run, Run::Script)) {
-                Some(command)
-                    if self.is_multi_core_script(args, command)
-                        || !self.scripts.only_named.calls_one(args, command) =>
-                {
-                    cores.extend(self.all_cores())
-                }
+            needs_all |= !self.settings.cluster_enabled && command.spec.reaches_any_key(args);
+            if matches!(command.run, Run::Script) {
                 // The interpreter is this core's.
-                Some(_) => cores.extend([self.core()]),
-                None => {}
+                needs_own = true;
+                needs_all |=
+                    self.is_multi_core_script(args, command) || !self.scripts.only_named.calls_one(args, command);
             }
-        }
-        for watch in &session.watches {
-            cores.insert(self.routes.owners().of(Slot::of_key(&watch.key)));
         }
         self.routes.one_slot(&keys, self.transaction_slot_access(at), &self.topology)?;
         let slot = keys.first().filter(|_| self.settings.cluster_enabled).map(|key| Slot::of_key(key));
-        Ok((cores.into_iter().collect(), slot))
+        if needs_all || self.options.cores == 1 && !keys.is_empty() {
+            return Ok((self.all_cores(), slot));
+        }
+        let keys = keys.iter().copied().chain(session.watches.iter().map(|watch| &*watch.key));
+        let mut cores: Vec<CoreId> = keys.map(|key| self.routes.owners().of(Slot::of_key(key))).collect();
+        cores.extend(needs_own.then(|| self.core()));
+        cores.sort_unstable();
+        cores.dedup();
+        Ok((cores, slot))
     }
 
     /// Returns how a client says EXEC.
@@ -263,9 +260,8 @@ impl Plane {
         let mut db = self.clients[at].session.db;
         let Some(transaction) = self.clients[at].session.multi.take() else { return Ok(()) };
         let (mut keys, mut checked): (Vec<&[u8]>, _) = (Vec::new(), Ok(()));
-        for command in &transaction.commands {
-            let args: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
-            let Some(found) = self.registry.find(&args) else { continue };
+        for (found, args) in transaction.commands.iter() {
+            let args: Vec<&[u8]> = args.collect();
             if found.spec.full_name() == "select" {
                 checked = checked.and_then(|()| self.check_keys(service, db, &keys));
                 keys.clear();
@@ -374,10 +370,8 @@ impl Plane {
     fn execute_transaction(&mut self, at: ClientSlot, bump: &Bump) -> Flow {
         loop {
             let Some(transaction) = &mut self.clients[at].session.multi else { return Flow::Done };
-            let Some(command) = transaction.commands.pop_front() else { break };
-            let args: &[&[u8]] = bump.alloc_slice_fill_iter(command.iter().map(|arg| &*bump.alloc_slice_copy(arg)));
-            let request = self.resolve(args, bump);
-            let Some(command) = request.command else { continue };
+            let Some((command, args)) = transaction.commands.pop(bump) else { break };
+            let request = self.request(Some(command), args, bump);
             let admitted = self.admit_after_interruption(at, command);
             if let Err(error) = admitted.and_then(|()| self.admit_queued(at, &request, command)) {
                 self.reply_error(at, &error);

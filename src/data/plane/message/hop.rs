@@ -60,6 +60,8 @@ pub struct HopBatch {
     pub run_as: Option<Box<RunAs>>,
     /// The commands that wait for a key, whose replies come later.
     pub deferred: Vec<Deferred>,
+    /// The commands whose replies are only the heads of long strings, and those strings.
+    pub attachments: Vec<(usize, Arc<Vec<u8>>)>,
     /// Whether it is what was left of a batch.
     pub(crate) is_rest: bool,
     /// By which table of users its commands were allowed: see `users_number`.
@@ -124,6 +126,7 @@ impl HopBatch {
         self.replies.shrink_to(KEEP);
         self.ends.clear();
         self.deferred.clear();
+        self.attachments.clear();
         self.slow.clear();
         self.run_as = None;
         (self.is_rest, self.has_begun) = (false, false);
@@ -156,8 +159,17 @@ impl HopBatch {
         self.replies.clear();
         self.ends.clear();
         self.deferred.clear();
+        self.attachments.clear();
         self.slow.clear();
         self.is_rest = true;
+    }
+}
+
+impl HopBatch {
+    /// Returns the long string that completes the reply to command number `index`.
+    pub(crate) fn attachment_of(&self, index: usize) -> Option<&Arc<Vec<u8>>> {
+        let place = self.attachments.binary_search_by_key(&index, |(index, _)| *index).ok()?;
+        Some(&self.attachments[place].1)
     }
 }
 

@@ -272,7 +272,9 @@ impl StoreReport {
         self.freed_later = store.freed_later();
         self.databases.resize_with(store.databases(), KeyspaceCounts::default);
         for (db, counts) in Db::all(databases).zip(&mut self.databases) {
-            *counts = KeyspaceCounts::of(store, db);
+            if counts.keys > 0 || store.len(db) > 0 {
+                *counts = KeyspaceCounts::of(store, db);
+            }
         }
     }
 }

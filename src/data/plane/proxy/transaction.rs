@@ -39,9 +39,9 @@ impl Plane {
         let (commands, text) = (commands.unwrap_or_default(), &mut forwarder.wave.text);
         let start = text.len();
         encode(text, &["MULTI"]);
-        for command in &commands {
-            let args: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
-            match self.registry.find(&args).and_then(|command| self.body_of_script(command, &args)) {
+        for (command, args) in commands.iter() {
+            let args: Vec<&[u8]> = args.collect();
+            match self.body_of_script(command, &args) {
                 Some((name, body)) => encode(text, &[&[name, &body], &args[2..]].concat()),
                 None => encode(text, &args),
             }
@@ -54,9 +54,8 @@ impl Plane {
 
     fn slot_of_transaction(&self, transaction: &Transaction, watched: Option<Slot>) -> Result<Option<Slot>, Error> {
         let (mut slots, mut of_this_node) = (Vec::from_iter(watched), None);
-        for queued in &transaction.commands {
-            let args: Vec<&[u8]> = queued.iter().map(Vec::as_slice).collect();
-            let Some(command) = self.registry.find(&args) else { continue };
+        for (command, args) in transaction.commands.iter() {
+            let args: Vec<&[u8]> = args.collect();
             let name = command.spec.full_name();
             match plan(command, &args)? {
                 Plan::One(slot, _) => slots.push(slot),

@@ -334,15 +334,21 @@ impl Plane {
     /// Writes a message to this core's subscribers; how many there are.
     pub(crate) fn deliver_message(&mut self, channel: &[u8], message: &[u8], sharded: bool) -> usize {
         let table = if sharded { &self.push.pubsub.shards } else { &self.push.pubsub.channels };
-        let direct: Vec<ClientSlot> = table.get(channel).map(|set| set.iter().copied().collect()).unwrap_or_default();
-        for at in &direct {
-            let mut reply = self.message_to(*at);
-            reply.push(3);
-            reply.bulk(if sharded { b"smessage" } else { b"message" });
-            reply.bulk(channel);
-            reply.bulk(message);
+        let (mut count, mut texts) = (0, [Vec::new(), Vec::new()]);
+        for at in table.get(channel).into_iter().flatten() {
+            let client = &mut self.clients[*at];
+            let text = &mut texts[usize::from(client.session.proto == Proto::Resp3)];
+            if text.is_empty() {
+                text.reserve(channel.len() + message.len() + 96);
+                let mut reply = Reply::new(text, client.session.proto);
+                reply.push(3);
+                [if sharded { &b"smessage"[..] } else { b"message" }, channel, message]
+                    .iter()
+                    .for_each(|word| reply.bulk(word));
+            }
+            self.output.replies.push_message(client, text);
+            count += 1;
         }
-        let mut count = direct.len();
         if !sharded && !self.push.pubsub.patterns.is_empty() {
             let matching: Vec<(Arc<[u8]>, ClientSlot)> = self
                 .push

@@ -159,7 +159,13 @@ impl Plane {
         out.segments.retain(|segment| {
             if let Some(client) = self.clients.get_mut(segment.client) {
                 if let Some(withheld) = &mut client.withheld {
-                    withheld.add(&out.bytes[segment.start..segment.end]);
+                    let bytes = &out.bytes[segment.start..segment.end];
+                    match out.attachments.bytes_of(segment.client) {
+                        0 => withheld.add(bytes),
+                        _ => {
+                            out.attachments.take_parts(segment.client, bytes).iter().for_each(|part| withheld.add(part))
+                        }
+                    }
                     (client.segment, client.answered_ns) = (NO_SEGMENT, u64::MAX);
                     self.replication.confirmations.due.push(segment.client);
                     return false;

@@ -265,7 +265,7 @@ impl Plane {
             began_ns,
             // For what the primary says time stands still.
             began_ms: if self.replication.applying { 0 } else { self.now.unix_ms },
-            args: if is_function { call.args.iter().map(|arg| arg.to_vec()).collect() } else { Vec::new() },
+            args: Vec::new(),
             unit: (!in_transaction).then(Unit::default),
             lacks_room,
             session: call.debugging.map(Session::new),

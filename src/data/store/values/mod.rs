@@ -4,4 +4,5 @@
 pub(crate) mod lazy_free;
 pub(crate) mod object_table;
 pub(crate) mod objects;
+mod prefetch;
 pub(crate) mod strings;

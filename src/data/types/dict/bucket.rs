@@ -7,6 +7,7 @@
 //! ```
 
 use crate::base::heap::rounded;
+use crate::base::prefetch::prefetch_lines;
 
 /// The longest key or value that lies in its bucket. Moving some of these is still quick.
 pub const LONGEST: usize = 250;
@@ -100,6 +101,12 @@ impl Bucket {
             bytes.truncate(rounded(left));
             self.0 = bytes.into_boxed_slice();
         }
+    }
+
+    /// Brings its items nearer, all at once: a search would ask for one cache line after the other.
+    #[inline]
+    pub fn prefetch(&self) {
+        prefetch_lines(&self.0, 12);
     }
 
     /// Bytes it takes besides its place in the directory.

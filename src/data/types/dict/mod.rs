@@ -19,6 +19,7 @@ mod bucket;
 mod large;
 
 use super::segments::Segments;
+use crate::base::prefetch::prefetch;
 use crate::base::random::Random;
 use crate::data::key::KeyHasher;
 use bucket::{Bucket, Item, LONGEST};
@@ -144,6 +145,15 @@ impl<V: Value> Dict<V> {
     pub fn get(&self, key: &[u8]) -> Option<V::Of<'_>> {
         let found = self.find(key, self.hasher.hash(key))?;
         Some(self.item(found.bucket, found.place)?.1)
+    }
+
+    /// Brings nearer where the bucket of `key` is told, or with `is_near` that bucket.
+    #[inline]
+    pub fn prefetch(&self, key: &[u8], is_near: bool) {
+        if self.len > 0 {
+            let bucket = &self.buckets[self.bucket_of(self.hasher.hash(key))];
+            if is_near { bucket.prefetch() } else { prefetch(bucket) }
+        }
     }
 
     /// Returns whether there is a `key`.
@@ -307,7 +317,8 @@ impl<V: Value> Dict<V> {
         let (bucket, mut place) = (&self.buckets[number], 0);
         while let Some((item, next)) = bucket.item(place, V::SIZE) {
             let (same, large) = match item {
-                Item::Small(small, _) => (small == key, None),
+                // Keys of one dict often differ at their ends alone.
+                Item::Small(small, _) => (small.last() == key.last() && small == key, None),
                 Item::Large(number, part) => {
                     (part == hash_part(hash) && parts(self.large_item(number)).0 == key, Some(number))
                 }

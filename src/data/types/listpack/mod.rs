@@ -144,6 +144,11 @@ impl Listpack {
         if self.bytes.is_empty() { &EMPTY } else { &self.bytes[..self.end() + 1] }
     }
 
+    /// Returns its memory, spare room included, without reading any of it.
+    pub fn room(&self) -> &[u8] {
+        &self.bytes
+    }
+
     /// Bytes it has on the heap.
     pub fn heap_bytes(&self) -> usize {
         self.bytes.heap_bytes()

@@ -7,6 +7,7 @@
 use super::{Borrows, Purpose};
 use crate::base::ids::{ClientRef, ClientSlot, CoreId};
 use crate::data::plane::Plane;
+use crate::data::plane::client::transaction::Queue;
 use crate::data::plane::request::{Flow, Run};
 use crate::data::plane::scripts::job::Borrowed;
 use bumpalo::Bump;
@@ -47,14 +48,11 @@ impl Plane {
 
     /// Executes the client's transaction when the stores of `cores` (ascending) are here, jointly if nothing can interrupt it.
     pub(crate) fn borrow_for_exec(&mut self, at: ClientSlot, cores: Vec<CoreId>, bump: &Bump) -> Flow {
-        let is_keyed = |command: &Vec<Vec<u8>>| {
-            let args: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
-            self.registry.find(&args).is_some_and(|command| matches!(command.run, Run::Keyed(_)))
-        };
+        let is_keyed = |queue: &Queue| queue.iter().all(|(command, _)| matches!(command.run, Run::Keyed(_)));
         let own = self.core();
         let client = &self.clients[at];
         let is_plain = cores.iter().any(|core| *core != own)
-            && client.session.multi.as_ref().is_some_and(|transaction| transaction.commands.iter().all(is_keyed));
+            && client.session.multi.as_ref().is_some_and(|transaction| is_keyed(&transaction.commands));
         match is_plain {
             true => self.borrow_jointly(cores, Wish { client: client.reference, command: None }, bump),
             false => self.borrow_for_transaction(at, cores, bump),

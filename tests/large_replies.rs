@@ -1,0 +1,101 @@
+//! Long strings leave from where they lie, piece by piece; messages to many subscribers wait beside a turn's output. Neither
+//! changes what a client gets, or in which order.
+
+mod common;
+
+use common::client::{Client, encode};
+use common::secure::Certificates;
+use common::{Node, eventually};
+
+const KEYS: [&str; 4] = ["a", "b", "c", "d"];
+
+fn make_value(seed: u8) -> Vec<u8> {
+    (0..3_000_000_u32).map(|at| (at ^ at >> 8) as u8 ^ seed).collect()
+}
+
+fn make_bulk(value: &[u8]) -> Vec<u8> {
+    [format!("${}\r\n", value.len()).as_bytes(), value, b"\r\n"].concat()
+}
+
+/// Asks for each key in one pipeline, changes it right behind that, and reads only when all is sent.
+fn get_and_change(client: &mut Client) {
+    for (seed, key) in (0..).zip(KEYS) {
+        assert_eq!(client.call(&[b"SET", key.as_bytes(), &make_value(seed)]), "+OK\r\n");
+    }
+    let commands =
+        KEYS.map(|key| [encode(&["GET", key]), encode(&["SETRANGE", key, "0", "new"]), encode(&["GET", key])]);
+    client.send(&[commands.concat().concat(), encode(&["PING"])].concat());
+    for seed in 0..KEYS.len() as u8 {
+        let mut value = make_value(seed);
+        assert!(*client.reply() == make_bulk(&value), "key {seed} before its change");
+        assert_eq!(client.reply(), ":3000000\r\n");
+        value[..3].copy_from_slice(b"new");
+        assert!(*client.reply() == make_bulk(&value), "key {seed} after its change");
+    }
+    assert_eq!(client.reply(), "+PONG\r\n");
+}
+
+#[test]
+fn get_of_a_long_string_answers_the_value_of_its_moment_in_its_place() {
+    let files = Certificates::make();
+    for cores in ["1", "3"] {
+        let node = Node::start_secure(&files, &["--data-cores", cores]);
+        get_and_change(&mut node.connect());
+        get_and_change(&mut files.connect(node.tls_port()));
+    }
+}
+
+#[test]
+fn long_strings_wait_with_other_replies_for_the_disk() {
+    let node = Node::start(&["--data-cores", "2", "--appendonly", "yes"]);
+    for (name, value) in [("appendfsync", "always"), ("appendfsync", "everysec"), ("ack-policy", "disk")] {
+        assert_eq!(node.connect().call(&["CONFIG", "SET", name, value]), "+OK\r\n");
+        get_and_change(&mut node.connect());
+    }
+}
+
+#[test]
+fn long_strings_are_whole_in_scripts_and_transactions_and_before_a_goodbye() {
+    let node = Node::start(&["--data-cores", "2"]);
+    let (mut client, value) = (node.connect(), make_value(0));
+    client.call(&[b"SET", &b"a"[..], &value]);
+    assert_eq!(client.run("EVAL return(#redis.call('get','a')) 1 a"), ":3000000\r\n");
+    let lines = ["CLIENT REPLY SKIP", "GET a", "MULTI", "GET a", "EXEC", "GET a", "QUIT"];
+    lines.iter().for_each(|line| client.begin(line));
+    let expected = [&b"+OK\r\n+QUEUED\r\n*1\r\n"[..], &make_bulk(&value), &make_bulk(&value), b"+OK\r\n"].concat();
+    assert!(*client.read_to_end() == expected);
+}
+
+#[test]
+fn long_strings_that_are_not_read_count_for_the_output_limit() {
+    let node = Node::start(&["--data-cores", "2", "--client-output-buffer-limit", "normal 20mb 0 0"]);
+    let mut client = node.connect();
+    client.call(&[b"SET", &b"a"[..], &make_value(0)]);
+    client.send(&encode(&["GET", "a"]).repeat(20));
+    let is_closed = || node.connect().run("INFO stats").contains("client_output_buffer_limit_disconnections:1");
+    eventually("the client is closed", is_closed);
+}
+
+#[test]
+fn subscribers_get_the_messages_of_a_pipeline_in_order_whatever_their_protocol() {
+    let node = Node::start(&["--data-cores", "1"]);
+    let mut clients = ["2", "3", "2", "3"].map(|protocol| {
+        let mut client = node.connect();
+        client.call(&["HELLO", protocol]);
+        client.run("SUBSCRIBE news");
+        client.run("PSUBSCRIBE n?ws.too");
+        (client, if protocol == "2" { b'*' } else { b'>' })
+    });
+    let text = |number: usize| format!("{number:0>1000}");
+    let channel = |number: usize| if number % 50 == 49 { "news.too" } else { "news" };
+    let pipeline: Vec<u8> = (0..600).flat_map(|number| encode(&["PUBLISH", channel(number), &text(number)])).collect();
+    let mut publisher = node.connect();
+    publisher.send(&pipeline);
+    for number in 0..600 {
+        assert_eq!(publisher.reply(), ":4\r\n");
+        for (client, kind) in &mut clients {
+            let message = client.reply();
+            assert!(message[0] == *kind && message.ends_with(&make_bulk(text(number).as_bytes())), "{number}");
+        }
+    }
+}
