@@ -28,7 +28,7 @@ def is_saving(node: Node) -> bool:
 
 
 def measure_loading(contest: Contest) -> None:
-    """From the start of the process until it serves. All load the same files, which this project's node has made."""
+    """From the start of the process until it serves, once. All load the same files, which this project's node has made."""
     with tempfile.TemporaryDirectory() as folder:
         files = {kind: Path(folder) / kind for kind in ("RDB", "AOF")}
         with contest.start(OWN, [*DEBUG, "--aof-use-rdb-preamble", "no"], pinned=False) as maker:
@@ -39,7 +39,7 @@ def measure_loading(contest: Contest) -> None:
             for kind, name in (("RDB", "dump.rdb"), ("AOF", "appendonlydir")):
                 files[kind].mkdir()
                 shutil.move(maker.folder / name, files[kind])
-        for kind in [*files] * min(contest.rounds, MOST_ROUNDS):
+        for kind in files:
             for name in contest.list_servers():
                 with contest.start(name, ["--appendonly", "yes" if kind == "AOF" else "no"], files[kind]) as node:
                     contest.note("loading", f"10 million keys from {kind}, s", node.name, node.start_seconds)
