@@ -7,6 +7,7 @@ use crate::base::ids::{ClientRef, ClientSlot, Db};
 use crate::contract::node_state::PausedClients;
 use crate::data::command::spec::flag;
 use crate::data::exec::Handler;
+use crate::data::key::Key;
 use crate::data::origin::Origin;
 use crate::data::plane::execute::{Call, Surroundings};
 use crate::data::plane::request::{Command, Flow, Outcome, Request, Run, SessionHandler, StallReason};
@@ -34,21 +35,14 @@ impl Plane {
 
     /// Brings nearer what the requests will look at: tables, lines of tables, entries.
     pub(super) fn prefetch(&self, db: Db, requests: &[Request<'_>]) {
-        let store = self.stores.home();
-        let keys = || requests.iter().filter_map(|request| request.key.as_ref());
-        keys().for_each(|key| {
-            self.routes.prefetch(key.slot);
-            store.prefetch_slot(db, key.slot);
-        });
-        keys().for_each(|key| store.prefetch_line(db, key));
-        keys().for_each(|key| store.prefetch_entry(db, key));
+        self.prefetch_keys(requests.iter().filter_map(|request| Some((db, request.key.as_ref()?))));
         let is_of_collection = |request: &&Request<'_>| request.command.is_some_and(|command| command.is_of_collection);
         // A pipeline mostly repeats one command.
         if requests.last().as_ref().is_some_and(is_of_collection) {
             let wanted = requests.iter().filter(is_of_collection);
             let members = wanted
                 .filter_map(|request| Some((request.key.as_ref()?, *request.args.get(2).unwrap_or(&request.args[0]))));
-            store.prefetch_collections(db, members);
+            self.stores.home().prefetch_collections(db, members);
         }
     }
 
@@ -62,13 +56,19 @@ impl Plane {
             let key = self.options.hasher.key(parse::peek_argument(bytes)?);
             (self.routes.owners().of(key.slot) == self.core()).then_some((self.clients.get(client)?.session.db, key))
         });
-        let (keys, store) = (bumpalo::collections::Vec::from_iter_in(guesses, bump), self.stores.home());
-        for (db, key) in &keys {
+        let keys = bumpalo::collections::Vec::from_iter_in(guesses, bump);
+        self.prefetch_keys(keys.iter().map(|(db, key)| (*db, key)));
+    }
+
+    #[inline(always)]
+    fn prefetch_keys<'a>(&self, keys: impl Iterator<Item = (Db, &'a Key<'a>)> + Clone) {
+        let store = self.stores.home();
+        keys.clone().for_each(|(db, key)| {
             self.routes.prefetch(key.slot);
-            store.prefetch_slot(*db, key.slot);
-        }
-        keys.iter().for_each(|(db, key)| store.prefetch_line(*db, key));
-        keys.iter().for_each(|(db, key)| store.prefetch_entry(*db, key));
+            store.prefetch_slot(db, key.slot);
+        });
+        keys.clone().for_each(|(db, key)| store.prefetch_line(db, key));
+        keys.for_each(|(db, key)| store.prefetch_entry(db, key));
     }
 
     /// Executes one command, or sends it where it belongs.

@@ -93,12 +93,9 @@ impl Out {
     /// Returns where the client's next reply goes.
     #[inline]
     pub fn buffer_for<'o>(&'o mut self, client: &'o mut Client, unwanted: &'o mut Vec<u8>) -> &'o mut Vec<u8> {
-        if client.session.reply_mode.is_silent() { unwanted } else { self.ordered_buffer_for(client) }
-    }
-
-    /// Straight to the turn's replies, or behind those still owed to the client.
-    #[inline]
-    pub fn ordered_buffer_for<'o>(&'o mut self, client: &'o mut Client) -> &'o mut Vec<u8> {
+        if client.session.reply_mode.is_silent() {
+            return unwanted;
+        }
         if !client.queue.is_empty() {
             return client.tail();
         }

@@ -221,7 +221,7 @@ impl Plane {
                 (Run::Session(_), _) => {}
                 (Run::Node(_), _) => needs_all = true,
                 (_, 0) => keys.extend(command_keys(command, args)),
-                (_, position) => keys.push(args[position]),
+                (_, position) => keys.extend(args.get(position).copied()),
             }
             needs_all |= !self.settings.cluster_enabled && command.spec.reaches_any_key(args);
             if matches!(command.run, Run::Script) {

@@ -163,9 +163,7 @@ impl HopBatch {
         self.slow.clear();
         self.is_rest = true;
     }
-}
 
-impl HopBatch {
     /// Returns the long string that completes the reply to command number `index`.
     pub(crate) fn attachment_of(&self, index: usize) -> Option<&Arc<Vec<u8>>> {
         let place = self.attachments.binary_search_by_key(&index, |(index, _)| *index).ok()?;

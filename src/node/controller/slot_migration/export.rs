@@ -31,8 +31,8 @@ use std::collections::VecDeque;
 const IN_FLIGHT: usize = 8 * limits::LINK_OUTPUT;
 /// Bytes of changes with which writes can be held: the target has them in a moment.
 const FEW: usize = 64 * 1024;
-/// Milliseconds for which writes are held at most, if the target does not ask for the slots.
-const LONGEST_PAUSE: u64 = 1000;
+/// How long writes are held at most, if the target does not ask for the slots.
+const LONGEST_PAUSE_NS: u64 = 1_000_000_000;
 
 /// How far it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,10 +72,9 @@ pub(crate) struct Export {
     /// What the target says.
     input: Vec<u8>,
     parser: ParseState,
-    /// When something was last heard and said, and when writes were held.
+    /// When something was last heard and said.
     heard_at: u64,
     said_at: u64,
-    paused_at: u64,
     /// Since when writes to the slots wait, in ns.
     paused_ns: Option<u64>,
     /// The snapshot's number.
@@ -108,7 +107,6 @@ impl Export {
             parser: ParseState::default(),
             heard_at: 0,
             said_at: 0,
-            paused_at: 0,
             paused_ns: None,
             number: 0,
             rewriter: None,
@@ -437,7 +435,6 @@ impl Controller {
         if !is_free || known.is_err() || export.waiting() > few {
             return;
         }
-        export.paused_at = now().mono_ms;
         export.enter(Stage::Pausing);
         export.paused_ns = Some(clock::monotonic_ns());
         let (slots, number) = (export.job.slots.clone(), export.number);
@@ -515,7 +512,7 @@ impl Controller {
         let (Now { mono_ms: now, .. }, timeout) = (now(), self.config.number::<u64>("repl-timeout") * 1000);
         let Some(export) = self.export() else { return };
         let is_silent = now > export.heard_at + timeout && export.stage > Stage::Queued;
-        let is_late = matches!(export.stage, Stage::Pausing | Stage::Paused) && now > export.paused_at + LONGEST_PAUSE;
+        let is_late = export.paused_ns.is_some_and(|since| clock::monotonic_ns() > since + LONGEST_PAUSE_NS);
         if export.stage == Stage::Granted {
             return;
         }
