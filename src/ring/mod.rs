@@ -193,7 +193,7 @@ impl Ring {
             .build()
             .user_data(user_data(Op::OwnedSend, socket.generation, index));
         self.owned[index as usize] = Some((socket, bytes));
-        // The heap block of `bytes` stays where it is: it is kept, unchanged, in `owned` until the
+        // The heap block of `bytes` stays where it is: a parcel lets nobody change it, and is in `owned` until the
         // completion with this index, and `Ring`'s drop ends the kernel's use before `owned` is freed.
         self.push(entry);
     }

@@ -1,5 +1,6 @@
 //! Clients that speak TLS: what comes from their sockets is decrypted before the plane sees it, and what the plane says to
 //! them is encrypted when its send is planned. So everything behind that, which waits for a slow socket, is ready for it.
+//! Only replies with long strings wait as they are, and are encrypted piece by piece as they leave.
 //!
 //! Invariants: what a session has to say leaves in the order in which it was encrypted; a client without TLS costs one look
 //! at a table, which is empty on a node without such clients.

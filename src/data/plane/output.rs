@@ -1,4 +1,6 @@
 //! The output of a turn: replies, messages to other threads, and what only the driver can do.
+//!
+//! Owned by the data core. A client's replies are one segment of one buffer, and the long strings that are attached to it.
 
 use super::client::withheld::Guard;
 use super::client::{Client, NO_SEGMENT};

@@ -58,7 +58,7 @@ pub struct Briefing {
     /// The table of users, and its number.
     pub(crate) users: (Arc<Users>, u64),
     pub(crate) state: Arc<NodeState>,
-    /// CLIENT PAUSE, and that of a failover.
+    /// CLIENT PAUSE, that of a failover, and that of slots which leave.
     pub(crate) pauses: (Option<Pause>, Option<u64>, Option<Arc<SlotSet>>),
     pub(crate) scripts: Vec<Arc<[u8]>>,
     pub(crate) functions: Vec<Vec<u8>>,
