@@ -17,17 +17,21 @@ fn make_bulk(value: &[u8]) -> Vec<u8> {
     [format!("${}\r\n", value.len()).as_bytes(), value, b"\r\n"].concat()
 }
 
-/// Asks for each key in one pipeline, changes it right behind that, and reads only when all is sent.
+/// Asks for each key in one pipeline, changes it right behind that.
 fn get_and_change(client: &mut Client) {
     for (seed, key) in (0..).zip(KEYS) {
         assert_eq!(client.call(&[b"SET", key.as_bytes(), &make_value(seed)]), "+OK\r\n");
     }
     let commands =
         KEYS.map(|key| [encode(&["GET", key]), encode(&["SETRANGE", key, "0", "new"]), encode(&["GET", key])]);
-    client.send(&[commands.concat().concat(), encode(&["PING"])].concat());
+    client.send(&commands.concat().concat());
     for seed in 0..KEYS.len() as u8 {
         let mut value = make_value(seed);
         assert!(*client.reply() == make_bulk(&value), "key {seed} before its change");
+        if seed == 0 {
+            // Its reply is made in a later turn, while the long ones are still leaving.
+            client.begin("PING");
+        }
         assert_eq!(client.reply(), ":3000000\r\n");
         value[..3].copy_from_slice(b"new");
         assert!(*client.reply() == make_bulk(&value), "key {seed} after its change");
