@@ -148,6 +148,51 @@ fn a_slot_is_opened_when_the_replicas_of_its_owner_know_of_it() {
     assert!(client.run("GET {b}new").starts_with(b"-ASK"));
 }
 
+/// What `redis-cli --cluster fix` sends to give a node a slot.
+fn take_slot(slot: u16) -> [String; 6] {
+    let change = |name: &str| format!("CLUSTER {name} {slot}");
+    let stable = format!("{} STABLE", change("SETSLOT"));
+    ["MULTI".into(), change("DELSLOTS"), change("ADDSLOTS"), stable, "CLUSTER BUMPEPOCH".into(), "EXEC".into()]
+}
+
+#[test]
+fn no_packet_comes_between_the_slot_changes_of_a_transaction() {
+    let [taker, owner, _replica] = cluster();
+    let (mut operator, mut chatter) = (taker.connect(), owner.connect());
+    for slot in 16_000..16_050 {
+        // Each of these has the owner tell its slots.
+        (0..8).for_each(|number| chatter.begin(&format!("CONFIG SET cluster-announce-hostname n{number}")));
+        let replies = take_slot(slot).map(|line| operator.run(&line).text());
+        assert!(replies[5].starts_with("*4\r\n+OK\r\n+OK\r\n+OK\r\n+"), "slot {slot}: {}", replies[5]);
+        (0..8).for_each(|_| assert_eq!(chatter.reply(), "+OK\r\n"));
+    }
+    eventually("the owner has let go", || chatter.run("CLUSTER NODES").contains(" 16000-16049"));
+}
+
+#[test]
+fn slot_changes_of_a_transaction_get_the_replies_of_redis() {
+    let lines = [
+        "MULTI",
+        "CLUSTER DELSLOTS 1",
+        "CLUSTER ADDSLOTSRANGE 1 5",
+        "CLUSTER ADDSLOTS 5",
+        "CLUSTER SETSLOT x STABLE",
+        "CLUSTER BUMPEPOCH",
+        "CLUSTER COUNTKEYSINSLOT 1",
+        "CLUSTER DELSLOTS 2",
+        "CLUSTER DELSLOTSRANGE 2 3",
+        "EXEC",
+        "CLUSTER ADDSLOTS 3",
+        "CLUSTER ADDSLOTS 2",
+    ];
+    let [ours, theirs] = [Node::start(&ARGS), Node::redis(&ARGS[..2])].map(|node| {
+        let mut client = node.connect();
+        let replies = lines.map(|line| client.run(line).text());
+        (replies, client.run("INFO errorstats").text())
+    });
+    assert_eq!(ours, theirs);
+}
+
 #[test]
 fn migrating_slots_are_remembered_after_a_kill() {
     let args = [&ARGS[..], &["--appendonly", "no", "--save", ""]].concat();

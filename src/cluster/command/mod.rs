@@ -141,13 +141,42 @@ impl Cluster {
         facts: Facts,
         reply: &mut Reply<'_>,
     ) -> Result<Vec<Action>, Error> {
-        let subcommand = find(args)?;
+        self.execute(&Call { args, now, facts }, reply)?;
+        Ok(self.conclude(now))
+    }
+
+    /// Runs CLUSTER commands that depend on no [`Facts`] as one step: nobody sees what is between them. Each gets its reply or
+    /// error. If they `may_wait`, none is run while the replicas have not confirmed an epoch that one of them needs.
+    pub fn commands(
+        &mut self,
+        all: &[Vec<&[u8]>],
+        now: Now,
+        may_wait: bool,
+        reply: &mut Reply<'_>,
+    ) -> Result<Vec<Action>, Error> {
+        let bumps = all.iter().any(|args| find(args).is_ok_and(|subcommand| subcommand.name == "bumpepoch"));
+        if may_wait && bumps && !self.epochs.is_greatest(&self.nodes, self.me) {
+            self.check_next_epoch(now)?;
+        }
+        for args in all {
+            if let Err(error) = self.execute(&Call { args, now, facts: Facts::default() }, reply) {
+                reply.error(&error);
+            }
+        }
+        Ok(self.conclude(now))
+    }
+
+    fn execute(&mut self, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
+        let subcommand = find(call.args)?;
         if subcommand.changes && self.saves_fail {
             return Err(Refusal::NotSaved.into());
         }
-        (subcommand.handler)(self, &Call { args, now, facts }, reply)?;
+        (subcommand.handler)(self, call, reply)
+    }
+
+    fn conclude(&mut self, now: Now) -> Vec<Action> {
         // What could not be saved is tried again with the next tick: who only asks is not to wait for that.
-        Ok(if self.saves_fail { Vec::new() } else { self.settle(now) })
+        if self.saves_fail { Vec::new() } else { self.settle(now) }
     }
 }
 

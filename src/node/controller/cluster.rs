@@ -185,6 +185,10 @@ impl ClusterDriver {
 const NOT_SAVED: &str =
     "ERR the cluster configuration file can't be written: the change takes effect when it can; see the log";
 
+fn words_of(args: &[Vec<u8>]) -> Vec<&[u8]> {
+    args.iter().map(Vec::as_slice).collect()
+}
+
 fn report(bytes: u64) -> LinkStats {
     LinkStats { writing: bytes > 0, send_buffer_allocated: bytes, send_buffer_used: bytes }
 }
@@ -277,7 +281,10 @@ impl Controller {
         until: u64,
         outgoing: &mut Outgoing,
     ) {
-        let args: Vec<&[u8]> = command.args.iter().map(Vec::as_slice).collect();
+        let followers = command.followers.iter().map(|args| words_of(args));
+        let followers = followers.take_while(|args| !self.sets_moving_slot(args));
+        let all: Vec<Vec<&[u8]>> = std::iter::once(words_of(&command.args)).chain(followers).collect();
+        let may_wait = now().mono_ms < until;
         let reached = command.reached.clone();
         let replication_offset = self.replication().offset;
         let facts = Facts { reached, tls: command.tls, keys, keys_in_slot: keys, replication_offset };
@@ -287,9 +294,13 @@ impl Controller {
         };
         let mut bytes = Vec::new();
         let mut reply = Reply::new(&mut bytes, command.proto);
-        match part.cluster.command(&args, now(), facts, &mut reply) {
+        let done = match &all[..] {
+            [args] => part.cluster.command(args, now(), facts, &mut reply),
+            all => part.cluster.commands(all, now(), may_wait, &mut reply),
+        };
+        match done {
             Ok(actions) => self.act(actions, Then::Reply(from, number, bytes), outgoing),
-            Err(error) if awaits_confirmation(&error) && now().mono_ms < until => {
+            Err(error) if awaits_confirmation(&error) && may_wait => {
                 part.postponed.push(Postponed { asker: (from, number), command: command.clone(), keys, until });
                 self.with_cluster(outgoing, |cluster| cluster.wake(now()));
             }

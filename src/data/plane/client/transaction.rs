@@ -39,6 +39,8 @@ pub struct Transaction {
     pub said: Option<Vec<u8>>,
     /// What it has logged so far, while it executes.
     pub unit: Unit,
+    /// Replies to its next commands, which the bus core has executed together with an earlier one.
+    pub replies: VecDeque<Vec<u8>>,
 }
 
 /// Commands with their arguments, which lie in one piece of memory.

@@ -12,6 +12,7 @@ pub mod migrate;
 pub mod query;
 pub mod quiesce;
 pub mod round;
+mod slot_changes;
 pub mod transaction;
 
 #[cfg(test)]

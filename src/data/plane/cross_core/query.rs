@@ -119,6 +119,9 @@ impl Plane {
 
     /// Asks the bus core to execute a command, and passes its reply on.
     pub fn ask_bus(&mut self, at: ClientSlot, args: &[&[u8]]) -> Result<Flow, Error> {
+        if let Some(answered) = self.give_kept_reply(at) {
+            return answered;
+        }
         let keys = self.keys_for_bus(at, args);
         let answered_ns = self.clients[at].answered_at();
         let session = &self.clients[at].session;
@@ -127,6 +130,7 @@ impl Plane {
         let words = name.into_iter().chain(args.iter().skip(1).copied());
         let command = BusCommand {
             args: words.map(<[u8]>::to_vec).collect(),
+            followers: self.followers_of(at, args),
             proto: session.proto,
             client: session.id,
             local: session.ends.local,
@@ -135,7 +139,9 @@ impl Plane {
             keys,
             answered_ns,
         };
-        self.ask_then(at, std::iter::once(self.bus()), Query::Command(Box::new(command)), Box::new(pass_on_reply))
+        let is_alone = command.followers.is_empty();
+        let next: Next = Box::new(move |plane, at, answers| pass_on_reply(plane, at, answers, is_alone));
+        self.ask_then(at, std::iter::once(self.bus()), Query::Command(Box::new(command)), next)
     }
 
     /// Returns how many keys a command for the bus core may depend on, if they can be counted here: those of its slot if it names
@@ -365,18 +371,24 @@ impl Plane {
     }
 }
 
-/// Gives a client the bus core's reply.
-fn pass_on_reply(plane: &mut Plane, at: ClientSlot, answers: Vec<Answer>) -> Result<Flow, Error> {
-    match answers.into_iter().next() {
+/// Gives a client the bus core's reply to a command, which `is_alone` or has followers.
+fn pass_on_reply(plane: &mut Plane, at: ClientSlot, answers: Vec<Answer>, is_alone: bool) -> Result<Flow, Error> {
+    let reply = match answers.into_iter().next() {
         Some(Answer::ReplyAfterChanges(reply)) if plane.must_wait_for_begun(&Query::Barrier) => {
-            let next: Next = Box::new(|plane, at, _| pass_on_reply(plane, at, vec![Answer::Reply(Ok(reply))]));
+            let answers = vec![Answer::Reply(Ok(reply))];
+            let next: Next = Box::new(move |plane, at, _| pass_on_reply(plane, at, answers, is_alone));
             return plane.ask_then(at, std::iter::once(plane.bus()), Query::Barrier, next);
         }
-        Some(Answer::ReplyAfterChanges(reply)) => plane.reply(at).raw(&reply),
-        Some(Answer::Reply(reply)) => plane.reply(at).raw(&reply?),
-        _ => {}
+        Some(Answer::ReplyAfterChanges(reply)) => reply,
+        Some(Answer::Reply(reply)) => reply?,
+        _ => return Ok(Flow::Done),
+    };
+    if is_alone {
+        plane.reply(at).raw(&reply);
+        return Ok(Flow::Done);
     }
-    Ok(Flow::Done)
+    plane.keep_replies(at, &reply);
+    plane.give_kept_reply(at).unwrap_or(Ok(Flow::Done))
 }
 
 impl Query {

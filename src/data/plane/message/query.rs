@@ -267,6 +267,8 @@ pub enum PubSubQuestion {
 pub struct BusCommand {
     /// The whole command.
     pub args: Vec<Vec<u8>>,
+    /// CLUSTER commands to execute in the same step, as many as can be. The reply has a line for each that was.
+    pub followers: Vec<Vec<Vec<u8>>>,
     /// How to write the reply.
     pub proto: Proto,
     /// Who asks.

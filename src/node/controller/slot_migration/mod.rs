@@ -239,10 +239,7 @@ impl Controller {
                 });
                 return true;
             }
-            Some(b"setslot") => match self.slot_of(&args).filter(|slot| self.slot_migrations.has_job(slot)) {
-                Some(_) => Err(Error::new("ERR the slot is being moved as a whole")),
-                None => return false,
-            },
+            _ if self.sets_moving_slot(&args) => Err(Error::new("ERR the slot is being moved as a whole")),
             _ => return false,
         };
         answer(from, number, command, outgoing, |reply| {
@@ -254,10 +251,11 @@ impl Controller {
         true
     }
 
-    /// The slot that SETSLOT names.
-    fn slot_of(&self, args: &[&[u8]]) -> Option<SlotSet> {
-        let number = std::str::from_utf8(args.get(2)?).ok()?.parse().ok()?;
-        Some(Slot::new(number).into_iter().collect())
+    /// Returns whether a CLUSTER command is SETSLOT for a slot that is being moved as a whole.
+    pub(crate) fn sets_moving_slot(&self, args: &[&[u8]]) -> bool {
+        let [_, name, slot, ..] = args else { return false };
+        let slot = std::str::from_utf8(slot).ok().and_then(|slot| Slot::new(slot.parse().ok()?));
+        is_word(name, b"setslot") && self.slot_migrations.has_job(&slot.into_iter().collect())
     }
 
     /// `MIGRATESLOTS SLOTSRANGE first last [first last ...] NODE id [SLOTSRANGE ...]`
