@@ -3,6 +3,7 @@
 use super::entry::{self, Header, LONG_KEY, VOLATILE};
 use super::table::Place;
 use super::{Handle, Removed, Store};
+use crate::base::bytes::are_equal;
 use crate::base::ids::Db;
 use crate::base::prefetch::prefetch;
 use crate::data::key::Key;
@@ -157,5 +158,5 @@ fn has_key(memory: &[u8], long_keys: &Slab<Box<[u8]>>, handle: u32, key: &[u8]) 
     if header.has(LONG_KEY) {
         return **long_keys.get(entry::long_key_number(memory, handle, header)) == *key;
     }
-    entry::key_part(memory, handle, header) == key
+    are_equal(entry::key_part(memory, handle, header), key)
 }

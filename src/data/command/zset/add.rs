@@ -33,13 +33,13 @@ struct Options {
 impl Options {
     /// Takes an option, if `word` is one.
     fn take(&mut self, word: &[u8]) -> bool {
-        let flag = match word.to_ascii_lowercase().as_slice() {
-            b"nx" => &mut self.only_new,
-            b"xx" => &mut self.only_existing,
-            b"gt" => &mut self.only_greater,
-            b"lt" => &mut self.only_less,
-            b"ch" => &mut self.count_changed,
-            b"incr" => &mut self.increment,
+        let flag = match word {
+            [b'n' | b'N', b'x' | b'X'] => &mut self.only_new,
+            [b'x' | b'X', b'x' | b'X'] => &mut self.only_existing,
+            [b'g' | b'G', b't' | b'T'] => &mut self.only_greater,
+            [b'l' | b'L', b't' | b'T'] => &mut self.only_less,
+            [b'c' | b'C', b'h' | b'H'] => &mut self.count_changed,
+            _ if word.eq_ignore_ascii_case(b"incr") => &mut self.increment,
             _ => return false,
         };
         *flag = true;
@@ -89,8 +89,7 @@ fn add(exec: &mut Exec<'_>, args: &[&[u8]], mut options: Options) -> Result<(), 
     let key = exec.key(args[1]);
     let settings = exec.settings;
     let limits = &settings.encodings;
-    let exists = current(exec.stores, exec.db, &key, exec.now)?.is_some();
-    let outcome = if !exists && options.only_existing {
+    let outcome = if options.only_existing && current(exec.stores, exec.db, &key, exec.now)?.is_none() {
         Outcome::default()
     } else {
         edit_or_create(exec, &key, |zset: &mut Zset| {

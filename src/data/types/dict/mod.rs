@@ -19,6 +19,7 @@ mod bucket;
 mod large;
 
 use super::segments::Segments;
+use crate::base::bytes::are_equal;
 use crate::base::prefetch::prefetch;
 use crate::base::random::Random;
 use crate::data::key::KeyHasher;
@@ -317,8 +318,7 @@ impl<V: Value> Dict<V> {
         let (bucket, mut place) = (&self.buckets[number], 0);
         while let Some((item, next)) = bucket.item(place, V::SIZE) {
             let (same, large) = match item {
-                // Keys of one dict often differ at their ends alone.
-                Item::Small(small, _) => (small.last() == key.last() && small == key, None),
+                Item::Small(small, _) => (are_equal(small, key), None),
                 Item::Large(number, part) => {
                     (part == hash_part(hash) && parts(self.large_item(number)).0 == key, Some(number))
                 }

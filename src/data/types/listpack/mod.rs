@@ -15,6 +15,7 @@
 //! valid, whoever made them; [`from_bytes`](Listpack::from_bytes) checks all of it. All integers are little-endian.
 
 use super::block::Block;
+use crate::base::bytes::are_equal;
 use crate::base::number::parse_i64;
 
 const HEADER: usize = 6;
@@ -291,7 +292,7 @@ impl Listpack {
             let (entry, length) = self.decode(at);
             let found = match entry {
                 Entry::Int(value) => number == Some(value),
-                Entry::Bytes(bytes) => bytes == text,
+                Entry::Bytes(bytes) => are_equal(bytes, text),
             };
             if found {
                 return Some(Place(at));

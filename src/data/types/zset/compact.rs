@@ -1,6 +1,6 @@
 //! The form of a small sorted set: a listpack of members and scores, in ascending order, as Redis has it.
 
-use super::tree::Cut;
+use super::search::Cut;
 use crate::base::double;
 use crate::data::types::listpack::{Entry, Iter, Listpack, Place};
 use std::ops::Range;

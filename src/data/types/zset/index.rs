@@ -4,7 +4,9 @@
 //! index grows with no pause that grows with it.
 
 use super::elements::{Elements, Id};
+use crate::base::bytes::are_equal;
 use crate::base::chunks::Chunks;
+use crate::base::prefetch::prefetch;
 use foldhash::fast::RandomState;
 use hashbrown::HashTable;
 use std::hash::{BuildHasher, Hasher};
@@ -32,7 +34,18 @@ impl Index {
     /// The number of the member with this hash.
     pub fn find(&self, hash: u64, member: &[u8], elements: &Elements) -> Option<Id> {
         let shard = self.shards.get(shard_of(hash, self.shards.len()))?;
-        shard.find(hash, |id| elements.get(*id).member() == member).copied()
+        shard.find(hash, |id| are_equal(elements.get(*id).member(), member)).copied()
+    }
+
+    /// Brings nearer the table for this hash, or with `is_near` the first element that may have it.
+    #[inline]
+    pub fn prefetch(&self, hash: u64, is_near: bool, elements: &Elements) {
+        let Some(shard) = self.shards.get(shard_of(hash, self.shards.len())) else { return };
+        if !is_near {
+            prefetch(shard);
+        } else if let Some(id) = shard.find(hash, |_| true) {
+            prefetch(elements.get(*id));
+        }
     }
 
     /// Adds a member that is not there; `elements` has it already.

@@ -5,7 +5,8 @@
 use super::elements::{Element, Elements, Id};
 use super::index::Index;
 use super::iter::Walk;
-use super::tree::{Cut, Tree};
+use super::search::Cut;
+use super::tree::Tree;
 use std::ops::Range;
 
 /// See the module's description.
@@ -35,6 +36,12 @@ impl Large {
         self.index.find(self.index.hash(member), member, &self.elements)
     }
 
+    /// Takes the first step to a member, or with `is_near` the second.
+    #[inline]
+    pub fn prefetch(&self, member: &[u8], is_near: bool) {
+        self.index.prefetch(self.index.hash(member), is_near, &self.elements);
+    }
+
     pub fn score(&self, member: &[u8]) -> Option<f64> {
         self.find(member).map(|id| self.elements.get(id).score)
     }
@@ -49,8 +56,7 @@ impl Large {
             return None;
         };
         let old = self.elements.get(id).score;
-        if old != score && !self.tree.rescore(old, member, score, &self.elements) {
-            self.tree.remove(old, member, &self.elements);
+        if old != score && self.tree.remove(id, Some(score), &self.elements) {
             self.elements.set_score(id, score);
             self.tree.insert(id, &self.elements);
         }
@@ -63,7 +69,7 @@ impl Large {
         let hash = self.index.hash(member);
         let id = self.index.find(hash, member, &self.elements)?;
         let score = self.elements.get(id).score;
-        self.tree.remove(score, member, &self.elements);
+        self.tree.remove(id, None, &self.elements);
         self.index.remove(hash, id, &self.elements);
         self.forget(id);
         Some(score)
@@ -84,7 +90,7 @@ impl Large {
         if last != id {
             let moved = self.elements.get(last);
             self.index.renumber(self.index.hash(moved.member()), last, id);
-            self.tree.renumber(moved.score, moved.member(), id, &self.elements);
+            self.tree.renumber(last, id, &self.elements);
         }
         self.elements.remove(id);
     }

@@ -12,13 +12,14 @@ mod elements;
 mod index;
 mod iter;
 mod large;
+mod search;
 mod tree;
 
 #[cfg(test)]
 mod tests;
 
 pub use elements::Elements as StoredElements;
-pub use tree::Cut;
+pub use search::Cut;
 
 use super::listpack::{Entry, Listpack};
 use crate::contract::settings::EncodingLimits;
@@ -63,6 +64,14 @@ impl Zset {
         match &self.0 {
             Form::Compact(compact) => Some(compact.listpack()),
             Form::Large(_) => None,
+        }
+    }
+
+    /// Takes the first step to a member of a large one, or with `is_near` the second.
+    #[inline]
+    pub fn prefetch(&self, member: &[u8], is_near: bool) {
+        if let Form::Large(large) = &self.0 {
+            large.prefetch(member, is_near);
         }
     }
 

@@ -12,50 +12,14 @@
 //! nearly empty and both fit in one, so nodes are more than a third full on average.
 
 use super::elements::{Elements, Id};
+use super::search::Cut;
+use crate::base::prefetch::prefetch;
 use arrayvec::ArrayVec;
 
 /// Keys of a leaf.
 const LEAF: usize = 64;
 /// Children of an inner node.
 const INNER: usize = 32;
-
-/// A place between two keys. What is before it is told by [`Cut::follows`].
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Cut<'c> {
-    /// Before the first key.
-    Start,
-    /// Behind the last key.
-    End,
-    /// Before all keys of this score.
-    BeforeScore(f64),
-    /// Behind all keys of this score.
-    AfterScore(f64),
-    /// Before this member, among members of one score.
-    BeforeMember(&'c [u8]),
-    /// Behind this member, among members of one score.
-    AfterMember(&'c [u8]),
-    /// Before the key of this score and member.
-    BeforeKey(f64, &'c [u8]),
-    /// Behind the key of this score and member.
-    AfterKey(f64, &'c [u8]),
-}
-
-impl<'c> Cut<'c> {
-    /// Returns whether the key of `score` and `member` is before this place.
-    #[inline]
-    pub fn follows<'m>(self, score: f64, member: impl FnOnce() -> &'m [u8]) -> bool {
-        match self {
-            Cut::Start => false,
-            Cut::End => true,
-            Cut::BeforeScore(other) => score < other,
-            Cut::AfterScore(other) => score <= other,
-            Cut::BeforeMember(other) => member() < other,
-            Cut::AfterMember(other) => member() <= other,
-            Cut::BeforeKey(other, bytes) => score < other || (score == other && member() < bytes),
-            Cut::AfterKey(other, bytes) => score < other || (score == other && member() <= bytes),
-        }
-    }
-}
 
 /// See the module's description.
 #[derive(Clone, Debug, Default)]
@@ -127,11 +91,13 @@ impl Tree {
         self.inners += grown.inners;
     }
 
-    /// Removes the key of `score` and `member`, which is there.
-    pub fn remove(&mut self, score: f64, member: &[u8], elements: &Elements) {
-        let Some(root) = &mut self.root else { return };
+    /// Removes the key of an element, which is there. Returns false where it gets a `new` score in its place instead.
+    pub fn remove(&mut self, id: Id, new: Option<f64>, elements: &Elements) -> bool {
+        let Some(root) = &mut self.root else { return true };
         let mut shrunk = Grown::default();
-        root.remove(Cut::AfterKey(score, member), elements, &mut shrunk);
+        if !root.remove(id, new, elements, &mut shrunk) {
+            return false;
+        }
         match root {
             Node::Leaf(leaf) if leaf.ids.is_empty() => {
                 self.root = None;
@@ -145,31 +111,13 @@ impl Tree {
         }
         self.leaves -= shrunk.leaves;
         self.inners -= shrunk.inners;
+        true
     }
 
-    /// Changes a key's score where it is; false: its place may be another then.
-    pub fn rescore(&mut self, old: f64, member: &[u8], new: f64, elements: &Elements) -> bool {
-        let mut node = self.root.as_mut();
-        while let Some(Node::Inner(inner)) = node {
-            let at = inner.child_at(Cut::AfterKey(old, member), elements);
-            node = Some(&mut inner.children[at].node);
-        }
-        let Some(Node::Leaf(leaf)) = node else { return false };
-        let at = leaf.rank(Cut::AfterKey(old, member), elements) - 1;
-        let new_place = Cut::BeforeKey(new, member);
-        let precedes = |at: usize| new_place.follows(leaf.scores[at], || elements.get(leaf.ids[at]).member());
-        // The first and the last key of a leaf would have to be compared with other leaves'.
-        let stays = at > 0 && at + 1 < leaf.ids.len() && precedes(at - 1) && !precedes(at + 1);
-        if stays {
-            leaf.scores[at] = new;
-        }
-        stays
-    }
-
-    /// Gives the key of `score` and `member` another number. `elements` still has the old one.
-    pub fn renumber(&mut self, score: f64, member: &[u8], to: Id, elements: &Elements) {
+    /// Gives the key of an element another number. `elements` still has the old one.
+    pub fn renumber(&mut self, from: Id, to: Id, elements: &Elements) {
         if let Some(root) = &mut self.root {
-            root.renumber(Cut::AfterKey(score, member), to, elements);
+            root.renumber(from, to, elements);
         }
     }
 
@@ -228,18 +176,24 @@ impl Node {
         }
     }
 
-    /// Removes the key just before a place.
-    fn remove(&mut self, cut: Cut<'_>, elements: &Elements, freed: &mut Grown) {
+    /// Does as [`Tree::remove`].
+    fn remove(&mut self, id: Id, new: Option<f64>, elements: &Elements, freed: &mut Grown) -> bool {
         match self {
             Node::Leaf(leaf) => {
-                let at = leaf.rank(cut, elements) - 1;
+                let at = leaf.place_of(id);
+                if let Some(new) = new.filter(|new| leaf.keeps_order(at, *new, elements)) {
+                    leaf.scores[at] = new;
+                    return false;
+                }
                 leaf.scores.remove(at);
                 leaf.ids.remove(at);
             }
             Node::Inner(inner) => {
-                let at = inner.child_at(cut, elements);
+                let at = inner.child_with(id, elements);
                 let child = &mut inner.children[at];
-                child.node.remove(cut, elements, freed);
+                if !child.node.remove(id, new, elements, freed) {
+                    return false;
+                }
                 child.count -= 1;
                 if child.count > 0 {
                     child.refresh_key();
@@ -247,19 +201,20 @@ impl Node {
                 inner.tidy(at, freed);
             }
         }
+        true
     }
 
-    /// Gives the key just before a place another number.
-    fn renumber(&mut self, cut: Cut<'_>, to: Id, elements: &Elements) {
+    /// Gives a key another number.
+    fn renumber(&mut self, from: Id, to: Id, elements: &Elements) {
         match self {
             Node::Leaf(leaf) => {
-                let at = leaf.rank(cut, elements) - 1;
+                let at = leaf.place_of(from);
                 leaf.ids[at] = to;
             }
             Node::Inner(inner) => {
-                let at = inner.child_at(cut, elements);
+                let at = inner.child_with(from, elements);
                 let child = &mut inner.children[at];
-                child.node.renumber(cut, to, elements);
+                child.node.renumber(from, to, elements);
                 child.refresh_key();
             }
         }
@@ -285,7 +240,28 @@ impl Node {
 impl Leaf {
     /// Returns how many of its keys are before a place.
     fn rank(&self, cut: Cut<'_>, elements: &Elements) -> usize {
-        partition(self.ids.len(), |at| cut.follows(self.scores[at], || elements.get(self.ids[at]).member()))
+        self.prefetch();
+        cut.count_before(self.ids.len(), |at| (self.scores[at], self.ids[at]), elements)
+    }
+
+    /// Returns where a key is that it has. The numbers lie side by side, which the members do not.
+    fn place_of(&self, id: Id) -> usize {
+        self.prefetch();
+        self.ids.iter().position(|own| *own == id).expect("the tree leads to the leaf of each element")
+    }
+
+    /// Brings all of it nearer: a search would wait for one cache line after the other.
+    #[inline(always)]
+    fn prefetch(&self) {
+        self.scores.iter().step_by(8).for_each(prefetch);
+        self.ids.iter().step_by(16).for_each(prefetch);
+    }
+
+    /// Returns whether the key at `at` stays there with another score. The first and the last would need other leaves to tell.
+    fn keeps_order(&self, at: usize, score: f64, elements: &Elements) -> bool {
+        let place = Cut::BeforeKey(score, elements.get(self.ids[at]).member());
+        let precedes = |at: usize| place.follows(self.scores[at], || elements.get(self.ids[at]).member());
+        at > 0 && at + 1 < self.ids.len() && precedes(at - 1) && !precedes(at + 1)
     }
 
     /// Adds a key; the new right neighbour, if the leaf was full.
@@ -308,11 +284,14 @@ impl Leaf {
 impl Inner {
     /// The child that has what is just before a place, or the first one.
     fn child_at(&self, cut: Cut<'_>, elements: &Elements) -> usize {
-        let follows = |at: usize| {
-            let child = &self.children[at];
-            cut.follows(child.score, || elements.get(child.id).member())
-        };
-        partition(self.children.len(), follows).saturating_sub(1)
+        let key = |at: usize| (self.children[at].score, self.children[at].id);
+        cut.count_before(self.children.len(), key, elements).saturating_sub(1)
+    }
+
+    /// Returns which child has the key of an element.
+    fn child_with(&self, id: Id, elements: &Elements) -> usize {
+        let element = elements.get(id);
+        self.child_at(Cut::AfterKey(element.score, element.member()), elements)
     }
 
     /// Adds a child; the new right neighbour, if the node was full.
@@ -402,19 +381,4 @@ impl Child {
 /// arrives in ascending order fills nodes then.
 fn split_at(capacity: usize, at: usize, is_last: bool) -> usize {
     if is_last && at == capacity { capacity } else { capacity / 2 }
-}
-
-/// Returns how many of the first `length` numbers `is_before` holds for, given that it does up to some number.
-#[inline]
-fn partition(length: usize, is_before: impl Fn(usize) -> bool) -> usize {
-    let (mut low, mut high) = (0, length);
-    while low < high {
-        let middle = (low + high) / 2;
-        if is_before(middle) {
-            low = middle + 1;
-        } else {
-            high = middle;
-        }
-    }
-    low
 }

@@ -1,0 +1,48 @@
+//! Comparisons of short byte strings, as keys and members mostly are: a call of `memcmp` takes longer than they do.
+
+use std::borrow::Cow;
+
+/// Returns whether two byte strings are equal. Looks at their ends first, where the keys of one table mostly differ.
+#[inline(always)]
+pub fn are_equal(one: &[u8], other: &[u8]) -> bool {
+    if one.len() != other.len() {
+        return false;
+    }
+    match one.len() {
+        0 => true,
+        length @ 1..4 => [length - 1, length / 2, 0].into_iter().all(|at| one[at] == other[at]),
+        4..8 => have_same_ends::<4>(one, other),
+        8..=16 => have_same_ends::<8>(one, other),
+        17..=32 => have_same_ends::<16>(one, other),
+        _ => one.last_chunk::<8>() == other.last_chunk::<8>() && one == other,
+    }
+}
+
+#[inline(always)]
+fn have_same_ends<const N: usize>(one: &[u8], other: &[u8]) -> bool {
+    one.last_chunk::<N>() == other.last_chunk::<N>() && one.first_chunk::<N>() == other.first_chunk::<N>()
+}
+
+/// Returns a name in lower case, without a copy if it is so already.
+#[inline]
+pub fn to_lower(name: &[u8]) -> Cow<'_, [u8]> {
+    if name.iter().any(u8::is_ascii_uppercase) { name.to_ascii_lowercase().into() } else { name.into() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_difference_is_found_at_every_place_of_every_length() {
+        for length in 0..70 {
+            let text = vec![b'x'; length];
+            assert!(are_equal(&text, &text.clone()) && !are_equal(&text, &vec![b'x'; length + 1]));
+            for place in 0..length {
+                let mut other = text.clone();
+                other[place] = b'y';
+                assert!(!are_equal(&text, &other), "{place} of {length}");
+            }
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Finding a place among the keys of one node of the tree: by their scores, and among equal scores by their members.
+
+use super::elements::{Elements, Id};
+use std::hint::select_unpredictable;
+use std::ops::Range;
+
+/// A place between two keys. What is before it is told by [`Cut::follows`].
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Cut<'c> {
+    /// Before the first key.
+    Start,
+    /// Behind the last key.
+    End,
+    /// Before all keys of this score.
+    BeforeScore(f64),
+    /// Behind all keys of this score.
+    AfterScore(f64),
+    /// Before this member, among members of one score.
+    BeforeMember(&'c [u8]),
+    /// Behind this member, among members of one score.
+    AfterMember(&'c [u8]),
+    /// Before the key of this score and member.
+    BeforeKey(f64, &'c [u8]),
+    /// Behind the key of this score and member.
+    AfterKey(f64, &'c [u8]),
+}
+
+impl<'c> Cut<'c> {
+    /// Returns whether the key of `score` and `member` is before this place.
+    #[inline]
+    pub fn follows<'m>(self, score: f64, member: impl FnOnce() -> &'m [u8]) -> bool {
+        match self {
+            Cut::Start => false,
+            Cut::End => true,
+            Cut::BeforeScore(other) => score < other,
+            Cut::AfterScore(other) => score <= other,
+            Cut::BeforeMember(other) => member() < other,
+            Cut::AfterMember(other) => member() <= other,
+            Cut::BeforeKey(other, bytes) => score < other || (score == other && member() < bytes),
+            Cut::AfterKey(other, bytes) => score < other || (score == other && member() <= bytes),
+        }
+    }
+
+    /// Returns how many of `length` keys in ascending order are before this place. `key` gives the score and number of each.
+    #[inline(always)]
+    pub(super) fn count_before(self, length: usize, key: impl Fn(usize) -> (f64, Id), elements: &Elements) -> usize {
+        let below = |score: f64| partition(0..length, |at| key(at).0 < score);
+        let through = |from: usize, score: f64| partition(from..length, |at| key(at).0 <= score);
+        let mut ties = match self {
+            Cut::Start => return 0,
+            Cut::End => return length,
+            Cut::BeforeScore(score) => return below(score),
+            Cut::AfterScore(score) => return through(0, score),
+            Cut::BeforeMember(_) | Cut::AfterMember(_) => 0..length,
+            Cut::BeforeKey(score, _) | Cut::AfterKey(score, _) => match below(score) {
+                first if first < length && key(first).0 == score => first..through(first, score),
+                first => return first,
+            },
+        };
+        // Each member lies elsewhere. With a branch, the processor fetches the next while it waits for one.
+        while !ties.is_empty() {
+            let middle = ties.start + ties.len() / 2;
+            let (score, id) = key(middle);
+            if self.follows(score, || elements.get(id).member()) {
+                ties.start = middle + 1;
+            } else {
+                ties.end = middle;
+            }
+        }
+        ties.start
+    }
+}
+
+/// Returns the first of these numbers for which `is_before` does not hold, given that it does up to some number. Without a
+/// branch that could be guessed wrong.
+#[inline(always)]
+fn partition(numbers: Range<usize>, is_before: impl Fn(usize) -> bool) -> usize {
+    let (mut first, mut length) = (numbers.start, numbers.len());
+    while length > 1 {
+        let half = length / 2;
+        first = select_unpredictable(is_before(first + half - 1), first + half, first);
+        length -= half;
+    }
+    first + usize::from(length == 1 && is_before(first))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::elements::Element;
+    use super::*;
+
+    #[test]
+    fn every_place_is_found_among_any_number_of_equal_scores() {
+        for (length, ties) in (0..=70_u8).flat_map(|length| [1, 3, 20, 100].map(|ties| (length, ties))) {
+            let mut elements = Elements::default();
+            (0..length).for_each(|at| _ = elements.push(Element::new(&[2 * at + 1], f64::from(at / ties))));
+            let key = |at: usize| (elements.get(at as Id).score, at as Id);
+            for (member, score) in (0..=2 * length).map(|byte| ([byte], f64::from(byte / 2 / ties))) {
+                let by_score = [Cut::BeforeScore(score), Cut::AfterScore(score)];
+                let by_member = [Cut::BeforeMember(&member), Cut::AfterMember(&member)];
+                let by_both = [Cut::BeforeKey(score, &member), Cut::AfterKey(score, &member)];
+                for cut in [by_score, by_member, by_both].concat() {
+                    let all = (0..length).map(|at| elements.get(at.into()));
+                    let before = all.filter(|element| cut.follows(element.score, || element.member())).count();
+                    assert_eq!(cut.count_before(length.into(), key, &elements), before, "{cut:?} of {length}");
+                }
+            }
+        }
+    }
+}
