@@ -1,5 +1,5 @@
 //! Long strings leave from where they lie, piece by piece; messages to many subscribers wait beside a turn's output. Neither
-//! changes what a client gets, or in which order.
+//! changes what a client gets, or in which order. Nor does it that long arguments are received into memory of their own.
 
 mod common;
 
@@ -102,4 +102,46 @@ fn subscribers_get_the_messages_of_a_pipeline_in_order_whatever_their_protocol()
             assert!(message[0] == *kind && message.ends_with(&make_bulk(text(number).as_bytes())), "{number}");
         }
     }
+}
+
+#[test]
+fn long_arguments_are_whole_wherever_they_stand_and_whatever_their_commands_wait_for() {
+    let [one, other] = [1, 2].map(make_value);
+    let commands: [&[&[u8]]; 16] = [
+        &[b"SET", b"a", &one, b"EX", b"1000"],
+        &[b"APPEND", b"a", &other],
+        &[b"MSET", b"b", &one, b"c", &other, b"d", b""],
+        &[b"SET", &other, &one],
+        &[b"GET", &other],
+        &[b"MULTI"],
+        &[b"SET", b"e", &other],
+        &[b"EXEC"],
+        &[b"CLIENT", b"PAUSE", b"200", b"WRITE"],
+        &[b"SET", b"b", &other, b"GET"],
+        &[b"RPUSH", b"list", b"", &one, b""],
+        &[b"EVAL", b"return redis.call('set', KEYS[1], ARGV[1])", b"1", b"f", &one],
+        &[b"SET", b"g", &one, b"NONSENSE"],
+        &[b"LRANGE", b"list", b"0", b"-1"],
+        &[b"MGET", b"a", b"b", b"c", b"d", b"e", b"f", b"g"],
+        &[b"ECHO", &one],
+    ];
+    let broken = [b"*3\r\n$4\r\nECHO\r\n", &make_bulk(&one)[..], b"x\r\n"].concat();
+    let replies_of = |node: Node| {
+        let mut client = node.connect();
+        client.send(&commands.map(encode).concat());
+        let replies = commands.map(|_| client.reply().to_vec());
+        client.send(&broken);
+        (replies, client.reply().to_vec())
+    };
+    let expected = replies_of(Node::redis(&[]));
+    for cores in ["1", "3"] {
+        assert!(replies_of(Node::start(&["--data-cores", cores])) == expected, "{cores} cores");
+    }
+}
+
+#[test]
+fn a_long_argument_counts_for_the_input_limit() {
+    let node = Node::start(&["--client-query-buffer-limit", "2mb"]);
+    assert!(node.connect().try_call(&[b"SET", &b"a"[..], &make_value(0)]).is_err());
+    assert!(node.connect().run("INFO stats").contains("client_query_buffer_limit_disconnections:1"));
 }

@@ -130,6 +130,8 @@ pub struct Effects {
     pub block: Option<Block>,
     /// A long string of whose reply only the head is written. Only of a command that may block: nobody reads its reply here.
     pub attachment: Option<Arc<Vec<u8>>>,
+    /// An argument of the command that a store may keep as it is.
+    pub long_argument: Option<Arc<Vec<u8>>>,
     /// The commands to replicate instead; empty means the command as it was sent.
     pub rewritten: Vec<Box<[Box<[u8]>]>>,
 }

@@ -96,12 +96,11 @@ impl ParseState {
         self.partial.is_some()
     }
 
-    /// Bytes of the input that are done with while a large argument is being received, which as in Redis are not
-    /// shown as input any more.
-    pub fn passed(&self) -> usize {
-        match self.partial.as_deref() {
-            Some(Partial { cursor: Cursor { at, body: Some(LARGE_BODY..), .. }, .. }) => *at,
-            _ => 0,
+    /// Returns where the argument that is being received will lie, if it is a large one.
+    pub fn large_argument(&self) -> Option<Span> {
+        match self.partial.as_deref()?.cursor {
+            Cursor { at, body: Some(len @ LARGE_BODY..), .. } => Some(Span { start: at, len }),
+            _ => None,
         }
     }
 }
@@ -414,8 +413,8 @@ fn inline_command(input: &[u8], state: &mut ParseState) -> Parsed {
     }
 }
 
-/// A buffer length on the way to `end` that announcing alone cannot make large.
-fn worth_reserving(end: usize, len: usize) -> usize {
+/// Returns a buffer length on the way from `len` to `end` that announcing alone cannot make large.
+pub fn worth_reserving(end: usize, len: usize) -> usize {
     end.min((TRUST * len).max(len + READ_AHEAD))
 }
 

@@ -39,7 +39,7 @@ impl Plane {
             self.leave_debugger(at);
             self.silence(at);
             let client = &mut self.clients[at];
-            client.input = Vec::new();
+            (client.input, client.long_argument) = (Vec::new(), None);
             let reference = client.reference;
             if !client.session.closing {
                 self.close_after_reply(at);

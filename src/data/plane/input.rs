@@ -8,6 +8,7 @@ use super::Plane;
 use super::stall::Pauses;
 use crate::base::ids::{ClientRef, ClientSlot};
 use crate::base::limits;
+use crate::data::plane::client::long_argument::LongArgument;
 use crate::data::plane::output::Action;
 use crate::data::plane::request::{Command, Flow, Request, StallReason};
 use crate::resp::Error;
@@ -99,7 +100,8 @@ impl Plane {
         self.weigh(at);
         let client = &mut self.clients[at];
         if client.stall.is_some() || !client.input.is_empty() {
-            client.input.extend_from_slice(bytes);
+            let rest = client.long_argument.as_mut().map_or(bytes, |long| long.fill(bytes));
+            client.input.extend_from_slice(rest);
             if self.evicts_for_input(at) {
                 return;
             }
@@ -117,8 +119,10 @@ impl Plane {
             let client = &mut self.clients[at];
             client.parse = state;
             if used < bytes.len() {
-                client.input.reserve(std::mem::take(&mut self.input.needed));
+                let needed = std::mem::take(&mut self.input.needed);
+                client.input.reserve(if client.parse.large_argument().is_some() { 0 } else { needed });
                 client.input.extend_from_slice(&bytes[used..]);
+                client.cut_out_long_argument();
                 self.limit_input(at);
             }
         }
@@ -129,7 +133,11 @@ impl Plane {
         let client = &mut self.clients[at];
         let mut input = std::mem::take(&mut client.input);
         let mut state = std::mem::take(&mut client.parse);
-        if let Some(used) = self.run(at, &input, &mut state, bump) {
+        let used = match client.long_argument.take() {
+            Some(long) => self.run_long(at, &input, long, &mut state, bump),
+            None => self.run(at, &input, &mut state, bump),
+        };
+        if let Some(used) = used {
             let client = &mut self.clients[at];
             client.parse = state;
             input.drain(..used);
@@ -137,6 +145,7 @@ impl Plane {
                 input = Vec::new();
             }
             (client.input, self.input.needed) = (input, 0);
+            client.cut_out_long_argument();
             self.limit_input(at);
         }
     }
@@ -145,15 +154,15 @@ impl Plane {
     pub(super) fn limit_input(&mut self, at: ClientSlot) {
         let client = &mut self.clients[at];
         let waiting = client.stall.is_some();
-        if client.input.len() as u64 > self.settings.client_query_buffer_limit {
+        if client.input_bytes() as u64 > self.settings.client_query_buffer_limit {
             self.stats.counters.query_buffer_limit_disconnections += 1;
             self.log_long_input(at);
             self.close(at);
             return;
         }
         let pause = waiting && client.input.len() > limits::PAUSE_INPUT;
-        if pause != client.reading_paused {
-            client.reading_paused = pause;
+        if pause != client.reading.is_paused {
+            client.reading.is_paused = pause;
             let reference = client.reference;
             self.output.actions.push(if pause {
                 Action::PauseReading(reference)
@@ -165,7 +174,7 @@ impl Plane {
 
     /// Executes commands of `input`. Returns how many bytes it used, or `None` when the client is gone.
     fn run(&mut self, at: ClientSlot, input: &[u8], state: &mut ParseState, bump: &Bump) -> Option<usize> {
-        self.clients[at].reading = input.len();
+        self.clients[at].reading.bytes = input.len();
         let mut used = 0;
         let mut batch = self.input.batch.take().unwrap_or_default();
         let result = loop {
@@ -193,9 +202,70 @@ impl Plane {
         };
         self.input.batch = Some(batch);
         if result.is_some() {
-            self.clients[at].reading = 0;
+            self.clients[at].reading.bytes = 0;
         }
         result
+    }
+
+    /// Does the same where the first command has a long argument.
+    #[cold]
+    fn run_long(
+        &mut self,
+        at: ClientSlot,
+        input: &[u8],
+        long: Box<LongArgument>,
+        state: &mut ParseState,
+        bump: &Bump,
+    ) -> Option<usize> {
+        let (limits, mut spans) = (Limits::new(self.settings.proto_max_bulk_len, true), Args::new());
+        let consumed = match parse::parse(input, state, &limits, &mut spans) {
+            Parsed::Command { consumed } => consumed,
+            Parsed::Error(_) => {
+                *state = ParseState::default();
+                return self.run(at, input, state, bump);
+            }
+            _ => {
+                self.clients[at].long_argument = Some(long);
+                return Some(0);
+            }
+        };
+        let argument = |span: &Span| if *span == long.place { &long.bytes[..] } else { span.of(input) };
+        let args: Vec<&[u8]> = spans.iter().map(argument).collect();
+        self.clients[at].reading.bytes = input.len() + long.bytes.len();
+        self.effects.long_argument = Some(long.bytes.clone());
+        let flow = self.dispatch_alone(at, &args, bump);
+        self.effects.long_argument = None;
+        if flow != Flow::Gone {
+            self.clients[at].reading.bytes = 0;
+        }
+        match flow {
+            Flow::Done if self.clients[at].session.closing => Some(input.len()),
+            Flow::Done => self.run(at, &input[consumed..], state, bump).map(|used| consumed + used),
+            Flow::Wait | Flow::Blocked => Some(consumed),
+            Flow::Retry(_) => {
+                self.clients[at].long_argument = Some(long);
+                Some(0)
+            }
+            Flow::Gone => None,
+        }
+    }
+
+    /// Executes a command that is of no batch, and keeps the client waiting where it has to.
+    fn dispatch_alone(&mut self, at: ClientSlot, args: &[&[u8]], bump: &Bump) -> Flow {
+        let request = [self.resolve(args, bump)];
+        let flow = self.dispatch(at, &request[0]);
+        match flow {
+            Flow::Gone => return flow,
+            Flow::Retry(reason) => {
+                self.stall(at, reason);
+                return flow;
+            }
+            Flow::Wait | Flow::Blocked => self.stall(at, flow.stall()),
+            Flow::Done => {}
+        }
+        self.record_time(at, &request);
+        self.log_large_requests(at, &request);
+        flow
     }
 
     /// Parses the next commands of `input` into `batch`. Blank lines in front of them count as used.
@@ -338,22 +408,11 @@ impl Plane {
             }
             Some(Parsed::Inline { consumed, args }) => {
                 let args = bump.alloc_slice_fill_iter(args.iter().map(|arg| &*bump.alloc_slice_copy(arg)));
-                let request = self.resolve(args, bump);
-                let (stalled, executed) = match self.dispatch(at, &request) {
-                    Flow::Done => (None, true),
-                    flow @ (Flow::Wait | Flow::Blocked) => (Some(flow.stall()), true),
-                    Flow::Retry(reason) => (Some(reason), false),
-                    Flow::Gone => return Break(None),
-                };
-                if executed {
+                let flow = self.dispatch_alone(at, args, bump);
+                if !matches!(flow, Flow::Retry(_)) {
                     *used = batch.position + consumed;
                 }
-                if let Some(reason) = stalled {
-                    self.stall(at, reason);
-                    return Break(Some(*used));
-                }
-                self.record_time(at, &[request]);
-                Continue(())
+                if flow == Flow::Done { Continue(()) } else { Break((flow != Flow::Gone).then_some(*used)) }
             }
             Some(Parsed::Error(error)) => {
                 self.log_protocol_error(at, &error, &input[*used..]);

@@ -20,6 +20,7 @@ use crate::base::notify::Class;
 use crate::data::exec::{Exec, Handler};
 use crate::data::key::Key;
 use crate::data::store::{Deadline, Stores};
+use crate::data::types::value::Object;
 use crate::resp::Error;
 
 /// The string commands by name.
@@ -99,7 +100,12 @@ pub fn announce_new(exec: &mut Exec<'_>, key: &Key<'_>) {
 fn write(exec: &mut Exec<'_>, key: &Key<'_>, value: &[u8], deadline: Deadline, event: &'static str) {
     announce_new(exec, key);
     let (db, now) = (exec.db, exec.now);
-    exec.store(key.slot).set_string(db, key, value, deadline, now);
+    match &exec.effects.long_argument {
+        Some(long) if std::ptr::eq(&long[..], value) => {
+            exec.stores.of(key.slot).set_object(db, key, Object::String(long.clone()), deadline, now)
+        }
+        _ => exec.store(key.slot).set_string(db, key, value, deadline, now),
+    };
     exec.changed(1);
     exec.notify(Class::STRING, event, key);
 }

@@ -5,6 +5,7 @@
 //! replies that can be written at once go straight to the turn's outbox and never pass through here.
 
 pub mod awaited;
+pub mod long_argument;
 pub mod subscriptions;
 pub mod table;
 pub mod tracking;
@@ -19,6 +20,7 @@ use crate::contract::replica_info::ReplicaInfo;
 use crate::data::acl::User;
 use crate::data::command::spec::{Spec, flag};
 use crate::data::exec::TimeoutReply;
+use crate::data::plane::client::long_argument::LongArgument;
 use crate::data::plane::client::subscriptions::Subscriptions;
 use crate::data::plane::client::tracking::{Mode, Tracking};
 use crate::data::plane::client::transaction::{Transaction, Watch};
@@ -188,8 +190,10 @@ pub struct Client {
     pub session: Session,
     /// Bytes that came and were not executed yet.
     pub input: Vec<u8>,
-    /// Bytes being executed, which are not in `input` then.
-    pub reading: usize,
+    /// An argument that belongs to `input`.
+    pub long_argument: Option<Box<LongArgument>>,
+    /// How its input is taken.
+    pub reading: Reading,
     /// Where the parser stands in `input`.
     pub parse: ParseState,
     /// Replies owed in order, from the first that is not ready.
@@ -220,8 +224,15 @@ pub struct Client {
     pub ended: bool,
     /// Set when it is to leave for the bus core, as soon as it has its replies.
     pub handoff: Option<Box<ReplicaHandoff>>,
+}
+
+/// How a client's input is taken.
+#[derive(Default)]
+pub struct Reading {
+    /// Bytes being executed, which are not in its `input` then.
+    pub bytes: usize,
     /// Whether the driver was told to stop reading from it.
-    pub reading_paused: bool,
+    pub is_paused: bool,
 }
 
 /// Replies of a client that may leave, and have not.
@@ -364,10 +375,15 @@ impl Session {
     /// Returns whether its commands need no look at it.
     #[inline]
     pub fn is_plain(&self) -> bool {
+        self.multi.is_none() && self.is_plain_but_for_multi()
+    }
+
+    /// Returns the same, but that its commands may have to be queued.
+    #[inline]
+    pub fn is_plain_but_for_multi(&self) -> bool {
         self.login.authenticated
             && !self.closing
             && !self.asking
-            && self.multi.is_none()
             && self.reply_mode == ReplyMode::On
             && self.subscriptions.is_none()
             && self.tracking.is_none()
@@ -408,7 +424,8 @@ impl Client {
             reference,
             session,
             input: Vec::new(),
-            reading: 0,
+            long_argument: None,
+            reading: Reading::default(),
             parse: ParseState::default(),
             queue: VecDeque::new(),
             front: 0,
@@ -424,7 +441,6 @@ impl Client {
             weight: Weight::default(),
             ended: false,
             handoff: None,
-            reading_paused: false,
         };
         client.refresh_fast_path();
         client
@@ -433,6 +449,21 @@ impl Client {
     /// Recomputes `fast_path`; call after any change of the session that could touch it.
     pub fn refresh_fast_path(&mut self) {
         self.fast_path = self.session.is_plain() && !self.session.ends.is_proxied;
+    }
+
+    /// Returns how many bytes of its input are kept.
+    pub fn input_bytes(&self) -> usize {
+        self.input.len() + self.long_argument.as_ref().map_or(0, |long| long.bytes.len())
+    }
+
+    /// Has a long argument that is on its way go to memory of its own, if it is the command's first.
+    pub fn cut_out_long_argument(&mut self) {
+        if let Some(argument) =
+            self.parse.large_argument().filter(|_| self.long_argument.is_none() && !self.session.closing)
+        {
+            self.long_argument = Some(Box::new(LongArgument::cut_out(&mut self.input, argument)));
+            self.parse = ParseState::default();
+        }
     }
 
     /// Returns when all was done that it has been answered for; `u64::MAX`: just now.
@@ -506,7 +537,7 @@ impl Client {
             }
             _ => 0,
         };
-        let input = self.input.len() + self.reading;
+        let input = self.input_bytes() + self.reading.bytes;
         let library = session.library.as_deref();
         let library = library.map_or(0, |library| size_of_val(library) + library.name.len() + library.version.len());
         size_of_val(self)

@@ -478,7 +478,9 @@ impl Plane {
             session.subscriptions.as_ref().map_or((0, 0, 0), |subscriptions| subscriptions.counts());
         let multi = session.multi.as_ref().map_or(-1, |transaction| transaction.commands.len() as i64);
         let now = self.now.unix_ms;
-        let memory = client.memory();
+        let (memory, long) = (client.memory(), client.long_argument.as_deref());
+        // As in Redis, what came before a large argument is not shown as input any more.
+        let large = long.map(|long| long.place).or(client.parse.large_argument());
         format!(
             "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={flags} db={} sub={sub} psub={psub} ssub={ssub} \
              multi={multi} qbuf={} qbuf-free={} argv-mem=0 multi-mem={} rbs=0 rbp=0 obl=0 oll={} omem={} tot-mem={memory} \
@@ -491,8 +493,8 @@ impl Plane {
             now.saturating_sub(session.activity.created) / 1000,
             now.saturating_sub(session.activity.active) / 1000,
             session.db,
-            (client.input.len() + client.reading).saturating_sub(client.parse.passed()),
-            client.input.capacity() - client.input.len(),
+            (client.input_bytes() + client.reading.bytes).saturating_sub(large.map_or(0, |large| large.start)),
+            client.input.capacity() + long.map_or(0, |long| long.bytes.capacity()) - client.input_bytes(),
             session.multi.as_ref().map_or(0, |transaction| transaction.bytes),
             client.queue.len(),
             client.output_bytes(),

@@ -151,7 +151,7 @@ impl Plane {
             self.stats.census.add(Census {
                 blocked: u64::from(client.stall == Some(StallReason::Pause) || client.waiting.is_some()),
                 bytes: client.memory() as u64,
-                longest_input: client.input.len() as u64,
+                longest_input: client.input_bytes() as u64,
                 longest_output: client.output_bytes() as u64,
             });
         }

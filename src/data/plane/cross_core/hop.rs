@@ -191,7 +191,7 @@ impl Plane {
             client.session.activity.last = last.command.map(|command| command.spec);
             self.stats.sampler.note(|| Some(client.reference), &requests[..count]);
         }
-        if client.reading > UNTIMED_INPUT {
+        if client.reading.bytes > UNTIMED_INPUT {
             self.now.mono_ns = (self.options.clock)();
         }
         count

@@ -69,7 +69,7 @@ impl Plane {
     pub(crate) fn evicts_for_input(&mut self, at: ClientSlot) -> bool {
         let client = &self.clients[at];
         let limit = self.settings.maxmemory_clients;
-        if limit == 0 || client.input.len() as u64 <= limit {
+        if limit == 0 || client.input_bytes() as u64 <= limit {
             return false;
         }
         let reference = client.reference;

@@ -162,5 +162,5 @@ fn is_movable(client: &Client) -> bool {
 
 fn is_idle(client: &Client) -> bool {
     let is_answered = client.queue.is_empty() && client.segment == NO_SEGMENT && client.output_bytes() == 0;
-    is_answered && client.stall.is_none() && !client.ended && !client.session.closing
+    is_answered && client.long_argument.is_none() && client.stall.is_none() && !client.ended && !client.session.closing
 }
