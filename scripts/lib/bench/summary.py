@@ -1,11 +1,12 @@
 """Tables in Markdown and one picture, out of a result of `scripts/bench` with more than plain GET and SET."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from statistics import median
 from typing import Any
 
 from lib.bench.contest import OWN, Row
+from lib.bench.profile import KERNEL
 from lib.node import require
 
 # Figures by row, then by column.
@@ -42,10 +43,18 @@ def print_table(title: str, table: Table) -> None:
         print(f"| {name} | {' | '.join(texts)} |")
 
 
+def list_share_cells(shares: Iterable[tuple[Row, float]]) -> Iterator[tuple[str, str, float]]:
+    """Gives each share and, where there is a profile, how much of that share is the kernel's."""
+    for row, share in shares:
+        name, column = row["scenario"].split()[0], f"P{row['pipeline']}"
+        yield name, column, share
+        if "profile" in row:
+            yield name, f"{column}, kernel alone", share * row["profile"].get(KERNEL, 0)
+
+
 def print_summary(result: Row) -> None:
     shares = find_shares(result["results"])
-    cells = ((row["scenario"].split()[0], f"P{row['pipeline']}", share) for row, share in shares)
-    print_table("share of Valkey's CPU", tabulate(cells))
+    print_table("share of Valkey's CPU", tabulate(list_share_cells(shares)))
     durable = [row for row in result["results"] if row["suite"] == "durability"]
     cells = ((row["scenario"], row["server"], sample["ops"] / 1000) for row in durable for sample in row["rounds"])
     print_table("thousand requests a second", tabulate(cells))
