@@ -2,7 +2,7 @@
 
 use super::selector::Selector;
 use super::user::User;
-use crate::data::command::spec::{KeyUse, Spec, flag, keys};
+use crate::data::command::spec::{KeyUses, Spec, flag, keys};
 use crate::resp::Error;
 
 /// What no selector allows: of the several refusals the last in this order.
@@ -80,13 +80,13 @@ impl User {
 
 impl Selector {
     /// `found`: the command's keys, once they were needed.
-    fn check(&self, spec: &Spec, args: &[&[u8]], found: &mut Option<Vec<KeyUse>>) -> Result<(), Denied> {
+    fn check(&self, spec: &Spec, args: &[&[u8]], found: &mut Option<KeyUses>) -> Result<(), Denied> {
         if !spec.is(flag::NO_AUTH) && !self.commands.allow(spec, args) {
             return Err(Denied::Command);
         }
         if !self.allows_all_keys() && spec.has_keys() {
             let found = found.get_or_insert_with(|| {
-                let mut found = Vec::new();
+                let mut found = KeyUses::new();
                 keys::key_positions(spec, args, &mut found);
                 found
             });

@@ -40,8 +40,10 @@ impl Plane {
         // A pipeline mostly repeats one command.
         if requests.last().as_ref().is_some_and(is_of_collection) {
             let wanted = requests.iter().filter(is_of_collection);
-            let members = wanted
-                .filter_map(|request| Some((request.key.as_ref()?, *request.args.get(2).unwrap_or(&request.args[0]))));
+            let members = wanted.filter_map(|request| {
+                let member = request.command?.member.and_then(|index| request.args.get(usize::from(index)));
+                Some((request.key.as_ref()?, member.copied()))
+            });
             self.stores.home().prefetch_collections(db, members);
         }
     }
@@ -79,7 +81,7 @@ impl Plane {
         {
             return self.keyed(at, request, command, handler);
         }
-        self.dispatch_checked(at, request)
+        self.dispatch_other(at, request)
     }
 
     /// Returns a command with keys and its code, if nothing about it or its client needs to be checked.
@@ -96,14 +98,41 @@ impl Plane {
         None
     }
 
-    /// The long way: for commands and clients of which not everything is plain.
-    #[cold]
-    fn dispatch_checked(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
-        if self.input.is_unhindered
-            && let Some((command, _)) = self.admit_plain(at, request)
-        {
+    /// Takes the shortest way that there is for any other command.
+    #[inline(never)]
+    fn dispatch_other(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
+        let is_plain = |command: &&Command| {
+            command.spec.arity_fits(request.args.len()) && !command.spec.is(flag::PROTECTED | flag::NO_MULTI)
+        };
+        let Some(command) = request.command.filter(|_| self.input.is_unhindered).filter(is_plain) else {
+            return self.dispatch_checked(at, request);
+        };
+        if self.clients[at].fast_path && !matches!(command.run, Run::Node(_)) {
+            self.clients[at].session.activity.last = Some(command.spec);
             return self.dispatch_guarded(at, request, command);
         }
+        if self.may_simply_queue(at, request, command) {
+            self.clients[at].session.activity.last = Some(command.spec);
+            return self.queue_command(at, request, command);
+        }
+        self.dispatch_checked(at, request)
+    }
+
+    /// Returns whether a command is for the transaction of a plain client, and has one key that this node serves.
+    #[inline(always)]
+    fn may_simply_queue(&mut self, at: ClientSlot, request: &Request<'_>, command: &Command) -> bool {
+        let session = &self.clients[at].session;
+        command.is_simple
+            && session.multi.is_some()
+            && session.is_plain_but_for_multi()
+            && !session.ends.is_proxied
+            && request.key.is_some_and(|key| self.routes.core(key.slot).is_some())
+            && !self.lacks_room(flag::DENYOOM, &[self.core()])
+    }
+
+    /// The long way: for commands and clients of which not everything is plain.
+    #[inline(never)]
+    fn dispatch_checked(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
         let client = &mut self.clients[at];
         if client.session.closing {
             return Flow::Done;

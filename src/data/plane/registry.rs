@@ -39,6 +39,11 @@ impl Registry {
                 spec,
                 is_simple: matches!(run, Run::Keyed(_)) && spec.single_key() > 0 && !spec.is(flag::BLOCKING),
                 is_of_collection: spec.single_key() == 1 && matches!(spec.group(), "hash" | "set" | "sorted-set"),
+                member: match name {
+                    "zadd" | "zincrby" => Some(3),
+                    "zscore" | "zmscore" | "zrank" | "zrevrank" | "zrem" => Some(2),
+                    _ => matches!(spec.group(), "hash" | "set").then_some(2),
+                },
                 run,
                 quick,
                 is_subcommand: spec.container().is_some(),

@@ -1,7 +1,7 @@
 //! A command as it is called: its code, its arguments, and what becomes of it.
 
 use crate::base::ids::ClientSlot;
-use crate::data::command::spec::{Spec, keys};
+use crate::data::command::spec::{Keys, Spec, keys};
 use crate::data::exec::Handler;
 use crate::data::key::Key;
 use crate::data::plane::Plane;
@@ -22,6 +22,8 @@ pub struct Command {
     pub is_simple: bool,
     /// Whether its one key is a hash, a set or a sorted set.
     pub is_of_collection: bool,
+    /// Which argument is likely to be a member of that, if one is.
+    pub member: Option<u8>,
     /// Whether it is called by two words.
     pub is_subcommand: bool,
     /// Its only key's index, when it has exactly one at a fixed place; 0 otherwise.
@@ -161,6 +163,6 @@ pub type Next = Box<dyn FnOnce(&mut Plane, ClientSlot, Vec<Answer>) -> Result<Fl
 pub type Work = Box<dyn FnOnce(&mut Plane, ClientSlot)>;
 
 /// A command's keys.
-pub(crate) fn command_keys<'a>(command: &Command, args: &[&'a [u8]]) -> Vec<&'a [u8]> {
-    command.spec.key_indexes(args).into_iter().map(|index| args[index]).collect()
+pub(crate) fn command_keys<'a>(command: &Command, args: &[&'a [u8]]) -> Keys<'a> {
+    command.spec.keys_in(args)
 }

@@ -4,7 +4,7 @@
 //! decision is made here, on the core that has the keys, right before the command is executed.
 
 use crate::base::ids::{ClientSlot, CoreId, Db};
-use crate::data::command::spec::flag;
+use crate::data::command::spec::{Keys, flag};
 use crate::data::plane::Plane;
 use crate::data::plane::client::Client;
 use crate::data::plane::message::query::{Answer, Query, StoreQuery};
@@ -108,7 +108,7 @@ impl Plane {
         command: &'static Command,
     ) -> Flow {
         let may_be_open = request.key.is_some_and(|key| self.routes.core(key.slot).is_none());
-        let keys = if may_be_open { command_keys(command, request.args) } else { Vec::new() };
+        let keys = if may_be_open { command_keys(command, request.args) } else { Keys::new() };
         let Some((owner, question)) = self.question_of_keys(at, command, &keys) else {
             return self.queue_command(at, request, command);
         };

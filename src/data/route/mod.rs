@@ -170,7 +170,7 @@ impl Routes {
         if !self.cluster && self.owners.cores().eq([here]) {
             return Route::Local(SlotService::Full);
         }
-        let keys: Vec<&[u8]> = spec.key_indexes(args).into_iter().map(|index| args[index]).collect();
+        let keys = spec.keys_in(args);
         let service = match self.one_slot(&keys, slot_access, topology) {
             Ok(service) if spec.has_keys() => service,
             Err(error) if spec.has_keys() => return Route::Rejected(error),
@@ -194,7 +194,7 @@ impl Routes {
         if !self.cluster && spec.reaches_any_key(args) {
             return self.owners.cores().collect();
         }
-        let slots = spec.key_indexes(args).into_iter().map(|index| Slot::of_key(args[index]));
+        let slots = spec.keys_in(args).into_iter().map(Slot::of_key);
         slots.map(|slot| self.owners.of(slot)).collect()
     }
 
@@ -210,7 +210,7 @@ impl Routes {
         if !self.cluster || !spec.has_keys() {
             return Ok(SlotService::Full);
         }
-        let keys: Vec<&[u8]> = spec.key_indexes(args).into_iter().map(|index| args[index]).collect();
+        let keys = spec.keys_in(args);
         self.one_slot(&keys, slot_access, topology)
     }
 

@@ -1,7 +1,7 @@
 //! The interpreter of one core, and the one script that it may be running.
 
 use super::bridge::{Arguments, Bridge, Resume, Suspend};
-use super::stack::{Kind, Stack};
+use super::stack::{Entrance, Kind, Stack};
 use super::{api, convert};
 use crate::base::limits;
 use crate::contract::log::Audience;
@@ -9,11 +9,11 @@ use crate::data::script::engine::debugger::Debugger;
 use crate::data::script::native;
 use crate::data::script::native::COUNTED;
 use crate::data::script::registration::{Defined, Kept, Registering, keep};
-use crate::resp::{Error, Proto, Reply};
+use crate::resp::{Proto, Reply};
 use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult, Yielder};
 use mlua::state::{GcIncParams, GcMode};
-use mlua::{Function, HookTriggers, Lua, LuaOptions, StdLib, Table, Value, VmState};
+use mlua::{Function, HookTriggers, Lua, LuaOptions, RegistryKey, StdLib, Table, Value, VmState};
 use std::cell::Ref;
 use std::ffi::c_int;
 use std::rc::Rc;
@@ -57,7 +57,7 @@ pub enum Step {
 /// What is to run, and with what.
 pub struct Invocation<'a> {
     /// The compiled script or function.
-    pub function: Function,
+    pub function: Kept,
     /// Whether it is a function of a library, which gets keys and arguments as parameters.
     pub is_function: bool,
     /// KEYS.
@@ -72,11 +72,11 @@ pub struct Invocation<'a> {
 
 /// What runs a script. It lives as long as the interpreter, and the bridge in it longer: see the order of drops.
 struct Runner {
-    lua: Lua,
+    entrance: Entrance,
     /// The globals that scripts see, behind their proxy.
-    globals: Table,
+    globals: RegistryKey,
     /// What gives an error its place in the script.
-    located: Function,
+    located: RegistryKey,
     bridge: Rc<Bridge>,
 }
 
@@ -120,9 +120,10 @@ impl Engine {
         // Many cores have many interpreters: none waits until it has twice what it needs. (At 110 a short script spent
         // a tenth of its time on going through what all scripts share.)
         lua.gc_set_mode(GcMode::Incremental(GcIncParams::default().pause(150)));
-        let (globals, located) = (sandbox.get("globals")?, sandbox.get("located")?);
+        let register = |name: &str| lua.create_registry_value(sandbox.get::<Value>(name)?);
+        let (entrance, globals, located) = (Entrance::new(&lua)?, register("globals")?, register("located")?);
         let engine = Engine {
-            runner: Rc::new(Runner { lua: lua.clone(), globals, located, bridge: bridge.clone() }),
+            runner: Rc::new(Runner { entrance, globals, located, bridge: bridge.clone() }),
             compile: sandbox.get("compile")?,
             load_library: sandbox.get("load_library")?,
             tools: sandbox.get("tools")?,
@@ -175,14 +176,6 @@ impl Engine {
     pub fn compile_and_keep(&self, text: &[u8], source: &str) -> Result<Kept, Vec<u8>> {
         let function = self.compile(text, source)?;
         keep(&self.lua, &function).map_err(|error| native::message(&error).into_bytes())
-    }
-
-    /// A function that is kept.
-    ///
-    /// # Errors
-    /// When there is not enough memory.
-    pub fn function(&self, kept: &Kept) -> Result<Function, Error> {
-        self.lua.registry_value(kept).map_err(|error| Error::new(format!("ERR {}", native::message(&error))))
     }
 
     /// Bytes of memory that Lua has.
@@ -252,7 +245,7 @@ impl Engine {
             Err(error) => return Step::Done(out_of_memory(&error)),
         };
         let (runner, bytes) = (self.runner.clone(), std::mem::take(&mut self.spare));
-        let body = move |yielder: &_, _| runner.run(yielder, function, is_function, bytes, proto);
+        let body = move |yielder: &_, _| runner.run(yielder, &function, is_function, bytes, proto);
         self.running = Some(Coroutine::with_stack(stack, body));
         self.resume(Resume::GoOn)
     }
@@ -329,7 +322,7 @@ impl Runner {
     fn run(
         &self,
         yielder: &Yielder<Resume, Suspend>,
-        function: Function,
+        function: &Kept,
         is_function: bool,
         mut bytes: Vec<u8>,
         proto: Proto,
@@ -339,8 +332,9 @@ impl Runner {
         let inputs = self.bridge.inputs.each_ref().map(|words| words.borrow());
         let [keys, args] = inputs.each_ref().map(|words| &**words);
         let mut reply = Reply::new(&mut bytes, proto);
-        // Leaves whether the script came to its end, and its value unless that was written as the reply.
-        let work = |stack: &Stack| {
+        // Whether it is the error of a command that the script has ended with.
+        let mut returns_error = false;
+        let mut work = |stack: &Stack| {
             let inputs = if is_function {
                 push_words(stack, keys);
                 push_words(stack, args);
@@ -353,33 +347,25 @@ impl Runner {
                 }
                 0
             };
-            let ended = stack.call(inputs, LOCATED);
-            let value = stack.top();
-            let counted = || stack.field(value, COUNTED) == Kind::Boolean(true);
-            if ended && !(stack.kind(value) == Kind::Table && counted()) {
-                stack.keep(value);
-                convert::write(stack, self.bridge.resp3.get(), &mut reply);
-                stack.push_nil();
-            } else {
-                stack.keep(value);
+            if !stack.call(inputs, LOCATED) {
+                stack.raise();
             }
-            stack.put(2);
-            stack.push_boolean(ended);
-            stack.put(1);
-            stack.keep(2);
+            let value = stack.top();
+            returns_error = stack.kind(value) == Kind::Table && stack.field(value, COUNTED) == Kind::Boolean(true);
+            stack.keep(value);
+            if returns_error {
+                stack.raise();
+            }
+            convert::write(stack, self.bridge.resp3.get(), &mut reply);
         };
-        let inputs = (&self.globals, &self.located, function);
         // Around the protected call, not within: an error that leaves it drops nothing.
-        let ended = self.bridge.enter(yielder, || Stack::protected::<(bool, Value)>(&self.lua, inputs, work));
+        let inputs = [&self.globals, &self.located, function];
+        let ended = self.bridge.enter(yielder, || self.entrance.run(inputs, &mut work));
         self.bridge.finish();
-        match ended {
-            Ok((true, Value::Nil)) => Outcome::Reply(bytes),
-            Ok((true, value)) => match error_of(&value) {
-                Outcome::Error { text, .. } => Outcome::Error { text, position: None, counted: true },
-                reply => reply,
-            },
-            Ok((false, problem)) => error_of(&problem),
-            Err(error) => out_of_memory(&native::message(&error)),
+        match ended.map_err(|problem| error_of(&problem)) {
+            Ok(()) => Outcome::Reply(bytes),
+            Err(Outcome::Error { text, .. }) if returns_error => Outcome::Error { text, position: None, counted: true },
+            Err(outcome) => outcome,
         }
     }
 }
@@ -412,6 +398,7 @@ fn error_of(problem: &Value) -> Outcome {
     let table = match problem {
         Value::Table(table) => table,
         Value::String(text) => return out_of_memory(&text.to_string_lossy()),
+        Value::Error(error) => return out_of_memory(&native::message(error)),
         other => return out_of_memory(&other.type_name()),
     };
     let text = match table.raw_get::<Value>("err") {
@@ -432,7 +419,7 @@ fn is_counted(value: &Value) -> bool {
 /// Runs a script alone: no command, no pause. For tests.
 #[cfg(test)]
 pub fn evaluate(engine: &mut Engine, text: &str, keys: &[&[u8]], args: &[&[u8]]) -> Step {
-    let function = match engine.compile(text.as_bytes(), native::SCRIPT_SOURCE) {
+    let function = match engine.compile_and_keep(text.as_bytes(), native::SCRIPT_SOURCE) {
         Ok(function) => function,
         Err(problem) => {
             return Step::Done(Outcome::Error { text: problem, position: None, counted: false });

@@ -4,10 +4,13 @@
 //! `redis.register_function`, the log and the version. What it registers is called later, in that of scripts.
 
 use super::engine::Engine;
+use crate::base::bytes::to_lower;
 use crate::data::script::native::LIBRARY_SOURCE;
 use crate::data::script::registration::{BAD_NAME, Defined, is_name};
 use crate::resp::{Error, inline};
-use std::collections::{BTreeMap, HashMap};
+use hashbrown::HashMap;
+use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 
 /// One library.
@@ -25,7 +28,7 @@ pub struct Libraries {
     /// By name.
     pub libraries: BTreeMap<Vec<u8>, Library>,
     /// By name in lower case: functions are called in any case.
-    functions: HashMap<Vec<u8>, Defined>,
+    functions: HashMap<Vec<u8>, Rc<Defined>>,
 }
 
 /// What FUNCTION RESTORE does with what is there already.
@@ -41,8 +44,8 @@ pub enum Policy {
 
 impl Libraries {
     /// The function of this name.
-    pub fn function(&self, name: &[u8]) -> Option<&Defined> {
-        self.functions.get(&name.to_ascii_lowercase())
+    pub fn function(&self, name: &[u8]) -> Option<&Rc<Defined>> {
+        self.functions.get(&*to_lower(name))
     }
 
     /// Returns how many functions there are.
@@ -76,7 +79,8 @@ impl Libraries {
         self.delete(&name);
         let functions = defined.iter().map(|function| function.name.clone()).collect();
         self.libraries.insert(name.clone(), Library { code: code.into(), functions });
-        self.functions.extend(defined.into_iter().map(|function| (function.name.to_ascii_lowercase(), function)));
+        self.functions
+            .extend(defined.into_iter().map(|function| (function.name.to_ascii_lowercase(), function.into())));
         Ok(name)
     }
 

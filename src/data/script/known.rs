@@ -5,7 +5,6 @@ use super::native::SCRIPT_SOURCE;
 use crate::data::script::registration::{Flags, Kept};
 use crate::resp::Error;
 use hashbrown::HashMap;
-use mlua::Function;
 use std::sync::Arc;
 
 /// A script's SHA-1, in 40 lower-case hex digits.
@@ -26,8 +25,8 @@ pub struct Script {
 pub struct Known {
     scripts: HashMap<Sha, Script>,
     bytes: usize,
-    /// The script that EVAL asked for last: asked again, its text needs no SHA-1.
-    last: Option<(Arc<[u8]>, Sha)>,
+    /// Their names by their texts: EVAL finds one much sooner than it could compute it.
+    names: HashMap<Arc<[u8]>, Sha>,
 }
 
 /// The SHA-1 of a script's text.
@@ -65,8 +64,14 @@ impl Known {
 
     /// The script of this SHA-1, in any case.
     pub fn find(&self, sha: &[u8]) -> Option<(Sha, &Script)> {
-        let sha: Sha = sha.to_ascii_lowercase().try_into().ok()?;
+        let mut sha: Sha = sha.try_into().ok()?;
+        sha.make_ascii_lowercase();
         self.scripts.get(&sha).map(|script| (sha, script))
+    }
+
+    /// Returns the SHA-1 of a script's text.
+    pub fn name_of(&self, body: &[u8]) -> Sha {
+        self.names.get(body).copied().unwrap_or_else(|| sha_of(body))
     }
 
     /// Takes a script in that another core has compiled.
@@ -81,14 +86,10 @@ impl Known {
     /// # Errors
     /// What is wrong with it.
     pub fn load(&mut self, engine: &Engine, body: &[u8]) -> Result<(Sha, bool), Error> {
-        if let Some((_, sha)) = self.last.as_ref().filter(|(last, _)| **last == *body) {
+        if let Some(sha) = self.names.get(body) {
             return Ok((*sha, false));
         }
         let sha = sha_of(body);
-        if let Some(script) = self.scripts.get(&sha) {
-            self.last = Some((script.body.clone(), sha));
-            return Ok((sha, false));
-        }
         let (flags, start) = shebang(body)?;
         let function = compile(engine, &body[start..])?;
         self.insert(sha, Script { body: body.into(), flags, function: Some(function) });
@@ -99,7 +100,7 @@ impl Known {
     ///
     /// # Errors
     /// When it can't be compiled here, though it could be elsewhere: there is no memory.
-    pub fn function(&mut self, engine: &Engine, sha: &Sha) -> Result<(Function, Flags), Error> {
+    pub fn function(&mut self, engine: &Engine, sha: &Sha) -> Result<(Kept, Flags), Error> {
         let Some(script) = self.scripts.get_mut(sha) else {
             return Err(Error::new("NOSCRIPT No matching script. Please use EVAL."));
         };
@@ -110,11 +111,12 @@ impl Known {
                 none.insert(compile(engine, &script.body[start..])?)
             }
         };
-        Ok((engine.function(function)?, script.flags))
+        Ok((function.clone(), script.flags))
     }
 
     fn insert(&mut self, sha: Sha, script: Script) {
-        let bytes = script.body.len() + size_of::<Script>() + size_of::<Sha>();
+        let bytes = script.body.len() + size_of::<Script>() + size_of::<Sha>() + size_of::<(Arc<[u8]>, Sha)>();
+        self.names.insert(script.body.clone(), sha);
         if self.scripts.insert(sha, script).is_none() {
             self.bytes += bytes;
         }

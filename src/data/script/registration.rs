@@ -5,7 +5,7 @@ use mlua::{Function, Lua, MultiValue, RegistryKey, Result as LuaResult, Table, V
 use std::cell::RefCell;
 use std::rc::Rc;
 
-/// A function that was compiled, and is to be found again (`Engine::function`). One that is dropped is freed by and by.
+/// A function that was compiled, and is to be found again. One that is dropped is freed by and by.
 pub type Kept = Rc<RegistryKey>;
 
 /// What a script or function says of itself (`flags=` of the shebang line, `flags` of a function).

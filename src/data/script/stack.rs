@@ -10,7 +10,7 @@
 
 use super::bridge::Bridge;
 use mlua::ffi;
-use mlua::{Function, Lua, Result};
+use mlua::{Function, Lua, RegistryKey, Result, Table, Value};
 use std::ffi::c_int;
 use std::slice;
 
@@ -89,13 +89,6 @@ impl Stack {
     pub fn copy(&self, place: c_int) {
         // SAFETY: the state is good; those who call keep to places that hold something.
         unsafe { ffi::lua_pushvalue(self.0, place) }
-    }
-
-    /// Takes the last value and puts it in the place of another.
-    pub fn put(&self, place: c_int) {
-        debug_assert!((1..self.top()).contains(&place));
-        // SAFETY: there is that place, and a value above it.
-        unsafe { ffi::lua_replace(self.0, place) }
     }
 
     /// Pushes bytes.
@@ -205,6 +198,82 @@ impl Stack {
         // SAFETY: there is a value, and nobody between here and the protected call wants to drop anything.
         unsafe { ffi::lua_error(self.0) }
     }
+}
+
+/// The way into the interpreter for each script: a protected call without mlua's handles.
+pub struct Entrance {
+    /// The interpreter's main thread, which lives as long as `_lua`.
+    state: *mut ffi::lua_State,
+    _lua: Lua,
+    /// [`do_work`], as a function of Lua.
+    worker: RegistryKey,
+    /// A table whose only element is what was raised last, and its place in the registry.
+    problems: (Table, RegistryKey),
+}
+
+/// What [`Entrance::run`] has done.
+type Work<'w> = &'w mut dyn FnMut(&Stack);
+
+impl Entrance {
+    /// Returns the entrance of an interpreter in which nothing runs.
+    ///
+    /// # Errors
+    /// When there is not enough memory.
+    pub fn new(lua: &Lua) -> Result<Entrance> {
+        let mut state = std::ptr::null_mut();
+        let worker: Function = Stack::protected(lua, (), |stack| {
+            state = stack.0;
+            // SAFETY: of the stack's places one is taken, of the twenty that are always free.
+            unsafe { ffi::lua_pushcclosure(stack.0, do_work, 0) }
+        })?;
+        let table = lua.create_sequence_from([false])?;
+        let problems = (table.clone(), lua.create_registry_value(table)?);
+        Ok(Entrance { state, _lua: lua.clone(), worker: lua.create_registry_value(worker)?, problems })
+    }
+
+    /// Runs `work` in protected mode, while nothing else runs in this interpreter. It finds `inputs` on the stack, from 1 on.
+    ///
+    /// # Errors
+    /// With what was raised in it.
+    pub fn run(&self, inputs: [&RegistryKey; 3], mut work: Work<'_>) -> std::result::Result<(), Value> {
+        let state = self.state;
+        // SAFETY:
+        // - the state is good, and five of its places are taken, of the twenty that are always free;
+        // - nothing but the protected call takes memory, so nothing else can raise: the table has its element already;
+        // - `do_work` finds the address of `work` last, which outlives the call.
+        let has_ended = unsafe {
+            let fetch = |key: &RegistryKey| ffi::lua_rawgeti(state, ffi::LUA_REGISTRYINDEX, key.id().into());
+            fetch(&self.worker);
+            inputs.into_iter().for_each(|input| _ = fetch(input));
+            ffi::lua_pushlightuserdata(state, (&raw mut work).cast());
+            let has_ended = ffi::lua_pcall(state, inputs.len() as c_int + 1, 0, 0) == ffi::LUA_OK;
+            if !has_ended {
+                fetch(&self.problems.1);
+                ffi::lua_insert(state, -2);
+                ffi::lua_rawseti(state, -2, 1);
+                ffi::lua_pop(state, 1);
+            }
+            has_ended
+        };
+        if has_ended {
+            return Ok(());
+        }
+        let problem = self.problems.0.raw_get(1).unwrap_or_else(|error| Value::Error(error.into()));
+        // It may be large. If it can't be let go of, it goes with the next.
+        let _ = self.problems.0.raw_set(1, false);
+        Err(problem)
+    }
+}
+
+/// The function of C that [`Entrance::run`] calls.
+unsafe extern "C-unwind" fn do_work(state: *mut ffi::lua_State) -> c_int {
+    // SAFETY: only `Entrance::run` has this function, and gives it the address of its work as the last value.
+    unsafe {
+        let work = &mut *ffi::lua_touserdata(state, -1).cast::<Work<'_>>();
+        ffi::lua_pop(state, 1);
+        work(&Stack(state));
+    }
+    0
 }
 
 /// A [`Native`] function as a type, so that a function of C can be made of it.

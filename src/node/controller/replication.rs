@@ -141,7 +141,7 @@ pub(crate) fn target(registry: &Registry, owners: &OwnerMap, args: &[&[u8]]) -> 
     if command.single_key > 0 && fits {
         return Target::Core(owners.of(Slot::of_key(args[usize::from(command.single_key)])));
     }
-    let positions = if fits { command.spec.key_indexes(args) } else { Vec::new() };
+    let positions = if fits { command.spec.key_indexes(args) } else { Default::default() };
     let cores: BTreeSet<CoreId> =
         positions.into_iter().map(|position| owners.of(Slot::of_key(args[position]))).collect();
     match (cores.len(), cores.first(), &command.run) {

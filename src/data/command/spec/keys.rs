@@ -8,23 +8,23 @@
 
 use super::Spec;
 use super::flags::access::{ACCESS, DELETE, NOT_KEY, OW, RO, RW, UPDATE, VARIABLE_FLAGS};
-use super::row::{Begin, Find, KeySpec, KeyUse};
+use super::row::{Begin, Find, KeySpec, KeyUse, KeyUses};
 use crate::base::number::parse_i64;
 
-/// The first key of a command by which it can be routed. Touches the heap only for commands with movable keys.
+/// The first key of a command by which it can be routed.
 #[inline]
 pub fn first_key(spec: &Spec, args: &[&[u8]]) -> Option<usize> {
     if !spec.has_movable_keys() {
         let first = spec.range.first as usize;
         return (first != 0 && first < args.len()).then_some(first);
     }
-    let mut found = Vec::new();
+    let mut found = KeyUses::new();
     routing_positions(spec, args, &mut found);
     found.first().map(|key| key.position)
 }
 
 /// Adds the keys of a command to `out`, as COMMAND GETKEYSANDFLAGS tells them.
-pub fn key_positions(spec: &Spec, args: &[&[u8]], out: &mut Vec<KeyUse>) {
+pub fn key_positions(spec: &Spec, args: &[&[u8]], out: &mut KeyUses) {
     if !spec.arity_fits(args.len()) {
         return;
     }
@@ -41,7 +41,7 @@ pub fn key_positions(spec: &Spec, args: &[&[u8]], out: &mut Vec<KeyUse>) {
 }
 
 /// Adds the keys of a command to `out`, as a cluster routes by them. They come without their access bits.
-pub fn routing_positions(spec: &Spec, args: &[&[u8]], out: &mut Vec<KeyUse>) {
+pub fn routing_positions(spec: &Spec, args: &[&[u8]], out: &mut KeyUses) {
     match spec.get_keys() {
         _ if !spec.arity_fits(args.len()) => {}
         Some(get_keys) => get_keys(args, out),
@@ -64,7 +64,7 @@ pub fn fixed_positions(spec: &Spec, argc: usize) -> impl Iterator<Item = usize> 
 }
 
 /// Goes by the key specs. `None`: they do not fit these arguments, or cannot tell everything.
-fn by_specs(specs: &[KeySpec], args: &[&[u8]], out: &mut Vec<KeyUse>) -> Option<()> {
+fn by_specs(specs: &[KeySpec], args: &[&[u8]], out: &mut KeyUses) -> Option<()> {
     for spec in specs.iter().filter(|spec| spec.access & NOT_KEY == 0) {
         let begin = match spec.begin {
             Begin::Index(index) => index as usize,
@@ -119,12 +119,12 @@ fn bounds(spec: &KeySpec, begin: usize, args: &[&[u8]]) -> Option<(usize, usize,
 }
 
 /// Keys after their number, which is argument 1: ZUNION, LMPOP.
-pub(super) fn counted_at_1(args: &[&[u8]], out: &mut Vec<KeyUse>) {
+pub(super) fn counted_at_1(args: &[&[u8]], out: &mut KeyUses) {
     counted(args, 1, out);
 }
 
 /// Keys with a value each after their number, which is argument 1: MSETEX.
-pub(super) fn counted_pairs_at_1(args: &[&[u8]], out: &mut Vec<KeyUse>) {
+pub(super) fn counted_pairs_at_1(args: &[&[u8]], out: &mut KeyUses) {
     let number = args.get(1).map_or(0, |number| leading_integer(number));
     let number = usize::try_from(number).unwrap_or_default();
     if number <= args.len().saturating_sub(2) / 2 {
@@ -133,12 +133,12 @@ pub(super) fn counted_pairs_at_1(args: &[&[u8]], out: &mut Vec<KeyUse>) {
 }
 
 /// Keys after their number, which is argument 2: EVAL, BLMPOP.
-pub(super) fn counted_at_2(args: &[&[u8]], out: &mut Vec<KeyUse>) {
+pub(super) fn counted_at_2(args: &[&[u8]], out: &mut KeyUses) {
     counted(args, 2, out);
 }
 
 /// A destination, then the number of keys and the keys: ZUNIONSTORE. The destination comes last.
-pub(super) fn destination_then_counted(args: &[&[u8]], out: &mut Vec<KeyUse>) {
+pub(super) fn destination_then_counted(args: &[&[u8]], out: &mut KeyUses) {
     let start = out.len();
     counted(args, 2, out);
     if out.len() > start {
@@ -146,7 +146,7 @@ pub(super) fn destination_then_counted(args: &[&[u8]], out: &mut Vec<KeyUse>) {
     }
 }
 
-fn counted(args: &[&[u8]], count: usize, out: &mut Vec<KeyUse>) {
+fn counted(args: &[&[u8]], count: usize, out: &mut KeyUses) {
     let first = count + 1;
     let number = args.get(count).map_or(0, |number| leading_integer(number));
     let fits = |&keys: &usize| keys <= args.len().saturating_sub(first);
@@ -171,12 +171,12 @@ fn leading_integer(text: &[u8]) -> i64 {
 }
 
 /// SORT_RO: what BY and GET reach cannot be told from the arguments.
-pub(super) fn sort_ro(_: &[&[u8]], out: &mut Vec<KeyUse>) {
+pub(super) fn sort_ro(_: &[&[u8]], out: &mut KeyUses) {
     out.push(KeyUse { position: 1, access: RO | ACCESS });
 }
 
 /// SORT: as [`sort_ro`], and the last STORE.
-pub(super) fn sort(args: &[&[u8]], out: &mut Vec<KeyUse>) {
+pub(super) fn sort(args: &[&[u8]], out: &mut KeyUses) {
     sort_ro(args, out);
     let store = sort_options(args).filter(|&at| args[at].eq_ignore_ascii_case(b"store") && at + 1 < args.len());
     let store = store.last().map(|at| at + 1);
@@ -229,7 +229,7 @@ fn takes_pattern(word: &[u8]) -> bool {
 }
 
 /// MIGRATE: argument 3, or all that follows KEYS if that argument is empty.
-pub(super) fn migrate(args: &[&[u8]], out: &mut Vec<KeyUse>) {
+pub(super) fn migrate(args: &[&[u8]], out: &mut KeyUses) {
     let keys = |range: std::ops::Range<usize>| range.map(|position| KeyUse { position, access: RW | ACCESS | DELETE });
     let mut at = 6;
     while let Some(arg) = args.get(at) {
@@ -253,7 +253,7 @@ pub(super) fn migrate(args: &[&[u8]], out: &mut Vec<KeyUse>) {
 }
 
 /// GEORADIUS and GEORADIUSBYMEMBER: the source, and the last STORE or STOREDIST.
-pub(super) fn georadius(args: &[&[u8]], out: &mut Vec<KeyUse>) {
+pub(super) fn georadius(args: &[&[u8]], out: &mut KeyUses) {
     let mut store = None;
     let mut at = 5;
     while at + 1 < args.len() {
@@ -267,7 +267,7 @@ pub(super) fn georadius(args: &[&[u8]], out: &mut Vec<KeyUse>) {
 }
 
 /// XREAD and XREADGROUP: the first half of what follows STREAMS, which only options may precede.
-pub(super) fn xread(args: &[&[u8]], out: &mut Vec<KeyUse>) {
+pub(super) fn xread(args: &[&[u8]], out: &mut KeyUses) {
     let mut at = 1;
     while let Some(arg) = args.get(at) {
         let is = |word: &[u8]| arg.eq_ignore_ascii_case(word);
@@ -288,13 +288,13 @@ pub(super) fn xread(args: &[&[u8]], out: &mut Vec<KeyUse>) {
 }
 
 /// SET: with GET it reads too.
-pub(super) fn set(args: &[&[u8]], out: &mut Vec<KeyUse>) {
+pub(super) fn set(args: &[&[u8]], out: &mut KeyUses) {
     let reads = args.iter().skip(3).any(|arg| arg.eq_ignore_ascii_case(b"get"));
     out.push(KeyUse { position: 1, access: if reads { RW | ACCESS | UPDATE } else { OW | UPDATE } });
 }
 
 /// BITFIELD: with nothing but GETs it only reads.
-pub(super) fn bitfield(args: &[&[u8]], out: &mut Vec<KeyUse>) {
+pub(super) fn bitfield(args: &[&[u8]], out: &mut KeyUses) {
     let mut at = 2;
     let only_reads = loop {
         let Some(arg) = args.get(at) else { break true };
@@ -321,8 +321,8 @@ mod tests {
         line.split(' ').map(|word| if word == "_" { b"" } else { word.as_bytes() }).collect()
     }
 
-    fn found(find: fn(&Spec, &[&[u8]], &mut Vec<KeyUse>), line: &str) -> Vec<(usize, u16)> {
-        let mut out = Vec::new();
+    fn found(find: fn(&Spec, &[&[u8]], &mut KeyUses), line: &str) -> Vec<(usize, u16)> {
+        let mut out = KeyUses::new();
         find(lookup(&words(line)).expect(line), &words(line), &mut out);
         out.iter().map(|key| (key.position, key.access)).collect()
     }
@@ -415,7 +415,7 @@ mod tests {
             let spec = &all()[id];
             let args: Vec<&[u8]> = spec.full_name().split('|').chain(rest).map(str::as_bytes).collect();
             for find in [key_positions, routing_positions] {
-                let mut out = Vec::new();
+                let mut out = KeyUses::new();
                 find(spec, &args, &mut out);
                 prop_assert!(out.iter().all(|key| (1..args.len()).contains(&key.position)), "{:?}", out);
             }

@@ -17,11 +17,12 @@ mod table;
 
 pub use doc::{Arg, Doc};
 pub use flags::{access, acl, flag};
-pub use row::{Begin, Find, KeyRange, KeySpec, KeyUse};
+pub use row::{Begin, Find, KeyRange, KeySpec, KeyUse, KeyUses, Keys};
 pub use table::{COUNT, TOP_LEVEL, all, commands, find, find_full};
 
 use crate::resp::Error;
-use row::Row;
+use row::{FEW_KEYS, Row};
+use smallvec::SmallVec;
 use std::fmt;
 use table::Folded;
 
@@ -81,10 +82,19 @@ impl Spec {
     }
 
     /// Returns the indexes of all its keys in `args`.
-    pub fn key_indexes(&self, args: &[&[u8]]) -> Vec<usize> {
-        let mut uses = Vec::new();
+    pub fn key_indexes(&self, args: &[&[u8]]) -> SmallVec<[usize; FEW_KEYS]> {
+        let mut uses = KeyUses::new();
         keys::routing_positions(self, args, &mut uses);
-        uses.into_iter().map(|key| key.position).collect()
+        uses.iter().map(|key| key.position).collect()
+    }
+
+    /// Returns these keys.
+    #[inline]
+    pub fn keys_in<'a>(&self, args: &[&'a [u8]]) -> Keys<'a> {
+        match usize::from(self.single_key()) {
+            0 => self.key_indexes(args).iter().map(|index| args[*index]).collect(),
+            only => args.get(only).copied().filter(|_| self.arity_fits(args.len())).into_iter().collect(),
+        }
     }
 
     /// Returns whether the keys it reads depend on what others hold: SORT with a pattern.

@@ -1,5 +1,16 @@
 //! How a command is declared: one [`Row`] in its group's file, built by constant functions.
 
+use smallvec::SmallVec;
+
+/// Keys of a command for which nothing is allocated.
+pub const FEW_KEYS: usize = 10;
+
+/// The keys of a command.
+pub type Keys<'a> = SmallVec<[&'a [u8]; FEW_KEYS]>;
+
+/// Where they are, and what is done with them.
+pub type KeyUses = SmallVec<[KeyUse; FEW_KEYS]>;
+
 /// One argument that is a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyUse {
@@ -10,7 +21,7 @@ pub struct KeyUse {
 }
 
 /// Adds a command's keys to a list.
-pub type GetKeys = fn(&[&[u8]], &mut Vec<KeyUse>);
+pub type GetKeys = fn(&[&[u8]], &mut KeyUses);
 
 /// One command or subcommand as its group's file declares it.
 pub struct Row {

@@ -86,7 +86,10 @@ impl Queue {
     /// Takes the first command, with a copy of its arguments.
     pub fn pop<'b>(&mut self, bump: &'b Bump) -> Option<(&'static Command, &'b [&'b [u8]])> {
         let (command, args) = self.commands.pop_front()?;
-        Some((command, bump.alloc_slice_fill_iter(self.read(args).map(|arg| &*bump.alloc_slice_copy(arg)))))
+        let spans = &self.args[args];
+        let start = spans.first()?.start;
+        let text = &*bump.alloc_slice_copy(&self.bytes[start..spans.last()?.end]);
+        Some((command, bump.alloc_slice_fill_iter(spans.iter().map(|arg| &text[arg.start - start..arg.end - start]))))
     }
 
     /// Returns all commands with their arguments.

@@ -22,10 +22,14 @@ use crate::data::plane::slot_access::refusal_in;
 use crate::data::route::SlotAccess;
 use crate::resp::Error;
 use crate::slot::Slot;
+use arrayvec::ArrayVec;
 use bumpalo::Bump;
 use std::sync::Arc;
 
 pub(crate) const WATCH_INSIDE_MULTI: &str = "ERR WATCH inside MULTI is not allowed";
+
+/// Quick commands of a transaction for which the clock is read once.
+const TIMED_TOGETHER: usize = 16;
 
 /// Handlers of this file.
 pub const HANDLERS: &[(&str, SessionHandler)] = &[("multi", multi), ("discard", discard), ("unwatch", unwatch)];
@@ -227,8 +231,8 @@ impl Plane {
             if matches!(command.run, Run::Script) {
                 // The interpreter is this core's.
                 needs_own = true;
-                needs_all |=
-                    self.is_multi_core_script(args, command) || !self.scripts.only_named.calls_one(args, command);
+                needs_all |= self.is_multi_core_script(args, command)
+                    || !self.scripts.only_named.calls_one(args, command, &self.scripts.known);
             }
         }
         self.routes.one_slot(&keys, self.transaction_slot_access(at), &self.topology)?;
@@ -367,10 +371,15 @@ impl Plane {
         if interrupted && refused { Err(Error::ReadOnly) } else { Ok(()) }
     }
 
+    /// Executes queued commands until one waits. Quick ones are timed together, as in a pipeline.
     fn execute_transaction(&mut self, at: ClientSlot, bump: &Bump) -> Flow {
-        loop {
-            let Some(transaction) = &mut self.clients[at].session.multi else { return Flow::Done };
-            let Some((command, args)) = transaction.commands.pop(bump) else { break };
+        let mut untimed = ArrayVec::<Request<'_>, TIMED_TOGETHER>::new();
+        while let Some((command, args)) = self.clients[at].session.multi.as_mut().and_then(|it| it.commands.pop(bump)) {
+            let is_alone = self.stats.time_each_command || !command.quick;
+            if is_alone || untimed.is_full() {
+                self.record_time(at, &untimed);
+                untimed.clear();
+            }
             let request = self.request(Some(command), args, bump);
             let admitted = self.admit_after_interruption(at, command);
             if let Err(error) = admitted.and_then(|()| self.admit_queued(at, &request, command)) {
@@ -390,11 +399,16 @@ impl Plane {
                 Run::Script => self.execute_script(at, &request, Borrowed::default()),
                 Run::Session(handler) | Run::Node(handler) => self.session(at, &request, *handler),
             };
-            self.record_time(at, &[request]);
+            untimed.push(request);
+            if is_alone || flow == Flow::Wait {
+                self.record_time(at, &untimed);
+                untimed.clear();
+            }
             if flow == Flow::Wait {
                 return Flow::Wait;
             }
         }
+        self.record_time(at, &untimed);
         Flow::Done
     }
 

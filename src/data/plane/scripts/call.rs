@@ -218,8 +218,7 @@ impl Plane {
             return Ok(());
         }
         self.admit_open_slot(request, command)?;
-        for index in command.spec.key_indexes(request.args) {
-            let slot = Slot::of_key(request.args[index]);
+        for slot in command_keys(command, request.args).into_iter().map(Slot::of_key) {
             let Some(job) = &mut self.scripts.job else { continue };
             if !job.may_cross_slots() && *job.slot.get_or_insert(slot) != slot {
                 return Err(Error::new("ERR Script attempted to access keys that do not hash to the same slot"));

@@ -1,5 +1,6 @@
 //! A running script: what is known of it in advance, and what it has done so far.
 
+use crate::base::bytes::to_lower;
 use crate::base::ids::{BorrowId, ClientRef, CoreId, Db};
 use crate::base::limits;
 use crate::data::origin::Origin;
@@ -11,13 +12,14 @@ use crate::data::plane::request::Command;
 use crate::data::route::SlotAccess;
 use crate::data::script::Engine;
 use crate::data::script::functions::Libraries;
-use crate::data::script::known::{Known, Sha, sha_of};
-use crate::data::script::registration::Flags;
+use crate::data::script::known::{Known, Sha};
+use crate::data::script::registration::{Defined, Flags};
 use crate::data::write_log::Unit;
 use crate::resp::Proto;
 use crate::slot::Slot;
 use bumpalo::Bump;
-use std::collections::HashSet;
+use hashbrown::HashSet;
+use std::rc::Rc;
 use std::sync::Arc;
 
 /// What a core has for scripts.
@@ -254,12 +256,12 @@ pub struct ScriptNames(HashSet<Box<[u8]>>);
 
 impl ScriptNames {
     /// Returns whether the script or function that a command calls is one of them.
-    pub(crate) fn calls_one(&self, args: &[&[u8]], command: &Command) -> bool {
+    pub(crate) fn calls_one(&self, args: &[&[u8]], command: &Command, known: &Known) -> bool {
         let Some(called) = args.get(1).filter(|_| !self.0.is_empty()) else { return false };
         match command.spec.name() {
             name if name.starts_with("fcall") => self.0.contains(*called),
-            name if name.starts_with("evalsha") => self.0.contains(&*called.to_ascii_lowercase()),
-            _ => self.0.contains(&sha_of(called)[..]),
+            name if name.starts_with("evalsha") => self.0.contains(&*to_lower(called)),
+            _ => self.0.contains(&known.name_of(called)[..]),
         }
     }
 
@@ -281,7 +283,7 @@ pub(crate) enum Name {
     /// By its SHA-1.
     Script(Sha),
     /// A function has a name.
-    Function(Vec<u8>),
+    Function(Rc<Defined>),
 }
 
 impl Name {
@@ -289,7 +291,7 @@ impl Name {
     pub(crate) fn bytes(&self) -> &[u8] {
         match self {
             Name::Script(sha) => sha,
-            Name::Function(name) => name,
+            Name::Function(function) => &function.name,
         }
     }
 }

@@ -6,13 +6,13 @@ use crate::data::plane::Plane;
 use crate::data::plane::message::{Message, Notice};
 use crate::data::plane::request::Command;
 use crate::data::plane::scripts::job::{NO_ENGINE, Name, Scripts};
-use crate::data::script::registration::{Defined, Flags};
+use crate::data::script::registration::{Flags, Kept};
 use crate::resp::Error;
 use std::sync::Arc;
 
 /// A script found, and what to run it with.
 pub(crate) struct Prepared<'a> {
-    pub(crate) function: mlua::Function,
+    pub(crate) function: Kept,
     pub(crate) flags: Flags,
     pub(crate) name: Name,
     pub(crate) keys: &'a [&'a [u8]],
@@ -53,9 +53,7 @@ impl Plane {
             let function = found.ok_or(Error::new("ERR Function not found"))?;
             let (keys, argv) = split_arguments(args, Error::new("ERR Bad number of keys provided"))?;
             self.admit_script(function.flags, read_only)?;
-            let Defined { name, function, flags, .. } = function;
-            let function = self.engine()?.function(&function)?;
-            let name = Name::Function(name);
+            let (function, flags, name) = (function.function.clone(), function.flags, Name::Function(function));
             return Ok(Prepared { function, flags, name, keys, argv, read_only, is_function });
         }
         let (keys, argv) = split_arguments(args, Error::NotAnInteger)?;

@@ -79,7 +79,7 @@ impl Plane {
         slot_access: SlotAccess,
         core: CoreId,
     ) -> Flow {
-        let is_known = self.scripts.only_named.calls_one(request.args, command);
+        let is_known = self.scripts.only_named.calls_one(request.args, command, &self.scripts.known);
         if !is_known && self.clients[at].has_hops() {
             return Flow::Retry(StallReason::Drain);
         }
@@ -93,7 +93,9 @@ impl Plane {
     /// Returns whether a script is to have all stores.
     pub(crate) fn is_multi_core_script(&self, args: &[&[u8]], command: &Command) -> bool {
         let names_none = || command_keys(command, args).is_empty();
-        !self.settings.cluster_enabled || names_none() || self.scripts.multi_core.calls_one(args, command)
+        !self.settings.cluster_enabled
+            || names_none()
+            || self.scripts.multi_core.calls_one(args, command, &self.scripts.known)
     }
 
     /// Runs a script that has all stores, if the node serves the keys that it names.

@@ -91,7 +91,7 @@ fn a_script_that_runs_for_too_long_steps_out_and_can_be_killed() {
     let clock = || TIME.get_or_init(std::time::Instant::now).elapsed().as_nanos() as u64 + 1;
     let mut engine = Engine::new(clock, false).unwrap();
     let endless = "while true do pcall(function() while true do end end) end";
-    let function = engine.compile(endless.as_bytes(), SCRIPT_SOURCE).unwrap();
+    let function = engine.compile_and_keep(endless.as_bytes(), SCRIPT_SOURCE).unwrap();
     let proto = Proto::Resp2;
     let step = engine.start(Invocation { function, is_function: false, keys: &[], args: &[], proto, slice_ends: 0 });
     assert!(matches!(step, Step::Slice));

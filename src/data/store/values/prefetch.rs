@@ -16,8 +16,8 @@ const LINES: usize = 4;
 
 impl Store {
     /// Brings nearer the hashes, sets and sorted sets of these keys, whose entries are near, and where they keep these members.
-    pub fn prefetch_collections<'a>(&self, db: Db, wanted: impl Iterator<Item = (&'a Key<'a>, &'a [u8])>) {
-        let (mut found, mut count) = ([(At { kind: Kind::String, number: 0 }, &[][..]); MOST], 0);
+    pub fn prefetch_collections<'a>(&self, db: Db, wanted: impl Iterator<Item = (&'a Key<'a>, Option<&'a [u8]>)>) {
+        let (mut found, mut count) = ([(At { kind: Kind::String, number: 0 }, None); MOST], 0);
         for (key, member) in wanted.take(MOST) {
             let Some(at) = self.locate(db, key).and_then(|(_, handle)| self.outside(Handle(handle))) else { continue };
             match at.kind {
@@ -29,22 +29,26 @@ impl Store {
             (found[count], count) = ((at, member), count + 1);
         }
         for is_near in [false, true] {
-            found[..count].iter().for_each(|(at, member)| prefetch_member(self.objects.value(*at), member, is_near));
+            found[..count].iter().for_each(|(at, member)| prefetch_member(self.objects.value(*at), *member, is_near));
         }
     }
 }
 
 /// Takes the first step to a member, or with `is_near` the second.
 #[inline(always)]
-fn prefetch_member(value: Value<'_>, member: &[u8], is_near: bool) {
+fn prefetch_member(value: Value<'_>, member: Option<&[u8]>, is_near: bool) {
+    let member = member.into_iter();
     let listpack = match value {
-        Value::Set(Set::Dict(dict)) => return dict.prefetch(member, is_near),
+        Value::Set(Set::Dict(dict)) => return member.for_each(|member| dict.prefetch(member, is_near)),
         Value::Hash(hash) => match hash.form() {
-            Form::Dict(dict) => return dict.prefetch(member, is_near),
+            Form::Dict(dict) => return member.for_each(|member| dict.prefetch(member, is_near)),
             Form::Listpack(listpack) => Some(listpack),
             Form::Expiring(_) => None,
         },
-        Value::Zset(zset) => zset.listpack(),
+        Value::Zset(zset) => {
+            member.for_each(|member| zset.prefetch(member, is_near));
+            zset.listpack()
+        }
         _ => None,
     };
     listpack.filter(|_| !is_near).into_iter().for_each(|listpack| prefetch_lines(listpack.room(), LINES));
