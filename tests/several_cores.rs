@@ -133,3 +133,23 @@ fn what_a_client_has_sent_behind_its_busy_script_is_done_after_that() {
         (0..9).for_each(|_| assert_eq!(client.reply(), ":1\r\n"));
     }
 }
+
+#[test]
+fn script_kill_waits_until_a_script_is_busy_or_over() {
+    let slow = "local n = 0 for i = 1, 3e7 do n = n + i end return 'whole'";
+    for (cores, key) in [("1", "a"), ("3", "a"), ("3", "b"), ("3", "c")] {
+        let node = Node::start_cluster(&["--data-cores", cores, "--busy-reply-threshold", "600000"]);
+        let (mut client, mut other) = (node.connect(), node.connect());
+        client.send(&encode(&["EVAL", slow, "1", key]));
+        for _ in 0..20 {
+            assert_eq!(other.run("SCRIPT KILL"), "-NOTBUSY No scripts in execution right now.\r\n");
+            std::thread::sleep(std::time::Duration::from_millis(1));
+        }
+        assert_eq!(client.reply(), "$5\r\nwhole\r\n");
+
+        assert_eq!(other.run("CONFIG SET busy-reply-threshold 300"), "+OK\r\n");
+        client.send(&encode(&["EVAL", "while true do end", "1", key]));
+        eventually("it is killed", || other.run("SCRIPT KILL") == "+OK\r\n");
+        assert!(client.reply().contains("killed") && node.log().contains("Slow script detected"));
+    }
+}

@@ -96,6 +96,9 @@ impl Plane {
             if *peer == self.core().into() && matches!(query, Query::Quiet) {
                 self.answer_when_quiet(*peer, number);
                 answers.push(None);
+            } else if *peer == self.core().into() && self.is_early_kill(&query) {
+                self.scripts.early_kills.push((*peer, number, query.clone()));
+                answers.push(None);
             } else if *peer == self.core().into() {
                 answers.push(Some(self.answer(&query)));
             } else {
@@ -208,6 +211,9 @@ impl Plane {
         }
         if matches!(query, Query::Quiet) {
             return self.answer_when_quiet(from, number);
+        }
+        if self.is_early_kill(&query) {
+            return self.scripts.early_kills.push((from, number, query));
         }
         let answer = self.answer(&query);
         if let Query::AdoptUsers(_, asked_by) = query

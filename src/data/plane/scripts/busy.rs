@@ -14,6 +14,7 @@
 
 use crate::data::plane::Plane;
 use crate::data::plane::message::hop::HopBatch;
+use crate::data::plane::message::query::Query;
 use crate::data::plane::message::script::{Kill, News, SlowScript};
 use crate::data::plane::message::{Message, Notice, Stalled, ThreadId};
 use crate::data::plane::scripts::job::{BusyScript, Ended, Ending, Job, Scripts};
@@ -98,6 +99,7 @@ impl Plane {
         );
         self.tell_of_script(|| News::Busy(slow.clone()));
         self.script_is_busy(self.core().into(), slow, bump);
+        self.answer_early_kills();
     }
 
     /// The busy script of this core is done.
@@ -179,6 +181,23 @@ impl Plane {
             batch.ends.push(batch.replies.len());
         }
         self.send_back(from, batch, bump);
+    }
+
+    /// Returns whether a query is to kill a script that may still end in time. Redis hears of that only when its script is busy or
+    /// over, so one that is merely slow is never killed. Without a threshold none gets busy, and there is nothing to wait for.
+    pub(crate) fn is_early_kill(&self, query: &Query) -> bool {
+        let is_in_time = |job: &Job| !job.progress.busy && job.session.is_none();
+        matches!(query, Query::KillScript { .. })
+            && self.scripts.wants_time()
+            && self.settings.busy_reply_threshold > 0
+            && self.scripts.job.as_deref().is_some_and(is_in_time)
+    }
+
+    /// Answers the kills that have waited for the script to be busy or over.
+    pub(crate) fn answer_early_kills(&mut self) {
+        for (from, number, query) in std::mem::take(&mut self.scripts.early_kills) {
+            self.asked(from, number, query);
+        }
     }
 
     /// SCRIPT KILL and FUNCTION KILL, on this core.

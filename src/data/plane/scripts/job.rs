@@ -1,12 +1,13 @@
 //! A running script: what is known of it in advance, and what it has done so far.
 
 use crate::base::bytes::to_lower;
-use crate::base::ids::{BorrowId, ClientRef, CoreId, Db};
+use crate::base::ids::{BorrowId, ClientRef, CoreId, Db, QueryId};
 use crate::base::limits;
 use crate::data::origin::Origin;
 use crate::data::plane::client::Debugging;
 use crate::data::plane::message::ThreadId;
 use crate::data::plane::message::hop::{HopBatch, RunAs};
+use crate::data::plane::message::query::Query;
 use crate::data::plane::message::script::SlowScript;
 use crate::data::plane::request::Command;
 use crate::data::route::SlotAccess;
@@ -42,6 +43,8 @@ pub struct Scripts {
     pub(crate) slow: Vec<BusyScript>,
     /// This core's that is done, until all know.
     pub(crate) ending: Option<Box<Ending>>,
+    /// Who wants to kill this core's before it is busy: one for each client at most.
+    pub(crate) early_kills: Vec<(ThreadId, QueryId, Query)>,
     /// Scratch memory of the command that a script calls.
     pub(crate) bump: Bump,
     /// Scripts begun so far.

@@ -421,6 +421,7 @@ impl Plane {
     /// A script that had stood still is done.
     pub(crate) fn script_ended_late(&mut self, ended: Ended, bump: &Bump) {
         let Ended { mut job, reply, failed } = ended;
+        self.answer_early_kills();
         if !job.progress.begins_anew {
             self.count_script(job.command, job.began_ns, failed);
             let args: Vec<&[u8]> = job.args.iter().map(Vec::as_slice).collect();
