@@ -100,8 +100,11 @@ pub const LAST_WORDS: usize = 64 * 1024 * 1024;
 /// Bytes that wait for the socket of a replica, from which it gets no more.
 pub const LINK_OUTPUT: usize = 256 * 1024;
 
-/// Bytes, about, of a part of a snapshot that a core makes at once.
+/// Bytes, about, of a part of a snapshot that a busy core makes at once.
 pub const SNAPSHOT_PART: usize = 64 * 1024;
+
+/// The same for a core whose clients ask for little.
+pub const SMALL_SNAPSHOT_PART: usize = 16 * 1024;
 
 /// Bytes of a value on the heap up to which a snapshot has it written at once, and texts compressed.
 /// Tests' values are small.
@@ -111,7 +114,7 @@ pub const WRITTEN_AT_ONCE: usize = if cfg!(test) { 600 } else { 128 * 1024 };
 pub const FREED_AT_ONCE: usize = 1 << 20;
 
 /// Parts of a snapshot that each core may make before those it made are taken.
-pub const PARTS_AHEAD: usize = 8;
+pub const PARTS_AHEAD: usize = 16;
 
 /// Bytes read at once from a connection of replication.
 pub const STREAM_READ: usize = 128 * 1024;
