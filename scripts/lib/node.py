@@ -18,6 +18,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -242,6 +243,15 @@ class Node:
             except OSError:
                 pass  # a thread that ended meanwhile
         return total / 1e9
+
+    def describe_threads(self) -> str:
+        """Tells each thread's state and where it waits in the kernel: a disk that hangs looks like a deadlock from outside."""
+        told = []
+        for task in Path(f"/proc/{self.process.pid}/task").glob("*"):
+            with suppress(OSError):  # a thread that ended meanwhile
+                name, _, rest = (task / "stat").read_text().partition("(")[2].rpartition(")")
+                told.append(f"{name} {rest.split()[0]} in {(task / 'wchan').read_text()}")
+        return ", ".join(told)
 
     def alive(self) -> bool:
         """Whether the process still runs."""

@@ -53,6 +53,10 @@ class Wrong(Exception):
     """What was found to be wrong."""
 
 
+class Silence(Wrong):
+    """A reply that does not come."""
+
+
 def shown(command: Command) -> str:
     """The command as a log line has room for it."""
     return " ".join(text if len(text := str(word)) < 40 else f"{text[:30]!r}...({len(text)})" for word in command[:12])
@@ -101,7 +105,7 @@ class Client:
             for _ in commands:
                 replies.append(self._next())
         except TimeoutError:
-            raise Wrong(self._silence(commands, len(replies))) from None
+            raise Silence(self._silence(commands, len(replies))) from None
         return replies
 
     def send(self, commands: Iterable[Command]) -> None:

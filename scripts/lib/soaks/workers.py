@@ -10,7 +10,7 @@ from typing import Any
 
 from lib.mix import Mix
 from lib.node import Node
-from lib.soaks.client import LEAVING, Client, Command, ReplyError, Wrong
+from lib.soaks.client import LEAVING, Client, Command, ReplyError, Silence, Wrong
 from lib.soaks.scene import Scene
 
 CONSTANTS = 2000
@@ -48,6 +48,8 @@ class Worker(threading.Thread):
             while not self.scene.stopping:
                 self._unless_cut_off()
             self.check_in_step()
+        except Silence as error:
+            self.scene.found(f"{type(self).__name__}: {error}; threads of the node: {self.node.describe_threads()}")
         except Exception as error:  # whatever it is: a thread that ended in silence would seem to be content
             self.scene.found(f"{type(self).__name__}: {error if isinstance(error, Wrong) else repr(error)}")
         self.client.close()
