@@ -41,7 +41,7 @@
 //! system call that sends all replies and sleeps. A send is `SKIP_SUCCESS`: one that the socket took whole leaves no
 //! completion, so the turn's output buffer is free again when the call returns. What a full socket left over is sent from
 //! a buffer of its own. A long string is not copied for GET: it is *attached* to the output, and leaves piece by piece.
-//! Nor for SET, which keeps the memory that it was received into ([`data::plane::client::long_argument`]).
+//! SET keeps the memory in which a long value was gathered, unless it hops ([`data::plane::client::long_argument`]).
 //!
 //! A core's store is a value ([`data::store::Store`]), made of one arena of cells and one table of handles for each
 //! slot, 64-byte lines of them; the tables are our own (hashbrown serves the maps that are not hot). Because a store is a
@@ -91,6 +91,7 @@
 //! | why does a pipeline to several cores keep its order? | `data/plane/cross_core/round.rs`; in the log: `replication/sequencer.rs` |
 //! | how do several cores answer one command (DBSIZE, PUBLISH)? | [`data::plane::cross_core::query`] |
 //! | how does MULTI span cores? | [`data::plane::cross_core::transaction`], [`data::plane::cross_core::borrow`] |
+//! | why does no packet come between DELSLOTS and ADDSLOTS in a MULTI? | `data/plane/cross_core/slot_changes.rs` |
 //! | how do stores that are lent one after the other show one moment? | `data/plane/cross_core/borrow/catch_up.rs` |
 //! | how does one borrow do for many clients? | `data/plane/cross_core/borrow/joint.rs` |
 //! | what do cores say to each other? | [`data::plane::message`] |

@@ -1,4 +1,4 @@
-//! Comparisons of short byte strings, as keys and members mostly are: a call of `memcmp` takes longer than they do.
+//! Short byte strings, as keys, members and names mostly are: compared without a call of `memcmp`, lowered without a copy.
 
 use std::borrow::Cow;
 

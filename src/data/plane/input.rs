@@ -207,7 +207,7 @@ impl Plane {
         result
     }
 
-    /// Does the same where the first command has a long argument.
+    /// Executes commands of `input` as [`run`](Self::run) does, where the first has a long argument.
     #[cold]
     fn run_long(
         &mut self,

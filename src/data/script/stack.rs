@@ -211,7 +211,7 @@ pub struct Entrance {
     problems: (Table, RegistryKey),
 }
 
-/// What [`Entrance::run`] has done.
+/// The work that [`Entrance::run`] does in protected mode.
 type Work<'w> = &'w mut dyn FnMut(&Stack);
 
 impl Entrance {

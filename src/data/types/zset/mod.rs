@@ -2,7 +2,7 @@
 //!
 //! Small ones are a listpack (`compact`), as zset-max-listpack-entries and zset-max-listpack-value say; one that has
 //! outgrown it is never made compact again. Large ones (`large`) keep their elements by number (`elements`), with an
-//! index of the members (`index`) and a counted B+ tree of the order (`tree`, walked by `iter`).
+//! index of the members (`index`) and a counted B+ tree of the order (`tree`, searched by `search`, walked by `iter`).
 //!
 //! All ranges are ranges of ranks: a border by score or by member is a [`Cut`], and [`count_before`](Zset::count_before)
 //! makes it a rank. Scores are never NaN.
