@@ -189,7 +189,7 @@ fn a_failed_replica_is_back_with_its_first_pong() {
 
 #[test]
 fn a_failed_primary_that_nobody_replaced_is_back_after_two_timeouts() {
-    let mut network = Network::cluster(3, 0, quick());
+    let mut network = Network::cluster(3, 1, Options { replica_no_failover: true, ..quick() });
     network.set(0, Machine::Dead);
     network.run_until(1000, |network| all_say(network, 0, NodeFlags::FAIL));
     network.set(0, Machine::Up);
@@ -197,6 +197,16 @@ fn a_failed_primary_that_nobody_replaced_is_back_after_two_timeouts() {
     assert!(all_say(&network, 0, NodeFlags::FAIL));
     network.run(3000);
     assert!(!has(&network, 1, 0, NodeFlags::FAIL) && !has(&network, 2, 0, NodeFlags::FAIL));
+    network.run(3000);
+    assert!((0..3).all(|member| network.members[member].topology.as_ref().unwrap().cluster_ok()));
+}
+
+#[test]
+fn a_failed_primary_without_replicas_is_back_with_its_first_pong() {
+    let mut network = Network::cluster(3, 0, Options::default());
+    network.set(0, Machine::Dead);
+    network.run_until(1000, |network| all_say(network, 0, NodeFlags::FAIL));
+    network.set(0, Machine::Up);
     network.run(3000);
     assert!((0..3).all(|member| network.members[member].topology.as_ref().unwrap().cluster_ok()));
 }
