@@ -237,12 +237,8 @@ fn moving_slots(seed: u64, as_whole: bool) -> Outcome {
             world.run_for(10);
         }
         for slot in &slots {
-            if world.is_held(*slot) {
-                return failed(&world, &format!("slot {slot} still takes no writes"));
-            }
-            let owners = world.owners(*slot);
-            if owners.len() > 1 {
-                return failed(&world, &format!("slot {slot} has several owners: {owners:?}"));
+            if let Some(problem) = moves.trouble_with(&world, *slot) {
+                return failed(&world, &format!("slot {slot} {problem}"));
             }
         }
         let owners = match moves.fix(&mut world, &slots) {

@@ -6,7 +6,7 @@ use crate::net::HostIx;
 use crate::world::{World, share};
 use coreslot::cluster::failover::successors::CONFIRMED_WITHIN_MS;
 use coreslot::contract::topology::Topology;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 /// An operator's program sends its next command within this time after an answer.
 const NEXT_WITHIN_MS: u64 = 20;
@@ -58,6 +58,8 @@ struct Move {
 #[derive(Default)]
 pub struct Moves {
     under_way: Vec<Move>,
+    /// Slots that `fix` has given to a node, or closed, by views that may have been old. Their keys can be anywhere until it is run again.
+    overruled: BTreeSet<u16>,
 }
 
 impl Moves {
@@ -209,11 +211,32 @@ impl World {
 }
 
 impl Moves {
+    /// Returns what is wrong with a slot of a cluster that has settled, though nobody has run `fix` yet.
+    pub fn trouble_with(&self, world: &World, slot: u16) -> Option<String> {
+        if world.is_held(slot) {
+            return Some("still takes no writes".to_owned());
+        }
+        let owner = match world.owners(slot)[..] {
+            [] => return None,
+            [owner] => owner,
+            ref owners => return Some(format!("has several owners: {owners:?}")),
+        };
+        let id = world.hosts[owner].id;
+        let told = |seen: &Topology| seen.nodes.get(usize::from(seen.owners[usize::from(slot)])).map(|node| node.id);
+        if let Some(host) = world.seen_by(|seen| told(seen) != Some(id)).first() {
+            return Some(format!("is of host {owner}, but not for host {host}"));
+        }
+        let is_whole = !world.seen_by(|seen| migrating(seen, slot).is_some()).contains(&owner);
+        let lost = world.missing(slot, owner).filter(|_| is_whole && !self.overruled.contains(&slot));
+        lost.map(|lost| format!("is served by host {owner} without {lost}"))
+    }
+
     /// `redis-cli --cluster fix`, as often as there is something to do, in a cluster whose nodes are all up. Returns the owners.
     pub fn fix(&mut self, world: &mut World, slots: &[u16]) -> Result<Vec<HostIx>, String> {
         for _ in 0..FIXES {
             let owners: Vec<Option<HostIx>> = slots.iter().map(|slot| self.fix_once(world, *slot)).collect();
             if let Some(owners) = owners.into_iter().collect() {
+                self.overruled.clear();
                 return Ok(owners);
             }
             let end = world.time + TOLD_WITHIN_MS;
@@ -234,6 +257,7 @@ impl Moves {
             // Nobody has it: whoever has most keys is to.
             let owner = fullest(world, &world.primaries())?;
             world.own(owner, slot);
+            self.overruled.insert(slot);
             return None;
         };
         if owners.len() > 1 {
@@ -242,6 +266,7 @@ impl Moves {
                 world.setslot(other, slot.into(), "IMPORTING", Some(world.hosts[owner].id));
             }
             world.command(owner, &["CLUSTER", "BUMPEPOCH"]);
+            self.overruled.insert(slot);
             return None;
         }
         let from = world.seen_by(|seen| migrating(seen, slot).is_some());
@@ -261,7 +286,10 @@ impl Moves {
                     }
                 }
             }
-            _ => from.into_iter().for_each(|host| _ = world.setslot(host, slot.into(), "STABLE", None)),
+            _ => {
+                from.into_iter().for_each(|host| _ = world.setslot(host, slot.into(), "STABLE", None));
+                self.overruled.insert(slot);
+            }
         }
         None
     }

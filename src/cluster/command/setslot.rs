@@ -10,7 +10,7 @@
 //! | NODE, at the source | the system has the text | claim the slot again, after the target was told that it does not |
 //! | NODE elsewhere, STABLE | nothing: it is written with the next tick | be made good by the next ping, or by `fix` |
 //!
-//! MIGRATING, IMPORTING and a new epoch also wait for this node's replicas (`failover/successors.rs`).
+//! MIGRATING, IMPORTING and NODE at the target also wait for this node's replicas (`failover/successors.rs`).
 
 use super::{Call, Refusal, parse_slot, shown};
 use crate::cluster::Cluster;
@@ -77,8 +77,7 @@ fn node(cluster: &mut Cluster, slot: Slot, id: &[u8], call: &Call<'_>) -> Result
         return Err(Refusal::SlotHasKeys(slot.number()).into());
     }
     let source = cluster.slots.opened(slot, Direction::Importing).filter(|_| is_mine);
-    // A slot that was migrated by hand is claimed under a new epoch, or the others would not believe it.
-    let is_bumped = source.is_some() && cluster.bump_epoch(call.now)?;
+    let is_bumped = source.is_some() && cluster.prepare_arrival(slot, call.now)?;
     if is_bumped {
         log::warn!("configEpoch updated after importing slot {}", slot.number());
     }

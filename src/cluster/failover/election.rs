@@ -277,7 +277,7 @@ impl Cluster {
         for slot in slots_in(self.slots.bits(old)).filter(|slot| !has_left(slot)).collect::<Vec<_>>() {
             self.assign(slot, self.me);
         }
-        self.reopen(inherited, now);
+        self.reopen(inherited, old, now);
         self.failover.election = None;
         self.reset_manual_failover();
         self.config_changed();

@@ -5,6 +5,7 @@
 //! second time; that of the target sends away who asks for keys that have arrived. So here
 //!
 //! - a primary tells its replicas which of its slots are open (`successors.rs`), and the one that succeeds it opens them again;
+//! - a slot that was about to arrive is the successor's: the primary may have taken it with its last breath;
 //! - slots that were offered as a whole count as granted for the successor, which asks their target before it takes writes;
 //! - a slot that has left is not the successor's, even if it has not heard the new owner yet;
 //! - where one end of the way is succeeded, the other turns to the successor.
@@ -82,10 +83,16 @@ impl Cluster {
 
     /// Opens again what the primary had open whose place this node has taken. What has arrived meanwhile has another
     /// owner, and stays closed.
-    pub(super) fn reopen(&mut self, inherited: Inheritance, now: Now) {
-        for OpenSlot { slot, direction, other } in inherited.open.by_hand {
+    pub(super) fn reopen(&mut self, inherited: Inheritance, old: NodeIx, now: Now) {
+        let (arriving, open): (Vec<_>, Vec<_>) =
+            inherited.open.by_hand.into_iter().partition(|open| open.other == self.nodes[old].id);
+        for OpenSlot { slot, direction, other } in open {
             let Some(other) = self.nodes.find(other) else { continue };
             let other = self.nodes[other].replicaof.unwrap_or(other);
+            let arrives = direction == Direction::Importing && arriving.iter().any(|open| open.slot == slot);
+            if arrives && self.slots.claimed_owner(slot).is_none_or(|owner| owner == other) {
+                self.assign(slot, self.me);
+            }
             let is_mine = self.slots.owner(slot) == Some(self.me);
             if other != self.me && is_mine && direction == Direction::Importing {
                 self.slot_arrived(slot, other);

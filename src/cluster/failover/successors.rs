@@ -8,7 +8,9 @@
 //!
 //! 1. A slot sets out, by hand or as a whole, only after every successor has confirmed it. Whoever is elected then knows that
 //!    another node may have the slot, and takes no write that this one could lack (`open_slots.rs`).
-//! 2. A primary takes the next epoch without votes only if every successor has confirmed the current one. An election then has
+//! 2. A slot that was moved by hand arrives only after every successor has confirmed that it will. Whoever is elected then takes
+//!    it with the others. It would else take writes to it by ASK, which its primary, back with the slot, would hide.
+//! 3. A primary takes the next epoch without votes only if every successor has confirmed the current one. An election then has
 //!    that next epoch at least, and a tie goes to the one that was elected (`gossip/claims.rs`). A replica confirms nothing while
 //!    it asks for votes.
 //!
@@ -17,6 +19,9 @@
 //! A replica is no successor if it says that it does not stand, if its port refuses connections (after its next start it must
 //! reach its primary before it stands), or if it has been silent for longer than `cluster-replica-validity-factor` allows. Where
 //! that is 0, it is given up when it is marked as failed. Redis, Valkey and older releases confirm nothing, and are not waited for.
+//!
+//! An arrival that was refused may be known to a replica whose confirmation got lost. Elected before it hears more, it takes the
+//! slot from its source: such a move is to be finished, as `redis-cli --cluster fix` does, and not turned back by hand.
 
 use crate::cluster::nodes::{Confirmed, Node, NodeIx};
 use crate::cluster::now::Now;
@@ -38,7 +43,7 @@ const UNCONFIRMED: &str = "NOREPLICAS";
 /// What a primary has told its replicas, beside the slots that are open.
 #[derive(Debug, Default)]
 pub(super) struct Briefing {
-    /// Slots that an operator wants to open.
+    /// Slots that an operator wants to open. One that is to be imported from this node itself is about to arrive.
     pub intents: BTreeMap<(Slot, Direction), Intent>,
     /// How often these, or the offer of slots as a whole, have changed.
     changes: u64,
@@ -106,6 +111,24 @@ impl Cluster {
         other: NodeIx,
         now: Now,
     ) -> Result<(), Error> {
+        self.check_intent(slot, direction, other, now)?;
+        self.failover.briefing.intents.remove(&(slot, direction));
+        self.slots.open(slot, direction, other);
+        self.slots_moved();
+        Ok(())
+    }
+
+    /// Gets ready to claim an imported slot, if all successors know that it arrives. Returns whether that took a new epoch:
+    /// the others would not believe the claim under an old one.
+    pub(in crate::cluster) fn prepare_arrival(&mut self, slot: Slot, now: Now) -> Result<bool, Error> {
+        self.check_intent(slot, Direction::Importing, self.me, now)?;
+        let is_bumped = self.bump_epoch(now)?;
+        self.failover.briefing.intents.remove(&(slot, Direction::Importing));
+        Ok(is_bumped)
+    }
+
+    /// Checks that all successors know of an intent. Otherwise they are told.
+    fn check_intent(&mut self, slot: Slot, direction: Direction, other: NodeIx, now: Now) -> Result<(), Error> {
         let number = match self.failover.briefing.intents.get(&(slot, direction)).copied() {
             Some(intent) if intent.other == other => intent.number,
             rival => {
@@ -114,14 +137,9 @@ impl Cluster {
                 self.briefing_changed()
             }
         };
-        if let Err(error) = self.check_confirmed(number, now) {
+        self.check_confirmed(number, now).inspect_err(|_| {
             self.failover.briefing.intents.insert((slot, direction), Intent { other, number, asked_at: now.mono_ms });
-            return Err(error);
-        }
-        self.failover.briefing.intents.remove(&(slot, direction));
-        self.slots.open(slot, direction, other);
-        self.slots_moved();
-        Ok(())
+        })
     }
 
     /// Forgets the intents for which `is_void` holds.

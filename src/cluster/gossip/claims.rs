@@ -1,6 +1,6 @@
 //! Roles, epochs and slots: what a node claims to be, and whose claim to a slot is the newer one.
 
-use crate::cluster::nodes::NodeIx;
+use crate::cluster::nodes::{Node, NodeIx};
 use crate::cluster::now::Now;
 use crate::cluster::slots::{bits_of, has_slot, overlap, slots_in};
 use crate::cluster::wire::{Body, Header, SlotBits};
@@ -76,14 +76,16 @@ impl Cluster {
                 self.slots.arrivals().any(|(slot, source)| is_of_shard(source) && has_slot(claimed, slot));
             has_arrived || self.nodes[*before].config_epoch < epoch && overlap(had, claimed)
         };
-        if let Some(before) = before.filter(is_succeeded) {
+        let succeeded = before.filter(is_succeeded);
+        if let Some(before) = succeeded {
             self.redirect_open_slots(before, node);
         }
         // The primary could have taken the epoch of its successor's election without asking anybody, and ended before it told
         // all. Back again, it must not take its slots from the one that was elected. Nor is a packet believed that was overtaken
         // by the word that its sender has become a replica.
         let is_elected = epoch > self.nodes[node].demoted_in;
-        if let Some(before) = before.filter(|before| is_elected && self.nodes[*before].config_epoch == epoch) {
+        let tied = before.filter(|before| self.nodes[*before].config_epoch == epoch);
+        if let Some(before) = tied.or(succeeded).filter(|_| is_elected) {
             self.claim(node, epoch, claimed, Some(before));
         }
     }
@@ -127,7 +129,11 @@ impl Cluster {
             let claimed = bits_of(slots_in(slots).filter(is_mine).chain(slots_in(&self.slots.claimed_bits(node))));
             self.claim(node, config_epoch, &claimed, None);
         }
-        if self.nodes[node].config_epoch >= config_epoch {
+        // A replica goes by its primary's epoch, and may have been elected under the same.
+        let is_my_successor = self.nodes[node].replicaof == Some(self.me)
+            && config_epoch == self.myself().config_epoch
+            && config_epoch > self.nodes[node].demoted_in;
+        if self.nodes[node].config_epoch >= config_epoch && !is_my_successor {
             return None;
         }
         self.note_primary(node, config_epoch, slots);
@@ -171,8 +177,8 @@ impl Cluster {
                 self.slots.set_claimed(slot, is_claimed);
                 continue;
             }
-            let source = self.slots.opened(slot, Direction::Importing).filter(|_| owner.is_some());
-            let imported = source.is_some_and(|source| source != claimer);
+            let source = self.slots.opened(slot, Direction::Importing);
+            let imported = source.is_some_and(|source| source != claimer) && self.slots.claimed_owner(slot).is_some();
             let is_newer = self.slots.claimed_owner(slot).is_none_or(|owner| {
                 let known = self.nodes[owner].config_epoch;
                 let is_moving = self.slots.opened(slot, Direction::Migrating) == Some(claimer);
@@ -180,7 +186,7 @@ impl Cluster {
                 is_granted || known < epoch || known == epoch && (is_moving || succeeds == Some(owner))
             });
             // A slot on its way to this node is an administrator's business, but for who it is that it comes from, or if
-            // nobody has it any more: it would have no owner here for ever.
+            // nobody claims it any more: this node would be the only one not to know its owner, for ever.
             if imported || !is_newer {
                 continue;
             }
@@ -208,8 +214,8 @@ impl Cluster {
             |primary: NodeIx| self.nodes[primary].terms().has_arrivals && !self.nodes[primary].has_failed();
         let stays = have_moved && self.imports_slots() || self.myself().replicaof.is_some_and(is_defended);
         let left_empty = taken_from_mine > 0 && !stays && mine.is_some_and(|mine| self.slots.count(mine) == 0);
-        let whole_shard_moved = left_empty && slots_in(claimed).count() == taken_from_mine;
-        if left_empty && (self.options.allow_replica_migration || whole_shard_moved) {
+        let is_replaced = || succeeds == mine || slots_in(claimed).count() == taken_from_mine;
+        if left_empty && (self.options.allow_replica_migration || is_replaced()) {
             self.follow(claimer);
         } else if !self.follow_grand_primary() && !lost.is_empty() {
             match have_moved {
@@ -240,13 +246,18 @@ impl Cluster {
         true
     }
 
-    /// Tells a sender who has, under a newer epoch, the slots that it claims.
+    /// Tells a sender who has, under a newer epoch, the slots that it claims. Or under the same, if that one has failed and can't
+    /// tell it that it was elected in its place.
     fn correct_stale_claim(&mut self, sender: NodeIx, header: &Header) {
         let mut of_others = *header.slots;
         of_others.iter_mut().zip(self.slots.bits(sender)).for_each(|(claimed, own)| *claimed &= !own);
+        let is_newer = |owner: &Node| match owner.has_failed() && header.replicaof.is_none() {
+            true => owner.config_epoch >= header.config_epoch,
+            false => owner.config_epoch > header.config_epoch,
+        };
         let newer: BTreeSet<NodeIx> = slots_in(&of_others)
             .filter_map(|slot| self.slots.claimed_owner(slot))
-            .filter(|owner| self.nodes[*owner].config_epoch > header.config_epoch)
+            .filter(|owner| is_newer(&self.nodes[*owner]))
             .collect();
         for owner in newer {
             let node = &self.nodes[owner];

@@ -8,7 +8,11 @@ use crate::slot::Slot;
 use crate::slot::set::SlotSet;
 
 fn on_its_way() -> Network {
-    let mut network = three_shards(Options::default());
+    on_its_way_with(Options::default())
+}
+
+fn on_its_way_with(options: Options) -> Network {
+    let mut network = three_shards(options);
     let (source, target) = (network.id(0), network.id(1));
     ok(&mut network, 1, &format!("CLUSTER SETSLOT 0 IMPORTING {source}"));
     ok(&mut network, 0, &format!("CLUSTER SETSLOT 0 MIGRATING {target}"));
@@ -151,4 +155,53 @@ fn a_replaced_target_does_not_come_back_with_a_slot_that_nobody_heard_of() {
         network.run(10_000);
         assert!(all_agree(&network, 0) && !is_primary(&network, 1));
     }
+}
+
+/// Has member 1 take slot 0 and end before anybody hears of it. Its replica is elected.
+fn taken_with_the_last_breath(options: Options) -> Network {
+    let mut network = on_its_way_with(options);
+    let line = format!("CLUSTER SETSLOT 0 NODE {}", network.id(1));
+    assert!(network.says_within(1, &line, 1).starts_with("-NOREPLICAS"));
+    network.run(2);
+    network.set(1, Machine::Deaf);
+    ok(&mut network, 1, &line);
+    kill(&mut network, 1, 4);
+    network
+}
+
+#[test]
+fn the_successor_of_a_target_has_the_slot_that_was_about_to_arrive() {
+    for allow_replica_migration in [true, false] {
+        let mut network = taken_with_the_last_breath(Options { allow_replica_migration, ..Options::default() });
+        assert!(all_agree(&network, 4));
+        network.set(1, Machine::Up);
+        network.run(3000);
+        assert!(all_agree(&network, 4));
+        assert_eq!(network.view(1, 1).unwrap().replicaof, network.members[1].cluster.nodes.find(network.id(4)));
+        assert!((0..6).all(|member| open(&mut network, member).is_empty()));
+        assert!((0..6).all(|member| network.says(member, "CLUSTER INFO").contains("cluster_state:ok|")));
+    }
+}
+
+#[test]
+fn no_slot_arrives_while_a_silent_replica_could_be_elected() {
+    let mut network = on_its_way();
+    network.set(4, Machine::Deaf);
+    let line = format!("CLUSTER SETSLOT 0 NODE {}", network.id(1));
+    assert!(network.says(1, &line).starts_with("-NOREPLICAS Replica "));
+    assert_eq!(owner_of_slot_0(&network, 1), Some(0));
+    network.set(4, Machine::Up);
+    ok(&mut network, 1, &line);
+}
+
+#[test]
+fn a_target_that_took_the_epoch_of_its_successor_learns_of_that_one_though_it_is_down() {
+    let mut network = taken_with_the_last_breath(Options::default());
+    assert_eq!(network.view(1, 1).unwrap().config_epoch, network.view(4, 4).unwrap().config_epoch);
+    network.set(4, Machine::Dead);
+    network.run(2000);
+    network.set(1, Machine::Up);
+    network.run(10_000);
+    assert!(!is_primary(&network, 1), "it lacks what its successor was given");
+    assert_eq!(owner_of_slot_0(&network, 2), Some(4));
 }

@@ -130,17 +130,31 @@ fn a_slot_on_its_way_here_is_left_to_the_administrator() {
     let mut network = Network::cluster(3, 0, quick());
     let source = network.id(1);
     network.says(0, &format!("CLUSTER SETSLOT 6000 IMPORTING {source}"));
+    network.set(1, Machine::Stopped);
     let cluster = &mut network.members[2].cluster;
     cluster.assign(slot(6000), cluster.me);
     cluster.epochs.outbid(&mut cluster.nodes, cluster.me);
-    network.run(5000);
-    assert_eq!(owner(&network, 1, 6000), Some(network.id(2).to_string()));
+    cluster.config_changed();
+    cluster.announce_change();
+    network.run(200);
+    assert_eq!(network.view(0, 2).unwrap().config_epoch, network.view(2, 2).unwrap().config_epoch);
     assert_eq!(owner(&network, 0, 6000), Some(source.to_string()));
-    // But it does not stay without an owner here, if its source has none of it any more.
-    let cluster = &mut network.members[0].cluster;
-    cluster.slots.unassign(slot(6000));
+}
+
+#[test]
+fn who_imports_a_slot_learns_its_owner_when_the_source_has_let_go_of_it() {
+    let mut network = Network::cluster(3, 0, quick());
+    let source = network.id(1);
+    network.says(0, &format!("CLUSTER SETSLOT 6000 IMPORTING {source}"));
+    let cluster = &mut network.members[2].cluster;
+    cluster.assign(slot(6000), cluster.me);
+    cluster.epochs.outbid(&mut cluster.nodes, cluster.me);
+    cluster.config_changed();
     network.run(5000);
-    assert_eq!(owner(&network, 0, 6000), Some(network.id(2).to_string()));
+    for member in 0..3 {
+        assert_eq!(owner(&network, member, 6000), Some(network.id(2).to_string()), "member {member}");
+    }
+    assert!(line(&mut network, 0, 0).contains("[6000-<-"), "what has come of it is for `fix` to find");
 }
 
 #[test]
