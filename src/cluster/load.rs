@@ -102,7 +102,8 @@ fn node_of(line: &NodeLine, now: Now) -> Node {
     node.ping_sent = line.pinged.then_some(now);
     node.pong_received = line.answered.then_some(now);
     node.failed_at = node.has_failed().then_some(now);
-    node.config_epoch = line.config_epoch; // A replica's line holds its primary's.
+    // A replica's line holds the epoch of whom this node took for its primary. It may have been elected under an older one.
+    node.config_epoch = if node.is_replica() && !node.is_myself() { 0 } else { line.config_epoch };
     node
 }
 

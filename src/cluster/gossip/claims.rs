@@ -129,11 +129,7 @@ impl Cluster {
             let claimed = bits_of(slots_in(slots).filter(is_mine).chain(slots_in(&self.slots.claimed_bits(node))));
             self.claim(node, config_epoch, &claimed, None);
         }
-        // A replica goes by its primary's epoch, and may have been elected under the same.
-        let is_my_successor = self.nodes[node].replicaof == Some(self.me)
-            && config_epoch == self.myself().config_epoch
-            && config_epoch > self.nodes[node].demoted_in;
-        if self.nodes[node].config_epoch >= config_epoch && !is_my_successor {
+        if self.nodes[node].config_epoch >= config_epoch {
             return None;
         }
         self.note_primary(node, config_epoch, slots);

@@ -8,6 +8,8 @@ use crate::cluster::testing::{Machine, Network};
 use crate::cluster::wire::{Body, GossipKind};
 use crate::cluster::{Action, Cluster};
 use crate::slot::Slot;
+use rand_xoshiro::Xoshiro256PlusPlus;
+use rand_xoshiro::rand_core::SeedableRng;
 
 fn slot(number: u16) -> Slot {
     Slot::new(number).unwrap()
@@ -363,4 +365,17 @@ fn a_late_packet_does_not_make_a_replica_the_primary_that_it_was() {
     network.run(3000);
     network.inject(1, late, "10.0.0.1");
     assert!(line(&mut network, 1, 0).contains(" slave "));
+}
+
+#[test]
+fn a_replica_that_was_elected_does_not_go_by_a_later_epoch_of_its_former_primary() {
+    let mut network = Network::cluster(3, 1, quick());
+    let (former, elected) = (network.id(0), network.id(3));
+    let cluster = &mut network.members[1].cluster;
+    let primary = cluster.nodes.find(former).unwrap();
+    cluster.nodes[primary].config_epoch = 100;
+    let (text, random) = (cluster.nodes_conf(), Xoshiro256PlusPlus::seed_from_u64(1));
+    let mut cluster = Cluster::load(quick(), random, &text, network.now).unwrap();
+    let elected = cluster.nodes.find(elected).unwrap();
+    assert!(cluster.nodes[elected].learn_epoch(50));
 }
