@@ -412,6 +412,9 @@ impl Cluster {
         if owner != self.me {
             // What is another's does not leave from here.
             self.slots.close(slot, Direction::Migrating);
+        } else {
+            // It has a place of its own again.
+            self.failover.successor = None;
         }
         if self.slots.count(owner) == 1 && self.nodes.iter().any(|(_, node)| node.replicaof.is_some()) {
             let owner = &mut self.nodes[owner];
@@ -449,6 +452,7 @@ impl Cluster {
         if self.myself().replicaof != Some(primary) {
             // These were of another primary.
             self.inheritance();
+            self.failover.successor = None;
             self.replication = self.replication.without_link();
             // Voters and fellows must know whose it is before that one fails. But Redis, told so before it has heard the
             // successor, has no owner for the slots meanwhile and refuses its own clients.

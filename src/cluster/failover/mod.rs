@@ -33,6 +33,7 @@ mod vote;
 use super::Cluster;
 use super::now::Now;
 use super::wire::MessageFlags;
+use crate::contract::topology::NodeId;
 use comparison::Comparison;
 use election::{Election, FailoverBlocker};
 use manual::Manual;
@@ -63,6 +64,8 @@ pub(super) struct Failover {
     looked_for_orphans: Option<Now>,
     /// This replica's: what its primary has said to be open.
     inherited: Inheritance,
+    /// Who has taken the place of this primary, or of this replica's, which still has slots that were on their way.
+    pub successor: Option<NodeId>,
     /// This primary's: what it tells its replicas of that.
     briefing: Briefing,
 }

@@ -210,15 +210,24 @@ impl Cluster {
             |primary: NodeIx| self.nodes[primary].terms().has_arrivals && !self.nodes[primary].has_failed();
         let stays = have_moved && self.imports_slots() || self.myself().replicaof.is_some_and(is_defended);
         let left_empty = taken_from_mine > 0 && !stays && mine.is_some_and(|mine| self.slots.count(mine) == 0);
-        let is_replaced = || succeeds == mine || slots_in(claimed).count() == taken_from_mine;
-        if left_empty && (self.options.allow_replica_migration || is_replaced()) {
-            self.follow(claimer);
+        if taken_from_mine > 0 && succeeds == mine {
+            self.failover.successor = Some(self.nodes[claimer].id);
+        }
+        if let Some(primary) = left_empty.then(|| self.next_primary(claimer, claimed, taken_from_mine)).flatten() {
+            self.follow(primary);
         } else if !self.follow_grand_primary() && !lost.is_empty() {
             match have_moved {
                 true => self.pending.outgoing.push(Action::DropSlots(lost)),
                 false => self.add_strays(lost),
             }
         }
+    }
+
+    /// Returns whom to follow, now that `claimer` has `taken` so many of this shard's slots, and with them the last.
+    fn next_primary(&self, claimer: NodeIx, claimed: &SlotBits, taken: usize) -> Option<NodeIx> {
+        let successor = self.failover.successor.and_then(|id| self.nodes.find(id)).filter(|node| self.is_voter(*node));
+        let may_follow = self.options.allow_replica_migration || slots_in(claimed).count() == taken;
+        successor.or(may_follow.then_some(claimer))
     }
 
     fn follow(&mut self, primary: NodeIx) {

@@ -3,6 +3,7 @@
 
 use crate::cluster::failover::tests::{all_agree, is_primary, owner_of_slot_0, three_shards};
 use crate::cluster::options::Options;
+use crate::cluster::stats::MessageKind;
 use crate::cluster::testing::{Machine, Network};
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
@@ -204,4 +205,24 @@ fn a_target_that_took_the_epoch_of_its_successor_learns_of_that_one_though_it_is
     network.run(10_000);
     assert!(!is_primary(&network, 1), "it lacks what its successor was given");
     assert_eq!(owner_of_slot_0(&network, 2), Some(4));
+}
+
+#[test]
+fn a_replaced_source_follows_its_successor_whoever_takes_its_last_slot() {
+    for allow_replica_migration in [true, false] {
+        let mut network = on_its_way_with(Options { allow_replica_migration, ..Options::default() });
+        network.set(0, Machine::Deaf);
+        let line = format!("CLUSTER SETSLOT 0 NODE {}", network.id(1));
+        ok(&mut network, 1, &line);
+        network.run(100);
+        kill(&mut network, 0, 3);
+        network.set(1, Machine::Stopped);
+        network.set(0, Machine::Up);
+        network.members[0].cluster.drop_kind(Some(MessageKind::Update));
+        network.run(500);
+        assert_eq!(owner_of_slot_0(&network, 0), Some(0), "it has heard its successor, and not the target");
+        network.set(1, Machine::Up);
+        network.run(3000);
+        assert_eq!(network.view(0, 0).unwrap().replicaof, network.members[0].cluster.nodes.find(network.id(3)));
+    }
 }
