@@ -5,7 +5,7 @@ use crate::data::command::redact::redacted;
 use crate::data::command::slowlog::{Kind, SlowLog};
 use crate::data::command::spec::flag;
 use crate::data::plane::Plane;
-use crate::data::plane::client::CommandTimer;
+use crate::data::plane::client::session::CommandTimer;
 use crate::data::plane::request::{Command, Outcome, Request};
 
 impl Plane {

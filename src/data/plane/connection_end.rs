@@ -14,7 +14,8 @@
 
 use crate::base::ids::{ClientId, ClientRef, ClientSlot};
 use crate::data::plane::Plane;
-use crate::data::plane::client::{Client, NO_SEGMENT, PendingReply, ReplyMode, Session, Weight};
+use crate::data::plane::client::session::{ReplyMode, Session};
+use crate::data::plane::client::{Client, NO_SEGMENT, PendingReply, Weight};
 use crate::data::plane::message::Ends;
 use crate::data::plane::output::Action;
 use crate::data::plane::request::StallReason;

@@ -1,7 +1,7 @@
 //! From commands to replies: find out what a command is, route it, execute what is ours.
 
 use super::Plane;
-use super::client::ReplyMode;
+use super::client::session::ReplyMode;
 use super::commands::connection;
 use crate::base::ids::{ClientRef, ClientSlot, Db};
 use crate::contract::node_state::PausedClients;

@@ -5,71 +5,30 @@
 //! replies that can be written at once go straight to the turn's outbox and never pass through here.
 
 pub mod awaited;
+pub mod backlog;
 pub mod long_argument;
+pub mod session;
 pub mod subscriptions;
 pub mod table;
 pub mod tracking;
 pub mod transaction;
 pub mod withheld;
 
-use crate::base::ids::{ClientId, ClientRef, ClientSlot, CoreId, Db};
-use crate::base::limits;
-use crate::base::parcel::Parcel;
-use crate::contract::ack_policy::AckPolicy;
-use crate::contract::replica_info::ReplicaInfo;
-use crate::data::acl::User;
-use crate::data::command::spec::{Spec, flag};
+use crate::base::ids::{ClientRef, ClientSlot, CoreId};
 use crate::data::exec::TimeoutReply;
+use crate::data::plane::client::backlog::Backlog;
 use crate::data::plane::client::long_argument::LongArgument;
-use crate::data::plane::client::subscriptions::Subscriptions;
-use crate::data::plane::client::tracking::{Mode, Tracking};
-use crate::data::plane::client::transaction::{Transaction, Watch};
+use crate::data::plane::client::session::Session;
+use crate::data::plane::client::tracking::Mode;
 use crate::data::plane::client::withheld::{Guard, Withheld};
-use crate::data::plane::message::Ends;
 use crate::data::plane::message::replication::ReplicaHandoff;
-use crate::data::plane::request::{Command, StallReason};
-use crate::data::route::SlotAccess;
-use crate::resp::Proto;
+use crate::data::plane::request::StallReason;
 use crate::resp::parse::ParseState;
 use crate::slot::Slot;
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 /// The place of the client that executes the commands of a script, beyond all that sockets can have.
 pub const SCRIPT_CLIENT: ClientSlot = ClientSlot(u32::MAX);
-
-/// What CLIENT REPLY asked for.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ReplyMode {
-    /// Every reply is sent.
-    #[default]
-    On,
-    /// None is.
-    Off,
-    /// The reply of the next command is not sent.
-    SkipNext,
-    /// The reply of this command is not sent.
-    Skip,
-    /// None is, whatever is asked for: the client is gone.
-    Nobody,
-}
-
-impl ReplyMode {
-    /// The mode of the next command.
-    pub fn of_next(self) -> ReplyMode {
-        match self {
-            ReplyMode::On | ReplyMode::Skip => ReplyMode::On,
-            ReplyMode::SkipNext => ReplyMode::Skip,
-            ReplyMode::Off => ReplyMode::Off,
-            ReplyMode::Nobody => ReplyMode::Nobody,
-        }
-    }
-
-    /// Returns whether replies made now are thrown away.
-    pub fn is_silent(self) -> bool {
-        matches!(self, ReplyMode::Off | ReplyMode::Skip | ReplyMode::Nobody)
-    }
-}
 
 /// One place in the order of replies.
 pub enum PendingReply {
@@ -81,105 +40,6 @@ pub enum PendingReply {
     Unwanted,
     /// No reply: the next one is to be confirmed.
     Guard(Guard),
-}
-
-/// The user of a connection.
-pub struct Login {
-    /// As whom it acts.
-    pub user: Arc<User>,
-    /// Whether it has said so with a password, or needed none when it came.
-    pub identified: bool,
-    /// Whether it may use commands that need a password: it is identified, or the default user needs none now.
-    pub authenticated: bool,
-    /// In a cluster, the password that it has given: the proxy logs in with it at other nodes.
-    pub password: Option<Arc<[u8]>>,
-}
-
-/// When a connection came, and what it does.
-pub struct Activity {
-    /// The descriptor number it was accepted with (shown only).
-    pub fd: i32,
-    /// Unix time of the connect, ms.
-    pub created: u64,
-    /// Unix time of the last command, ms.
-    pub active: u64,
-    /// The last command.
-    pub last: Option<&'static Spec>,
-    /// The session command being executed, which may wait.
-    pub executing: Option<&'static Command>,
-    /// Its command that waits for others, for the slow log.
-    pub timer: Option<Box<CommandTimer>>,
-}
-
-/// What a client has said of itself and of what it can do.
-#[derive(Clone, Debug, Default)]
-pub struct Library {
-    /// SETINFO LIB-NAME.
-    pub name: Vec<u8>,
-    /// SETINFO LIB-VER.
-    pub version: Vec<u8>,
-    /// CAPA REDIRECT: it wants to be sent to the primary by a replica that is no cluster node.
-    pub redirects: bool,
-    /// NO-TOUCH: its commands do not count as uses of their keys.
-    pub no_touch: bool,
-    /// ACK-POLICY.
-    pub ack_policy: Option<AckPolicy>,
-    /// ROUTE REPLICA: how many ms a replica may be behind and answer its reads.
-    pub max_lag_ms: Option<u64>,
-}
-
-/// What a client is that has said nothing.
-pub static UNKNOWN: Library = Library {
-    name: Vec::new(),
-    version: Vec::new(),
-    redirects: false,
-    no_touch: false,
-    ack_policy: None,
-    max_lag_ms: None,
-};
-
-/// What a connection says of itself and is told by CLIENT LIST.
-pub struct Session {
-    /// CLIENT ID.
-    pub id: ClientId,
-    /// CLIENT SETNAME.
-    pub name: Vec<u8>,
-    /// What its library says of itself, if anything.
-    pub library: Option<Box<Library>>,
-    /// The two ends of its connection.
-    pub ends: Ends,
-    /// The selected database.
-    pub db: Db,
-    /// RESP2 or RESP3.
-    pub proto: Proto,
-    /// As whom it acts.
-    pub login: Login,
-    /// When it came, and what it does.
-    pub activity: Activity,
-    /// CLIENT REPLY.
-    pub reply_mode: ReplyMode,
-    /// CLIENT NO-EVICT.
-    pub no_evict: bool,
-    /// MONITOR was said.
-    pub monitors: bool,
-    /// READONLY was said.
-    pub readonly: bool,
-    /// ASKING was said for the next command.
-    pub asking: bool,
-    /// Whether it is to be closed once its replies are sent.
-    pub closing: bool,
-    /// Its transaction, from MULTI to EXEC.
-    pub multi: Option<Box<Transaction>>,
-    /// Keys it watches.
-    pub watches: Vec<Watch>,
-    /// What it has said of itself as a replica.
-    pub replica_info: Option<Box<ReplicaInfo>>,
-    /// Channels and patterns it listens to.
-    pub subscriptions: Option<Box<Subscriptions>>,
-    /// How it tracks keys.
-    pub tracking: Option<Box<Tracking>>,
-    /// How its scripts are debugged, if they are.
-    pub debugging: Option<Debugging>,
 }
 
 /// One connection.
@@ -235,47 +95,6 @@ pub struct Reading {
     pub is_paused: bool,
 }
 
-/// Replies of a client that may leave, and have not.
-#[derive(Default)]
-pub struct Backlog {
-    /// Bytes that its socket did not take yet, or that wait to leave with more.
-    pub unsent: Vec<u8>,
-    /// Bytes of replies in flight to its slow socket, beyond `unsent`.
-    pub in_flight: usize,
-    /// Replies with long strings, and all behind them. They follow `unsent` piece by piece, and are not encrypted yet.
-    pub parcels: Option<Box<Parcels>>,
-    /// Unix time, ms, since which the soft output limit is exceeded; 0: it is not.
-    pub over_soft_since: u64,
-}
-
-/// See [`Backlog::parcels`].
-#[derive(Default)]
-pub struct Parcels {
-    queue: VecDeque<Parcel>,
-    bytes: usize,
-}
-
-impl Backlog {
-    /// Adds parcels behind all else.
-    pub fn add_parcels(&mut self, more: Vec<Parcel>) {
-        for parcel in more.into_iter().filter(|parcel| !parcel.is_empty()) {
-            let parcels = self.parcels.get_or_insert_default();
-            parcels.bytes += parcel.len();
-            parcels.queue.push_back(parcel);
-        }
-    }
-
-    /// Takes the next piece of the parcels.
-    pub fn take_piece(&mut self) -> Option<Parcel> {
-        let parcels = self.parcels.as_mut()?;
-        let piece = parcels.queue.front_mut()?.take_front(limits::ATTACHMENT_PIECE);
-        parcels.bytes -= piece.len();
-        parcels.queue.pop_front_if(|rest| rest.is_empty());
-        self.parcels.take_if(|parcels| parcels.bytes == 0);
-        Some(piece)
-    }
-}
-
 /// The commands of a client that have hopped since it last had none under way.
 #[derive(Clone, Copy)]
 pub struct Hops {
@@ -300,122 +119,6 @@ pub struct Affinity {
 
 /// `segment` of a client that has none.
 pub const NO_SEGMENT: u32 = u32::MAX;
-
-impl Session {
-    /// A session that has said nothing yet.
-    pub fn new(id: ClientId, now: u64, user: Arc<User>) -> Session {
-        let open = user.is_open();
-        Session {
-            id,
-            name: Vec::new(),
-            library: None,
-            ends: Ends { local: true, ..Ends::default() },
-            db: Db(0),
-            proto: Proto::default(),
-            login: Login { user, identified: open, authenticated: open, password: None },
-            activity: Activity { fd: -1, created: now, active: now, last: None, executing: None, timer: None },
-            reply_mode: ReplyMode::default(),
-            no_evict: false,
-            monitors: false,
-            readonly: false,
-            asking: false,
-            closing: false,
-            multi: None,
-            watches: Vec::new(),
-            replica_info: None,
-            subscriptions: None,
-            tracking: None,
-            debugging: None,
-        }
-    }
-
-    /// Returns a session that looks like this plain one in CLIENT LIST.
-    pub fn copy_for_listing(&self) -> Session {
-        Session {
-            name: self.name.clone(),
-            library: self.library.clone(),
-            ends: self.ends.clone(),
-            db: self.db,
-            proto: self.proto,
-            activity: Activity { timer: None, ..self.activity },
-            no_evict: self.no_evict,
-            readonly: self.readonly,
-            ..Session::new(self.id, 0, self.login.user.clone())
-        }
-    }
-
-    /// Returns how it says its next command, as far as that is up to the session.
-    pub fn slot_access(&self) -> SlotAccess {
-        SlotAccess {
-            readonly: self.readonly,
-            asking: self.asking,
-            tls: self.ends.tls,
-            no_touch: self.library().no_touch,
-            ..SlotAccess::default()
-        }
-    }
-
-    /// The same with a command, of a client on the fast path, whose library asks for nothing.
-    #[inline]
-    pub fn plain_slot_access(&self, command: &Spec) -> SlotAccess {
-        SlotAccess {
-            write: command.is(flag::WRITE),
-            readonly: self.readonly,
-            asking: command.is(flag::ASKING),
-            tls: self.ends.tls,
-            ..SlotAccess::default()
-        }
-    }
-
-    /// Returns what its library says of itself.
-    pub fn library(&self) -> &Library {
-        self.library.as_deref().unwrap_or(&UNKNOWN)
-    }
-
-    /// Returns whether its commands need no look at it.
-    #[inline]
-    pub fn is_plain(&self) -> bool {
-        self.multi.is_none() && self.is_plain_but_for_multi()
-    }
-
-    /// Returns the same, but that its commands may have to be queued.
-    #[inline]
-    pub fn is_plain_but_for_multi(&self) -> bool {
-        self.login.authenticated
-            && !self.closing
-            && !self.asking
-            && self.reply_mode == ReplyMode::On
-            && self.subscriptions.is_none()
-            && self.tracking.is_none()
-            && !self.monitors
-            && !self.library().no_touch
-            && !self.library().redirects
-            && !self.ack_policy().is_some_and(AckPolicy::is_strict)
-            && self.login.user.is_unrestricted()
-    }
-
-    /// Returns its own policy, or its user's.
-    pub fn ack_policy(&self) -> Option<AckPolicy> {
-        self.library().ack_policy.or(self.login.user.ack_policy)
-    }
-
-    /// Sets what CLIENT REPLY asks for, unless nobody is there any more.
-    pub fn set_reply_mode(&mut self, mode: ReplyMode) {
-        if self.reply_mode != ReplyMode::Nobody {
-            self.reply_mode = mode;
-        }
-    }
-
-    /// Returns the user whose rights its next command has.
-    pub fn acting_user(&self) -> &Arc<User> {
-        self.multi.as_ref().and_then(|transaction| transaction.user.as_ref()).unwrap_or(&self.login.user)
-    }
-
-    /// Makes it act as this user from now on.
-    pub fn become_user(&mut self, user: Arc<User>) {
-        self.login = Login { user, identified: true, authenticated: true, password: None };
-    }
-}
 
 impl Client {
     /// A new connection.
@@ -555,8 +258,7 @@ impl Client {
     pub fn output_bytes(&self) -> usize {
         let queued: usize =
             self.queue.iter().map(|owed| if let PendingReply::Ready(bytes) = owed { bytes.len() } else { 0 }).sum();
-        let parcels = self.backlog.parcels.as_ref().map_or(0, |parcels| parcels.bytes);
-        self.backlog.unsent.len() + self.backlog.in_flight + parcels + queued + self.withheld_bytes()
+        self.backlog.bytes() + queued + self.withheld_bytes()
     }
 
     /// Returns how many bytes of replies wait to be confirmed.
@@ -577,14 +279,6 @@ pub struct Waiting {
     pub(crate) timeout_reply: TimeoutReply,
 }
 
-/// A command that waits for others.
-pub struct CommandTimer {
-    pub(crate) command: &'static Command,
-    pub(crate) args: Vec<Vec<u8>>,
-    /// When it began.
-    pub(crate) began_ns: u64,
-}
-
 /// What a client weighed when it was last weighed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Weight {
@@ -592,13 +286,4 @@ pub struct Weight {
     pub bytes: u64,
     /// Whether it counts among those that may be evicted.
     pub(crate) evictable: bool,
-}
-
-/// How the scripts of a client are debugged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Debugging {
-    /// YES: what they change is undone.
-    Undone,
-    /// SYNC: it stays.
-    Kept,
 }

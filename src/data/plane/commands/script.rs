@@ -4,7 +4,7 @@ use crate::base::ids::ClientSlot;
 use crate::base::limits;
 use crate::data::command::help;
 use crate::data::plane::Plane;
-use crate::data::plane::client::Debugging;
+use crate::data::plane::client::session::Debugging;
 use crate::data::plane::message::query::{Answer, Query};
 use crate::data::plane::message::script::Kill;
 use crate::data::plane::request::{Finish, Flow, Request, SessionHandler};

@@ -8,7 +8,7 @@ use crate::base::{limits, number};
 use crate::data::command::spec::flag;
 use crate::data::origin::Origin;
 use crate::data::plane::Plane;
-use crate::data::plane::client::Session;
+use crate::data::plane::client::session::Session;
 use crate::data::plane::client::tracking::{Caching, Mode, Redirect, TrackedCommands, Tracking};
 use crate::data::plane::message::query::{Answer, Query};
 use crate::data::plane::message::{Message, Notice};

@@ -14,7 +14,8 @@
 
 use crate::base::ids::{ClientId, ClientRef, ClientSlot, CoreId};
 use crate::data::plane::Plane;
-use crate::data::plane::client::{Client, NO_SEGMENT, Session};
+use crate::data::plane::client::session::Session;
+use crate::data::plane::client::{Client, NO_SEGMENT};
 use crate::data::plane::message::{Message, Notice, Relocated};
 use crate::data::plane::request::StallReason;
 use crate::resp::parse::ParseState;

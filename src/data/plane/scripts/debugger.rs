@@ -16,7 +16,7 @@ use crate::base::ids::{ClientRef, ClientSlot, Db};
 use crate::base::limits;
 use crate::data::command::spec::flag;
 use crate::data::plane::Plane;
-use crate::data::plane::client::Debugging;
+use crate::data::plane::client::session::Debugging;
 use crate::data::plane::execute::Call;
 use crate::data::plane::request::{Command, Request, Run, command_keys};
 use crate::data::plane::scripts::job::{Before, Caller, Job};

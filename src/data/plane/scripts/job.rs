@@ -4,7 +4,7 @@ use crate::base::bytes::to_lower;
 use crate::base::ids::{BorrowId, ClientRef, CoreId, Db, QueryId};
 use crate::base::limits;
 use crate::data::origin::Origin;
-use crate::data::plane::client::Debugging;
+use crate::data::plane::client::session::Debugging;
 use crate::data::plane::message::ThreadId;
 use crate::data::plane::message::hop::{HopBatch, RunAs};
 use crate::data::plane::message::query::Query;

@@ -1,0 +1,51 @@
+//! Replies that a client's socket has not taken yet.
+
+use crate::base::limits;
+use crate::base::parcel::Parcel;
+use std::collections::VecDeque;
+
+/// Replies of a client that may leave, and have not.
+#[derive(Default)]
+pub struct Backlog {
+    /// Bytes that its socket did not take yet, or that wait to leave with more.
+    pub unsent: Vec<u8>,
+    /// Bytes of replies in flight to its slow socket, beyond `unsent`.
+    pub in_flight: usize,
+    /// Replies with long strings, and all behind them. They follow `unsent` piece by piece, and are not encrypted yet.
+    pub parcels: Option<Box<Parcels>>,
+    /// Unix time, ms, since which the soft output limit is exceeded; 0: it is not.
+    pub over_soft_since: u64,
+}
+
+/// See [`Backlog::parcels`].
+#[derive(Default)]
+pub struct Parcels {
+    queue: VecDeque<Parcel>,
+    bytes: usize,
+}
+
+impl Backlog {
+    /// Adds parcels behind all else.
+    pub fn add_parcels(&mut self, more: Vec<Parcel>) {
+        for parcel in more.into_iter().filter(|parcel| !parcel.is_empty()) {
+            let parcels = self.parcels.get_or_insert_default();
+            parcels.bytes += parcel.len();
+            parcels.queue.push_back(parcel);
+        }
+    }
+
+    /// Returns how many bytes there are in all.
+    pub fn bytes(&self) -> usize {
+        self.unsent.len() + self.in_flight + self.parcels.as_ref().map_or(0, |parcels| parcels.bytes)
+    }
+
+    /// Takes the next piece of the parcels.
+    pub fn take_piece(&mut self) -> Option<Parcel> {
+        let parcels = self.parcels.as_mut()?;
+        let piece = parcels.queue.front_mut()?.take_front(limits::ATTACHMENT_PIECE);
+        parcels.bytes -= piece.len();
+        parcels.queue.pop_front_if(|rest| rest.is_empty());
+        self.parcels.take_if(|parcels| parcels.bytes == 0);
+        Some(piece)
+    }
+}
