@@ -39,6 +39,15 @@ impl Cluster {
         self.is_replica() && has_stream && !self.options.replica_no_failover
     }
 
+    /// Returns whether a replica of `primary` may be elected, by what it has last said. Those of Redis and Valkey do not say.
+    pub(in crate::cluster) fn has_heir(&self, primary: NodeIx) -> bool {
+        let is_heir = |(ix, node): (NodeIx, &Node)| match ix == self.me {
+            true => self.is_heir(),
+            false => may_stand(node) && (node.is_foreign() || node.terms().is_heir),
+        };
+        self.nodes.replicas_of(primary).any(is_heir)
+    }
+
     /// Returns whether this primary may have a successor that it has not heard of. A new epoch would win that one's slots back,
     /// without their keys.
     pub(in crate::cluster) fn may_be_replaced(&self, now: Now) -> bool {

@@ -180,7 +180,7 @@ impl Cluster {
     }
 
     /// A node that failed and answers again: a replica or a primary without slots is back at once, a primary with
-    /// slots only when it is clear that nobody takes them over: it has no replica, or none has done so in time.
+    /// slots only when it is clear that nobody takes them over: no replica can, or none has done so in time.
     fn clear_failure_if_over(&mut self, node: NodeIx, now: Now) {
         let entry = &self.nodes[node];
         let undo_after = self.options.node_timeout_ms.saturating_mul(UNDO_TIMEOUTS);
@@ -188,8 +188,8 @@ impl Cluster {
             "replica is reachable again"
         } else if self.slots.count(node) == 0 {
             "master without slots is reachable again"
-        } else if self.options.fast_failure_detection && self.nodes.replicas_of(node).next().is_none() {
-            "master without replicas is reachable again"
+        } else if self.options.fast_failure_detection && !self.has_heir(node) {
+            "is reachable again and none of its replicas can take over"
         } else if entry.failed_at.is_none_or(|at| now.since(at) > undo_after) {
             "is reachable again and nobody is serving its slots after some time"
         } else {

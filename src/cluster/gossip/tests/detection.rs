@@ -1,6 +1,7 @@
 //! From silence to failure, and back.
 
 use super::{line, patient, quick};
+use crate::cluster::Replication;
 use crate::cluster::options::Options;
 use crate::cluster::stats::MessageKind;
 use crate::cluster::testing::{Machine, Network};
@@ -187,9 +188,19 @@ fn a_failed_replica_is_back_with_its_first_pong() {
     assert!(took < 700, "{took} ms");
 }
 
+/// Has all replicas linked to their primaries, and all know that.
+fn with_data(mut network: Network) -> Network {
+    let linked = Replication { offset: 100, primary_silent_ms: Some(0), link_up: true, ..Replication::default() };
+    network.members.iter_mut().for_each(|member| member.cluster.replication(linked));
+    network.run(10_000);
+    network
+}
+
 #[test]
 fn a_failed_primary_that_nobody_replaced_is_back_after_two_timeouts() {
-    let mut network = Network::cluster(3, 1, Options { replica_no_failover: true, ..quick() });
+    let mut network = with_data(Network::cluster(3, 1, quick()));
+    // Its replica could take over, but nobody hears it ask.
+    (1..3).for_each(|voter| network.members[voter].cluster.drop_kind(Some(MessageKind::FailoverAuthRequest)));
     network.set(0, Machine::Dead);
     network.run_until(1000, |network| all_say(network, 0, NodeFlags::FAIL));
     network.set(0, Machine::Up);
@@ -202,13 +213,17 @@ fn a_failed_primary_that_nobody_replaced_is_back_after_two_timeouts() {
 }
 
 #[test]
-fn a_failed_primary_without_replicas_is_back_with_its_first_pong() {
-    let mut network = Network::cluster(3, 0, Options::default());
-    network.set(0, Machine::Dead);
-    network.run_until(1000, |network| all_say(network, 0, NodeFlags::FAIL));
-    network.set(0, Machine::Up);
-    network.run(3000);
-    assert!((0..3).all(|member| network.members[member].topology.as_ref().unwrap().cluster_ok()));
+fn a_failed_primary_that_nobody_can_replace_is_back_with_its_first_pong() {
+    for (replicas, replica_no_failover, dead) in [(0, false, &[0][..]), (1, true, &[0]), (1, false, &[0, 3])] {
+        let mut network =
+            with_data(Network::cluster(3, replicas, Options { replica_no_failover, ..Options::default() }));
+        dead.iter().for_each(|member| network.set(*member, Machine::Dead));
+        network.run_until(1000, |network| all_say(network, 0, NodeFlags::FAIL));
+        network.run(500);
+        network.set(0, Machine::Up);
+        network.run(3000);
+        assert!((1..3).all(|member| network.members[member].topology.as_ref().unwrap().cluster_ok()), "{dead:?}");
+    }
 }
 
 #[test]
