@@ -90,9 +90,12 @@ impl Cluster {
         self.gossip_with(GossipKind::Ping, |node| node.replicaof == Some(primary) && !node.has_failed());
     }
 
-    /// Returns the other replicas of `primary` that count. Those of Redis and Valkey do not.
+    /// Returns the other replicas of `primary` that count. Those of Redis and Valkey do not. Who was last heard of as a replica of
+    /// one of these does: it may have followed `primary` since.
     fn fellows(&self, replica: NodeIx, primary: NodeIx) -> impl Iterator<Item = &Node> {
-        let others = self.nodes.replicas_of(primary).filter(move |(other, _)| *other != replica).map(|(_, node)| node);
+        let follows = move |its: NodeIx| its == primary || self.nodes[its].replicaof == Some(primary);
+        let is_fellow = move |(other, node): &(NodeIx, &Node)| *other != replica && node.replicaof.is_some_and(follows);
+        let others = self.nodes.iter().filter(is_fellow).map(|(_, node)| node);
         others.filter(|node| may_stand(node) && !node.has_failed() && !node.is_foreign())
     }
 }
@@ -100,4 +103,21 @@ impl Cluster {
 /// Returns whether `fellow` has more than a replica with this offset. Only an heir's offset is of the primary's stream.
 fn is_ahead(fellow: &Node, is_heir: bool, offset: u64) -> bool {
     fellow.terms().is_heir && (!is_heir || fellow.replication_offset > offset)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::cluster::options::Options;
+    use crate::cluster::testing::Network;
+
+    /// As a former primary knows its shard when it has heard its successor, and nobody else yet.
+    #[test]
+    fn a_candidate_counts_who_was_last_heard_of_as_its_own_replica() {
+        let mut network = Network::cluster(3, 2, Options::default());
+        let ids = [0, 6].map(|member| network.id(member));
+        let cluster = &mut network.members[3].cluster;
+        let [primary, fellow] = ids.map(|id| cluster.nodes.find(id).unwrap());
+        cluster.nodes[fellow].replicaof = Some(cluster.me);
+        assert_eq!(cluster.fellows(cluster.me, primary).map(|node| node.id).collect::<Vec<_>>(), [ids[1]]);
+    }
 }
