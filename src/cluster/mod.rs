@@ -215,6 +215,8 @@ struct Pending {
     look: bool,
     /// Whether a slot that has arrived here is claimed by its source.
     contested: bool,
+    /// Whether this primary has learned that another has taken its place.
+    replaced: bool,
     /// Whether every node is to be sent a pong.
     announce: bool,
 }
@@ -546,6 +548,11 @@ impl Cluster {
         self.notice_lapse(now);
         self.outbid_old_target(now);
         self.ask_about_strays(now);
+        if std::mem::take(&mut self.pending.replaced) && self.is_voter(self.me) {
+            // It has slots left, and was away for long enough to have lost those as well.
+            self.pending.publish |= self.state.rejoin(now);
+            self.announce_change();
+        }
         if std::mem::take(&mut self.pending.contested) {
             self.defend_arrivals(now);
         }

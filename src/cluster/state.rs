@@ -86,6 +86,12 @@ impl State {
         stopped
     }
 
+    /// Has this primary wait as one does that is back with the majority. Returns whether the state has changed.
+    pub fn rejoin(&mut self, now: Now) -> bool {
+        self.last_in_minority = Some(now);
+        self.turn(self.down.or(Some(DownReason::Rejoining)))
+    }
+
     /// Returns whether this node can know if it still is what it takes itself for. One that cannot must not vote: together
     /// with its successor it would have two votes.
     pub fn is_in_touch(&self, options: &Options, now: Now) -> bool {

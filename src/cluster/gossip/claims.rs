@@ -212,6 +212,7 @@ impl Cluster {
         let left_empty = taken_from_mine > 0 && !stays && mine.is_some_and(|mine| self.slots.count(mine) == 0);
         if taken_from_mine > 0 && succeeds == mine {
             self.failover.successor = Some(self.nodes[claimer].id);
+            self.pending.replaced = true;
         }
         if let Some(primary) = left_empty.then(|| self.next_primary(claimer, claimed, taken_from_mine)).flatten() {
             self.follow(primary);

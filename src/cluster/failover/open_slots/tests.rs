@@ -221,6 +221,8 @@ fn a_replaced_source_follows_its_successor_whoever_takes_its_last_slot() {
         network.members[0].cluster.drop_kind(Some(MessageKind::Update));
         network.run(500);
         assert_eq!(owner_of_slot_0(&network, 0), Some(0), "it has heard its successor, and not the target");
+        network.run(1800);
+        assert!(network.says(0, "CLUSTER INFO").contains("cluster_state:fail|"), "it does not serve what it has left");
         network.set(1, Machine::Up);
         network.run(3000);
         assert_eq!(network.view(0, 0).unwrap().replicaof, network.members[0].cluster.nodes.find(network.id(3)));
