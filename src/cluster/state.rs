@@ -10,7 +10,8 @@
 //! ```
 //!
 //! The waits are a primary's only: it gives the cluster the time to tell it that it lost its slots, before it takes
-//! writes that would be lost. All waits are by the monotonic clock, so that a clock jump cannot shorten one.
+//! writes that would be lost. One that learns that it was replaced, and has slots left, waits as one that rejoins. All waits
+//! are by the monotonic clock, so that a clock jump cannot shorten one.
 //!
 //! A process that was stopped for long (SIGSTOP, a virtual machine that was moved) may have been replaced meanwhile, and
 //! what it knows looks as good as ever. It counts as in the minority until a majority has answered it again.
