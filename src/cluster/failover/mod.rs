@@ -136,4 +136,4 @@ impl Cluster {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

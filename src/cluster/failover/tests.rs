@@ -16,7 +16,7 @@ pub(super) fn three_shards(options: Options) -> Network {
 }
 
 /// Every replica has its primary's data.
-pub(super) fn settle(network: &mut Network) {
+pub(in crate::cluster) fn settle(network: &mut Network) {
     for member in 0..network.members.len() {
         tell(network, member, 100, 0);
     }

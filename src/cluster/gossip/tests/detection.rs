@@ -1,7 +1,7 @@
 //! From silence to failure, and back.
 
 use super::{line, patient, quick};
-use crate::cluster::Replication;
+use crate::cluster::failover::tests::settle;
 use crate::cluster::options::Options;
 use crate::cluster::stats::MessageKind;
 use crate::cluster::testing::{Machine, Network};
@@ -190,8 +190,7 @@ fn a_failed_replica_is_back_with_its_first_pong() {
 
 /// Has all replicas linked to their primaries, and all know that.
 fn with_data(mut network: Network) -> Network {
-    let linked = Replication { offset: 100, primary_silent_ms: Some(0), link_up: true, ..Replication::default() };
-    network.members.iter_mut().for_each(|member| member.cluster.replication(linked));
+    settle(&mut network);
     network.run(10_000);
     network
 }
