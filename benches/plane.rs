@@ -30,10 +30,10 @@ const COMMANDS: usize = 1_000_000;
 /// Keys of the core that is asked by another one, about.
 const HOP_KEYS: u64 = 200_000;
 
-/// Nanoseconds since the start.
+/// Returns the time since the start, at a thousandth of its pace: under callgrind a script would use up its slice.
 fn clock() -> u64 {
     static START: std::sync::LazyLock<Instant> = std::sync::LazyLock::new(Instant::now);
-    START.elapsed().as_nanos() as u64
+    START.elapsed().as_nanos() as u64 >> 10
 }
 
 /// The planes of a node with so many data cores.
@@ -102,9 +102,9 @@ impl Core {
     }
 }
 
-/// What is measured: its name, what each key holds beforehand (`K` is the key), and the command, with `K` a key, `V` a
-/// value of 64 bytes and `N` a small number. The last column is the number of keys.
-const SCENARIOS: [(&str, &str, &str, u64); 23] = [
+/// What is measured: its name, what each key holds beforehand (`K` is the key), and the command, with `K` a key, `R` any, `V` a
+/// value of 64 bytes and `N` a small number. Semicolons part commands that count as one. The last column is the number of keys.
+const SCENARIOS: &[(&str, &str, &str, u64)] = &[
     ("get", "SET K V", "GET K", 200_000),
     ("set", "SET K V", "SET K V", 200_000),
     ("incr", "SET K 1", "INCR K", 200_000),
@@ -121,6 +121,18 @@ const SCENARIOS: [(&str, &str, &str, u64); 23] = [
     ("xadd", "XADD K * f v", "XADD K * myfield V", 1),
     ("eval", "SET K V", "EVAL return\u{a0}redis.call('get',KEYS[1]) 1 K", 200_000),
     ("expire", "SET K V", "EXPIRE K 1000", 200_000),
+    ("mget10", "SET K V", "MGET R R R R R R R R R R", 100_000),
+    ("bitfield", "SETBIT K 800000 1", "BITFIELD K INCRBY u8 N 1", 1),
+    ("pfadd", "PFADD counted K", "PFADD counted K", 100_000),
+    ("hget_large", "HSET hash K V", "HGET hash K", 100_000),
+    ("hset_large", "HSET hash K V", "HSET hash K V", 100_000),
+    ("hincrby", "HSET K f:0 10 f:1 11 f:2 12 f:3 13 f:4 14 f:5 1005 f:6 16", "HINCRBY K f:5 1", 10_000),
+    ("sadd_large", "SADD set K", "SADD set K", 100_000),
+    ("sinter", "SADD left K;SADD right elementN", "SINTER left right", 200),
+    ("zincrby", "ZINCRBY points 1 K", "ZINCRBY points 1 K", 100_000),
+    ("zrange_large", "ZADD scores N K", "ZRANGE scores 0 9", 100_000),
+    ("xreadgroup", "XADD K 1-1 f V;XGROUP CREATE K g 0", CONSUME, 2000),
+    ("multi10", "SET K 1", "MULTI;INCR R;INCR R;INCR R;INCR R;INCR R;INCR R;INCR R;INCR R;INCR R;INCR R;EXEC", 100_000),
     ("get_hop", "SET K V", "GET K", HOP_KEYS),
     ("set_hop", "SET K V", "SET K V", HOP_KEYS),
     ("get_busy_hop", "SET K V", "GET K", HOP_KEYS),
@@ -130,16 +142,23 @@ const SCENARIOS: [(&str, &str, &str, u64); 23] = [
     ("set_half_hop", "SET K V", "SET K V", HOP_KEYS),
 ];
 
+/// Sets a group back, so that one entry does for all reads.
+const CONSUME: &str = "XGROUP SETID K g 0;XREADGROUP GROUP g c COUNT 1 STREAMS K >;XACK K g 1-1";
+
 /// The key with this number.
 fn name_of(key: u64) -> String {
     format!("memtier-{key:08}")
 }
 
-/// The command of a template as a client sends it.
+/// Returns the commands of a template as a client sends them.
 fn command(template: &str, key: u64, random: &mut Xoshiro256PlusPlus) -> Vec<u8> {
+    if template.contains(';') {
+        return template.split(';').flat_map(|one| command(one, key, random)).collect();
+    }
     let number = random.next_u64() % 100_000;
     let words = template.split(' ').map(|word| match word {
         "K" => name_of(key),
+        "R" => name_of(random.next_u64() % 100_000),
         "V" => "x".repeat(64),
         "N" => number.to_string(),
         word => word
@@ -239,6 +258,7 @@ fn run(scenario: &(&str, &str, &str, u64), depth: usize, commands: usize) {
     let pipelines: Vec<_> = (0..commands / depth).map(|_| (0..depth).flat_map(|_| each()).collect()).collect();
     let started = Instant::now();
     measured(&mut plane, client, &pipelines, &mut bump);
+    assert!(plane.clients[client.index].input.is_empty(), "all commands were executed");
     let each = started.elapsed().as_nanos() as f64 / (pipelines.len() * depth) as f64;
     println!("{name:10} pipeline {depth:3}: {each:8.1} ns a command");
 }
@@ -246,6 +266,7 @@ fn run(scenario: &(&str, &str, &str, u64), depth: usize, commands: usize) {
 /// One command beforehand: must not be refused, else the bench measures errors.
 fn prepared(plane: &mut Plane, client: ClientRef, bytes: &[u8], bump: &mut Bump) {
     plane.received(client.index, bytes, bump);
+    assert!(!plane.output.replies.bytes.starts_with(b"-"), "{}", plane.output.replies.bytes.escape_ascii());
     plane.output.replies.clear();
     plane.clients.get_mut(client).expect("it stays").segment = NO_SEGMENT;
     bump.reset();
@@ -257,7 +278,7 @@ fn main() {
         let scenario = SCENARIOS.iter().find(|each| each.0 == name).expect("a scenario of this file");
         return run(scenario, depth.parse().expect("a pipeline depth"), 20_000);
     }
-    for scenario in &SCENARIOS {
+    for scenario in SCENARIOS {
         for depth in [1, 16, 100] {
             run(scenario, depth, COMMANDS / 5);
         }
