@@ -2,6 +2,7 @@
 
 mod common;
 
+use common::client::encode;
 use common::{Node, eventually};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -115,6 +116,16 @@ fn rename_command_hides_the_old_names() {
         let reply = node.connect().run(&format!("my-{name} {words}")).text();
         assert!(!reply.contains("unknown command") && !reply.is_empty(), "my-{name}: {reply}");
     }
+}
+
+#[test]
+fn rename_command_hides_an_old_name_that_follows_the_new_one_in_a_pipeline() {
+    let node = Node::start(&["--rename-command", "INCR", "count"]);
+    let mut client = node.connect();
+    client.send(&[encode(&["count", "n"]), encode(&["incr", "n"]), encode(&["count", "n"])].concat());
+    assert_eq!(client.reply(), ":1\r\n");
+    assert!(client.reply().contains("unknown command"));
+    assert_eq!(client.reply(), ":2\r\n");
 }
 
 #[test]

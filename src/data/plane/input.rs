@@ -6,6 +6,7 @@
 
 use super::Plane;
 use super::stall::Pauses;
+use crate::base::bytes::are_equal;
 use crate::base::ids::{ClientRef, ClientSlot};
 use crate::base::limits;
 use crate::data::plane::client::long_argument::LongArgument;
@@ -303,16 +304,17 @@ impl Plane {
     #[inline(always)]
     fn resolve_batch<'b>(&self, input: &'b [u8], batch: &Batch, bump: &'b Bump) -> &'b [Request<'b>] {
         let mut first = 0;
-        let mut like: Option<&'static Command> = None;
+        let (mut name, mut named): (&[u8], Option<&'static Command>) = (&[], None);
         bump.alloc_slice_fill_with(batch.count, |index| {
             let (_, last) = batch.ends[index];
             let bytes = &input[batch.starts[index]..];
             let args: &[&[u8]] = bump.alloc_slice_fill_iter(batch.spans[first..last].iter().map(|span| span.of(bytes)));
             first = last;
             // A pipeline mostly repeats one command: then its name needs no look-up.
-            let command = like.filter(|command| command.is_called(args[0])).or_else(|| self.registry.find(args));
-            like = command.filter(|command| !command.is_subcommand);
-            self.request(command, args, bump)
+            if named.is_none_or(|command| command.is_subcommand) || !are_equal(name, args[0]) {
+                (name, named) = (args[0], self.registry.find(args));
+            }
+            self.request(named, args, bump)
         })
     }
 

@@ -36,12 +36,6 @@ impl Command {
         self.spec.id() as u16
     }
 
-    /// Returns whether `name` is its name, in lower or upper case.
-    #[inline]
-    pub fn is_called(&self, name: &[u8]) -> bool {
-        name.eq_ignore_ascii_case(self.spec.name().as_bytes())
-    }
-
     /// Its first key's index in `args`, if it has a key.
     #[inline]
     pub fn first_key(&self, args: &[&[u8]]) -> Option<usize> {
