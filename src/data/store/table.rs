@@ -41,6 +41,10 @@ pub const TAGGED: usize = RUN / LINE;
 /// [`parts`](crate::data::store::split_table). (Sooner in tests, so that small models are divided.)
 pub const FULL: usize = if cfg!(test) { 200 } else { capacity(TAGGED) };
 
+/// The fewest lines of a table that leaves a sparse run. Tables outgrow their cells at different times, and a few late ones
+/// would keep the runs of all.
+const COMPACTED: usize = 4;
+
 /// How many lines ahead of the one that is moved the entries are prefetched, when moving reads them.
 const AHEAD: usize = 3;
 
@@ -130,6 +134,8 @@ impl SlotTable {
     pub fn insert(&mut self, arena: &mut Arena, hash: u64, handle: u32, rehash: impl Fn(&[u8], u32) -> u64) {
         if self.len() >= capacity(self.lines()) {
             self.rebuild(arena, self.lines() + (self.lines() / 8).max(1), rehash);
+        } else if (COMPACTED..TAGGED).contains(&self.lines()) {
+            self.at = arena.compact(self.at);
         }
         put(self.all_mut(arena.memory_mut()), hash, handle);
         self.len += 1;
@@ -457,6 +463,24 @@ mod tests {
             table.insert(&mut arena, hash(handle, false), handle, |_, handle| hash(handle, false));
         }
         assert!(table.lines() <= 16, "{} lines", table.lines());
+    }
+
+    #[test]
+    fn tables_that_grow_side_by_side_leave_few_holes() {
+        let (mut arena, mut tables) = (Arena::new(), vec![SlotTable::default(); if cfg!(miri) { 2 } else { 4000 }]);
+        let mut random = crate::base::random::Random::new(1);
+        for handle in 1..=tables.len() as u32 * 122 {
+            let table = random.index(tables.len());
+            tables[table].insert(&mut arena, hash(handle, false), handle, |_, handle| hash(handle, false));
+        }
+        let runs: HashSet<usize> = tables.iter().map(|table| offset(table.at) / RUN).collect();
+        assert!(cfg!(miri) || runs.len() * RUN < arena.live() / 5 * 6, "{} runs for {}", runs.len(), arena.live());
+        let is_found = |table: &SlotTable, handle| find(table, &arena, handle, false).is_some();
+        assert!(
+            tables
+                .iter()
+                .all(|table| table.iter(arena.memory()).filter(|it| is_found(table, *it)).count() == table.len())
+        );
     }
 
     #[test]

@@ -210,6 +210,22 @@ impl Arena {
         }
     }
 
+    /// Moves a cell to the run that is being filled, if a quarter of its own run is unused. Returns where it is then.
+    #[inline]
+    pub fn compact(&mut self, handle: u32) -> u32 {
+        let number = handle / RUN_GRANULES;
+        let run = &self.runs[number as usize];
+        let (class, size) = (usize::from(run.class), cell_size(run.class.into()));
+        // A run with room for another cell is in the list, so no empty run is opened for this.
+        if (usize::from(run.live) + 1) * size > RUN / 4 * 3 || self.rooms[class] == number {
+            return handle;
+        }
+        let moved = self.allocate(class);
+        self.pages.copy_within(offset(handle)..offset(handle) + size, offset(moved));
+        self.free(handle, class);
+        moved
+    }
+
     /// `count` runs in a row, for what is larger than one. Looks through all empty runs, so it is not for every day.
     pub fn allocate_runs(&mut self, count: usize) -> u32 {
         self.live += count * RUN;
