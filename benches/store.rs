@@ -83,7 +83,7 @@ fn benches(criterion: &mut Criterion) {
         group.bench_function(format!("{name}, prefetched"), |bencher| {
             bencher.iter(|| {
                 let keys = next();
-                bench.store.prefetch(Db(0), keys);
+                bench.store.prefetch(keys.iter().map(|key| (Db(0), *key)));
                 work(&mut bench.store, keys);
             });
         });

@@ -1,6 +1,6 @@
-//! Short byte strings, as keys, members and names mostly are: compared without a call of `memcmp`, lowered without a copy.
+//! Short byte strings, as keys, members and names mostly are: compared without a call of `memcmp`, lowered without the heap.
 
-use std::borrow::Cow;
+use smallvec::SmallVec;
 
 /// Returns whether two byte strings are equal. Looks at their ends first, where the keys of one table mostly differ.
 #[inline(always)]
@@ -23,10 +23,12 @@ fn have_same_ends<const N: usize>(one: &[u8], other: &[u8]) -> bool {
     one.last_chunk::<N>() == other.last_chunk::<N>() && one.first_chunk::<N>() == other.first_chunk::<N>()
 }
 
-/// Returns a name in lower case, without a copy if it is so already.
+/// Returns a name or an option in lower case. Only a long one takes memory.
 #[inline]
-pub fn to_lower(name: &[u8]) -> Cow<'_, [u8]> {
-    if name.iter().any(u8::is_ascii_uppercase) { name.to_ascii_lowercase().into() } else { name.into() }
+pub fn to_lower(word: &[u8]) -> SmallVec<[u8; 64]> {
+    let mut lower = SmallVec::from_slice(word);
+    lower.make_ascii_lowercase();
+    lower
 }
 
 #[cfg(test)]

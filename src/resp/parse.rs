@@ -212,7 +212,7 @@ impl From<Stop> for Parsed {
 ///
 /// `state` belongs to the connection. After [`Parsed::Incomplete`] the next `input` must begin with
 /// the same bytes.
-#[inline]
+#[inline(always)]
 pub fn parse(input: &[u8], state: &mut ParseState, limits: &Limits, out: &mut Args) -> Parsed {
     if let Some(partial) = &mut state.partial {
         let parsed = go_on(input, partial, &mut state.searched, limits, out);
@@ -229,7 +229,7 @@ pub fn parse(input: &[u8], state: &mut ParseState, limits: &Limits, out: &mut Ar
 }
 
 /// A multibulk command from its first byte.
-#[inline]
+#[inline(always)]
 fn multibulk(input: &[u8], state: &mut ParseState, limits: &Limits, out: &mut Args) -> Parsed {
     let mut cursor = match count_line(input, &mut state.searched, limits) {
         Ok(cursor) => cursor,
@@ -239,6 +239,23 @@ fn multibulk(input: &[u8], state: &mut ParseState, limits: &Limits, out: &mut Ar
         return Parsed::Empty { consumed: cursor.at };
     }
     let start = out.len();
+    short_arguments(input, &mut cursor, limits, out);
+    if cursor.missing == 0 {
+        return Parsed::Command { consumed: cursor.at };
+    }
+    rest_of_multibulk(input, cursor, state, limits, start, out)
+}
+
+/// Goes on with a multibulk command at an argument that is long, not all here, or wrong. Its first is number `start` of `out`.
+#[inline(never)]
+fn rest_of_multibulk(
+    input: &[u8],
+    mut cursor: Cursor,
+    state: &mut ParseState,
+    limits: &Limits,
+    start: usize,
+    out: &mut Args,
+) -> Parsed {
     match arguments(input, &mut cursor, &mut state.searched, limits, out) {
         Ok(()) => Parsed::Command { consumed: cursor.at },
         Err(stop) => interrupted(stop, cursor, state, start, out),
@@ -268,7 +285,7 @@ fn go_on(input: &[u8], partial: &mut Partial, searched: &mut usize, limits: &Lim
 }
 
 /// Reads `*<count>`. A count of zero or less misses no arguments.
-#[inline]
+#[inline(always)]
 fn count_line(input: &[u8], searched: &mut usize, limits: &Limits) -> Result<Cursor, Stop> {
     if let Some((count, at)) = short_length(input, 0, b'*')
         && count as i64 <= limits.args
@@ -276,6 +293,12 @@ fn count_line(input: &[u8], searched: &mut usize, limits: &Limits) -> Result<Cur
         *searched = 0;
         return Ok(Cursor { at, missing: count, body: None });
     }
+    long_count_line(input, searched, limits)
+}
+
+/// [`count_line`] of any number of digits, and with a name for what is wrong.
+#[inline(never)]
+fn long_count_line(input: &[u8], searched: &mut usize, limits: &Limits) -> Result<Cursor, Stop> {
     let (line, at) = line(input, 0, searched, ProtocolError::TooBigMultibulkCount)?;
     let count = decimal(&line[1..])
         .filter(|count| *count <= ANNOUNCED_ARGS)
@@ -286,8 +309,20 @@ fn count_line(input: &[u8], searched: &mut usize, limits: &Limits) -> Result<Cur
     Ok(Cursor { at, missing: count.max(0) as usize, body: None })
 }
 
-/// Reads arguments until none is missing.
+/// Reads arguments as long as they are all here and shorter than 1000 bytes, as nearly all are.
 #[inline(always)]
+fn short_arguments(input: &[u8], cursor: &mut Cursor, limits: &Limits, spans: &mut Args) {
+    while cursor.missing > 0
+        && let Some((len, start)) = short_length(input, cursor.at, b'$')
+        && len as u64 <= limits.bulk
+        && start + len + 2 <= input.len()
+    {
+        spans.push(Span { start, len });
+        (cursor.at, cursor.missing) = (start + len + 2, cursor.missing - 1);
+    }
+}
+
+/// Reads arguments until none is missing.
 fn arguments(
     input: &[u8],
     cursor: &mut Cursor,
@@ -308,24 +343,13 @@ fn arguments(
         }
         spans.push(Span { start: cursor.at, len });
         *cursor = Cursor { at: end, missing: cursor.missing - 1, body: None };
+        short_arguments(input, cursor, limits, spans);
     }
     Ok(())
 }
 
-/// Reads `$<length>` and moves `at` behind it.
-#[inline]
+/// Reads `$<length>` of any number of digits, and moves `at` behind it.
 fn bulk_length(input: &[u8], at: &mut usize, searched: &mut usize, limits: &Limits) -> Result<usize, Stop> {
-    let Some((len, next)) = short_length(input, *at, b'$').filter(|(len, _)| *len as u64 <= limits.bulk) else {
-        return long_bulk_length(input, at, searched, limits);
-    };
-    *searched = 0;
-    *at = next;
-    Ok(len)
-}
-
-/// [`bulk_length`] of any number of digits, and with a name for what is wrong.
-#[inline(never)]
-fn long_bulk_length(input: &[u8], at: &mut usize, searched: &mut usize, limits: &Limits) -> Result<usize, Stop> {
     let (line, next) = line(input, *at, searched, ProtocolError::TooBigBulkCount)?;
     if input[*at] != b'$' {
         return Err(Stop::Bad(ProtocolError::ExpectedDollar(input[*at])));
@@ -343,11 +367,11 @@ fn long_bulk_length(input: &[u8], at: &mut usize, searched: &mut usize, limits: 
 
 /// `kind`, one to three digits, CR, LF: the number and where the line ends. `None` when the line at
 /// `at` looks otherwise, or too near the end of the input to be looked at as a whole.
-#[inline]
+#[inline(always)]
 fn short_length(input: &[u8], at: usize, kind: u8) -> Option<(usize, usize)> {
     let line: &[u8; 6] = input.get(at..)?.first_chunk()?;
     let digit = |index: usize| usize::from(line[index].wrapping_sub(b'0'));
-    let line_ends = |index: usize| line[index] == b'\r' && line[index + 1] == b'\n';
+    let line_ends = |index: usize| [line[index], line[index + 1]] == *b"\r\n";
     if line[0] != kind || digit(1) > 9 {
         return None;
     }

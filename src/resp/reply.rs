@@ -58,11 +58,13 @@ impl<'b> Reply<'b> {
     }
 
     /// `+OK`
+    #[inline]
     pub fn ok(&mut self) {
         self.raw(b"+OK\r\n");
     }
 
     /// A status line. `text` holds no CR or LF.
+    #[inline]
     pub fn simple(&mut self, text: &str) {
         self.out.push(b'+');
         self.raw(text.as_bytes());
@@ -86,6 +88,7 @@ impl<'b> Reply<'b> {
     }
 
     /// An integer.
+    #[inline]
     pub fn int(&mut self, value: i64) {
         self.prefixed(b':', value);
     }
@@ -93,14 +96,11 @@ impl<'b> Reply<'b> {
     /// A byte string.
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
-        self.out.reserve(bytes.len() + 32);
-        // Nearly all strings are shorter than 100 bytes: no formatting is needed for their length.
-        let digit = |number: usize| b'0' + number as u8;
-        match bytes.len() {
-            length @ 0..10 => self.raw(&[b'$', digit(length), b'\r', b'\n']),
-            length @ 10..100 => self.raw(&[b'$', digit(length / 10), digit(length % 10), b'\r', b'\n']),
-            length => self.prefixed(b'$', length as i64),
+        if bytes.len() >= 100 {
+            // A buffer that grew to the end of a long string would double for its line end.
+            self.out.reserve(bytes.len() + 32);
         }
+        self.prefixed(b'$', bytes.len() as i64);
         self.raw(bytes);
         self.raw(b"\r\n");
     }
@@ -134,6 +134,7 @@ impl<'b> Reply<'b> {
     }
 
     /// The start of an array of `len` replies.
+    #[inline]
     pub fn array(&mut self, len: usize) {
         self.prefixed(b'*', len as i64);
     }
@@ -191,7 +192,27 @@ impl<'b> Reply<'b> {
         }
     }
 
+    /// Puts what `write` writes before all that follows `position`: the start of an array whose length was not known.
+    pub fn insert_at(&mut self, position: usize, write: impl FnOnce(&mut Self)) {
+        let end = self.position();
+        write(self);
+        let written = self.position() - end;
+        self.out[position..].rotate_right(written);
+    }
+
+    /// Writes a line of a kind and a number. Nearly all numbers are below 100, and need no formatting.
+    #[inline(always)]
     fn prefixed(&mut self, kind: u8, value: i64) {
+        let digit = |number: i64| b'0' + number as u8;
+        match value {
+            0..10 => self.raw(&[kind, digit(value), b'\r', b'\n']),
+            10..100 => self.raw(&[kind, digit(value / 10), digit(value % 10), b'\r', b'\n']),
+            _ => self.prefixed_long(kind, value),
+        }
+    }
+
+    #[inline(never)]
+    fn prefixed_long(&mut self, kind: u8, value: i64) {
         self.out.push(kind);
         self.raw(itoa::Buffer::new().format(value).as_bytes());
         self.raw(b"\r\n");

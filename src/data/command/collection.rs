@@ -64,6 +64,7 @@ pub fn remove_emptied(exec: &mut Exec<'_>, key: &Key<'_>) {
 }
 
 /// Replies an entry's text.
+#[inline]
 pub fn write_entry(reply: &mut Reply<'_>, entry: Entry<'_>) {
     reply.bulk(entry.text(&mut itoa::Buffer::new()));
 }

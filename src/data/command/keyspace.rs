@@ -3,6 +3,7 @@
 //! Each core answers for its own store; the core that took the command asks them all and merges. What
 //! crosses between cores is plain data. Arguments are read by the pure `parse` functions here.
 
+use crate::base::bytes::to_lower;
 use crate::base::glob::{Case, matches};
 use crate::base::ids::Db;
 use crate::base::number::parse_i64;
@@ -91,7 +92,7 @@ impl<'a> ScanOptions<'a> {
         let mut options = ScanOptions { pattern: None, count: DEFAULT_COUNT, type_filter: None };
         for pair in args.chunks(2) {
             let [word, value] = *pair else { return Err(Error::Syntax) };
-            match word.to_ascii_lowercase().as_slice() {
+            match to_lower(word).as_slice() {
                 b"match" => options.pattern = Some(value),
                 b"type" => options.type_filter = Some(value),
                 b"count" => options.count = scan_count(value)?,

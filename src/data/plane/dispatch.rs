@@ -35,7 +35,7 @@ impl Plane {
 
     /// Brings nearer what the requests will look at: tables, lines of tables, entries.
     pub(super) fn prefetch(&self, db: Db, requests: &[Request<'_>]) {
-        self.prefetch_keys(requests.iter().filter_map(|request| Some((db, request.key.as_ref()?))));
+        self.prefetch_keys(requests.iter().filter_map(|request| Some((db, request.key?))));
         let is_of_collection = |request: &&Request<'_>| request.command.is_some_and(|command| command.is_of_collection);
         // A pipeline mostly repeats one command.
         if requests.last().as_ref().is_some_and(is_of_collection) {
@@ -59,18 +59,13 @@ impl Plane {
             (self.routes.owners().of(key.slot) == self.core()).then_some((self.clients.get(client)?.session.db, key))
         });
         let keys = bumpalo::collections::Vec::from_iter_in(guesses, bump);
-        self.prefetch_keys(keys.iter().map(|(db, key)| (*db, key)));
+        self.prefetch_keys(keys.iter().copied());
     }
 
     #[inline(always)]
-    fn prefetch_keys<'a>(&self, keys: impl Iterator<Item = (Db, &'a Key<'a>)> + Clone) {
-        let store = self.stores.home();
-        keys.clone().for_each(|(db, key)| {
-            self.routes.prefetch(key.slot);
-            store.prefetch_slot(db, key.slot);
-        });
-        keys.clone().for_each(|(db, key)| store.prefetch_line(db, key));
-        keys.for_each(|(db, key)| store.prefetch_entry(db, key));
+    fn prefetch_keys<'a>(&self, keys: impl Iterator<Item = (Db, Key<'a>)> + Clone) {
+        keys.clone().for_each(|(_, key)| self.routes.prefetch(key.slot));
+        self.stores.home().prefetch(keys);
     }
 
     /// Executes one command, or sends it where it belongs.

@@ -61,7 +61,7 @@ impl Surroundings<'_> {
             woken: call.woken,
             routed: call.key,
         };
-        let result = if call.deletes_expired {
+        let result = if call.deletes_expired && exec.stores.keeps_expired() {
             run_deleting_expired(handler, &mut exec, args)
         } else {
             handler(&mut exec, args)

@@ -5,12 +5,9 @@ use super::table::Place;
 use super::{Handle, Removed, Store};
 use crate::base::bytes::are_equal;
 use crate::base::ids::Db;
-use crate::base::prefetch::prefetch;
 use crate::data::key::Key;
-use crate::data::store::cells::arena::{self, GRANULE};
 use crate::data::store::cells::slab::Slab;
 use crate::data::store::interest::tracking::Cause;
-use crate::slot::Slot;
 
 impl Store {
     /// Looks a key up for a command: counts a hit or a miss, marks the key as used. A key past its deadline is
@@ -28,10 +25,7 @@ impl Store {
             return None;
         }
         self.stats.hits += 1;
-        let clock = self.clock.used(header.clock(), now, &mut self.random);
-        if clock != header.clock() {
-            header.with_clock(clock).write(self.arena.memory_mut(), handle);
-        }
+        self.touch(Handle(handle), now);
         Some(Handle(handle))
     }
 
@@ -41,42 +35,14 @@ impl Store {
         self.locate_live(db, key, now).map(|(_, handle)| Handle(handle))
     }
 
-    /// Brings the table of a slot nearer. First of three stages; each wants the one before to have arrived.
-    #[inline]
-    pub fn prefetch_slot(&self, db: Db, slot: Slot) {
-        if let Some(table) = self.databases[db.index()].slot(slot.index()) {
-            prefetch(table);
-        }
-    }
-
-    /// Brings nearer where the table would keep `key`. Second stage.
-    #[inline]
-    pub fn prefetch_line(&self, db: Db, key: &Key<'_>) {
-        if let Some(table) = self.databases[db.index()].table(key.slot.index(), key.hash) {
-            table.prefetch(self.arena.memory(), key.hash);
-        }
-    }
-
-    /// Brings the entry of `key` nearer. Third stage.
+    /// Marks an entry as used, without counting a hit.
     #[inline(always)]
-    pub fn prefetch_entry(&self, db: Db, key: &Key<'_>) {
-        let Some(table) = self.databases[db.index()].table(key.slot.index(), key.hash) else { return };
-        table.candidates(self.arena.memory(), key.hash, |handle| self.prefetch_handle(handle));
-    }
-
-    /// Brings an entry nearer: two cache lines, as most entries are that long, and few start with one.
-    #[inline(always)]
-    pub(super) fn prefetch_handle(&self, handle: u32) {
-        let (memory, start) = (self.arena.memory(), arena::offset(handle));
-        prefetch(&memory[start]);
-        prefetch(&memory[(start + 64).min(memory.len() - GRANULE)]);
-    }
-
-    /// All three stages for a turn's keys.
-    pub fn prefetch(&self, db: Db, keys: &[Key<'_>]) {
-        keys.iter().for_each(|key| self.prefetch_slot(db, key.slot));
-        keys.iter().for_each(|key| self.prefetch_line(db, key));
-        keys.iter().for_each(|key| self.prefetch_entry(db, key));
+    pub fn touch(&mut self, handle: Handle, now: u64) {
+        let header = self.header(handle);
+        let clock = self.clock.used(header.clock(), now, &mut self.random);
+        if clock != header.clock() {
+            header.with_clock(clock).write(self.arena.memory_mut(), handle.0);
+        }
     }
 
     /// Returns where `key` is, dead or alive.

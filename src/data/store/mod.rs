@@ -32,6 +32,7 @@ mod expiry;
 mod fields;
 mod hidden;
 mod keyspace;
+mod lookahead;
 mod lookup;
 mod scan;
 mod snapshot;

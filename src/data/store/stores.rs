@@ -1,7 +1,8 @@
 //! The stores a core can reach: its own, and now and then those of other cores that were lent to it.
 
 use super::{Removed, Store};
-use crate::base::ids::CoreId;
+use crate::base::ids::{CoreId, Db};
+use crate::data::key::Key;
 use crate::slot::Slot;
 use crate::slot::owner::OwnerMap;
 
@@ -60,6 +61,17 @@ impl Stores {
         self.here[core.index()].as_deref().expect(ELSEWHERE)
     }
 
+    /// Brings the entries of `keys` nearer, whose stores are here.
+    pub fn prefetch(&self, db: Db, keys: &[Key<'_>]) {
+        if self.lent == 0 {
+            return self.home().prefetch(keys.iter().map(|key| (db, *key)));
+        }
+        for (core, store) in self.here.iter().enumerate() {
+            let its_keys = keys.iter().filter(|key| self.owners.of(key.slot).index() == core);
+            store.iter().for_each(|store| store.prefetch(its_keys.clone().map(|key| (db, *key))));
+        }
+    }
+
     /// The store of this core; panics like [`of`](Stores::of).
     #[inline(always)]
     pub fn home(&self) -> &Store {
@@ -112,6 +124,12 @@ impl Stores {
             return self.here[self.home.index()].as_ref().is_some_and(|store| store.has_news());
         }
         self.here.iter().flatten().any(|store| store.has_news())
+    }
+
+    /// Returns whether a store that is here keeps keys past their deadlines.
+    #[inline]
+    pub fn keeps_expired(&self) -> bool {
+        self.here.iter().flatten().any(|store| store.policy.keep_expired)
     }
 
     /// Returns whether somebody is to be told of keys that have changed.

@@ -19,6 +19,7 @@
 
 use crate::base::prefetch::prefetch;
 use crate::data::store::cells::arena::{Arena, GRANULE, RUN, cell_size, class_of, offset};
+use wide::{CmpEq, i16x16};
 
 /// What a table takes for each of its entries, about.
 pub const BYTES_AN_ENTRY: usize = 8;
@@ -69,6 +70,22 @@ pub struct Place {
     index: u32,
 }
 
+/// The home line of a hash, and the tag to look for there.
+#[derive(Clone, Copy)]
+pub struct Probe<'m> {
+    line: &'m Line,
+    tag: u16,
+}
+
+impl Probe<'_> {
+    /// Returns the entry that probably has the hash.
+    #[inline(always)]
+    pub fn guess(self) -> Option<u32> {
+        let candidates = matching(self.line, self.tag) & meta(self.line);
+        (candidates != 0).then(|| handle_at(self.line, candidates.trailing_zeros()))
+    }
+}
+
 impl SlotTable {
     /// Returns how many entries it has.
     #[inline(always)]
@@ -111,23 +128,12 @@ impl SlotTable {
         None
     }
 
-    /// Brings the home line of `hash` nearer.
-    #[inline]
-    pub fn prefetch(&self, memory: &[u8], hash: u64) {
-        if let Some(line) = self.all(memory).get(home(hash, self.lines())) {
-            prefetch(line);
-        }
-    }
-
-    /// The entries in the home line that probably have `hash`.
-    #[inline]
-    pub fn candidates(&self, memory: &[u8], hash: u64, mut visit: impl FnMut(u32)) {
-        let Some(line) = self.all(memory).get(home(hash, self.lines())) else { return };
-        let mut candidates = matching(line, tag(hash)) & meta(line);
-        while candidates != 0 {
-            visit(handle_at(line, candidates.trailing_zeros()));
-            candidates &= candidates - 1;
-        }
+    /// Brings the home line of `hash` nearer, and returns it without having read it.
+    #[inline(always)]
+    pub fn probe<'m>(&self, memory: &'m [u8], hash: u64) -> Option<Probe<'m>> {
+        let line = memory.as_chunks().0.get(self.first() + home(hash, self.lines()))?;
+        prefetch(line);
+        Some(Probe { line, tag: tag(hash) })
     }
 
     /// Adds an entry that is not in the table. `rehash` tells the hash of any entry.
@@ -391,6 +397,7 @@ fn handle_at(line: &Line, index: u32) -> u32 {
     u32::from_le_bytes(handles[(index as usize).min(PLACES - 1)])
 }
 
+#[inline(always)]
 fn tag_at(line: &Line, index: u32) -> u16 {
     u16::from_le_bytes([line[2 * index as usize], line[2 * index as usize + 1]])
 }
@@ -400,10 +407,11 @@ fn u32_at(line: &Line, at: usize) -> u32 {
     u32::from_le_bytes([line[at], line[at + 1], line[at + 2], line[at + 3]])
 }
 
-/// The places of `line` whose tag is `tag`, as bits; taken or not. Compiles to a vector comparison.
+/// Returns the places of `line` whose tag is `tag`, as bits; taken or not.
 #[inline(always)]
 fn matching(line: &Line, tag: u16) -> u32 {
-    (0..PLACES as u32).fold(0, |bits, index| bits | u32::from(tag_at(line, index) == tag) << index)
+    let tags = i16x16::new(std::array::from_fn(|index| tag_at(line, index as u32) as i16));
+    tags.cmp_eq(i16x16::splat(tag as i16)).move_mask() as u32 & TAKEN
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! BITOP: strings combined bit by bit.
 
+use crate::base::bytes::to_lower;
 use crate::base::notify::Class;
 use crate::data::command::string::{announce_new, missed, read};
 use crate::data::exec::Exec;
@@ -20,7 +21,7 @@ enum Operation {
 
 impl Operation {
     fn parse(word: &[u8]) -> Result<Operation, Error> {
-        match word.to_ascii_lowercase().as_slice() {
+        match to_lower(word).as_slice() {
             b"and" => Ok(Operation::And),
             b"or" => Ok(Operation::Or),
             b"xor" => Ok(Operation::Xor),

@@ -3,6 +3,7 @@
 //! Replicated by effect, so that a replica needs no clock: a new deadline as PEXPIREAT with its Unix time,
 //! one that has passed as DEL.
 
+use crate::base::bytes::to_lower;
 use crate::base::notify::Class;
 use crate::base::number::parse_i64;
 use crate::data::command::expiry_args::{Base, Unit};
@@ -94,7 +95,7 @@ impl Condition {
     fn parse(options: &[&[u8]]) -> Result<Condition, Error> {
         let mut condition = Condition::default();
         for option in options {
-            match option.to_ascii_lowercase().as_slice() {
+            match to_lower(option).as_slice() {
                 b"nx" => condition.absent = true,
                 b"xx" => condition.present = true,
                 b"gt" => condition.later = true,

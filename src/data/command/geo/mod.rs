@@ -13,6 +13,7 @@ pub mod shape;
 #[cfg(test)]
 mod tests;
 
+use crate::base::bytes::to_lower;
 use crate::base::double;
 use crate::data::exec::Handler;
 use crate::resp::{Error, Proto, Reply};
@@ -55,7 +56,7 @@ impl Point {
 
 /// Returns how many meters a unit is.
 fn unit(word: &[u8]) -> Result<f64, Error> {
-    match word.to_ascii_lowercase().as_slice() {
+    match to_lower(word).as_slice() {
         b"m" => Ok(1.0),
         b"km" => Ok(1000.0),
         b"ft" => Ok(0.3048),

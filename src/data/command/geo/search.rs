@@ -4,6 +4,7 @@ use super::cell::Cell;
 use super::polygon::Polygon;
 use super::shape::Shape;
 use super::{Point, unit, write_distance, write_point};
+use crate::base::bytes::to_lower;
 use crate::base::double;
 use crate::base::number::parse_i64;
 use crate::data::command::collection::{missed, read};
@@ -156,7 +157,7 @@ impl<'a> Asked<'a> {
         let is_search = matches!(form, Form::Search { .. });
         let names_destination = matches!(form, Form::Radius { stores: true, .. });
         while let [word, rest @ ..] = options {
-            options = match (word.to_ascii_lowercase().as_slice(), rest) {
+            options = match (to_lower(word).as_slice(), rest) {
                 (b"withdist", _) => {
                     self.with_distance = true;
                     rest

@@ -1,5 +1,6 @@
 //! What SORT is asked for.
 
+use crate::base::bytes::to_lower;
 use crate::base::number::parse_i64;
 use crate::resp::Error;
 use std::ops::Range;
@@ -46,7 +47,7 @@ impl<'a> Options<'a> {
         };
         let mut rest = args;
         while let [word, after @ ..] = rest {
-            rest = match (word.to_ascii_lowercase().as_slice(), after) {
+            rest = match (to_lower(word).as_slice(), after) {
                 (b"asc", after) => {
                     options.descending = false;
                     after

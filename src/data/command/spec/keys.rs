@@ -9,6 +9,7 @@
 use super::Spec;
 use super::flags::access::{ACCESS, DELETE, NOT_KEY, OW, RO, RW, UPDATE, VARIABLE_FLAGS};
 use super::row::{Begin, Find, KeySpec, KeyUse, KeyUses};
+use crate::base::bytes::to_lower;
 use crate::base::number::parse_i64;
 
 /// The first key of a command by which it can be routed.
@@ -195,7 +196,7 @@ pub fn sort_reach(args: &[&[u8]]) -> Option<&'static str> {
     let stores = args[0].eq_ignore_ascii_case(b"sort");
     let mut rest = args.get(2..)?;
     while let [word, after @ ..] = rest {
-        rest = match (word.to_ascii_lowercase().as_slice(), after) {
+        rest = match (to_lower(word).as_slice(), after) {
             (b"asc" | b"desc" | b"alpha", after) => after,
             (b"limit", [start, count, after @ ..]) => {
                 parse_i64(start).and(parse_i64(count))?;

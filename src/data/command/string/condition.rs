@@ -2,6 +2,7 @@
 //! compare without sending the value. The digest is XXH3 with 64 bits, as Redis 8.4 tells it.
 
 use super::{current, exists, missed, read, remove};
+use crate::base::bytes::to_lower;
 use crate::data::exec::Exec;
 use crate::data::key::Key;
 use crate::resp::Error;
@@ -48,7 +49,7 @@ impl<'a> Condition<'a> {
     /// Reads a condition on the value; `None`: the first option is none.
     fn on_value(options: &[&'a [u8]]) -> Result<Option<Condition<'a>>, Error> {
         let [word, rest @ ..] = options else { return Ok(None) };
-        let (digest, equal) = match word.to_ascii_lowercase().as_slice() {
+        let (digest, equal) = match to_lower(word).as_slice() {
             b"ifeq" => (false, true),
             b"ifne" => (false, false),
             b"ifdeq" => (true, true),

@@ -1,6 +1,7 @@
 //! INCREX: a counter with bounds and an expiry, as limits on rates need it.
 
 use super::{current, write};
+use crate::base::bytes::to_lower;
 use crate::base::notify::Class;
 use crate::base::number::{LongDouble, parse_i64};
 use crate::data::command::expiry_args::{Expiry, deadline};
@@ -111,7 +112,7 @@ impl<'a> Options<'a> {
     fn parse(mut words: &[&'a [u8]]) -> Result<Self, Error> {
         let mut options = Options::default();
         while let [word, rest @ ..] = words {
-            let place = match word.to_ascii_lowercase().as_slice() {
+            let place = match to_lower(word).as_slice() {
                 b"byint" => &mut options.integer,
                 b"byfloat" => &mut options.float,
                 b"lbound" => &mut options.low,

@@ -135,9 +135,7 @@ fn bring_near<'k, 't: 'k>(exec: &mut Exec<'t>, batch: impl ExactSizeIterator<Ite
     let (scratch, db): (&'k Bump, Db) = (exec.scratch, exec.db);
     let keys = scratch.alloc_slice_fill_iter(batch.map(|bytes| exec.key(bytes)));
     if keys.len() > 1 {
-        keys.iter().for_each(|key| exec.store(key.slot).prefetch_slot(db, key.slot));
-        keys.iter().for_each(|key| exec.store(key.slot).prefetch_line(db, key));
-        keys.iter().for_each(|key| exec.store(key.slot).prefetch_entry(db, key));
+        exec.stores.prefetch(db, keys);
     }
     keys
 }

@@ -3,6 +3,7 @@
 
 use super::add::TOO_MANY;
 use super::{Shape, store_result, write_pair};
+use crate::base::bytes::to_lower;
 use crate::base::double;
 use crate::base::limits::MAX_ZSET_MEMBERS;
 use crate::base::number::parse_i64;
@@ -166,7 +167,7 @@ impl Options {
         let mut options = Options { weights: vec![1.0; keys], aggregate: Aggregate::Sum, with_scores: false };
         let weighs = operation != Operation::Difference;
         while let [word, rest @ ..] = args {
-            args = match (word.to_ascii_lowercase().as_slice(), rest) {
+            args = match (to_lower(word).as_slice(), rest) {
                 (b"weights", weights) if weighs && weights.len() >= keys => {
                     for (weight, text) in options.weights.iter_mut().zip(weights) {
                         *weight = double::parse(text).ok_or(Error::new("ERR weight value is not a float"))?;
@@ -174,7 +175,7 @@ impl Options {
                     &weights[keys..]
                 }
                 (b"aggregate", [how, rest @ ..]) if weighs => {
-                    options.aggregate = match how.to_ascii_lowercase().as_slice() {
+                    options.aggregate = match to_lower(how).as_slice() {
                         b"sum" => Aggregate::Sum,
                         b"min" => Aggregate::Min,
                         b"max" => Aggregate::Max,

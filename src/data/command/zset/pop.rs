@@ -2,6 +2,7 @@
 
 use super::remove::remove_ranks;
 use super::{Shape, current, write_pairs};
+use crate::base::bytes::to_lower;
 use crate::base::number::parse_i64;
 use crate::data::command::timeout;
 use crate::data::exec::{Block, Exec, TimeoutReply};
@@ -103,7 +104,7 @@ impl<'a> Asked<'a> {
         let rest = args[1..].get(keys..).unwrap_or_default();
         let [end, options @ ..] = rest else { return Err(Error::Syntax) };
         let mut options: &[&[u8]] = options;
-        let end = match end.to_ascii_lowercase().as_slice() {
+        let end = match to_lower(end).as_slice() {
             b"min" => End::Min,
             b"max" => End::Max,
             _ => return Err(Error::Syntax),

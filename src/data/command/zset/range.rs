@@ -2,6 +2,7 @@
 
 use super::bounds::{Bounds, Limit};
 use super::{Shape, store_result, write_pairs};
+use crate::base::bytes::to_lower;
 use crate::base::number::parse_i64;
 use crate::data::command::collection::{missed, read};
 use crate::data::exec::Exec;
@@ -99,7 +100,7 @@ impl<'a> RangeArgs<'a> {
         let mut options = &args[3..];
         while let [word, rest @ ..] = options {
             options = rest;
-            match (word.to_ascii_lowercase().as_slice(), rest) {
+            match (to_lower(word).as_slice(), rest) {
                 (b"withscores", _) if !stores => with_scores = true,
                 (b"limit", [offset, count, rest @ ..]) => {
                     let number = |text| parse_i64(text).ok_or(Error::NotAnInteger);

@@ -385,12 +385,8 @@ impl Plane {
     }
 
     fn prefetch_batch(&self, batch: &HopBatch) {
-        let store = self.stores.home();
-        let keys =
-            || batch.commands.iter().map(|entry| (entry.db, Key { bytes: &[], slot: entry.slot, hash: entry.hash }));
-        keys().for_each(|(db, key)| store.prefetch_slot(db, key.slot));
-        keys().for_each(|(db, key)| store.prefetch_line(db, &key));
-        keys().for_each(|(db, key)| store.prefetch_entry(db, &key));
+        let key = |entry: &HopCommand| (entry.db, Key { bytes: &[], slot: entry.slot, hash: entry.hash });
+        self.stores.home().prefetch(batch.commands.iter().map(key));
     }
 
     /// Returns whether a command may be executed here.

@@ -219,7 +219,11 @@ impl Plane {
         let Some(transaction) = &session.multi else { return Ok((Vec::new(), None)) };
         let mut keys = bumpalo::collections::Vec::with_capacity_in(transaction.commands.len(), bump);
         let (mut needs_all, mut needs_own) = (false, false);
-        for (command, args) in transaction.commands.iter() {
+        for (command, mut args) in transaction.commands.iter() {
+            if command.is_simple && command.quick {
+                keys.extend(args.nth(command.single_key.into()));
+                continue;
+            }
             let args: &[&[u8]] = bump.alloc_slice_fill_iter(args);
             match (&command.run, usize::from(command.single_key)) {
                 (Run::Session(_), _) => {}

@@ -2,7 +2,6 @@
 
 use crate::base::ids::Db;
 use crate::data::key::Key;
-use crate::data::store::entry::Header;
 use crate::data::store::values::object_table::{At, ObjectTable};
 use crate::data::store::{Handle, Store};
 use crate::data::types::value::{Kind, Object, Value};
@@ -16,6 +15,8 @@ pub trait Collection: Sized {
     fn of_mut(outside: &mut ObjectTable, at: At) -> Option<&mut Self>;
     /// As a value of a key.
     fn into_object(self) -> Object;
+    /// Returns the bytes that it has on the heap.
+    fn heap_bytes(&self) -> usize;
 }
 
 macro_rules! collections {
@@ -32,6 +33,11 @@ macro_rules! collections {
 
             fn into_object(self) -> Object {
                 Object::$name(self.into())
+            }
+
+            #[inline]
+            fn heap_bytes(&self) -> usize {
+                $name::heap_bytes(self)
             }
         }
     )*};
@@ -65,14 +71,13 @@ impl Store {
         edit: impl FnOnce(&mut C) -> (R, bool),
     ) -> Result<Option<R>, OtherType> {
         let Some((_, handle)) = self.locate_live(db, key, now) else { return Ok(None) };
-        let header = Header::read(self.arena.memory(), handle);
         let at = self.outside(Handle(handle)).ok_or(OtherType)?;
         self.before_edit(db, key);
-        let before = self.objects.heap_bytes(at);
-        let (result, changed) = edit(C::of_mut(&mut self.objects, at).ok_or(OtherType)?);
-        self.used.heap = self.used.heap - before + self.objects.heap_bytes(at);
-        let clock = self.clock.used(header.clock(), now, &mut self.random);
-        header.with_clock(clock).write(self.arena.memory_mut(), handle);
+        let collection = C::of_mut(&mut self.objects, at).ok_or(OtherType)?;
+        let before = collection.heap_bytes();
+        let (result, changed) = edit(collection);
+        self.used.heap = self.used.heap - before + collection.heap_bytes();
+        self.touch(Handle(handle), now);
         if changed {
             self.edited(db, key);
         }
