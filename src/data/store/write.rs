@@ -62,7 +62,15 @@ impl Store {
         self.store(db, key, found, content, 0, deadline, now)
     }
 
-    /// The same; a large value is kept as it is, without a copy.
+    /// Gives the string at `key`, whose entry was just found, another value. Keeps its deadline.
+    #[inline]
+    pub fn replace_string(&mut self, db: Db, key: &Key<'_>, entry: Handle, value: &[u8], now: u64) {
+        if self.observed || !self.overwrite(entry.0, value, Deadline::Keep, now) {
+            self.set_string(db, key, value, Deadline::Keep, now);
+        }
+    }
+
+    /// Does as [`set_string`](Self::set_string); a large value is kept as it is, without a copy.
     pub fn set_string_owned(&mut self, db: Db, key: &Key<'_>, value: Vec<u8>, deadline: Deadline, now: u64) -> Handle {
         if fits(key.bytes, value.len()) {
             return self.set_string(db, key, &value, deadline, now);

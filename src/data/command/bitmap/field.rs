@@ -1,11 +1,13 @@
 //! BITFIELD: integers of any width at any bit.
 
-use super::{mask, parse_offset};
+use super::parse_offset;
+use crate::base::bytes::to_lower;
 use crate::base::notify::Class;
 use crate::base::number::parse_i64;
 use crate::data::command::string::{announce_new, current, missed, read};
 use crate::data::exec::Exec;
 use crate::resp::{Error, Reply};
+use smallvec::SmallVec;
 
 /// `BITFIELD key [GET type offset | OVERFLOW WRAP | SAT | FAIL | SET type offset value | INCRBY type offset increment]`
 /// as often as wanted.
@@ -59,10 +61,10 @@ struct Step {
     overflow: Overflow,
 }
 
-fn parse(exec: &Exec<'_>, mut args: &[&[u8]]) -> Result<Vec<Step>, Error> {
-    let (mut steps, mut overflow) = (Vec::new(), Overflow::Wrap);
+fn parse(exec: &Exec<'_>, mut args: &[&[u8]]) -> Result<SmallVec<[Step; 4]>, Error> {
+    let (mut steps, mut overflow) = (SmallVec::new(), Overflow::Wrap);
     while let [word, rest @ ..] = args {
-        let word = word.to_ascii_lowercase();
+        let word = to_lower(word);
         args = match (word.as_slice(), rest) {
             (b"get", [kind, offset, rest @ ..]) => {
                 steps.push(Step { field: Field::parse(exec, kind, offset)?, action: Action::Get, overflow });
@@ -71,12 +73,12 @@ fn parse(exec: &Exec<'_>, mut args: &[&[u8]]) -> Result<Vec<Step>, Error> {
             (b"set" | b"incrby", [kind, offset, value, rest @ ..]) => {
                 let field = Field::parse(exec, kind, offset)?;
                 let value = parse_i64(value).ok_or(Error::NotAnInteger)?;
-                let action = if word == b"set" { Action::Set(value) } else { Action::Increment(value) };
+                let action = if *word == *b"set" { Action::Set(value) } else { Action::Increment(value) };
                 steps.push(Step { field, action, overflow });
                 rest
             }
             (b"overflow", [how, rest @ ..]) => {
-                overflow = match how.to_ascii_lowercase().as_slice() {
+                overflow = match to_lower(how).as_slice() {
                     b"wrap" => Overflow::Wrap,
                     b"sat" => Overflow::Saturate,
                     b"fail" => Overflow::Fail,
@@ -175,17 +177,21 @@ impl Field {
         for byte in self.offset >> 3..self.bytes() as u64 {
             value = value << 8 | u128::from(bytes.get(byte as usize).copied().unwrap_or(0));
         }
-        let behind = 8 * self.bytes() as u64 - self.offset - u64::from(self.width);
-        self.wrap((value >> behind) as i128)
+        self.wrap((value >> self.bits_behind()) as i128)
     }
 
     fn set(self, bytes: &mut [u8], value: i128) {
-        for bit in 0..self.width {
-            let offset = self.offset + u64::from(bit);
-            let (byte, mask) = (&mut bytes[(offset >> 3) as usize], mask(offset));
-            let on = value >> (self.width - 1 - bit) & 1 == 1;
-            *byte = *byte & !mask | if on { mask } else { 0 };
+        let mut mask = ((1_u128 << self.width) - 1) << self.bits_behind();
+        let mut value = (value as u128) << self.bits_behind();
+        for byte in bytes[(self.offset >> 3) as usize..self.bytes()].iter_mut().rev() {
+            *byte = *byte & !(mask as u8) | (value & mask) as u8;
+            (mask, value) = (mask >> 8, value >> 8);
         }
+    }
+
+    /// Returns how many bits of its last byte are not its own.
+    fn bits_behind(self) -> u32 {
+        (8 * self.bytes() as u64 - self.offset) as u32 - self.width
     }
 
     /// Returns whether a value that is to be set may be negative: not to an unsigned field, and not so far below a signed one

@@ -37,9 +37,16 @@ fn encoding_of(value: &[u8]) -> Result<Encoding, Error> {
 pub fn pfadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (key, elements) = (exec.key(args[1]), &args[2..]);
     let (db, now, sparse_max) = (exec.db, exec.now, exec.settings.encodings.hll_sparse_bytes);
-    let value = current(exec.stores, db, &key, now)?;
+    let store = exec.stores.of(key.slot);
+    let entry = store.peek(db, &key, now);
+    let value = entry.map(|entry| store.string(entry).ok_or(Error::WrongType)).transpose()?;
     let existing = value.map(|value| encoding_of(value).map(|encoding| (encoding, value))).transpose()?;
     let changed = match existing {
+        // Few elements change a large one.
+        Some((Encoding::Dense, value)) if elements.iter().all(|element| hll::is_in_dense(value, element)) => {
+            entry.into_iter().for_each(|entry| store.touch(entry, now));
+            0
+        }
         // Dense registers are changed where they are.
         Some((Encoding::Dense, value)) => {
             let length = value.len();

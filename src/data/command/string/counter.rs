@@ -1,6 +1,7 @@
 //! Counters: INCR, INCRBY, DECR, DECRBY and INCRBYFLOAT.
 
 use super::{current, write};
+use crate::base::notify::Class;
 use crate::base::number::{LongDouble, parse_i64};
 use crate::data::exec::Exec;
 use crate::data::store::Deadline;
@@ -29,13 +30,18 @@ pub fn decrby(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 fn add(exec: &mut Exec<'_>, key: &[u8], increment: i64) -> Result<(), Error> {
     let key = exec.key(key);
-    let value = match current(exec.stores, exec.db, &key, exec.now)? {
-        Some(text) => parse_i64(text).ok_or(Error::NotAnInteger)?,
-        None => 0,
+    let (db, now, mut digits) = (exec.db, exec.now, itoa::Buffer::new());
+    let store = exec.store(key.slot);
+    let Some(entry) = store.peek(db, &key, now) else {
+        write(exec, &key, digits.format(increment).as_bytes(), Deadline::Keep, "incrby");
+        exec.reply.int(increment);
+        return Ok(());
     };
+    let value = parse_i64(store.string(entry).ok_or(Error::WrongType)?).ok_or(Error::NotAnInteger)?;
     let value = value.checked_add(increment).ok_or(Error::Overflow)?;
-    let mut digits = itoa::Buffer::new();
-    write(exec, &key, digits.format(value).as_bytes(), Deadline::Keep, "incrby");
+    store.replace_string(db, &key, entry, digits.format(value).as_bytes(), now);
+    exec.changed(1);
+    exec.notify(Class::STRING, "incrby", &key);
     exec.reply.int(value);
     Ok(())
 }

@@ -88,6 +88,12 @@ pub fn add_dense(bytes: &mut [u8], element: &[u8]) -> bool {
     dense::raise(&mut bytes[HEADER..], index, run)
 }
 
+/// Returns whether an element would leave a dense one as it is.
+pub fn is_in_dense(bytes: &[u8], element: &[u8]) -> bool {
+    let (index, run) = place(element);
+    dense::get(&bytes[HEADER..], index) >= run
+}
+
 /// Adds an element; whether it changed. A sparse one becomes dense when it grows beyond `sparse_max` bytes.
 pub fn add(bytes: &mut Vec<u8>, element: &[u8], sparse_max: usize) -> Result<bool, Corrupt> {
     let (index, run) = place(element);
