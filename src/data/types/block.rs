@@ -21,14 +21,22 @@ impl Block {
     }
 
     /// Puts `added` bytes, to be written, in place of the `removed` ones at `at`, of those that are in use.
+    #[inline]
     pub fn splice(&mut self, in_use: usize, at: usize, removed: usize, added: usize) {
         let new = in_use - removed + added;
         if new > self.0.len() {
             self.resize(rounded(new));
         }
         self.0.copy_within(at + removed..in_use, at + added);
-        if self.0.len() > 2 * new + 32 {
+        if removed > added && self.0.len() > 2 * new + 32 {
             self.resize(rounded(new));
+        }
+    }
+
+    /// Gives it room for `size` bytes, which are no fewer than those in use.
+    pub fn set_room(&mut self, size: usize) {
+        if rounded(size) != self.0.len() {
+            self.resize(rounded(size));
         }
     }
 

@@ -14,9 +14,12 @@
 //! What reads like an integer is one: it takes less room and is written back as the same text. Invariant: the bytes are
 //! valid, whoever made them; [`from_bytes`](Listpack::from_bytes) checks all of it. All integers are little-endian.
 
+mod encoding;
+
 use super::block::Block;
 use crate::base::bytes::are_equal;
 use crate::base::number::parse_i64;
+use encoding::{Encoded, back_length, back_length_len, checked_length, entry_length, entry_size, sign_extended};
 
 const HEADER: usize = 6;
 const END: u8 = 0xFF;
@@ -57,6 +60,7 @@ pub struct RawEntry<'l> {
 
 impl<'l> Entry<'l> {
     /// The value as text; an integer is written to `buffer`.
+    #[inline]
     pub fn text<'t>(self, buffer: &'t mut itoa::Buffer) -> &'t [u8]
     where
         'l: 't,
@@ -76,6 +80,7 @@ impl<'l> Entry<'l> {
     }
 
     /// The value as an integer, if its text is one.
+    #[inline]
     pub fn as_int(self) -> Option<i64> {
         match self {
             Entry::Int(value) => Some(value),
@@ -155,7 +160,15 @@ impl Listpack {
         self.bytes.heap_bytes()
     }
 
+    /// Gives it room for `bytes` in all, or for as few more as it has.
+    pub fn set_room(&mut self, bytes: usize) {
+        if !self.bytes.is_empty() {
+            self.bytes.set_room(bytes.max(self.end() + 1));
+        }
+    }
+
     /// Returns how many entries it has. O(1) up to 65534.
+    #[inline]
     pub fn len(&self) -> usize {
         match self.told_count() {
             COUNT_UNKNOWN => self.iter().count(),
@@ -223,7 +236,7 @@ impl Listpack {
             at = self.after(at);
             deleted += 1;
         }
-        self.splice(place.0, at - place.0, &Encoded::NOTHING, -(deleted as isize));
+        self.make_room(place.0, at - place.0, 0, -(deleted as isize));
         self.existing(place.0)
     }
 
@@ -237,11 +250,11 @@ impl Listpack {
     /// Adds the entries of `other` at the end.
     pub fn append(&mut self, other: &Listpack) {
         let entries = &other.as_bytes()[HEADER..other.end()];
-        let added = Encoded { head: [0; 9], head_len: 0, body: entries, back: [0; 5], back_len: 0 };
-        self.splice(self.end(), 0, &added, other.len() as isize);
+        self.make_room(self.end(), 0, entries.len(), other.len() as isize).copy_from_slice(entries);
     }
 
     /// Returns where the first entry is.
+    #[inline]
     pub fn first(&self) -> Option<Place> {
         self.existing(HEADER)
     }
@@ -252,11 +265,13 @@ impl Listpack {
     }
 
     /// Returns where the entry behind `place` is.
+    #[inline]
     pub fn next(&self, place: Place) -> Option<Place> {
         self.existing(self.after(place.0))
     }
 
     /// Returns where the entry before `place` is.
+    #[inline]
     pub fn prev(&self, place: Place) -> Option<Place> {
         (place.0 > HEADER).then(|| Place(self.before(place.0)))
     }
@@ -280,27 +295,31 @@ impl Listpack {
     }
 
     /// The entry at `place`.
+    #[inline]
     pub fn get(&self, place: Place) -> Entry<'_> {
         self.decode(place.0).0
     }
 
     /// Looks for `text` from `place` on; passes `skip` entries after each it looks at.
+    #[inline]
     pub fn find(&self, place: Place, text: &[u8], skip: usize) -> Option<Place> {
-        let number = parse_i64(text);
+        let (entries, number) = (&self.as_bytes()[..self.end()], parse_i64(text));
         let mut at = place.0;
-        while at < self.end() {
-            let (entry, length) = self.decode(at);
-            let found = match entry {
-                Entry::Int(value) => number == Some(value),
-                Entry::Bytes(bytes) => are_equal(bytes, text),
+        while let Some(first) = entries.get(at) {
+            let size = entry_size(&entries[at..]);
+            let found = match (first, number) {
+                (0x80..0xC0, _) => size == text.len() + 2 && are_equal(&entries[at + 1..at + size - 1], text),
+                (0xE0..=0xF0, _) => matches!(self.decode(at).0, Entry::Bytes(bytes) if bytes == text),
+                (_, Some(number)) => matches!(self.decode(at).0, Entry::Int(value) if value == number),
+                (_, None) => false,
             };
             if found {
                 return Some(Place(at));
             }
-            at += length + back_length_len(length);
+            at += size;
             for _ in 0..skip {
-                if at < self.end() {
-                    at = self.after(at);
+                if at < entries.len() {
+                    at += entry_size(&entries[at..]);
                 }
             }
         }
@@ -326,22 +345,25 @@ impl Listpack {
         })
     }
 
+    #[inline]
     fn told_count(&self) -> u16 {
         self.bytes.get(4..6).map_or(0, |count| u16::from_le_bytes([count[0], count[1]]))
     }
 
     /// Returns where the last byte is.
+    #[inline]
     fn end(&self) -> usize {
         self.bytes.first_chunk().map_or(HEADER, |told| u32::from_le_bytes(*told) as usize - 1)
     }
 
+    #[inline]
     fn existing(&self, at: usize) -> Option<Place> {
         (at < self.end()).then_some(Place(at))
     }
 
+    #[inline(always)]
     fn after(&self, at: usize) -> usize {
-        let length = entry_length(&self.bytes[at..]);
-        at + length + back_length_len(length)
+        at + entry_size(&self.bytes[at..])
     }
 
     fn before(&self, at: usize) -> usize {
@@ -356,41 +378,59 @@ impl Listpack {
         }
     }
 
-    /// An entry, and its length without that behind it.
+    /// Returns an entry, and its length without that behind it.
+    #[inline(always)]
     fn decode(&self, at: usize) -> (Entry<'_>, usize) {
+        match self.bytes[at] {
+            first @ 0..0x80 => (Entry::Int(i64::from(first)), 1),
+            first @ 0x80..0xC0 => {
+                let length = 1 + usize::from(first & 0x3F);
+                (Entry::Bytes(&self.bytes[at + 1..at + length]), length)
+            }
+            _ => self.decode_longer(at),
+        }
+    }
+
+    /// Does the same for encodings of more than one byte.
+    fn decode_longer(&self, at: usize) -> (Entry<'_>, usize) {
         let bytes = &self.bytes[at..];
         let (first, length) = (bytes[0], entry_length(bytes));
         let entry = match first {
-            0..0x80 => Entry::Int(i64::from(first)),
-            0x80..0xC0 => Entry::Bytes(&bytes[1..length]),
-            0xC0..0xE0 => Entry::Int(sign_extended(u64::from(first & 0x1F) << 8 | u64::from(bytes[1]), 13)),
+            ..0xE0 => Entry::Int(sign_extended(u64::from(first & 0x1F) << 8 | u64::from(bytes[1]), 13)),
             0xE0..0xF0 => Entry::Bytes(&bytes[2..length]),
             0xF0 => Entry::Bytes(&bytes[5..length]),
             _ => {
-                let mut value = [0; 8];
-                value[..length - 1].copy_from_slice(&bytes[1..length]);
-                Entry::Int(sign_extended(u64::from_le_bytes(value), 8 * (length as u32 - 1)))
+                let value = bytes[1..length].iter().rfold(0, |value, byte| value << 8 | u64::from(*byte));
+                Entry::Int(sign_extended(value, 8 * (length as u32 - 1)))
             }
         };
         (entry, length)
     }
 
-    /// Puts `added` in place of the `removed` bytes at `at`, and corrects the header: the one place where bytes move.
+    /// Puts `added` in place of the `removed` bytes at `at`, which makes `count` entries more.
     fn splice(&mut self, at: usize, removed: usize, added: &Encoded<'_>, count: isize) {
-        let (old, size) = (self.end() + 1, added.len());
+        added.write(self.make_room(at, removed, added.size(), count));
+    }
+
+    /// Returns `size` bytes in place of the `removed` ones at `at`, and corrects the header: the one place where bytes move.
+    #[inline(always)]
+    fn make_room(&mut self, at: usize, removed: usize, size: usize, count: isize) -> &mut [u8] {
+        let old = self.end() + 1;
         let new = old - removed + size;
         if self.bytes.is_empty() {
             self.bytes = Block::with_room(new);
             self.bytes[..old].copy_from_slice(&EMPTY);
         }
-        self.bytes.splice(old, at, removed, size);
-        added.write(&mut self.bytes[at..at + size]);
-        self.bytes[..4].copy_from_slice(&(new as u32).to_le_bytes());
+        if new != old {
+            self.bytes.splice(old, at, removed, size);
+            self.bytes[..4].copy_from_slice(&(new as u32).to_le_bytes());
+        }
         let told = self.told_count();
         if told != COUNT_UNKNOWN {
             let told = u16::try_from(told as isize + count).unwrap_or(COUNT_UNKNOWN);
             self.bytes[4..6].copy_from_slice(&told.to_le_bytes());
         }
+        &mut self.bytes[at..at + size]
     }
 }
 
@@ -405,6 +445,7 @@ pub struct Iter<'l> {
 impl<'l> Iterator for Iter<'l> {
     type Item = Entry<'l>;
 
+    #[inline(always)]
     fn next(&mut self) -> Option<Entry<'l>> {
         if self.front >= self.back {
             return None;
@@ -423,121 +464,6 @@ impl DoubleEndedIterator for Iter<'_> {
         self.back = self.listpack.before(self.back);
         Some(self.listpack.decode(self.back).0)
     }
-}
-
-/// An entry as it is to be written.
-struct Encoded<'t> {
-    head: [u8; 9],
-    head_len: usize,
-    body: &'t [u8],
-    back: [u8; 5],
-    back_len: usize,
-}
-
-impl<'t> Encoded<'t> {
-    const NOTHING: Encoded<'static> = Encoded { head: [0; 9], head_len: 0, body: &[], back: [0; 5], back_len: 0 };
-
-    fn text(text: &'t [u8]) -> Encoded<'t> {
-        if let Some(value) = parse_i64(text) {
-            return Encoded::int(value);
-        }
-        let length = text.len();
-        let size = (length as u32).to_le_bytes();
-        match length {
-            0..64 => Encoded::new(&[0x80 | length as u8], text),
-            64..4096 => Encoded::new(&[0xE0 | (length >> 8) as u8, length as u8], text),
-            _ => Encoded::new(&[0xF0, size[0], size[1], size[2], size[3]], text),
-        }
-    }
-
-    fn int(value: i64) -> Encoded<'t> {
-        const I24: std::ops::RangeInclusive<i64> = -0x80_0000..=0x7F_FFFF;
-        let bytes = value.to_le_bytes();
-        let fixed = |kind: u8, size: usize| {
-            let mut head = [kind; 9];
-            head[1..=size].copy_from_slice(&bytes[..size]);
-            Encoded::new(&head[..=size], &[])
-        };
-        match value {
-            0..=127 => Encoded::new(&[value as u8], &[]),
-            -4096..=4095 => Encoded::new(&[0xC0 | (value >> 8) as u8 & 0x1F, value as u8], &[]),
-            _ if i16::try_from(value).is_ok() => fixed(0xF1, 2),
-            _ if I24.contains(&value) => fixed(0xF2, 3),
-            _ if i32::try_from(value).is_ok() => fixed(0xF3, 4),
-            _ => fixed(0xF4, 8),
-        }
-    }
-
-    fn new(head: &[u8], body: &'t [u8]) -> Encoded<'t> {
-        let mut room = [0; 9];
-        room[..head.len()].copy_from_slice(head);
-        let (back, back_len) = back_length(head.len() + body.len());
-        Encoded { head: room, head_len: head.len(), body, back, back_len }
-    }
-
-    fn len(&self) -> usize {
-        self.head_len + self.body.len() + self.back_len
-    }
-
-    fn write(&self, out: &mut [u8]) {
-        let (head, out) = out.split_at_mut(self.head_len);
-        let (body, back) = out.split_at_mut(self.body.len());
-        head.copy_from_slice(&self.head[..self.head_len]);
-        body.copy_from_slice(self.body);
-        back.copy_from_slice(&self.back[..self.back_len]);
-    }
-}
-
-/// Length of the valid entry that `bytes` start with, without the length behind it.
-fn entry_length(bytes: &[u8]) -> usize {
-    match bytes[0] {
-        0..0x80 => 1,
-        0x80..0xC0 => 1 + usize::from(bytes[0] & 0x3F),
-        0xC0..0xE0 => 2,
-        0xE0..0xF0 => 2 + (usize::from(bytes[0] & 0x0F) << 8 | usize::from(bytes[1])),
-        0xF0 => 5 + u32::from_le_bytes([bytes[1], bytes[2], bytes[3], bytes[4]]) as usize,
-        0xF1 => 3,
-        0xF2 => 4,
-        0xF3 => 5,
-        _ => 9,
-    }
-}
-
-/// The same for bytes that may be anything.
-fn checked_length(bytes: &[u8]) -> Option<usize> {
-    let needed = match bytes.first()? {
-        0xE0..0xF0 => 2,
-        0xF0 => 5,
-        0xF5.. => return None,
-        _ => 1,
-    };
-    (bytes.len() >= needed).then(|| entry_length(bytes)).filter(|&length| length < bytes.len())
-}
-
-/// An entry's length as it is written behind it, the most significant part first.
-fn back_length(length: usize) -> ([u8; 5], usize) {
-    let size = back_length_len(length);
-    let mut bytes = [0; 5];
-    for (place, byte) in bytes[..size].iter_mut().enumerate() {
-        let part = (length >> (7 * (size - 1 - place))) as u8 & 0x7F;
-        *byte = if place == 0 { part } else { part | 0x80 };
-    }
-    (bytes, size)
-}
-
-/// Returns how many bytes that takes. The borders are Redis's, one less than they could be.
-fn back_length_len(length: usize) -> usize {
-    match length {
-        0..=127 => 1,
-        128..16_383 => 2,
-        16_383..2_097_151 => 3,
-        2_097_151..268_435_455 => 4,
-        _ => 5,
-    }
-}
-
-fn sign_extended(value: u64, bits: u32) -> i64 {
-    (value << (64 - bits)) as i64 >> (64 - bits)
 }
 
 #[cfg(test)]
