@@ -54,6 +54,7 @@ impl Set {
     }
 
     /// Returns whether `member` is in it.
+    #[inline]
     pub fn contains(&self, member: &[u8]) -> bool {
         match self {
             Set::Intset(intset) => parse_i64(member).is_some_and(|value| intset.contains(value)),
@@ -62,6 +63,7 @@ impl Set {
     }
 
     /// Returns whether a member of another set is in it.
+    #[inline]
     pub fn has(&self, member: Entry<'_>) -> bool {
         match (self, member) {
             (Set::Intset(intset), Entry::Int(value)) => intset.contains(value),

@@ -8,20 +8,18 @@ use crate::data::store::{Collection, Deadline, Stores};
 use crate::data::types::EncodingConfig;
 use crate::data::types::listpack::Entry;
 use crate::data::types::set::Set;
-use crate::resp::{Error, Reply};
+use crate::resp::Error;
 
 /// `SINTER key [key ...]`
 pub fn sinter(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let sets = Sets::find(exec, &args[1..])?;
-    let (mut members, mut count) = (Vec::new(), 0);
-    let mut out = Reply::new(&mut members, exec.reply.proto());
+    let (start, mut count) = (exec.reply.position(), 0);
     intersection(&sets.read(exec.stores), |member| {
-        write_entry(&mut out, member);
+        write_entry(&mut exec.reply, member);
         count += 1;
         true
     });
-    exec.reply.set(count);
-    exec.reply.raw(&members);
+    exec.reply.insert_at(start, |reply| reply.set(count));
     Ok(())
 }
 
@@ -134,11 +132,8 @@ fn intersection(sets: &[Option<&Set>], mut visit: impl FnMut(Entry<'_>) -> bool)
     // The smallest one decides how long it takes.
     sets.sort_by_key(|set| set.len());
     let Some((smallest, others)) = sets.split_first() else { return };
-    for member in smallest.iter() {
-        if others.iter().all(|other| std::ptr::eq(*other, *smallest) || other.has(member)) && !visit(member) {
-            return;
-        }
-    }
+    let is_in_all = |member| others.iter().all(|other| std::ptr::eq(*other, *smallest) || other.has(member));
+    smallest.iter().all(|member| !is_in_all(member) || visit(member));
 }
 
 /// The members that any set has.

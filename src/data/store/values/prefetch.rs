@@ -8,6 +8,8 @@ use crate::data::store::{Handle, Store};
 use crate::data::types::hash::Form;
 use crate::data::types::set::Set;
 use crate::data::types::value::{Kind, Value};
+use crate::data::types::{dict, zset};
+use arrayvec::ArrayVec;
 
 /// Values that are fetched together at most.
 const MOST: usize = 32;
@@ -28,28 +30,49 @@ impl Store {
             }
             (found[count], count) = ((at, member), count + 1);
         }
-        for is_near in [false, true] {
-            found[..count].iter().for_each(|(at, member)| prefetch_member(self.objects.value(*at), *member, is_near));
-        }
+        let probes = found[..count].iter().filter_map(|(at, member)| Probe::begin(self.objects.value(*at), *member));
+        let probes: ArrayVec<Probe<'_>, MOST> = probes.collect();
+        probes.iter().for_each(|probe| probe.step(false));
+        probes.iter().for_each(|probe| probe.step(true));
     }
 }
 
-/// Takes the first step to a member, or with `is_near` the second.
-#[inline(always)]
-fn prefetch_member(value: Value<'_>, member: Option<&[u8]>, is_near: bool) {
-    let member = member.into_iter();
-    let listpack = match value {
-        Value::Set(Set::Dict(dict)) => return member.for_each(|member| dict.prefetch(member, is_near)),
-        Value::Hash(hash) => match hash.form() {
-            Form::Dict(dict) => return member.for_each(|member| dict.prefetch(member, is_near)),
-            Form::Listpack(listpack) => Some(listpack),
-            Form::Expiring(_) => None,
-        },
-        Value::Zset(zset) => {
-            member.for_each(|member| zset.prefetch(member, is_near));
-            zset.listpack()
+/// The way to a member of a large collection, in three steps of which each fetches what the next one reads.
+enum Probe<'v> {
+    Set(dict::Probe<'v, ()>),
+    Hash(dict::Probe<'v, dict::Bytes>),
+    Zset(zset::Probe<'v>),
+}
+
+impl<'v> Probe<'v> {
+    /// Takes the first step. To a listpack it is the only one.
+    #[inline(always)]
+    fn begin(value: Value<'v>, member: Option<&[u8]>) -> Option<Probe<'v>> {
+        let listpack = match value {
+            Value::Set(Set::Dict(dict)) => return dict.probe(member?).map(Probe::Set),
+            Value::Hash(hash) => match hash.form() {
+                Form::Dict(dict) => return dict.probe(member?).map(Probe::Hash),
+                Form::Listpack(listpack) => listpack,
+                Form::Expiring(_) => return None,
+            },
+            Value::Zset(zset) => match zset.listpack() {
+                Some(listpack) => listpack,
+                None => return zset.probe(member?).map(Probe::Zset),
+            },
+            _ => return None,
+        };
+        prefetch_lines(listpack.room(), LINES);
+        None
+    }
+
+    /// Takes the second step, or with `is_last` the third.
+    #[inline(always)]
+    fn step(&self, is_last: bool) {
+        match self {
+            Probe::Set(probe) => probe.step(is_last),
+            Probe::Hash(probe) => probe.step(is_last),
+            Probe::Zset(probe) if is_last => probe.prefetch_element(),
+            Probe::Zset(_) => {}
         }
-        _ => None,
-    };
-    listpack.filter(|_| !is_near).into_iter().for_each(|listpack| prefetch_lines(listpack.room(), LINES));
+    }
 }

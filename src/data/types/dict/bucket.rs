@@ -1,112 +1,172 @@
-//! A bucket: some eight items, one after the other in one piece of memory.
+//! A bucket: some eight items in one piece of memory. Their heads lie side by side, so that a search reads the first cache
+//! line and the item that it finds.
 //!
 //! ```text
-//! item  key length + 1: u8 | value length: u8, if it varies | key | value
-//! large 255 | number of the large item: u32 | part of its key's hash: u32
-//! then zeroes
+//! bucket  head head head | zeroes, if there is room | body body body          the first item's body is the last
+//! head    mark: u8 | key length: u8 | value length: u8, if it varies
+//! mark    a tag of 1 to 127 out of the key's hash; the highest bit: it is a large item
+//! body    key | value          in the place of a large item's key its number: u32
 //! ```
 
+use super::Value;
 use crate::base::heap::rounded;
-use crate::base::prefetch::prefetch_lines;
+use crate::base::prefetch::{prefetch, prefetch_lines};
+use std::marker::PhantomData;
+use std::ops::Range;
 
 /// The longest key or value that lies in its bucket. Moving some of these is still quick.
 pub const LONGEST: usize = 250;
-/// Bytes of a large item in its bucket.
-const REFERENCE: usize = 9;
-const LARGE: u8 = 255;
+const LARGE: u8 = 0x80;
+/// Cache lines of a bucket that is fetched as a whole.
+const FEW_LINES: usize = 3;
 
 /// See the module's description.
-#[derive(Clone, Default)]
-pub struct Bucket(Box<[u8]>);
+pub struct Bucket<V>(Box<[u8]>, PhantomData<V>);
 
 /// What is at one place.
 #[derive(Clone, Copy)]
 pub enum Item<'b> {
     /// Key and value.
     Small(&'b [u8], &'b [u8]),
-    /// The large item with this number, and part of its key's hash.
-    Large(u32, u32),
+    /// The large item with this number.
+    Large(u32),
 }
 
-impl Bucket {
-    /// The item at `place`, and the place of the next one; `None`: this is the end. `fixed` is the length of all
-    /// values, if they have one.
+/// Where an item lies in its bucket. Valid until that changes.
+#[derive(Clone)]
+pub struct Place {
+    head: usize,
+    mark: u8,
+    key_len: u8,
+    body: Range<usize>,
+}
+
+/// The part of a hash that tells the items of a bucket apart: not the bits that the bucket is chosen by.
+#[derive(Clone, Copy)]
+pub struct Tag(u8);
+
+impl Tag {
+    /// Returns the tag of a hash.
     #[inline]
-    pub fn item(&self, place: usize, fixed: Option<usize>) -> Option<(Item<'_>, usize)> {
-        let (first, bytes) = self.0.get(place..)?.split_first()?;
-        let key_len = match *first {
-            0 => return None,
-            LARGE => {
-                let (number, rest) = bytes.split_first_chunk()?;
-                let hash = rest.first_chunk()?;
-                let item = Item::Large(u32::from_le_bytes(*number), u32::from_le_bytes(*hash));
-                return Some((item, place + REFERENCE));
-            }
-            length => usize::from(length) - 1,
-        };
-        let (start, value_len, bytes) = match fixed {
-            Some(length) => (1, length, bytes),
-            None => {
-                let (length, bytes) = bytes.split_first()?;
-                (2, usize::from(*length), bytes)
-            }
-        };
-        let (key, rest) = bytes.split_at_checked(key_len)?;
-        Some((Item::Small(key, rest.get(..value_len)?), place + start + key_len + value_len))
+    pub fn of(hash: u64) -> Tag {
+        Tag(((hash >> 57) as u8).max(1))
+    }
+}
+
+impl<V> Default for Bucket<V> {
+    fn default() -> Self {
+        Bucket(Box::default(), PhantomData)
+    }
+}
+
+impl<V> Clone for Bucket<V> {
+    fn clone(&self) -> Self {
+        Bucket(self.0.clone(), PhantomData)
+    }
+}
+
+impl<V: Value> Bucket<V> {
+    /// Bytes of a head.
+    const HEAD: usize = if V::SIZE.is_some() { 2 } else { 3 };
+
+    /// Returns a bucket of these items of others.
+    pub fn of<'b>(items: impl Iterator<Item = (&'b Self, Place)> + Clone) -> Self
+    where
+        V: 'b,
+    {
+        let size = items.clone().map(|(_, place)| Self::HEAD + place.body.len()).sum();
+        let mut bytes = vec![0; rounded(size)];
+        let mut room = &mut bytes[..];
+        for (bucket, place) in items {
+            let (head, rest) = room.split_at_mut(Self::HEAD);
+            let (rest, body) = rest.split_at_mut(rest.len() - place.body.len());
+            head.copy_from_slice(&bucket.0[place.head..][..Self::HEAD]);
+            body.copy_from_slice(&bucket.0[place.body]);
+            room = rest;
+        }
+        Bucket(bytes.into_boxed_slice(), PhantomData)
     }
 
-    /// Returns where a small item's value is.
-    pub fn value_mut(&mut self, place: usize, fixed: Option<usize>) -> &mut [u8] {
-        let key_len = usize::from(self.0[place]) - 1;
-        let (start, length) = match fixed {
-            Some(length) => (place + 1 + key_len, length),
-            None => (place + 2 + key_len, usize::from(self.0[place + 1])),
-        };
-        &mut self.0[start..start + length]
+    /// Returns the places of its items, in the order in which they came.
+    #[inline(always)]
+    pub fn places(&self) -> impl Iterator<Item = Place> + Clone {
+        let (mut head, mut rest) = (0, &self.0[..]);
+        std::iter::from_fn(move || {
+            let bytes = rest.get(..Self::HEAD).filter(|bytes| bytes[0] != 0)?;
+            let (mark, key_len) = (bytes[0], bytes[1]);
+            let length = usize::from(key_len) + V::SIZE.unwrap_or_else(|| usize::from(bytes[Self::HEAD - 1]));
+            let body = head + rest.len() - length..head + rest.len();
+            let place = Place { head, mark, key_len, body };
+            (head, rest) = (head + Self::HEAD, &rest[Self::HEAD..rest.len() - length]);
+            Some(place)
+        })
     }
 
-    /// Gives the large item at `place` another number.
-    pub fn renumber(&mut self, place: usize, number: u32) {
-        self.0[place + 1..place + 5].copy_from_slice(&number.to_le_bytes());
+    /// Returns the places of the items that have this tag.
+    #[inline(always)]
+    pub fn candidates(&self, tag: Tag) -> impl Iterator<Item = Place> {
+        self.places().filter(move |place| place.mark & !LARGE == tag.0)
     }
 
-    /// Adds a small item at the end, which is at `end`.
-    pub fn push(&mut self, end: usize, key: &[u8], value: &[u8], fixed: Option<usize>) {
-        let head = [key.len() as u8 + 1, value.len() as u8];
-        self.write(end, &[&head[..1 + usize::from(fixed.is_none())], key, value]);
-    }
-
-    /// Adds a large one.
-    pub fn push_large(&mut self, end: usize, number: u32, hash: u32) {
-        self.write(end, &[&[LARGE], &number.to_le_bytes(), &hash.to_le_bytes()]);
-    }
-
-    /// Adds items as they lie in other buckets.
-    pub fn push_raw(&mut self, end: usize, items: &[u8]) {
-        self.write(end, &[items]);
-    }
-
-    /// The bytes of the items from `start` to `end`.
-    pub fn raw(&self, start: usize, end: usize) -> &[u8] {
-        &self.0[start..end]
-    }
-
-    /// Takes away what is from `start` to `next`. The end of all items is at `end`.
-    pub fn remove(&mut self, start: usize, next: usize, end: usize) {
-        let left = end - (next - start);
-        self.0.copy_within(next..end, start);
-        self.0[left..end].fill(0);
-        if self.0.len() > rounded(left) + left / 4 {
-            let mut bytes = std::mem::take(&mut self.0).into_vec();
-            bytes.truncate(rounded(left));
-            self.0 = bytes.into_boxed_slice();
+    /// Returns the item at `place`.
+    #[inline(always)]
+    pub fn item(&self, place: &Place) -> Item<'_> {
+        let (key, value) = self.0[place.body.clone()].split_at(place.key_len.into());
+        match key.first_chunk() {
+            Some(number) if place.mark & LARGE != 0 => Item::Large(u32::from_le_bytes(*number)),
+            _ => Item::Small(key, value),
         }
     }
 
-    /// Brings its items nearer, all at once: a search would ask for one cache line after the other.
+    /// Returns a small item's value, to change it.
+    pub fn value_mut(&mut self, place: &Place) -> &mut [u8] {
+        &mut self.0[place.body.start + usize::from(place.key_len)..place.body.end]
+    }
+
+    /// Gives the large item at `place` another number.
+    pub fn renumber(&mut self, place: &Place, number: u32) {
+        self.0[place.body.start..][..4].copy_from_slice(&number.to_le_bytes());
+    }
+
+    /// Adds a small item.
+    pub fn push(&mut self, tag: Tag, key: &[u8], value: &[u8]) {
+        self.add(tag.0, key, value.len()).copy_from_slice(value);
+    }
+
+    /// Adds a large one.
+    pub fn push_large(&mut self, tag: Tag, number: u32) {
+        self.add(tag.0 | LARGE, &number.to_le_bytes(), V::SIZE.unwrap_or(0));
+    }
+
+    /// Takes an item away.
+    pub fn remove(&mut self, place: &Place) {
+        let gap = self.gap();
+        let wider = gap.start - Self::HEAD..gap.end + place.body.len();
+        self.0.copy_within(place.head + Self::HEAD..gap.start, place.head);
+        self.0.copy_within(gap.end..place.body.start, wider.end);
+        self.0[wider.clone()].fill(0);
+        let left = self.0.len() - wider.len();
+        if self.0.len() > rounded(left) + left / 4 {
+            self.resize(wider, rounded(left));
+        }
+    }
+
+    /// Brings its heads nearer, and its bodies if they are short.
     #[inline]
-    pub fn prefetch(&self) {
-        prefetch_lines(&self.0, 12);
+    pub fn prefetch_heads(&self) {
+        prefetch_lines(&self.0, if self.0.len() <= FEW_LINES * 64 { FEW_LINES } else { 1 });
+    }
+
+    /// Brings nearer the body of the first item with this tag, when the heads are near.
+    #[inline]
+    pub fn prefetch_body(&self, tag: Tag) {
+        if self.0.len() > FEW_LINES * 64
+            && let Some(place) = self.candidates(tag).next()
+        {
+            let body = &self.0[place.body];
+            prefetch_lines(body, FEW_LINES);
+            body.last().into_iter().for_each(prefetch);
+        }
     }
 
     /// Bytes it takes besides its place in the directory.
@@ -114,18 +174,32 @@ impl Bucket {
         self.0.len()
     }
 
-    fn write(&mut self, end: usize, parts: &[&[u8]]) {
-        let size = end + parts.iter().map(|part| part.len()).sum::<usize>();
-        if size > self.0.len() {
-            let mut bytes = std::mem::take(&mut self.0).into_vec();
-            bytes.reserve_exact(rounded(size) - bytes.len());
-            bytes.resize(rounded(size), 0);
-            self.0 = bytes.into_boxed_slice();
+    /// Adds a head and a key. Returns where the value goes.
+    fn add(&mut self, mark: u8, key: &[u8], value_len: usize) -> &mut [u8] {
+        let (mut gap, size) = (self.gap(), Self::HEAD + key.len() + value_len);
+        if gap.len() < size {
+            gap = self.resize(gap.clone(), rounded(self.0.len() - gap.len() + size));
         }
-        let mut at = end;
-        for part in parts {
-            self.0[at..at + part.len()].copy_from_slice(part);
-            at += part.len();
-        }
+        self.0[gap.start..][..Self::HEAD].copy_from_slice(&[mark, key.len() as u8, value_len as u8][..Self::HEAD]);
+        let (key_room, value_room) = self.0[gap.end - value_len - key.len()..gap.end].split_at_mut(key.len());
+        key_room.copy_from_slice(key);
+        value_room
+    }
+
+    /// Returns where the zeroes between heads and bodies are.
+    fn gap(&self) -> Range<usize> {
+        self.places().last().map_or(0..self.0.len(), |last| last.head + Self::HEAD..last.body.start)
+    }
+
+    /// Gives it `size` bytes in all, by another `gap`. Returns that.
+    fn resize(&mut self, gap: Range<usize>, size: usize) -> Range<usize> {
+        let (heads, bodies) = (&self.0[..gap.start], &self.0[gap.end..]);
+        let gap = heads.len()..size - bodies.len();
+        let mut bytes = Vec::with_capacity(size);
+        bytes.extend_from_slice(heads);
+        bytes.resize(gap.end, 0);
+        bytes.extend_from_slice(bodies);
+        self.0 = bytes.into_boxed_slice();
+        gap
     }
 }

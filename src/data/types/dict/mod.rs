@@ -2,11 +2,11 @@
 //!
 //! Linear hashing: a growing dict splits one bucket an insertion, a shrinking one joins two a removal, so no operation
 //! moves more than a few items, whatever the size. Items lie packed in their buckets: most take a few bytes more than
-//! their key and value, and looking one up reads one short piece of memory.
+//! their key and value, and looking one up reads a few cache lines.
 //!
 //! ```text
 //! n buckets: item of hash h is in bucket h mod 2^(L+1) if there is one, else in h mod 2^L        2^L <= n < 2^(L+1)
-//! bucket  item item item ...          (see `bucket`)
+//! bucket  see `bucket`
 //! large   hash: u64 | key length: u32 | key | value       each a piece of its own, if key or value are long
 //! ```
 //!
@@ -23,9 +23,9 @@ use crate::base::bytes::are_equal;
 use crate::base::prefetch::prefetch;
 use crate::base::random::Random;
 use crate::data::key::KeyHasher;
-use bucket::{Bucket, Item, LONGEST};
+use bucket::{Bucket, Item, LONGEST, Place, Tag};
 use large::Large;
-use std::marker::PhantomData;
+use smallvec::SmallVec;
 
 /// Items a bucket has on average before the next one is split.
 const LOAD: usize = 8;
@@ -101,28 +101,38 @@ impl<'v> Raw for &'v [u8] {
 #[derive(Clone)]
 pub struct Dict<V> {
     hasher: KeyHasher,
-    buckets: Segments<Bucket, SEGMENT>,
+    buckets: Segments<Bucket<V>, SEGMENT>,
     /// Most have none.
     large: Option<Box<Segments<Large>>>,
     len: usize,
     /// Bytes of the buckets and large items.
     bytes: usize,
-    value: PhantomData<V>,
 }
 
-/// Where an item is: its bucket and its place there, and the place of the next one.
+/// Where an item is.
 struct Found {
     bucket: usize,
-    place: usize,
-    next: usize,
-    /// Its number if it is a large one.
-    large: Option<u32>,
+    place: Place,
+}
+
+/// The way to a key's item, in steps of which each fetches what the next one reads.
+pub struct Probe<'d, V> {
+    bucket: &'d Bucket<V>,
+    tag: Tag,
+}
+
+impl<V: Value> Probe<'_, V> {
+    /// Takes the second step, or with `is_last` the third.
+    #[inline]
+    pub fn step(&self, is_last: bool) {
+        if is_last { self.bucket.prefetch_body(self.tag) } else { self.bucket.prefetch_heads() }
+    }
 }
 
 impl<V: Value> Dict<V> {
     /// An empty one, without memory of its own.
     pub fn new(hasher: KeyHasher) -> Self {
-        Dict { hasher, buckets: Segments::default(), large: None, len: 0, bytes: 0, value: PhantomData }
+        Dict { hasher, buckets: Segments::default(), large: None, len: 0, bytes: 0 }
     }
 
     /// Returns how many items it has.
@@ -144,20 +154,20 @@ impl<V: Value> Dict<V> {
     /// The value of `key`.
     #[inline]
     pub fn get(&self, key: &[u8]) -> Option<V::Of<'_>> {
-        let found = self.find(key, self.hasher.hash(key))?;
-        Some(self.item(found.bucket, found.place)?.1)
+        self.find(key, self.hasher.hash(key)).map(|(_, value)| V::read(value))
     }
 
-    /// Brings nearer where the bucket of `key` is told, or with `is_near` that bucket.
+    /// Takes the first step to the item of `key`.
     #[inline]
-    pub fn prefetch(&self, key: &[u8], is_near: bool) {
-        if self.len > 0 {
-            let bucket = &self.buckets[self.bucket_of(self.hasher.hash(key))];
-            if is_near { bucket.prefetch() } else { prefetch(bucket) }
-        }
+    pub fn probe(&self, key: &[u8]) -> Option<Probe<'_, V>> {
+        let hash = self.hasher.hash(key);
+        let bucket = (self.len > 0).then(|| &self.buckets[self.bucket_of(hash)])?;
+        prefetch(bucket);
+        Some(Probe { bucket, tag: Tag::of(hash) })
     }
 
     /// Returns whether there is a `key`.
+    #[inline]
     pub fn contains(&self, key: &[u8]) -> bool {
         self.find(key, self.hasher.hash(key)).is_some()
     }
@@ -165,15 +175,15 @@ impl<V: Value> Dict<V> {
     /// Gives `key` a value; false: it had one, which is replaced.
     pub fn insert(&mut self, key: &[u8], value: V::Of<'_>) -> bool {
         let (hash, raw) = (self.hasher.hash(key), value.raw());
-        let found = self.find(key, hash);
+        let found = self.find(key, hash).map(|(found, old)| (found, old.len()));
         let is_new = found.is_none();
-        if let Some(found) = found {
-            if found.large.is_none() {
-                let old = self.buckets[found.bucket].value_mut(found.place, V::SIZE);
-                if old.len() == raw.as_ref().len() {
-                    old.copy_from_slice(raw.as_ref());
-                    return false;
-                }
+        if let Some((found, length)) = found {
+            if V::SIZE == Some(0) {
+                return false;
+            }
+            if length == raw.as_ref().len() && is_small(key, raw.as_ref()) {
+                self.buckets[found.bucket].value_mut(&found.place).copy_from_slice(raw.as_ref());
+                return false;
             }
             self.take_out(&found);
         }
@@ -186,7 +196,7 @@ impl<V: Value> Dict<V> {
 
     /// Takes `key` out; false: there is none.
     pub fn remove(&mut self, key: &[u8]) -> bool {
-        let Some(found) = self.find(key, self.hasher.hash(key)) else { return false };
+        let Some((found, _)) = self.find(key, self.hasher.hash(key)) else { return false };
         self.take_out(&found);
         if self.buckets.len() > 1 && self.len < self.buckets.len() * LEAST_LOAD {
             self.join();
@@ -204,8 +214,10 @@ impl<V: Value> Dict<V> {
         }
         loop {
             let (bucket, place) = (random.index(self.buckets.len()), random.index(CHOICES));
-            if let Some(item) = self.items(&self.buckets[bucket]).nth(place) {
-                return Some(item);
+            let bucket = &self.buckets[bucket];
+            if let Some(place) = bucket.places().nth(place) {
+                let (key, value) = self.pair(bucket.item(&place));
+                return Some((key, V::read(value)));
             }
         }
     }
@@ -275,26 +287,20 @@ impl<V: Value> Dict<V> {
     }
 
     /// The items of one bucket.
-    fn items<'d>(&'d self, bucket: &'d Bucket) -> impl Iterator<Item = (&'d [u8], V::Of<'d>)> {
-        let mut place = 0;
-        std::iter::from_fn(move || {
-            let (item, next) = bucket.item(place, V::SIZE)?;
-            place = next;
-            Some(self.pair(item))
+    #[inline]
+    fn items<'d>(&'d self, bucket: &'d Bucket<V>) -> impl Iterator<Item = (&'d [u8], V::Of<'d>)> {
+        bucket.places().map(|place| {
+            let (key, value) = self.pair(bucket.item(&place));
+            (key, V::read(value))
         })
     }
 
-    fn item(&self, bucket: usize, place: usize) -> Option<(&[u8], V::Of<'_>)> {
-        Some(self.pair(self.buckets[bucket].item(place, V::SIZE)?.0))
-    }
-
-    #[inline]
-    fn pair<'d>(&'d self, item: Item<'d>) -> (&'d [u8], V::Of<'d>) {
-        let (key, value) = match item {
+    #[inline(always)]
+    fn pair<'d>(&'d self, item: Item<'d>) -> (&'d [u8], &'d [u8]) {
+        match item {
             Item::Small(key, value) => (key, value),
-            Item::Large(number, _) => parts(self.large_item(number)),
-        };
-        (key, V::read(value))
+            Item::Large(number) => parts(self.large_item(number)),
+        }
     }
 
     fn large_item(&self, number: u32) -> &Large {
@@ -309,38 +315,22 @@ impl<V: Value> Dict<V> {
         if bucket < count { bucket } else { bucket & (level - 1) }
     }
 
-    #[inline]
-    fn find(&self, key: &[u8], hash: u64) -> Option<Found> {
-        if self.len == 0 {
-            return None;
-        }
-        let number = self.bucket_of(hash);
-        let (bucket, mut place) = (&self.buckets[number], 0);
-        while let Some((item, next)) = bucket.item(place, V::SIZE) {
-            let (same, large) = match item {
-                Item::Small(small, _) => (are_equal(small, key), None),
-                Item::Large(number, part) => {
-                    (part == hash_part(hash) && parts(self.large_item(number)).0 == key, Some(number))
-                }
-            };
-            if same {
-                return Some(Found { bucket: number, place, next, large });
+    /// Returns where `key` is, and the bytes of its value.
+    #[inline(always)]
+    fn find(&self, key: &[u8], hash: u64) -> Option<(Found, &[u8])> {
+        let number = (self.len > 0).then(|| self.bucket_of(hash))?;
+        let bucket = &self.buckets[number];
+        for place in bucket.candidates(Tag::of(hash)) {
+            let (own, value) = self.pair(bucket.item(&place));
+            if are_equal(own, key) {
+                return Some((Found { bucket: number, place }, value));
             }
-            place = next;
         }
         None
     }
 
-    fn end_of(&self, bucket: usize) -> usize {
-        let mut end = 0;
-        while let Some((_, next)) = self.buckets[bucket].item(end, V::SIZE) {
-            end = next;
-        }
-        end
-    }
-
     /// Changes one bucket and keeps the account of its bytes.
-    fn change(&mut self, bucket: usize, change: impl FnOnce(&mut Bucket)) {
+    fn change(&mut self, bucket: usize, change: impl FnOnce(&mut Bucket<V>)) {
         let bucket = &mut self.buckets[bucket];
         self.bytes -= bucket.bytes();
         change(bucket);
@@ -352,47 +342,40 @@ impl<V: Value> Dict<V> {
         if self.buckets.len() == 0 {
             self.buckets.push(Bucket::default());
         }
-        let bucket = self.bucket_of(hash);
-        let end = self.end_of(bucket);
-        if key.len() <= LONGEST && value.len() <= LONGEST {
-            self.change(bucket, |bucket| bucket.push(end, key, value, V::SIZE));
+        let (bucket, tag) = (self.bucket_of(hash), Tag::of(hash));
+        if is_small(key, value) {
+            self.change(bucket, |bucket| bucket.push(tag, key, value));
         } else {
             let large = self.large.get_or_insert_default();
             let number = large.len() as u32;
             let item = [&hash.to_le_bytes()[..], &(key.len() as u32).to_le_bytes(), key, value].concat();
             self.bytes += item.len();
             large.push(item.into());
-            self.change(bucket, |bucket| bucket.push_large(end, number, hash_part(hash)));
+            self.change(bucket, |bucket| bucket.push_large(tag, number));
         }
         self.len += 1;
     }
 
     fn take_out(&mut self, found: &Found) {
-        let end = self.end_of(found.bucket);
-        self.change(found.bucket, |bucket| bucket.remove(found.place, found.next, end));
+        let large = match self.buckets[found.bucket].item(&found.place) {
+            Item::Small(..) => None,
+            Item::Large(number) => Some(number),
+        };
+        self.change(found.bucket, |bucket| bucket.remove(&found.place));
         self.len -= 1;
-        if let Some(number) = found.large
-            && let Some(large) = &mut self.large
-            && let Some(item) = large.swap_remove(number as usize)
-        {
-            self.bytes -= item.len();
-            let moved = large.len() as u32;
-            if number < moved {
-                self.renumber(moved, number);
-            }
-        }
+        large.into_iter().for_each(|number| self.take_out_large(number));
     }
 
-    /// The large item `old` has become `new`: its bucket is to know.
-    fn renumber(&mut self, old: u32, new: u32) {
-        let bucket = self.bucket_of(large_hash(self.large_item(new)));
-        let mut place = 0;
-        while let Some((item, next)) = self.buckets[bucket].item(place, V::SIZE) {
-            if matches!(item, Item::Large(number, _) if number == old) {
-                self.buckets[bucket].renumber(place, new);
-                return;
-            }
-            place = next;
+    /// Frees a large item that no bucket names any more. The last one takes its number.
+    fn take_out_large(&mut self, number: u32) {
+        let Some(large) = &mut self.large else { return };
+        self.bytes -= large.swap_remove(number as usize).map_or(0, |item| item.len());
+        let old = large.len() as u32;
+        if number < old {
+            let home = self.bucket_of(large_hash(self.large_item(number)));
+            let bucket = &mut self.buckets[home];
+            let place = bucket.places().find(|place| matches!(bucket.item(place), Item::Large(own) if own == old));
+            place.into_iter().for_each(|place| bucket.renumber(&place, number));
         }
     }
 
@@ -400,34 +383,29 @@ impl<V: Value> Dict<V> {
     fn split(&mut self) {
         let new = self.buckets.len();
         let old = new - (1 << new.ilog2());
-        let bucket = std::mem::take(&mut self.buckets[old]);
-        self.bytes -= bucket.bytes();
+        let both = std::mem::take(&mut self.buckets[old]);
+        self.bytes -= both.bytes();
         self.buckets.push(Bucket::default());
-        let mut halves = [(old, Vec::new()), (new, Vec::new())];
-        let mut place = 0;
-        while let Some((item, next)) = bucket.item(place, V::SIZE) {
-            let hash = match item {
-                Item::Small(key, _) => self.hasher.hash(key),
-                Item::Large(number, _) => large_hash(self.large_item(number)),
-            };
-            let half = usize::from(self.bucket_of(hash) == new);
-            halves[half].1.extend_from_slice(bucket.raw(place, next));
-            place = next;
-        }
-        for (number, items) in halves {
-            self.change(number, |bucket| bucket.push_raw(0, &items));
+        let home = |place: &Place| match both.item(place) {
+            Item::Small(key, _) => self.bucket_of(self.hasher.hash(key)),
+            Item::Large(number) => self.bucket_of(large_hash(self.large_item(number))),
+        };
+        let homes: SmallVec<[usize; CHOICES]> = both.places().map(|place| home(&place)).collect();
+        for half in [old, new] {
+            let places = both.places().zip(&homes).filter(|(_, home)| **home == half);
+            self.change(half, |bucket| *bucket = Bucket::of(places.map(|(place, _)| (&both, place))));
         }
     }
 
     /// Takes the last bucket away; the one it was split from takes its items.
     fn join(&mut self) {
         let last = self.buckets.len() - 1;
-        let items = self.end_of(last);
-        let Some(bucket) = self.buckets.pop() else { return };
-        self.bytes -= bucket.bytes();
-        let into = last - (1 << last.ilog2());
-        let end = self.end_of(into);
-        self.change(into, |into| into.push_raw(end, bucket.raw(0, items)));
+        let Some(gone) = self.buckets.pop() else { return };
+        self.bytes -= gone.bytes();
+        self.change(last - (1 << last.ilog2()), |into| {
+            let both = [&*into, &gone].into_iter();
+            *into = Bucket::of(both.flat_map(|bucket| bucket.places().map(move |place| (bucket, place))));
+        });
     }
 }
 
@@ -454,9 +432,9 @@ fn place_in_order(hash: u64) -> u64 {
     hash.reverse_bits() >> (u64::BITS - CURSOR_BITS)
 }
 
-/// The part of a hash that a bucket keeps of a large item: not the bits it is chosen by.
-fn hash_part(hash: u64) -> u32 {
-    (hash >> 32) as u32
+/// Returns whether an item lies in its bucket.
+fn is_small(key: &[u8], value: &[u8]) -> bool {
+    key.len() <= LONGEST && value.len() <= LONGEST
 }
 
 fn large_hash(item: &[u8]) -> u64 {

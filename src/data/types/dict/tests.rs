@@ -1,6 +1,7 @@
 //! Tests of the dict: against a map, through growth and shrinking, its randomness and its memory.
 
 use super::*;
+use crate::data::types::hash::expiring::Moment;
 use proptest::prelude::*;
 use std::collections::{HashMap, HashSet};
 
@@ -131,7 +132,7 @@ proptest! {
         3 => (0..400u16).prop_map(Step::Remove),
     ], 0..1500)) {
         let (mut dict, mut model) = (empty::<Bytes>(), HashMap::new());
-        let mut set = empty::<()>();
+        let (mut set, mut moments) = (empty::<()>(), empty::<Moment>());
         for step in steps {
             match step {
                 Step::Insert(number, length) => {
@@ -139,11 +140,13 @@ proptest! {
                     let is_new = model.insert(key(number), value.clone()).is_none();
                     prop_assert_eq!(dict.insert(&key(number), &value), is_new);
                     prop_assert_eq!(set.insert(&key(number), ()), is_new);
+                    prop_assert_eq!(moments.insert(&key(number), length as u64), is_new);
                 }
                 Step::Remove(number) => {
                     let was_there = model.remove(&key(number)).is_some();
                     prop_assert_eq!(dict.remove(&key(number)), was_there);
                     prop_assert_eq!(set.remove(&key(number)), was_there);
+                    prop_assert_eq!(moments.remove(&key(number)), was_there);
                 }
             }
             prop_assert_eq!(dict.len(), model.len());
@@ -153,6 +156,7 @@ proptest! {
             let value = model.get(&key(number));
             prop_assert_eq!(dict.get(&key(number)), value.map(Vec::as_slice));
             prop_assert_eq!(set.contains(&key(number)), value.is_some());
+            prop_assert_eq!(moments.get(&key(number)), value.map(|value| value.len() as u64));
         }
         let mut all = HashMap::new();
         dict.iter().for_each(|(key, value)| _ = all.insert(key.to_vec(), value.to_vec()));

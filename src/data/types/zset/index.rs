@@ -24,6 +24,23 @@ pub struct Index {
     state: RandomState,
 }
 
+/// The table that has a member, and its hash.
+pub struct Probe<'z> {
+    shard: &'z HashTable<Id>,
+    hash: u64,
+    elements: &'z Elements,
+}
+
+impl Probe<'_> {
+    /// Brings nearer the first element that may be the member.
+    #[inline]
+    pub fn prefetch_element(&self) {
+        if let Some(id) = self.shard.find(self.hash, |_| true) {
+            prefetch(self.elements.get(*id));
+        }
+    }
+}
+
 impl Index {
     pub fn hash(&self, member: &[u8]) -> u64 {
         let mut hasher = self.state.build_hasher();
@@ -37,15 +54,12 @@ impl Index {
         shard.find(hash, |id| are_equal(elements.get(*id).member(), member)).copied()
     }
 
-    /// Brings nearer the table for this hash, or with `is_near` the first element that may have it.
+    /// Brings nearer the table for this hash.
     #[inline]
-    pub fn prefetch(&self, hash: u64, is_near: bool, elements: &Elements) {
-        let Some(shard) = self.shards.get(shard_of(hash, self.shards.len())) else { return };
-        if !is_near {
-            prefetch(shard);
-        } else if let Some(id) = shard.find(hash, |_| true) {
-            prefetch(elements.get(*id));
-        }
+    pub fn probe<'z>(&'z self, hash: u64, elements: &'z Elements) -> Option<Probe<'z>> {
+        let shard = self.shards.get(shard_of(hash, self.shards.len()))?;
+        prefetch(shard);
+        Some(Probe { shard, hash, elements })
     }
 
     /// Adds a member that is not there; `elements` has it already.

@@ -2,12 +2,13 @@
 
 use super::elements::{Element, Elements};
 use super::tree::{Inner, Leaf, Node, Tree};
+use smallvec::SmallVec;
 
 /// Elements in order.
 pub struct Walk<'t> {
     elements: &'t Elements,
     /// The way to the leaf: nodes and which of their children it leads to.
-    path: Vec<(&'t Inner, usize)>,
+    path: SmallVec<[(&'t Inner, usize); 4]>,
     leaf: Option<&'t Leaf>,
     /// The next one's place in the leaf.
     at: usize,
@@ -18,7 +19,7 @@ pub struct Walk<'t> {
 impl<'t> Walk<'t> {
     /// `count` elements from the one at `rank` on, upwards or downwards; all are there.
     pub fn new(tree: &'t Tree, elements: &'t Elements, rank: usize, count: usize, reverse: bool) -> Walk<'t> {
-        let mut walk = Walk { elements, path: Vec::new(), leaf: None, at: rank, left: count, reverse };
+        let mut walk = Walk { elements, path: SmallVec::new(), leaf: None, at: rank, left: count, reverse };
         if count > 0 {
             walk.descend(tree.root.as_ref(), |inner, at| {
                 let mut child = 0;
@@ -65,6 +66,7 @@ impl<'t> Walk<'t> {
 impl<'t> Iterator for Walk<'t> {
     type Item = &'t Element;
 
+    #[inline(always)]
     fn next(&mut self) -> Option<&'t Element> {
         self.left = self.left.checked_sub(1)?;
         let leaf = self.leaf?;

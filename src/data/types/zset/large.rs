@@ -3,7 +3,7 @@
 //! Each member's bytes are stored once, in [`Elements`]; the index and the tree say it by its number.
 
 use super::elements::{Element, Elements, Id};
-use super::index::Index;
+use super::index::{Index, Probe};
 use super::iter::Walk;
 use super::search::Cut;
 use super::tree::Tree;
@@ -36,10 +36,10 @@ impl Large {
         self.index.find(self.index.hash(member), member, &self.elements)
     }
 
-    /// Takes the first step to a member, or with `is_near` the second.
+    /// Takes the first step to a member.
     #[inline]
-    pub fn prefetch(&self, member: &[u8], is_near: bool) {
-        self.index.prefetch(self.index.hash(member), is_near, &self.elements);
+    pub fn probe(&self, member: &[u8]) -> Option<Probe<'_>> {
+        self.index.probe(self.index.hash(member), &self.elements)
     }
 
     pub fn score(&self, member: &[u8]) -> Option<f64> {

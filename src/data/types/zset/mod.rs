@@ -19,6 +19,7 @@ mod tree;
 mod tests;
 
 pub use elements::Elements as StoredElements;
+pub use index::Probe;
 pub use search::Cut;
 
 use super::listpack::{Entry, Listpack};
@@ -67,11 +68,12 @@ impl Zset {
         }
     }
 
-    /// Takes the first step to a member of a large one, or with `is_near` the second.
+    /// Takes the first step to a member of a large one.
     #[inline]
-    pub fn prefetch(&self, member: &[u8], is_near: bool) {
-        if let Form::Large(large) = &self.0 {
-            large.prefetch(member, is_near);
+    pub fn probe(&self, member: &[u8]) -> Option<Probe<'_>> {
+        match &self.0 {
+            Form::Compact(_) => None,
+            Form::Large(large) => large.probe(member),
         }
     }
 
@@ -248,6 +250,7 @@ enum AnyWalk<'z> {
 impl<'z> Iterator for Elements<'z> {
     type Item = Pair<'z>;
 
+    #[inline]
     fn next(&mut self) -> Option<Pair<'z>> {
         self.left = self.left.checked_sub(1)?;
         match &mut self.walk {

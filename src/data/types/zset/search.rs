@@ -1,6 +1,7 @@
 //! Finding a place among the keys of one node of the tree: by their scores, and among equal scores by their members.
 
 use super::elements::{Elements, Id};
+use crate::base::prefetch::prefetch;
 use std::hint::select_unpredictable;
 use std::ops::Range;
 
@@ -41,25 +42,44 @@ impl<'c> Cut<'c> {
         }
     }
 
-    /// Returns how many of `length` keys in ascending order are before this place. `key` gives the score and number of each.
+    /// Returns how many of `length` keys in ascending order are before this place. `key` gives the score and number of each, and
+    /// `prefix` the prefix of its member, if the node has that.
     #[inline(always)]
-    pub(super) fn count_before(self, length: usize, key: impl Fn(usize) -> (f64, Id), elements: &Elements) -> usize {
+    pub(super) fn count_before(
+        self,
+        length: usize,
+        key: impl Fn(usize) -> (f64, Id),
+        prefix: Option<impl Fn(usize) -> Prefix>,
+        elements: &Elements,
+    ) -> usize {
         let below = |score: f64| partition(0..length, |at| key(at).0 < score);
         let through = |from: usize, score: f64| partition(from..length, |at| key(at).0 <= score);
-        let mut ties = match self {
+        let (mut ties, member) = match self {
             Cut::Start => return 0,
             Cut::End => return length,
             Cut::BeforeScore(score) => return below(score),
             Cut::AfterScore(score) => return through(0, score),
-            Cut::BeforeMember(_) | Cut::AfterMember(_) => 0..length,
-            Cut::BeforeKey(score, _) | Cut::AfterKey(score, _) => match below(score) {
-                first if first < length && key(first).0 == score => first..through(first, score),
+            Cut::BeforeMember(member) | Cut::AfterMember(member) => (0..length, member),
+            Cut::BeforeKey(score, member) | Cut::AfterKey(score, member) => match below(score) {
+                first if first < length && key(first).0 == score => (first..through(first, score), member),
                 first => return first,
             },
         };
-        // Each member lies elsewhere. With a branch, the processor fetches the next while it waits for one.
+        if let Some(prefix) = prefix {
+            let own = Prefix::of(member);
+            ties.start = partition(ties.clone(), |at| prefix(at) < own);
+            if ties.is_empty() || prefix(ties.start) != own {
+                return ties.start;
+            }
+            ties.end = partition(ties.clone(), |at| prefix(at) <= own);
+        }
+        // Each member lies elsewhere: the two that may be next are fetched while one is waited for.
         while !ties.is_empty() {
             let middle = ties.start + ties.len() / 2;
+            if ties.len() > 2 {
+                prefetch(elements.get(key(ties.start.midpoint(middle)).1));
+                prefetch(elements.get(key(ties.end.midpoint(middle + 1)).1));
+            }
             let (score, id) = key(middle);
             if self.follows(score, || elements.get(id).member()) {
                 ties.start = middle + 1;
@@ -68,6 +88,20 @@ impl<'c> Cut<'c> {
             }
         }
         ties.start
+    }
+}
+
+/// The first bytes of a member, filled up with zeroes. Members whose prefixes differ are in the order of these.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Prefix(u128);
+
+impl Prefix {
+    /// Returns the prefix of a member.
+    #[inline]
+    pub fn of(member: &[u8]) -> Prefix {
+        let (mut bytes, length) = ([0; size_of::<Prefix>()], member.len().min(size_of::<Prefix>()));
+        bytes[..length].copy_from_slice(&member[..length]);
+        Prefix(u128::from_be_bytes(bytes))
     }
 }
 
@@ -91,18 +125,24 @@ mod tests {
 
     #[test]
     fn every_place_is_found_among_any_number_of_equal_scores() {
-        for (length, ties) in (0..=70_u8).flat_map(|length| [1, 3, 20, 100].map(|ties| (length, ties))) {
+        // The members differ at the start of their prefixes, at the end, or behind it.
+        let shapes = [(1, 0), (3, 0), (20, 15), (20, 16), (100, 0), (100, 16)];
+        for (length, (ties, shared)) in (0..=70_u8).flat_map(|length| shapes.map(|shape| (length, shape))) {
+            let member = |byte: u8| [&vec![0; shared][..], &[byte]].concat();
             let mut elements = Elements::default();
-            (0..length).for_each(|at| _ = elements.push(Element::new(&[2 * at + 1], f64::from(at / ties))));
+            (0..length).for_each(|at| _ = elements.push(Element::new(&member(2 * at + 1), f64::from(at / ties))));
             let key = |at: usize| (elements.get(at as Id).score, at as Id);
-            for (member, score) in (0..=2 * length).map(|byte| ([byte], f64::from(byte / 2 / ties))) {
+            let prefix = |at: usize| Prefix::of(elements.get(at as Id).member());
+            for (member, score) in (0..=2 * length).map(|byte| (member(byte), f64::from(byte / 2 / ties))) {
                 let by_score = [Cut::BeforeScore(score), Cut::AfterScore(score)];
                 let by_member = [Cut::BeforeMember(&member), Cut::AfterMember(&member)];
                 let by_both = [Cut::BeforeKey(score, &member), Cut::AfterKey(score, &member)];
                 for cut in [by_score, by_member, by_both].concat() {
                     let all = (0..length).map(|at| elements.get(at.into()));
                     let before = all.filter(|element| cut.follows(element.score, || element.member())).count();
-                    assert_eq!(cut.count_before(length.into(), key, &elements), before, "{cut:?} of {length}");
+                    let found =
+                        [None, Some(prefix)].map(|prefix| cut.count_before(length.into(), key, prefix, &elements));
+                    assert_eq!(found, [before; 2], "{cut:?} of {length}");
                 }
             }
         }

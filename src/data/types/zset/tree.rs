@@ -6,13 +6,14 @@
 //!     Leaf: scores | numbers         keys in ascending order
 //! ```
 //!
-//! A key is a score and a member; the tree has the member's number, and asks [`Elements`] where scores are equal.
-//! Invariants: a child's `score` and `id` are those of the first key below it, `count` is how many there are; no node
+//! A key is a score and a member; the tree has the member's number, and asks [`Elements`] where scores are equal. Inner nodes have
+//! the member's first bytes too, which mostly spares them that.
+//! Invariants: a child's `score`, `prefix` and `id` are those of the first key below it, `count` is how many there are; no node
 //! but the root is empty. Splitting and merging concern two neighbours at a time. Neighbours are merged when one is
 //! nearly empty and both fit in one, so nodes are more than a third full on average.
 
 use super::elements::{Elements, Id};
-use super::search::Cut;
+use super::search::{Cut, Prefix};
 use crate::base::prefetch::prefetch;
 use arrayvec::ArrayVec;
 
@@ -49,6 +50,7 @@ pub(super) struct Inner {
 #[derive(Clone, Debug)]
 pub(super) struct Child {
     score: f64,
+    prefix: Prefix,
     id: Id,
     pub count: u32,
     pub node: Node,
@@ -83,8 +85,8 @@ impl Tree {
         if let Some(right) = root.insert(id, elements, true, &mut grown) {
             let left = std::mem::replace(root, Node::Inner(Box::default()));
             let Node::Inner(inner) = root else { unreachable!("it was just made") };
-            inner.children.push(Child::of(left));
-            inner.children.push(Child::of(right));
+            inner.children.push(Child::of(left, elements));
+            inner.children.push(Child::of(right, elements));
             grown.inners += 1;
         }
         self.leaves += grown.leaves;
@@ -166,13 +168,20 @@ impl Node {
                 let child = &mut inner.children[at];
                 let split = child.node.insert(id, elements, is_last, grown);
                 child.count += 1;
-                child.refresh_key();
-                let right = Child::of(split?);
+                child.refresh_key(elements);
+                let right = Child::of(split?, elements);
                 inner.children[at].count -= right.count;
                 let right = inner.insert(at + 1, right, is_last)?;
                 grown.inners += 1;
                 Some(Node::Inner(right))
             }
+        }
+    }
+
+    fn first_key(&self) -> (f64, Id) {
+        match self {
+            Node::Leaf(leaf) => (leaf.scores[0], leaf.ids[0]),
+            Node::Inner(inner) => (inner.children[0].score, inner.children[0].id),
         }
     }
 
@@ -196,7 +205,7 @@ impl Node {
                 }
                 child.count -= 1;
                 if child.count > 0 {
-                    child.refresh_key();
+                    child.refresh_key(elements);
                 }
                 inner.tidy(at, freed);
             }
@@ -215,7 +224,9 @@ impl Node {
                 let at = inner.child_with(from, elements);
                 let child = &mut inner.children[at];
                 child.node.renumber(from, to, elements);
-                child.refresh_key();
+                if child.id == from {
+                    child.id = to;
+                }
             }
         }
     }
@@ -241,7 +252,7 @@ impl Leaf {
     /// Returns how many of its keys are before a place.
     fn rank(&self, cut: Cut<'_>, elements: &Elements) -> usize {
         self.prefetch();
-        cut.count_before(self.ids.len(), |at| (self.scores[at], self.ids[at]), elements)
+        cut.count_before(self.ids.len(), |at| (self.scores[at], self.ids[at]), None::<fn(usize) -> Prefix>, elements)
     }
 
     /// Returns where a key is that it has. The numbers lie side by side, which the members do not.
@@ -284,8 +295,10 @@ impl Leaf {
 impl Inner {
     /// The child that has what is just before a place, or the first one.
     fn child_at(&self, cut: Cut<'_>, elements: &Elements) -> usize {
+        self.children.iter().for_each(prefetch);
         let key = |at: usize| (self.children[at].score, self.children[at].id);
-        cut.count_before(self.children.len(), key, elements).saturating_sub(1)
+        let prefix = |at: usize| self.children[at].prefix;
+        cut.count_before(self.children.len(), key, Some(prefix), elements).saturating_sub(1)
     }
 
     /// Returns which child has the key of an element.
@@ -359,21 +372,21 @@ impl Inner {
 }
 
 impl Child {
-    fn of(node: Node) -> Child {
+    fn of(node: Node, elements: &Elements) -> Child {
         let count = match &node {
             Node::Leaf(leaf) => leaf.ids.len() as u32,
             Node::Inner(inner) => inner.children.iter().map(|child| child.count).sum(),
         };
-        let mut child = Child { score: 0.0, id: 0, count, node };
-        child.refresh_key();
-        child
+        let (score, id) = node.first_key();
+        Child { score, prefix: Prefix::of(elements.get(id).member()), id, count, node }
     }
 
-    fn refresh_key(&mut self) {
-        (self.score, self.id) = match &self.node {
-            Node::Leaf(leaf) => (leaf.scores[0], leaf.ids[0]),
-            Node::Inner(inner) => (inner.children[0].score, inner.children[0].id),
-        };
+    /// Takes note of the first key below it, which may be another one now.
+    fn refresh_key(&mut self, elements: &Elements) {
+        let (score, id) = self.node.first_key();
+        if id != self.id {
+            (self.score, self.prefix, self.id) = (score, Prefix::of(elements.get(id).member()), id);
+        }
     }
 }
 
