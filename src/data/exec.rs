@@ -1,6 +1,7 @@
 //! What a keyed command may touch while it runs on the core that owns its slot.
 
 use super::key::{Key, KeyHasher};
+use super::rewritten::Rewritten;
 use super::store::{Handle, Store, Stores};
 use super::types::EncodingConfig;
 use crate::base::ids::Db;
@@ -113,7 +114,7 @@ impl<'t> Exec<'t> {
         if !self.effects.logged {
             return;
         }
-        self.effects.rewritten.push(command.iter().map(|arg| Box::from(*arg)).collect());
+        self.effects.rewritten.push(command);
     }
 }
 
@@ -133,7 +134,7 @@ pub struct Effects {
     /// An argument of the command that a store may keep as it is.
     pub long_argument: Option<Arc<Vec<u8>>>,
     /// The commands to replicate instead; empty means the command as it was sent.
-    pub rewritten: Vec<Box<[Box<[u8]>]>>,
+    pub rewritten: Rewritten,
 }
 
 /// How a command waits.

@@ -8,6 +8,7 @@ pub mod load;
 pub mod origin;
 pub mod plane;
 pub mod rdb;
+pub mod rewritten;
 pub mod route;
 pub mod script;
 pub mod store;

@@ -171,8 +171,8 @@ mod tests {
     fn deadlines_are_replicated_as_points_in_time() {
         let mut bench = bench();
         run(&mut bench, &format!("RESTORE a 5000 {HELLO} REPLACE"));
-        let sent = &bench.effects.rewritten[0];
-        assert_eq!((&*sent[2], &*sent[5]), ((START + 5000).to_string().as_bytes(), &b"ABSTTL"[..]));
+        let sent = bench.effects.rewritten.iter().next().expect("a command").to_vec();
+        assert_eq!((sent[2], sent[5]), ((START + 5000).to_string().as_bytes(), &b"ABSTTL"[..]));
         assert_eq!(run(&mut bench, "PTTL a"), b":5000\r\n");
         run(&mut bench, &format!("RESTORE b {} {HELLO} ABSTTL", START + 70));
         assert_eq!(bench.replicated().len(), 0);

@@ -92,8 +92,8 @@ impl Plane {
         if own > 0 && self.effects.rewritten.is_empty() {
             self.replication.log.command(db, args);
         }
-        for command in std::mem::take(&mut self.effects.rewritten).iter().take(own) {
-            self.replication.log.command(db, command);
+        for command in self.effects.rewritten.iter().take(own) {
+            self.replication.log.command(db, &command);
         }
         if unit {
             let unit = self.replication.log.suspend();

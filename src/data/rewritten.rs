@@ -1,0 +1,56 @@
+//! The commands that a command replicates in its own place. They lie in one piece of memory, which the next ones use again.
+
+use smallvec::SmallVec;
+use std::ops::Range;
+
+/// Bytes, arguments and commands for which there stays room.
+const KEPT: usize = 1024;
+
+/// See the module's description.
+#[derive(Default)]
+pub struct Rewritten {
+    bytes: Vec<u8>,
+    /// Where each argument lies in `bytes`.
+    args: Vec<Range<usize>>,
+    /// Each command's part of `args`.
+    commands: Vec<Range<usize>>,
+}
+
+impl Rewritten {
+    /// Returns how many commands there are.
+    pub fn len(&self) -> usize {
+        self.commands.len()
+    }
+
+    /// Returns whether there is none.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.commands.is_empty()
+    }
+
+    /// Adds a command.
+    pub fn push(&mut self, command: &[&[u8]]) {
+        self.commands.push(self.args.len()..self.args.len() + command.len());
+        self.bytes.reserve(command.iter().map(|arg| arg.len()).sum());
+        for arg in command {
+            self.args.push(self.bytes.len()..self.bytes.len() + arg.len());
+            self.bytes.extend_from_slice(arg);
+        }
+    }
+
+    /// Returns the commands in order.
+    pub fn iter(&self) -> impl Iterator<Item = SmallVec<[&[u8]; 16]>> {
+        let read = |args: &Range<usize>| self.args[args.clone()].iter().map(|arg| &self.bytes[arg.clone()]).collect();
+        self.commands.iter().map(read)
+    }
+
+    /// Forgets all commands.
+    pub fn clear(&mut self) {
+        self.bytes.clear();
+        self.args.clear();
+        self.commands.clear();
+        if self.bytes.capacity().max(self.args.capacity()) > KEPT {
+            *self = Rewritten::default();
+        }
+    }
+}
