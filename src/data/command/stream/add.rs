@@ -9,6 +9,7 @@ use crate::data::command::collection::edit_or_create;
 use crate::data::exec::Exec;
 use crate::data::types::stream::{Id, NodeLimits, Stream};
 use crate::resp::Error;
+use smallvec::SmallVec;
 
 /// `XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id
 /// field value [field value ...]`
@@ -54,13 +55,16 @@ pub fn xadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         exec.changed(trimmed.entries());
         exec.notify(Class::STREAM, "xtrim", &key);
     }
-    let id = id.to_string();
+    if !exec.effects.logged {
+        return Ok(());
+    }
+    let id = id.text();
     if options.references.is_some() || options.has_producer {
         exec.replicate_as(&[&[b"XADD", key.bytes, id.as_bytes()], pairs].concat());
         trimmed.replicate(exec, &key, length);
         return Ok(());
     }
-    let mut command = args.to_vec();
+    let mut command = SmallVec::<[_; 16]>::from_slice(args);
     command[place] = id.as_bytes();
     replicate_trim(exec, &command, options.trim, length, first);
     Ok(())

@@ -1,5 +1,6 @@
 //! The arguments of stream commands: ids, intervals, and how much to keep.
 
+use crate::base::bytes::to_lower;
 use crate::base::number::parse_i64;
 use crate::data::types::stream::{Id, Keep, References};
 use crate::resp::Error;
@@ -8,8 +9,8 @@ const BAD_ID: Error =
     Error::Other(std::borrow::Cow::Borrowed("ERR Invalid stream ID specified as stream command argument"));
 
 fn parse_u64(text: &[u8]) -> Option<u64> {
-    let plain = !text.is_empty() && text.iter().all(u8::is_ascii_digit);
-    std::str::from_utf8(text).ok().filter(|_| plain)?.parse().ok()
+    let add = |sum: u64, digit: &u8| sum.checked_mul(10)?.checked_add(char::from(*digit).to_digit(10)?.into());
+    text.iter().try_fold(0, add).filter(|_| !text.is_empty())
 }
 
 /// `ms-seq`, or `ms` with `missing` as the second number.
@@ -87,7 +88,7 @@ pub struct Options {
 
 /// Reads what becomes of references to deleted entries; `None`: the word says nothing of that.
 pub fn references(word: &[u8]) -> Option<References> {
-    match word.to_ascii_lowercase().as_slice() {
+    match to_lower(word).as_slice() {
         b"keepref" => Some(References::Keep),
         b"delref" => Some(References::Delete),
         b"acked" => Some(References::Respect),
@@ -102,7 +103,7 @@ pub fn options(args: &[&[u8]], adds: bool, node_entries: usize) -> Result<Option
     let mut place = 2;
     while place < args.len() {
         let more = args.len() - 1 - place;
-        match args[place].to_ascii_lowercase().as_slice() {
+        match to_lower(args[place]).as_slice() {
             b"*" if adds => {
                 options.id = Some((NewId::Auto, place));
                 break;

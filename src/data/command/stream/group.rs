@@ -1,6 +1,7 @@
 //! XGROUP: groups and their consumers.
 
 use super::{Done, args, edit};
+use crate::base::bytes::to_lower;
 use crate::base::notify::Class;
 use crate::base::number::parse_i64;
 use crate::data::command::collection::edit_or_create;
@@ -21,7 +22,7 @@ fn options(args: &[&[u8]], create: bool) -> Result<(bool, Option<u64>), Error> {
     let (mut make, mut read) = (false, None);
     let mut words = args[5..].iter();
     while let Some(word) = words.next() {
-        match word.to_ascii_lowercase().as_slice() {
+        match to_lower(word).as_slice() {
             b"mkstream" if create => make = true,
             b"entriesread" if words.len() > 0 => {
                 let number = words.next().and_then(|number| parse_i64(number)).ok_or(Error::NotAnInteger)?;

@@ -19,6 +19,7 @@ use crate::data::exec::{Exec, Handler};
 use crate::data::key::Key;
 use crate::data::types::stream::{Group, Id, Stream, View};
 use crate::resp::{Error, Reply};
+use smallvec::SmallVec;
 use std::ops::ControlFlow;
 
 /// The stream commands by name.
@@ -65,7 +66,7 @@ fn edit<R>(
 
 /// Replies an id.
 fn write_id(reply: &mut Reply<'_>, id: Id) {
-    reply.bulk(id.to_string().as_bytes());
+    reply.bulk(id.text().as_bytes());
 }
 
 /// Replies an entry: its id, and names and values in turn.
@@ -94,10 +95,9 @@ fn write_entries(reply: &mut Reply<'_>, stream: &Stream, (start, end): (Id, Id),
 
 /// The same with a header.
 fn write_array(reply: &mut Reply<'_>, stream: &Stream, range: (Id, Id), count: usize, back: bool) {
-    let mut entries = Vec::new();
-    let written = write_entries(&mut Reply::new(&mut entries, reply.proto()), stream, range, count, back);
-    reply.array(written);
-    reply.raw(&entries);
+    let start = reply.position();
+    let written = write_entries(reply, stream, range, count, back);
+    reply.insert_at(start, |reply| reply.array(written));
 }
 
 /// There is no such key, or no such group of it.
@@ -108,8 +108,9 @@ fn no_group(key: &[u8], group: &[u8]) -> Error {
 /// Replicates that `id` is now pending as the group says.
 fn replicate_claim(exec: &mut Exec<'_>, key: &[u8], name: &[u8], claim: &Claimed) {
     exec.changed(1);
-    let (id, last) = (claim.id.to_string(), claim.last_id.to_string());
-    let (time, count) = (claim.delivered.to_string(), claim.count.to_string());
+    let (id, last) = (claim.id.text(), claim.last_id.text());
+    let (mut time, mut count) = (itoa::Buffer::new(), itoa::Buffer::new());
+    let (time, count) = (time.format(claim.delivered), count.format(claim.count));
     exec.replicate_as(&[
         b"XCLAIM",
         key,
@@ -132,14 +133,14 @@ fn replicate_claim(exec: &mut Exec<'_>, key: &[u8], name: &[u8], claim: &Claimed
 fn replicate_group(exec: &mut Exec<'_>, key: &[u8], name: &[u8], last_id: Id, read: Option<u64>) {
     exec.changed(1);
     let read = read.map_or("-1".to_owned(), |read| read.to_string());
-    let last = last_id.to_string();
+    let last = last_id.text();
     exec.replicate_as(&[b"XGROUP", b"SETID", key, name, last.as_bytes(), b"ENTRIESREAD", read.as_bytes()]);
 }
 
 /// What is to be replicated of an entry that was given to a consumer.
 struct Claimed {
     id: Id,
-    consumer: Vec<u8>,
+    consumer: SmallVec<[u8; 24]>,
     delivered: u64,
     count: u64,
     last_id: Id,
@@ -149,7 +150,7 @@ impl Claimed {
     /// Of the pending entry `id`.
     fn of(group: &Group, id: Id) -> Option<Claimed> {
         let pending = group.pending().get(&id)?;
-        let consumer = group.consumer(pending.consumer).name.clone();
+        let consumer = SmallVec::from_slice(&group.consumer(pending.consumer).name);
         Some(Claimed { id, consumer, delivered: pending.delivered, count: pending.count, last_id: group.last_id })
     }
 }

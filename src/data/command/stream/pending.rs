@@ -6,22 +6,20 @@ use crate::data::command::collection;
 use crate::data::exec::Exec;
 use crate::data::types::stream::{Group, Id, Pending, Stream};
 use crate::resp::{Error, Reply};
+use smallvec::SmallVec;
 
 /// `XACK key group id [id ...]`
 pub fn xack(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let key = exec.key(args[1]);
-    let there = edit(exec, &key, |stream, _| (stream.groups.contains_key(args[2]), false))?.unwrap_or_default();
-    if !there {
-        exec.reply.int(0);
-        return Ok(());
-    }
-    let ids = args[3..].iter().map(|text| args::id(text, 0)).collect::<Result<Vec<Id>, Error>>()?;
+    let ids: Result<SmallVec<[Id; 8]>, Error> = args[3..].iter().map(|text| args::id(text, 0)).collect();
     let done = edit(exec, &key, |stream, _| {
-        let Some(group) = stream.groups.get_mut(args[2]) else { return (0, false) };
-        let done = ids.iter().filter(|id| group.acknowledge(**id)).count();
-        (done, done > 0)
+        // Without the group, a wrong id is no error.
+        let Some(group) = stream.groups.get_mut(args[2]) else { return (Ok(0), false) };
+        let done = ids.map(|ids| ids.iter().filter(|id| group.acknowledge(**id)).count());
+        let is_changed = done.as_ref().is_ok_and(|done| *done > 0);
+        (done, is_changed)
     })?;
-    let done = done.unwrap_or_default();
+    let done = done.unwrap_or(Ok(0))?;
     exec.changed(done as u64);
     exec.reply.int(done as i64);
     Ok(())

@@ -3,12 +3,14 @@
 use super::{
     Claimed, Done, args, edit, replicate_claim, replicate_group, write_array, write_contents, write_entry, write_id,
 };
+use crate::base::bytes::to_lower;
 use crate::base::notify::Class;
 use crate::base::number::parse_i64;
 use crate::data::command::{collection, timeout};
 use crate::data::exec::{Block, Exec, TimeoutReply};
 use crate::data::types::stream::{ConsumerNumber, Group, Id, Pending, Stream, View};
 use crate::resp::{Error, Proto, Reply};
+use smallvec::SmallVec;
 use std::ops::ControlFlow;
 
 /// Entries of each stream that a command gets which has waited and named no COUNT. Source: Redis 7.0
@@ -43,7 +45,7 @@ impl<'a> Options<'a> {
         let mut place = 1;
         while place < args.len() {
             let more = args.len() - place - 1;
-            match args[place].to_ascii_lowercase().as_slice() {
+            match to_lower(args[place]).as_slice() {
                 b"block" if more > 0 => {
                     place += 1;
                     options.block = Some(timeout::in_milliseconds(args[place], now)?);
@@ -118,22 +120,21 @@ fn read(exec: &mut Exec<'_>, args: &[&[u8]], of_group: bool) -> Done {
         options.count = COUNT_AFTER_WAIT;
     }
     let (keys, ids) = args[options.first_key..].split_at((args.len() - options.first_key) / 2);
-    let mut starts = Vec::with_capacity(keys.len());
+    let mut starts = SmallVec::<[From; 4]>::new();
     for (key, id) in keys.iter().zip(ids) {
         starts.push(if exec.looks_at(key) { start(exec, &options, key, id)? } else { From::New });
     }
-    let (mut served, mut body) = (0, Vec::new());
+    let (mut served, position) = (0, exec.reply.position());
     for (key, start) in keys.iter().zip(&starts) {
-        if exec.looks_at(key) && serve(exec, &options, key, *start, &mut body)? {
+        if exec.looks_at(key) && serve(exec, &options, key, *start)? {
             served += 1;
         }
     }
     if served > 0 {
-        match exec.reply.proto() {
-            Proto::Resp2 => exec.reply.array(served),
-            Proto::Resp3 => exec.reply.map(served),
-        }
-        exec.reply.raw(&body);
+        exec.reply.insert_at(position, |reply| match reply.proto() {
+            Proto::Resp2 => reply.array(served),
+            Proto::Resp3 => reply.map(served),
+        });
         return Ok(());
     }
     match options.block {
@@ -205,16 +206,9 @@ fn start(exec: &mut Exec<'_>, options: &Options<'_>, bytes: &[u8], id: &[u8]) ->
     }
 }
 
-/// Reads one stream into `body`; whether there is anything to tell of it.
-fn serve(
-    exec: &mut Exec<'_>,
-    options: &Options<'_>,
-    bytes: &[u8],
-    start: From,
-    body: &mut Vec<u8>,
-) -> Result<bool, Error> {
+/// Replies what there is to tell of one stream. Returns whether there is anything.
+fn serve(exec: &mut Exec<'_>, options: &Options<'_>, bytes: &[u8], start: From) -> Result<bool, Error> {
     let key = exec.key(bytes);
-    let mut reply = Reply::new(body, exec.reply.proto());
     let header = |reply: &mut Reply<'_>| {
         if reply.proto() == Proto::Resp2 {
             reply.array(2);
@@ -231,12 +225,12 @@ fn serve(
         if stream.last_entry_id().is_none_or(|last| last <= id) {
             return Ok(false);
         }
-        header(&mut reply);
-        write_array(&mut reply, stream, (first, Id::MAX), options.count, false);
+        header(&mut exec.reply);
+        write_array(&mut exec.reply, stream, (first, Id::MAX), options.count, false);
         return Ok(true);
     };
     let (now, no_ack) = (exec.now, options.no_ack);
-    let read = edit(exec, &key, |stream, _| {
+    let read = edit(exec, &key, |stream, reply| {
         let something = match (start, stream.groups.get(group)) {
             (From::After(_), Some(_)) => true,
             (From::New, Some(group)) => {
@@ -249,12 +243,15 @@ fn serve(
         if !something {
             return (None, false);
         }
-        header(&mut reply);
-        let given = match start {
-            From::New => give(stream, group, consumer, options, now, &mut reply),
-            From::After(id) => history(stream, group, consumer, id, options.count, now, &mut reply),
-        };
-        (Some(given), true)
+        header(reply);
+        // The group is changed while the entries are read.
+        let mut groups = std::mem::take(&mut stream.groups);
+        let given = groups.get_mut(group).map(|group| match start {
+            From::New => give(stream, group, consumer, options, now, reply),
+            From::After(id) => history(stream, group, consumer, id, options.count, now, reply),
+        });
+        stream.groups = groups;
+        (given, true)
     })?;
     let Some(given) = read.flatten() else { return Ok(false) };
     if given.created {
@@ -333,28 +330,25 @@ fn give_idle(
 
 /// Gives what nobody has had yet, behind what CLAIM asks for.
 fn give(
-    stream: &mut Stream,
-    name: &[u8],
+    stream: &Stream,
+    group: &mut Group,
     consumer: &[u8],
     options: &Options<'_>,
     now: u64,
     reply: &mut Reply<'_>,
 ) -> Given {
-    let Some(mut group) = stream.groups.remove(name) else { return Given::default() };
     let (number, created) = group.consumer_named(consumer, now);
     let mut given = Given { created, ..Given::default() };
     let most = if options.count == 0 { usize::MAX } else { options.count };
-    let mut entries = Vec::new();
-    let mut out = Reply::new(&mut entries, reply.proto());
-    let old = options
-        .claim
-        .map_or(0, |least| give_idle(stream, &mut group, number, (least, most), now, (&mut given, &mut out)));
+    let position = reply.position();
+    let old =
+        options.claim.map_or(0, |least| give_idle(stream, group, number, (least, most), now, (&mut given, reply)));
     let from = group.last_id.next().filter(|_| old < most).unwrap_or(Id::MAX);
-    let mut ids = Vec::new();
+    let mut ids = SmallVec::<[Id; 8]>::new();
     stream.each(from, Id::MAX, false, |view| {
         match options.claim {
-            Some(_) => write_given(&mut out, &view, 0, 0),
-            None => write_entry(&mut out, &view),
+            Some(_) => write_given(reply, &view, 0, 0),
+            None => write_entry(reply, &view),
         }
         ids.push(view.id);
         if old + ids.len() == most { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -362,33 +356,30 @@ fn give(
     let written = old + ids.len();
     let moves = !ids.is_empty();
     for id in ids {
-        group.entries_read = stream.entries_read(&group, id);
+        group.entries_read = stream.entries_read(group, id);
         group.last_id = id;
         if !options.no_ack {
             group.give(id, Pending { consumer: number, delivered: now, count: 1 });
-            given.claimed.extend(Claimed::of(&group, id));
+            given.claimed.extend(Claimed::of(group, id));
         }
     }
     if options.no_ack && moves {
         given.moved = Some((group.last_id, group.entries_read));
     }
-    reply.array(written);
-    reply.raw(&entries);
-    stream.groups.insert(name.to_vec(), group);
+    reply.insert_at(position, |reply| reply.array(written));
     given
 }
 
 /// Replies what the consumer has already, after `id`.
 fn history(
-    stream: &mut Stream,
-    name: &[u8],
+    stream: &Stream,
+    group: &mut Group,
     consumer: &[u8],
     id: Id,
     count: usize,
     now: u64,
     reply: &mut Reply<'_>,
 ) -> Given {
-    let Some(mut group) = stream.groups.remove(name) else { return Given::default() };
     let (number, created) = group.consumer_named(consumer, now);
     let most = if count == 0 { usize::MAX } else { count };
     let from = id.next().unwrap_or(Id::MAX);
@@ -411,6 +402,5 @@ fn history(
             pending.count = Pending::once_more(pending.count);
         }
     }
-    stream.groups.insert(name.to_vec(), group);
     Given { created, ..Given::default() }
 }

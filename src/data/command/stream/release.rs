@@ -2,6 +2,7 @@
 
 use super::pending::group_of;
 use super::{Claimed, Done, args, edit, no_group, replicate_claim};
+use crate::base::bytes::to_lower;
 use crate::base::number::parse_i64;
 use crate::data::exec::Exec;
 use crate::data::types::stream::{Id, Pending, Stream};
@@ -34,7 +35,7 @@ pub fn xnack(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
 
 impl Release {
     fn parse(mode: &[u8], mut words: &[&[u8]]) -> Result<Release, Error> {
-        let recount: fn(u64) -> u64 = match mode.to_ascii_lowercase().as_slice() {
+        let recount: fn(u64) -> u64 = match to_lower(mode).as_slice() {
             b"silent" => |count| count.saturating_sub(1),
             b"fail" => |count| count,
             b"fatal" => |_| i64::MAX as u64,
@@ -42,7 +43,7 @@ impl Release {
         };
         let mut release = Release { ids: Vec::new(), recount, retries: None, force: false };
         while let [word, rest @ ..] = words {
-            words = match (word.to_ascii_lowercase().as_slice(), rest) {
+            words = match (to_lower(word).as_slice(), rest) {
                 (b"ids", [count, rest @ ..]) => {
                     let count = parse_i64(count).filter(|count| *count > 0);
                     let count = count.ok_or(Error::new("ERR numids must be a positive integer"))? as usize;

@@ -3,11 +3,13 @@
 use super::Done;
 use super::args::{self, Trim};
 use super::references::Deleted;
+use crate::base::bytes::to_lower;
 use crate::base::notify::Class;
 use crate::base::number::parse_i64;
 use crate::data::exec::Exec;
 use crate::data::types::stream::{Id, Keep};
 use crate::resp::Error;
+use smallvec::SmallVec;
 
 /// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]`
 pub fn xtrim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
@@ -35,12 +37,10 @@ pub fn xtrim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
 
 /// Replicates a command that has trimmed a stream: exactly, since another node may have other nodes in it.
 pub fn replicate_trim(exec: &mut Exec<'_>, command: &[&[u8]], trim: Option<Trim>, length: u64, first: Id) {
-    let kept = match trim.map(|trim| trim.keep) {
-        Some(Keep::From(_)) => first.to_string(),
-        _ => length.to_string(),
-    };
-    let mut command = command.to_vec();
+    let (first, mut digits) = (first.text(), itoa::Buffer::new());
+    let mut command = SmallVec::<[_; 16]>::from_slice(command);
     if let Some(trim) = trim.filter(|trim| trim.about) {
+        let kept = if matches!(trim.keep, Keep::From(_)) { first.as_str() } else { digits.format(length) };
         command[trim.place - 1] = b"=";
         command[trim.place] = kept.as_bytes();
         if let Some(limit) = command.iter().position(|word| word.eq_ignore_ascii_case(b"limit"))
@@ -76,7 +76,7 @@ pub fn xsetid(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let id = args::id(args[2], 0)?;
     let (mut added, mut deleted) = (None, None);
     for pair in args[3..].chunks(2) {
-        match (pair[0].to_ascii_lowercase().as_slice(), pair.get(1)) {
+        match (to_lower(pair[0]).as_slice(), pair.get(1)) {
             (b"entriesadded", Some(number)) => {
                 let number = parse_i64(number).ok_or(Error::NotAnInteger)?;
                 let number = u64::try_from(number);

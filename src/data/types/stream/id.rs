@@ -1,5 +1,6 @@
 //! The id of an entry: milliseconds and a number among those of the same millisecond.
 
+use arrayvec::ArrayString;
 use std::fmt;
 
 /// An id. Ordered by time, then number.
@@ -35,6 +36,15 @@ impl Id {
         }
     }
 
+    /// Returns it as clients write it.
+    pub fn text(self) -> ArrayString<41> {
+        let (mut text, mut digits) = (ArrayString::new(), itoa::Buffer::new());
+        text.push_str(digits.format(self.ms));
+        text.push('-');
+        text.push_str(digits.format(self.seq));
+        text
+    }
+
     /// As it lies in a dump: both numbers, big-endian.
     pub fn to_bytes(self) -> [u8; 16] {
         (u128::from(self.ms) << 64 | u128::from(self.seq)).to_be_bytes()
@@ -49,6 +59,6 @@ impl Id {
 
 impl fmt::Display for Id {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}", self.ms, self.seq)
+        f.write_str(&self.text())
     }
 }

@@ -62,6 +62,9 @@ pub struct Stream {
 /// Bytes of a node beside its listpack.
 const NODE_BYTES: usize = size_of::<(Id, Node)>() + 8;
 
+/// Bytes that a new node has room for at most.
+const MOST_ROOM: usize = 4096;
+
 impl Stream {
     /// Returns how many entries it has.
     pub fn len(&self) -> u64 {
@@ -105,12 +108,8 @@ impl Stream {
 
     /// The id of its last entry.
     pub fn last_entry_id(&self) -> Option<Id> {
-        let mut last = None;
-        self.each(Id::ZERO, Id::MAX, true, |view| {
-            last = Some(view.id);
-            ControlFlow::Break(())
-        });
-        last
+        let (key, node) = self.nodes.get_max()?;
+        node.entries_backwards(*key).next().map(|view| view.id)
     }
 
     /// Returns how many nodes it has.
@@ -144,7 +143,7 @@ impl Stream {
     pub fn push(&mut self, id: Id, pairs: &[&[u8]], limits: NodeLimits) {
         let bytes: usize = pairs.iter().map(|text| text.len()).sum();
         let last = self.nodes.get_max().filter(|(_, node)| {
-            let (entries, size) = (node.all(), node.heap_bytes());
+            let (entries, size) = (node.all(), node.listpack().as_bytes().len());
             (limits.entries == 0 || entries < limits.entries)
                 && (limits.bytes == 0 || size + bytes < limits.bytes)
                 && node.listpack().may_add(bytes)
@@ -159,6 +158,8 @@ impl Stream {
             }
             None => {
                 let mut node = Node::new(pairs);
+                // It will be about as large as the last one: it need not grow step by step.
+                node.set_room(self.close_last_node().min(MOST_ROOM));
                 node.push(id, id, pairs);
                 self.node_bytes += node.heap_bytes() + NODE_BYTES;
                 self.nodes.insert(id, Arc::new(node));
@@ -172,29 +173,39 @@ impl Stream {
         }
     }
 
+    /// Takes the spare room from the last node, which gets no more entries. Returns its size.
+    fn close_last_node(&mut self) -> usize {
+        let Some((_, node)) = self.nodes.get_prev_mut(&Id::MAX) else { return 0 };
+        if let Some(node) = Arc::get_mut(node) {
+            self.node_bytes -= node.heap_bytes();
+            node.set_room(0);
+            self.node_bytes += node.heap_bytes();
+        }
+        node.listpack().as_bytes().len()
+    }
+
     /// Shows `visit` the entries from `start` to `end`, in order or backwards, until it breaks.
     pub fn each(&self, start: Id, end: Id, backwards: bool, mut visit: impl FnMut(View<'_>) -> ControlFlow<()>) {
         if start > end {
             return;
         }
-        // The entries of a node are at or after its key.
-        let first = self.nodes.range(..=start).next_back().map_or(start, |(key, _)| *key);
-        let nodes = self.nodes.range(first..=end);
-        let within = |view: &View<'_>| view.id >= start && view.id <= end;
-        if !backwards {
-            for (key, node) in nodes {
-                if node.entries(*key).filter(within).try_for_each(&mut visit).is_break() {
-                    return;
-                }
-            }
-            return;
-        }
-        for (key, node) in nodes.rev() {
-            let views: Vec<View<'_>> = node.entries(*key).filter(within).collect();
-            if views.into_iter().rev().try_for_each(&mut visit).is_break() {
-                return;
-            }
-        }
+        // It either has seen all or enough.
+        _ = if backwards {
+            let views = self.nodes.range(..=end).rev().flat_map(|(key, node)| node.entries_backwards(*key));
+            views.skip_while(|view| view.id > end).take_while(|view| view.id >= start).try_for_each(&mut visit)
+        } else {
+            let views = self.nodes_from(start).flat_map(|(key, node)| node.entries(*key));
+            views.skip_while(|view| view.id < start).take_while(|view| view.id <= end).try_for_each(&mut visit)
+        };
+    }
+
+    /// Returns the nodes that may have entries from `start` on. The entries of a node are at or after its key.
+    fn nodes_from(&self, start: Id) -> impl Iterator<Item = (&Id, &Arc<Node>)> {
+        // Most readers are in the last node, which is found without a search.
+        let last = self.nodes.get_max().filter(|(key, _)| *key <= start || self.nodes.len() == 1);
+        let first = || self.nodes.get_prev(&start).map_or(start, |(key, _)| *key);
+        let others = last.is_none().then(|| self.nodes.range(first()..));
+        last.map(|(key, node)| (key, node)).into_iter().chain(others.into_iter().flatten())
     }
 
     /// Returns whether there is an entry with this id.

@@ -61,6 +61,11 @@ impl Node {
         self.0.heap_bytes()
     }
 
+    /// Gives it room for `bytes` in all, or for as few more as it has.
+    pub fn set_room(&mut self, bytes: usize) {
+        self.0.set_room(bytes);
+    }
+
     /// Entries that are not deleted.
     pub fn live(&self) -> usize {
         self.number_at(0).max(0) as usize
@@ -71,8 +76,9 @@ impl Node {
         self.live() + self.number_at(1).max(0) as usize
     }
 
-    fn number_at(&self, index: i64) -> i64 {
-        self.0.seek(index).and_then(|place| self.0.get(place).as_int()).unwrap_or(0)
+    #[inline]
+    fn number_at(&self, index: usize) -> i64 {
+        self.0.iter().nth(index).and_then(Entry::as_int).unwrap_or(0)
     }
 
     fn set_number(&mut self, index: i64, value: i64) {
@@ -116,6 +122,19 @@ impl Node {
     /// The entries that are not deleted, in order. `key`: the node's id.
     pub fn entries(&self, key: Id) -> impl Iterator<Item = View<'_>> {
         self.walk(key).filter(|view| !view.deleted)
+    }
+
+    /// Returns the same from the last to the first. Each entry ends with the number of its elements, and the head with 0.
+    pub fn entries_backwards(&self, key: Id) -> impl Iterator<Item = View<'_>> {
+        let (pack, names) = (&self.0, self.number_at(2).max(0) as usize);
+        let mut end = pack.last();
+        let views = std::iter::from_fn(move || {
+            let elements = pack.get(end?).as_int().filter(|elements| *elements > 0)?;
+            let flags = (0..elements).try_fold(end?, |place, _| pack.prev(place))?;
+            end = pack.prev(flags);
+            Walk { node: self, key, names, place: Some(flags) }.next()
+        });
+        views.filter(|view| !view.deleted)
     }
 
     fn walk(&self, key: Id) -> Walk<'_> {

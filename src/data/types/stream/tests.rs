@@ -10,8 +10,12 @@ fn id(ms: u64) -> Id {
 }
 
 fn ids(stream: &Stream, backwards: bool) -> Vec<u64> {
+    ids_between(stream, Id::ZERO, Id::MAX, backwards)
+}
+
+fn ids_between(stream: &Stream, start: Id, end: Id, backwards: bool) -> Vec<u64> {
     let mut found = Vec::new();
-    stream.each(Id::ZERO, Id::MAX, backwards, |view| {
+    stream.each(start, end, backwards, |view| {
         found.push(view.id.ms);
         ControlFlow::Continue(())
     });
@@ -36,6 +40,17 @@ fn entries_keep_their_fields_whether_their_names_are_the_nodes_or_not() {
         ControlFlow::Continue(())
     });
     assert_eq!(texts, ["a 1 b two", "a 3 b 4", "c 5"]);
+}
+
+#[test]
+fn a_node_is_filled_to_its_limit_and_keeps_no_spare_room() {
+    let (mut stream, limits) = (Stream::default(), NodeLimits { bytes: 4096, entries: 100 });
+    (1..=100).for_each(|ms| stream.push(id(ms), &[b"name", &[b'x'; 100]], limits));
+    (101..=500).for_each(|ms| stream.push(id(ms), &[b"name", b"x"], limits));
+    let sizes: Vec<_> = stream.nodes.values().map(|node| node.listpack().as_bytes().len()).collect();
+    assert!(sizes[0] > 3980 && sizes[3] < 1500, "{sizes:?}");
+    assert!(stream.nodes.values().zip(&sizes).take(5).all(|(node, size)| node.heap_bytes() <= size / 4 * 5));
+    assert_eq!(stream.heap_bytes(), stream.nodes.values().map(|node| node.heap_bytes() + NODE_BYTES).sum::<usize>());
 }
 
 #[test]
@@ -87,7 +102,8 @@ proptest! {
             match step {
                 0 | 1 => {
                     last += number;
-                    stream.push(id(last), &[b"n", b"v"], LIMITS);
+                    let pairs: [&[u8]; 4] = [b"n", b"v", b"other", b"w"];
+                    stream.push(id(last), &pairs[..2 + 2 * usize::from(step)], LIMITS);
                     model.push(last);
                 }
                 2 => {
@@ -104,6 +120,13 @@ proptest! {
             prop_assert_eq!(stream.len(), model.len() as u64);
         }
         prop_assert_eq!(&ids(&stream, false), &model);
+        prop_assert_eq!(stream.last_entry_id().map(|id| id.ms), model.last().copied());
+        for (start, end) in (0..last + 9).step_by(1 + last as usize / 20).flat_map(|start| [(start, start), (start, start + 150)]) {
+            let mut within: Vec<u64> = model.iter().copied().filter(|ms| (start..=end).contains(ms)).collect();
+            prop_assert_eq!(&ids_between(&stream, id(start), id(end), false), &within);
+            within.reverse();
+            prop_assert_eq!(ids_between(&stream, id(start), id(end), true), within);
+        }
         prop_assert_eq!(stream.first_id().ms, model.first().copied().unwrap_or(0));
         let nodes: Option<Vec<(Id, Node)>> = std::iter::successors(stream.node_after(None), |(key, _)| stream.node_after(Some(*key)))
             .map(|(key, node)| Some((key, Node::from_listpack(node.listpack().clone(), key)?)))
