@@ -103,11 +103,14 @@ fn take_arguments(stack: &Stack, bridge: &Bridge) -> std::result::Result<(), &'s
     let mut arguments = bridge.arguments.borrow_mut();
     arguments.clear();
     for place in 1..=count {
-        if arguments.length() + stack.bytes(place).len() > limits::SCRIPT_OUTPUT {
-            return Err("ERR Lua redis lib command arguments are too long");
-        }
         match stack.kind(place) {
-            Kind::Text => arguments.push(stack.bytes(place)),
+            Kind::Text => {
+                let text = stack.bytes(place);
+                if arguments.length() + text.len() > limits::SCRIPT_OUTPUT {
+                    return Err("ERR Lua redis lib command arguments are too long");
+                }
+                arguments.push(text);
+            }
             Kind::Number(number) => arguments.push(double::text(number).as_bytes()),
             _ => return Err("ERR Lua redis lib command arguments must be strings or integers"),
         }

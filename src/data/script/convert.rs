@@ -3,6 +3,7 @@
 
 use super::stack::{Kind, Stack};
 use crate::base::limits;
+use crate::base::number::parse_i64;
 use crate::resp::{Error, Proto, Reply};
 use std::ffi::c_int;
 
@@ -31,7 +32,7 @@ struct Parser<'r> {
 impl<'r> Parser<'r> {
     /// The text of the line that begins here, and its type.
     fn line(&mut self) -> (u8, &'r [u8]) {
-        let end = memchr::memchr(b'\r', self.rest).unwrap_or(self.rest.len());
+        let end = self.rest.iter().position(|byte| *byte == b'\r').unwrap_or(self.rest.len());
         let (line, rest) = self.rest.split_at(end);
         self.rest = rest.get(2..).unwrap_or_default();
         line.split_first().map_or((b'_', line), |(kind, text)| (*kind, text))
@@ -48,7 +49,7 @@ impl<'r> Parser<'r> {
     fn value(&mut self) {
         let stack = self.stack;
         let (kind, text) = self.line();
-        let number = || std::str::from_utf8(text).ok().and_then(|text| text.parse::<i64>().ok()).unwrap_or(-1);
+        let number = || parse_i64(text).unwrap_or(-1);
         match kind {
             b':' => stack.push_number(number() as f64),
             b'$' | b'*' if number() < 0 => stack.push_boolean(false),

@@ -93,10 +93,9 @@ impl Stack {
 
     /// Pushes bytes.
     pub fn push(&self, bytes: &[u8]) {
-        // SAFETY: the bytes are there while they are copied.
-        unsafe {
-            ffi::lua_pushlstring(self.0, bytes.as_ptr().cast(), bytes.len());
-        }
+        let start = if bytes.is_empty() { c"".as_ptr() } else { bytes.as_ptr().cast() };
+        // SAFETY: the bytes are there while they are copied; C gets a good address for none, too.
+        unsafe { ffi::lua_pushlstring_(self.0, start, bytes.len()) }
     }
 
     /// Pushes a number.
