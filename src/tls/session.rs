@@ -64,6 +64,9 @@ impl Session {
             self.waiting.extend_from_slice(plain);
             return Ok(());
         }
+        if !plain.is_empty() {
+            self.stream.get_mut().sent.reserve(sealed_size(plain.len()));
+        }
         while !plain.is_empty() {
             let taken = self.stream.ssl_write(plain)?;
             plain = &plain[taken..];
@@ -138,6 +141,11 @@ impl Session {
     fn available(&self) -> usize {
         self.stream.get_ref().unread().len() + self.stream.ssl().pending()
     }
+}
+
+/// Returns how many bytes so many plain ones take on the wire at most, about.
+pub fn sealed_size(plain: usize) -> usize {
+    plain + plain / 64 + 64
 }
 
 impl fmt::Debug for Session {

@@ -11,7 +11,7 @@ use crate::base::limits;
 use crate::base::parcel::Parcel;
 use crate::cores::sockets::client_of;
 use crate::ring::{BufferId, Socket};
-use crate::tls::{Identity, Session};
+use crate::tls::{Identity, Session, sealed_size};
 use std::ops::Range;
 
 /// Bytes that are encrypted at once.
@@ -72,7 +72,7 @@ impl Secure {
     /// Returns what is to be sent for a parcel.
     pub(super) fn seal_parcel(&mut self, socket: Socket, parcel: Parcel) -> Parcel {
         let Some(Some(session)) = self.sessions.get_mut(socket.slot as usize) else { return parcel };
-        let mut sealed = Vec::with_capacity(parcel.len() + parcel.len() / 64 + 64);
+        let mut sealed = Vec::with_capacity(sealed_size(parcel.len()));
         for piece in parcel.chunks(PIECE) {
             // If that fails, nothing can be received either, which ends the connection.
             let _ = session.send(piece);
