@@ -473,7 +473,7 @@ impl DataCore {
         }
         let gathers = self.gathers().filter(|_| !self.plane.awaits_more_than_hops());
         let is_holding = self.plane.replication.confirmations.unsent_since.is_some();
-        let spins = gathers.is_none() && self.plane.awaits_others();
+        let spins = gathers.is_none() && self.plane.awaits_others_soon();
         let polls = u64::from(self.plane.settings.busy_poll_us) * 1000;
         if spins && self.look_for_messages(u64::from(self.plane.settings.hop_spin_us) * 1000)
             || clock::monotonic_ns().saturating_sub(self.last_work_ns) < polls

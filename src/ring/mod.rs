@@ -310,10 +310,17 @@ impl Ring {
         self.push(entry.flags(Flags::SKIP_SUCCESS));
     }
 
+    /// Returns whether there is nothing to hand over, and the kernel tells of nothing to complete.
+    fn is_idle(&mut self) -> bool {
+        let queue = self.uring.submission();
+        queue.is_empty() && !queue.taskrun() && !queue.cq_overflow()
+    }
+
     fn enter(&mut self, wait: Wait) -> io::Result<()> {
         let mut wait = wait;
         loop {
             let result = match wait {
+                Wait::Poll if self.is_idle() => Ok(0),
                 Wait::Poll => self.uring.submit(),
                 Wait::AtMost(time) => {
                     let time = types::Timespec::from(time);

@@ -27,17 +27,23 @@ use bumpalo::Bump;
 /// Bytes of input that take less time to send off than the clock to be read: that time counts for the next command.
 const UNTIMED_INPUT: usize = 256;
 
+/// Commands of a batch that a core which is awake answers within a few microseconds.
+const SHORT_BATCH: usize = 16;
+
 /// How many batches are on other cores: those of the current period, and those of the one before it.
 #[derive(Default)]
 pub struct Away {
     counts: [usize; 2],
     period: usize,
+    /// Whether the last one was short.
+    is_short: bool,
 }
 
 impl Away {
     fn sent(&mut self, batch: &mut HopBatch) {
         batch.period = self.period;
         self.counts[self.period] += 1;
+        self.is_short = batch.commands.len() <= SHORT_BATCH;
     }
 
     fn returned(&mut self, batch: &HopBatch) {
@@ -75,6 +81,11 @@ impl Plane {
     /// Returns whether other cores owe this one replies or answers.
     pub fn awaits_others(&self) -> bool {
         !self.cross_core.away.is_empty() || self.awaits_more_than_hops()
+    }
+
+    /// Returns whether they owe it something that may come sooner than it could fall asleep.
+    pub fn awaits_others_soon(&self) -> bool {
+        !self.cross_core.away.is_empty() && self.cross_core.away.is_short || self.awaits_more_than_hops()
     }
 
     /// Returns whether they owe it answers, or its store.
@@ -377,6 +388,9 @@ impl Plane {
         self.send(from, Message::HopDone(batch));
         if !is_done {
             self.cross_core.unfinished.entry(from).or_default();
+            return;
+        }
+        if self.cross_core.unfinished.is_empty() {
             return;
         }
         for behind in self.cross_core.unfinished.remove(&from).into_iter().flatten() {
