@@ -13,6 +13,7 @@ use crate::base::heap::rounded;
 use crate::base::prefetch::{prefetch, prefetch_lines};
 use std::marker::PhantomData;
 use std::ops::Range;
+use wide::u8x16;
 
 /// The longest key or value that lies in its bucket. Moving some of these is still quick.
 pub const LONGEST: usize = 250;
@@ -68,6 +69,8 @@ impl<V> Clone for Bucket<V> {
 impl<V: Value> Bucket<V> {
     /// Bytes of a head.
     const HEAD: usize = if V::SIZE.is_some() { 2 } else { 3 };
+    /// Where marks can be in the first 32 bytes, as bits.
+    const MARKS: u32 = if V::SIZE.is_some() { 0x5555_5555 } else { 0x4924_9249 };
 
     /// Returns a bucket of these items of others.
     pub fn of<'b>(items: impl Iterator<Item = (&'b Self, Place)> + Clone) -> Self
@@ -106,6 +109,20 @@ impl<V: Value> Bucket<V> {
     #[inline(always)]
     pub fn candidates(&self, tag: Tag) -> impl Iterator<Item = Place> {
         self.places().filter(move |place| place.mark & !LARGE == tag.0)
+    }
+
+    /// Returns whether an item may have this tag, by one look at the first bytes: a walk over the heads ends where no processor
+    /// can foresee it.
+    #[inline(always)]
+    pub fn may_have(&self, tag: Tag) -> bool {
+        let Some(([low, high], _)) = self.0.first_chunk::<32>().map(|first| first.as_chunks()) else { return true };
+        let marks_equal_to = |value: u8| {
+            let mask =
+                |bytes| (u8x16::new(bytes) & u8x16::splat(!LARGE)).cmp_eq(u8x16::splat(value)).move_mask() as u32;
+            (mask(*low) | mask(*high) << 16) & Self::MARKS
+        };
+        // No head has the mark 0.
+        marks_equal_to(tag.0).trailing_zeros() <= marks_equal_to(0).trailing_zeros()
     }
 
     /// Returns the item at `place`.

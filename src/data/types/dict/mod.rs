@@ -169,7 +169,9 @@ impl<V: Value> Dict<V> {
     /// Returns whether there is a `key`.
     #[inline]
     pub fn contains(&self, key: &[u8]) -> bool {
-        self.find(key, self.hasher.hash(key)).is_some()
+        let hash = self.hasher.hash(key);
+        // Who asks this often asks in vain.
+        self.len > 0 && self.buckets[self.bucket_of(hash)].may_have(Tag::of(hash)) && self.find(key, hash).is_some()
     }
 
     /// Gives `key` a value; false: it had one, which is replaced.

@@ -155,7 +155,7 @@ proptest! {
         for number in 0..400 {
             let value = model.get(&key(number));
             prop_assert_eq!(dict.get(&key(number)), value.map(Vec::as_slice));
-            prop_assert_eq!(set.contains(&key(number)), value.is_some());
+            prop_assert_eq!([set.contains(&key(number)), dict.contains(&key(number))], [value.is_some(); 2]);
             prop_assert_eq!(moments.get(&key(number)), value.map(|value| value.len() as u64));
         }
         let mut all = HashMap::new();
