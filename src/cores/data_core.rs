@@ -1,4 +1,4 @@
-//! The loop of a data core: one `io_uring_enter` a turn.
+//! The loop of a data core: at most one `io_uring_enter` ends a turn.
 //!
 //! A turn: take messages of the other cores; feed received bytes to the plane, which come behind those (why: see
 //! [`mesh`](crate::mesh)); run what background work is due; hand over messages; send every client's replies and sleep, in

@@ -1,4 +1,6 @@
 //! The commands that a command replicates in its own place. They lie in one piece of memory, which the next ones use again.
+//!
+//! Part of a data core's [`Effects`](crate::data::exec::Effects): a handler fills it, and the write log empties it.
 
 use smallvec::SmallVec;
 use std::ops::Range;

@@ -1,7 +1,8 @@
 //! io_uring for one data core: the only module that talks to the kernel's ring.
 //!
 //! A [`Ring`] belongs to the thread that made it (`SINGLE_ISSUER`) and never leaves it. Each loop turn
-//! makes one `io_uring_enter`: it hands over all sends of the turn and waits for the next completions.
+//! makes one `io_uring_enter`: it hands over all sends of the turn and waits for the next completions. A turn that only
+//! polls, and has nothing to hand over or to complete, makes none.
 //!
 //! Shapes worth knowing:
 //! - **Receiving**: one multishot receive a socket, into buffers that the kernel takes from a shared

@@ -1,7 +1,7 @@
 //! Brings the entries of many keys nearer before they are looked up, so that the waits for memory overlap.
 //!
 //! An entry is three cache misses away: its slot's table, the line of that, the entry. Each stage fetches for all keys what the
-//! next one reads. Spreading the stages over other work is no faster: a prefetch that misses the TLB holds up what follows it.
+//! next one reads. Spreading the stages over other work was measured to be no faster. Runs on the core that has the store.
 
 use super::Store;
 use super::cells::arena;

@@ -15,7 +15,8 @@
 //! hashes are too much alike.
 //!
 //! Entries stay where they are until the table is rebuilt, to grow or to shrink, which changes its generation: that
-//! is what SCAN's cursors rely on. Owned by the data core.
+//! is what SCAN's cursors rely on. An insertion may move all lines together, out of a sparse run.
+//! Owned by the data core.
 
 use crate::base::prefetch::prefetch;
 use crate::data::store::cells::arena::{Arena, GRANULE, RUN, cell_size, class_of, offset};

@@ -170,7 +170,7 @@ impl<V: Value> Dict<V> {
     #[inline]
     pub fn contains(&self, key: &[u8]) -> bool {
         let hash = self.hasher.hash(key);
-        // Who asks this often asks in vain.
+        // Many keys that are asked for are absent, as in SINTER.
         self.len > 0 && self.buckets[self.bucket_of(hash)].may_have(Tag::of(hash)) && self.find(key, hash).is_some()
     }
 
