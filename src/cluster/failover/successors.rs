@@ -19,13 +19,14 @@
 //! A replica is no successor if it says that it does not stand, if its port refuses connections (after its next start it must
 //! reach its primary before it stands), or if it has been silent for longer than `cluster-replica-validity-factor` allows. Where
 //! that is 0, it is given up when it is marked as failed. Redis, Valkey and older releases confirm nothing, and are not waited for.
+//! They are told of each slot that has arrived at once, and before any other node.
 //!
 //! An arrival that was refused may be known to a replica whose confirmation got lost. Elected before it hears more, it takes the
 //! slot from its source: such a move is to be finished, as `redis-cli --cluster fix` does, and not turned back by hand.
 
 use crate::cluster::nodes::{Confirmed, Node, NodeIx};
 use crate::cluster::now::Now;
-use crate::cluster::wire::{Body, Header};
+use crate::cluster::wire::{Body, GossipKind, Header};
 use crate::cluster::{Action, Cluster, LinkId};
 use crate::contract::topology::{Direction, NodeFlags};
 use crate::resp::Error;
@@ -185,6 +186,13 @@ impl Cluster {
             let link = link.id;
             self.send(link, packet.clone());
         }
+    }
+
+    /// Tells this primary's slots to its replicas that take no briefings. Elected, they take only the slots that they know of: the
+    /// cluster would be down for the others.
+    pub(in crate::cluster) fn tell_unbriefed_replicas(&mut self) {
+        let me = Some(self.me);
+        self.gossip_with(GossipKind::Pong, |node| node.replicaof == me && !may_confirm(node));
     }
 
     /// Does the regular work: forgets what nobody asks for any more, and reminds successors.

@@ -54,6 +54,7 @@ impl Cluster {
 
     /// Has all nodes told of an arrival, and its source asked: at once if it `is_urgent` or the first for a while.
     pub(in crate::cluster) fn spread_arrival(&mut self, is_urgent: bool, now: Now) {
+        self.tell_unbriefed_replicas();
         let last = if is_urgent { 0 } else { self.bus.spreading.last };
         self.bus.spreading = Spreading { last, is_due: true };
         self.spread_if_due(now);
