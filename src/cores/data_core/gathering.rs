@@ -14,9 +14,17 @@ impl DataCore {
         if confirmations.group.is_active(self.plane.now.mono_ns) {
             let gated = if is_gated { self.plane.output.replies.segments.len() } else { 0 };
             let waiting = confirmations.waiting_clients() + self.reply_gate.waiting_clients() + gated;
-            return self.busy.gathers_for_sync(confirmations.group.expected(waiting), self.batch_wait());
+            let wait = self.busy.gathers_for_sync(confirmations.group.expected(waiting), self.batch_wait());
+            return wait.and_then(|(events, patience)| Some((events, self.limit_by_disk(patience)?)));
         }
         self.busy.gathers(self.batch_wait()).filter(|_| !is_gated && !self.plane.awaits_confirmations())
+    }
+
+    /// Returns how much of a wait for more clients is worth the sync that it saves. Where the disk is quicker than the clients come
+    /// back, it syncs for some of them while the others are served.
+    fn limit_by_disk(&self, patience: Duration) -> Option<Duration> {
+        let worth = if self.syncs_always() { self.reply_gate.delay() / 2 } else { patience };
+        Some(patience.min(worth)).filter(|patience| patience.as_micros() > 0)
     }
 
     /// Decides whether the disk is asked at the end of this turn, or when more of the group has come.
@@ -33,10 +41,14 @@ impl DataCore {
 
     /// Notes that these replies wait for the append-only log.
     pub(super) fn note_gated(&mut self, out: &Out) {
-        if self.plane.settings.appendonly && self.plane.settings.appendfsync == Fsync::Always {
+        if self.syncs_always() {
             let (group, now) = (&mut self.plane.replication.confirmations.group, self.plane.now.mono_ns);
             out.segments.iter().for_each(|segment| group.join(segment.client.index, true, now));
         }
+    }
+
+    fn syncs_always(&self) -> bool {
+        self.plane.settings.appendonly && self.plane.settings.appendfsync == Fsync::Always
     }
 
     fn batch_wait(&self) -> Duration {

@@ -17,7 +17,7 @@ impl DataCore {
         if self.reply_gate.must_wait(awaited) {
             self.withhold(awaited);
         }
-        while let Some(out) = self.reply_gate.next_ready(awaited) {
+        while let Some(out) = self.reply_gate.next_ready(awaited, self.plane.now.mono_ns) {
             let newer = std::mem::replace(&mut self.plane.output.replies, out);
             self.send(Wait::Poll)?;
             self.plane.output.replies = newer;
@@ -36,7 +36,7 @@ impl DataCore {
             }
         }
         self.note_gated(&out);
-        self.reply_gate.replies(awaited, out);
+        self.reply_gate.replies(awaited, out, self.plane.now.mono_ns);
     }
 
     fn send(&mut self, wait: Wait) -> io::Result<()> {

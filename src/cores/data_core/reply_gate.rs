@@ -10,6 +10,10 @@ use crate::base::limits;
 use crate::data::plane::message::{Message, ThreadId};
 use crate::data::plane::output::Out;
 use std::collections::VecDeque;
+use std::time::Duration;
+
+/// Of so many recent waits the mean is taken, about.
+const RECENT: u64 = 8;
 
 /// See the module's header.
 #[derive(Default)]
@@ -23,6 +27,8 @@ pub(crate) struct ReplyGate {
     replies: VecDeque<(Awaited, Out)>,
     messages: VecDeque<(u64, ThreadId, Message)>,
     bytes: usize,
+    /// How long replies have lately waited.
+    delay_ns: u64,
 }
 
 /// A batch of the core's log, and words of it.
@@ -30,6 +36,8 @@ pub(crate) struct ReplyGate {
 struct Awaited {
     batch: u64,
     words: u64,
+    /// Since when, by the monotonic clock.
+    since_ns: u64,
 }
 
 impl ReplyGate {
@@ -79,21 +87,27 @@ impl ReplyGate {
         self.bytes > limits::GATED_REPLIES
     }
 
+    /// Returns how long replies have lately waited.
+    pub(crate) fn delay(&self) -> Duration {
+        Duration::from_nanos(self.delay_ns)
+    }
+
     /// Keeps replies until the log has batch `awaited`.
-    pub(crate) fn replies(&mut self, awaited: u64, out: Out) {
+    pub(crate) fn replies(&mut self, awaited: u64, out: Out, now_ns: u64) {
         if !out.segments.is_empty() {
             self.bytes += out.bytes.len();
-            self.replies.push_back((Awaited { batch: awaited, words: self.said }, out));
+            self.replies.push_back((Awaited { batch: awaited, words: self.said, since_ns: now_ns }, out));
         }
     }
 
     /// Replies that may leave now: those the log has, or all if nothing is awaited any more.
-    pub(crate) fn next_ready(&mut self, awaited: u64) -> Option<Out> {
+    pub(crate) fn next_ready(&mut self, awaited: u64, now_ns: u64) -> Option<Out> {
         let (thing, _) = self.replies.front()?;
         if self.waits(*thing, awaited > 0) {
             return None;
         }
-        let (_, out) = self.replies.pop_front()?;
+        let (Awaited { since_ns, .. }, out) = self.replies.pop_front()?;
+        self.delay_ns = (self.delay_ns * (RECENT - 1) + now_ns.saturating_sub(since_ns)) / RECENT;
         self.bytes -= out.bytes.len();
         Some(out)
     }
@@ -146,28 +160,42 @@ mod tests {
     fn replies_leave_in_order_when_the_log_has_their_batch() {
         let mut reply_gate = ReplyGate::default();
         assert!(!reply_gate.must_wait(0) && reply_gate.must_wait(1));
-        reply_gate.replies(1, out(1));
-        reply_gate.replies(3, out(3));
-        assert!(reply_gate.next_ready(3).is_none());
+        reply_gate.replies(1, out(1), 0);
+        reply_gate.replies(3, out(3), 0);
+        assert!(reply_gate.next_ready(3, 0).is_none());
         reply_gate.logged(2);
-        assert_eq!(reply_gate.next_ready(3).unwrap().bytes, [1]);
+        assert_eq!(reply_gate.next_ready(3, 0).unwrap().bytes, [1]);
         let client = |index| ClientRef { index: ClientSlot(index), generation: 0 };
-        assert!(reply_gate.next_ready(3).is_none() && reply_gate.has_replies_for(client(0)));
+        assert!(reply_gate.next_ready(3, 0).is_none() && reply_gate.has_replies_for(client(0)));
         assert!(!reply_gate.has_replies_for(client(1)));
-        assert_eq!(reply_gate.next_ready(0).unwrap().bytes, [3]);
+        assert_eq!(reply_gate.next_ready(0, 0).unwrap().bytes, [3]);
+    }
+
+    #[test]
+    fn the_delay_is_that_of_recent_replies() {
+        let (mut reply_gate, mut now) = (ReplyGate::default(), 0);
+        for (delay_us, batches) in [(5000, 1..50), (200, 50..120)] {
+            for batch in batches {
+                reply_gate.replies(batch, out(1), now);
+                now += delay_us * 1000;
+                reply_gate.logged(batch);
+                reply_gate.next_ready(batch, now).unwrap();
+            }
+            assert!((reply_gate.delay().as_micros() as u64).abs_diff(delay_us) < delay_us / 100);
+        }
     }
 
     #[test]
     fn what_follows_from_words_leaves_when_they_are_written() {
         let mut reply_gate = ReplyGate::default();
-        reply_gate.replies(0, out(1));
+        reply_gate.replies(0, out(1), 0);
         assert_eq!((reply_gate.said(), reply_gate.must_wait(0)), (1, true));
-        reply_gate.replies(0, out(2));
-        assert_eq!(reply_gate.next_ready(0).unwrap().bytes, [1]);
+        reply_gate.replies(0, out(2), 0);
+        assert_eq!(reply_gate.next_ready(0, 0).unwrap().bytes, [1]);
         assert_eq!(peers(&mut reply_gate, &[1, 9]), [9]);
-        assert!(reply_gate.next_ready(0).is_none());
+        assert!(reply_gate.next_ready(0, 0).is_none());
         reply_gate.written(1);
-        assert_eq!((reply_gate.next_ready(0).unwrap().bytes, peers(&mut reply_gate, &[2])), (vec![2], vec![1, 2]));
+        assert_eq!((reply_gate.next_ready(0, 0).unwrap().bytes, peers(&mut reply_gate, &[2])), (vec![2], vec![1, 2]));
         assert!(!reply_gate.must_wait(0));
     }
 }
