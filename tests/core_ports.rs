@@ -3,7 +3,8 @@
 
 mod common;
 
-use common::Node;
+use common::client::Client;
+use common::{Node, eventually};
 
 const CORES: u16 = 3;
 
@@ -46,13 +47,13 @@ fn every_port_serves_every_slot() {
     let node = node();
     let ports = || (0..CORES).map(|core| node.core_port(core)).chain([node.port()]);
     for (number, port) in ports().enumerate() {
-        let mut client = common::client::Client::connect(port);
+        let mut client = Client::connect(port);
         for i in 0..100 {
             assert_eq!(client.run(&format!("SET key:{number}:{i} {i}")), "+OK\r\n");
         }
     }
     for port in ports() {
-        let mut client = common::client::Client::connect(port);
+        let mut client = Client::connect(port);
         for number in 0..=CORES {
             for i in 0..100 {
                 assert_eq!(client.run(&format!("GET key:{number}:{i}")).strings(), [i.to_string()]);
@@ -66,7 +67,7 @@ fn every_port_serves_every_slot() {
 fn a_connection_to_a_core_port_is_served_by_that_core() {
     let node = node();
     for core in 0..CORES {
-        let mut client = common::client::Client::connect(node.core_port(core));
+        let mut client = Client::connect(node.core_port(core));
         let info = client.run("CLIENT INFO").text();
         assert!(info.contains(&format!(" laddr=127.0.0.1:{} ", node.core_port(core))), "{info}");
     }
@@ -85,4 +86,70 @@ fn every_node_tells_the_same_ports_and_redirects_to_them() {
     // Slot 3300 is of the 26th stripe.
     let moved = format!("-MOVED 3300 127.0.0.1:{}\r\n", nodes[0].core_port(1));
     assert_eq!(nodes[1].connect().run("GET b").text(), moved);
+}
+
+/// A node whose core ports are shards, with 600 keys, and a client at each of these ports.
+fn shards() -> (Node, Vec<Client>) {
+    let node =
+        Node::start_cluster(&["--data-cores", "3", "--core-port-shards", "yes", "--enable-debug-command", "yes"]);
+    assert_eq!(node.connect().run("DEBUG POPULATE 600"), "+OK\r\n");
+    let clients = (0..CORES).map(|core| Client::connect(node.core_port(core))).collect();
+    (node, clients)
+}
+
+fn scan(client: &mut Client) -> Vec<String> {
+    let (mut cursor, mut keys) = ("0".to_owned(), Vec::new());
+    loop {
+        let mut found = client.run(&format!("SCAN {cursor} COUNT 7")).strings();
+        cursor = found.remove(0);
+        keys.extend(found);
+        if cursor == "0" {
+            return keys;
+        }
+    }
+}
+
+fn sorted(mut keys: Vec<String>) -> Vec<String> {
+    keys.sort();
+    keys
+}
+
+#[test]
+fn ports_that_are_shards_list_and_count_each_key_once() {
+    let (node, mut clients) = shards();
+    let mut all = Vec::new();
+    for client in &mut clients {
+        let keys = sorted(scan(client));
+        assert_eq!(sorted(client.run("KEYS *").strings()), keys);
+        assert_eq!(client.run("DBSIZE").int(), keys.len() as i64);
+        assert!((0..20).all(|_| keys.contains(&client.run("RANDOMKEY").strings()[0])));
+        all.extend(keys);
+    }
+    assert_eq!((all.len(), sorted(all)), (600, sorted(scan(&mut node.connect()))));
+}
+
+#[test]
+fn after_a_change_of_data_cores_the_ports_that_a_client_knows_miss_no_key() {
+    let (node, mut clients) = shards();
+    assert_eq!(node.connect().run("CONFIG SET data-cores 4"), "+OK\r\n");
+    let has_keys = |line: &str| line.starts_with("core3:") && !line.contains("keys=0");
+    eventually("the new core has keys", || node.connect().run("INFO coreslot").text().lines().any(has_keys));
+    assert!(clients.iter_mut().all(|client| client.run("DBSIZE").int() == 600));
+}
+
+#[test]
+fn function_changes_succeed_once_at_each_port_that_is_a_shard() {
+    let (node, mut clients) = shards();
+    let load = ["FUNCTION", "LOAD", "#!lua name=lib\nredis.register_function('one', function() return 1 end)"];
+    let delete = ["FUNCTION", "DELETE", "lib"];
+    for (change, answer, libraries) in [(load, "$3\r\nlib\r\n", "*1\r\n"), (delete, "+OK\r\n", "*0\r\n")] {
+        clients.iter_mut().for_each(|client| assert_eq!(client.call(&change), answer));
+        clients.iter_mut().for_each(|client| assert!(client.call(&change).starts_with(b"-ERR Library")));
+        assert!(node.connect().run("FUNCTION LIST").starts_with(libraries.as_bytes()));
+    }
+    // What was undone since is done again.
+    for (core, change) in [(0, load), (0, delete), (1, load)] {
+        assert!(!clients[core].call(&change).starts_with(b"-"));
+    }
+    assert_eq!(clients[2].run("FCALL one 0").int(), 1);
 }

@@ -76,11 +76,11 @@ def deadlines(client):
 
 
 def scanning(client):
-    """SCAN gives every key that is there all the time."""
+    """SCAN gives every key that is there all the time, and once where nothing changes."""
     for i in range(500):
         client.set(f"scan:{i}", i)
-    found = set(client.scan_iter(match="scan:*", count=50))
-    check(len(found) == 500, f"SCAN gave {len(found)} of 500 keys")
+    found = list(client.scan_iter(match="scan:*", count=50))
+    check(len(found) == len(set(found)) == 500, f"SCAN gave {len(found)} keys of 500, {len(set(found))} different ones")
 
 
 def transactions(client):
@@ -174,6 +174,13 @@ def scripts(client):
     check(sums.count(10) == 30, "every key was counted ten times")
 
 
+def functions(client):
+    """A library is loaded and deleted on all that the client takes for primaries."""
+    client.function_load("#!lua name=sums\nredis.register_function('add', function(keys) return redis.call('INCR', keys[1]) end)")
+    check(all(client.fcall("add", 1, f"added:{i}") == 1 for i in range(30)), "FCALL counts")
+    client.function_delete("sums")
+
+
 def ioredis(port, cluster):
     """Runs ioredis's checks; yields whether each went well, and its line."""
     modules = target_dir() / "node"
@@ -203,7 +210,7 @@ def main():
     for mode in ("plain, RESP2", "plain, RESP3", "plain, TLS", "cluster", "cluster, TLS"):
         cluster, protocol = mode.startswith("cluster"), 3 if mode.endswith("3") else 2
         checks = [strings, pipelines, deadlines, scanning, many_keys_of_one_slot, collections, sorted_sets_and_geo]
-        checks += [streams, bits_and_sketches, scripts]
+        checks += [streams, bits_and_sketches, scripts, functions]
         checks += [] if cluster else [transactions, publishing]
         port = free_port(following=args.cores)
         extra, shown = [], {}

@@ -298,7 +298,7 @@ def node_command(
     """The command line of this project's node for scripts: nothing on disk, everything else as asked."""
     command = [*shlex.split(program), "--port", str(port), "--data-cores", str(cores), "--save", "", "--appendonly", "no"]
     command += ["--cluster-enabled", "yes"] if cluster else []
-    command += ["--core-port-base", str(core_ports)] if core_ports else []
+    command += ["--core-port-base", str(core_ports), "--core-port-shards", "yes"] if core_ports else []
     return [*command, *extra]
 
 

@@ -203,6 +203,8 @@ pub struct Settings {
     pub acks_in_mixed_cluster: bool,
     /// Whether connections move to the cores that own their keys.
     pub core_balancing: bool,
+    /// Whether each core port answers as a shard of its own.
+    pub core_port_shards: bool,
     /// Microseconds a core that waits for hops looks at its queues before it sleeps.
     pub hop_spin_us: u32,
     /// Microseconds a fully busy core waits for more requests before it serves those it has; 0: none.
@@ -337,6 +339,7 @@ impl Default for Settings {
             reads_need_lease: false,
             acks_in_mixed_cluster: false,
             core_balancing: true,
+            core_port_shards: false,
             hop_spin_us: 5,
             batch_wait_us: 500,
             busy_poll_us: 0,

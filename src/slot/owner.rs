@@ -26,10 +26,15 @@ pub struct CorePorts {
 }
 
 impl CorePorts {
+    /// Returns whether there are ports with TLS, or without.
+    pub fn has_kind(self, tls: bool) -> bool {
+        self.bases[usize::from(tls)] != 0
+    }
+
     /// Returns the port of the core that owns `slot`, if there is one of this kind.
     pub fn port_of(self, slot: Slot, tls: bool) -> Option<u16> {
         let core = (slot.index() / STRIPE_WITH_PORTS).checked_rem(self.cores.into())?;
-        Some(self.bases[usize::from(tls)]).filter(|base| *base != 0)?.checked_add(core as u16)
+        self.bases[usize::from(tls)].checked_add(core as u16).filter(|_| self.has_kind(tls))
     }
 
     /// Returns the last slot up to which all from `slot` on have its port.

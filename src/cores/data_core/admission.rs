@@ -127,7 +127,7 @@ pub(super) fn prepare(fd: &OwnedFd, keepalive: u32) {
 }
 
 /// Returns who is at the other end.
-fn describe(fd: OwnedFd, Way { tls, is_proxied, .. }: Way) -> NewClient {
+fn describe(fd: OwnedFd, Way { handed_out, tls, is_proxied }: Way) -> NewClient {
     let socket = socket2::SockRef::from(&fd);
     let name = |address: io::Result<socket2::SockAddr>| address.ok().and_then(|address| address.as_socket());
     let (peer, here) = (name(socket.peer_addr()), name(socket.local_addr()));
@@ -138,7 +138,7 @@ fn describe(fd: OwnedFd, Way { tls, is_proxied, .. }: Way) -> NewClient {
         None => format!("{}:0", unix.as_deref().unwrap_or("?")),
     };
     let (addr, laddr) = (text(peer), text(here));
-    NewClient { fd, ends: Ends { addr, laddr, tls, local, is_proxied } }
+    NewClient { fd, ends: Ends { addr, laddr, tls, local, is_core_port: !handed_out, is_proxied } }
 }
 
 pub(super) const PROTECTED: &str = "-DENIED Redis is running in protected mode because protected mode is enabled and no password is set for the default user. In this mode connections are only accepted from the loopback interface. If you want to connect from external computers to Redis you may adopt one of the following solutions: 1) Just disable protected mode sending the command 'CONFIG SET protected-mode no' from the loopback interface by connecting to Redis from the same host the server is running, however MAKE SURE Redis is not publicly accessible from internet if you do so. Use CONFIG REWRITE to make this change permanent. 2) Alternatively you can just disable the protected mode by editing the Redis configuration file, and setting the protected mode option to 'no', and then restarting the server. 3) If you started the server manually just for testing, restart it with the '--protected-mode no' option. 4) Setup a an authentication password for the default user. NOTE: You only need to do one of the above things in order for the server to start accepting connections from the outside.\r\n";

@@ -75,6 +75,7 @@ impl Config {
             reads_need_lease: self.choice("read-policy") == "lease",
             acks_in_mixed_cluster: self.choice("ack-in-mixed-cluster") == "try",
             core_balancing: self.balances_cores(),
+            core_port_shards: self.flag("core-port-shards"),
             hop_spin_us: self.number("hop-spin-us"),
             batch_wait_us: self.number("batch-wait-us"),
             busy_poll_us: self.number("busy-poll-us"),

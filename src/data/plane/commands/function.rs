@@ -33,6 +33,7 @@ impl Plane {
     pub(crate) fn change_functions(&mut self, change: &Change) -> Result<Vec<u8>, Error> {
         // One of the same name may do something else now.
         self.scripts.only_named = Default::default();
+        self.scripts.told_change = None;
         if let Change::Flush = change {
             self.scripts.libraries = Default::default();
             self.scripts.release_engine();
@@ -49,6 +50,14 @@ impl Plane {
             Change::Restore(codes, policy) => libraries.restore(engine, codes, *policy)?,
         }
         Ok(Vec::new())
+    }
+
+    /// Makes a change that another core has made.
+    pub(crate) fn follow_functions(&mut self, change: Change) {
+        match self.change_functions(&change) {
+            Ok(answer) => self.scripts.told_change = Some((change, answer)),
+            Err(error) => log::error!("Core {} can't follow a change of functions: {error}", self.core().0),
+        }
     }
 
     /// Changes the libraries of all cores, whose stores are here.
@@ -97,21 +106,23 @@ impl Plane {
         let args: Vec<Vec<u8>> = request.args.iter().map(|arg| arg.to_vec()).collect();
         let work = Plane::while_allowed(
             request,
-            Box::new(move |plane, at| match plane.change_all_functions(&change) {
+            Box::new(move |plane, at| match plane.change_for_client(at, &change, &args) {
                 Err(error) => plane.reply_error(at, &error),
-                Ok(answer) => {
-                    if plane.replication.log.is_on() {
-                        plane.replication.log.command(Db(0), &args);
-                    }
-                    if answer.is_empty() {
-                        plane.reply(at).ok();
-                    } else {
-                        plane.reply(at).bulk(&answer);
-                    }
-                }
+                Ok(answer) if answer.is_empty() => plane.reply(at).ok(),
+                Ok(answer) => plane.reply(at).bulk(&answer),
             }),
         );
         self.with_all_stores(at, request.bump, work)
+    }
+
+    /// Makes and logs the change that a client has asked for by `args`.
+    fn change_for_client(&mut self, at: ClientSlot, change: &Change, args: &[Vec<u8>]) -> Result<Vec<u8>, Error> {
+        if let Some(answer) = self.repeat_change(at, change) {
+            return Ok(answer);
+        }
+        let answer = self.change_all_functions(change)?;
+        self.log_as_sent(Db(0), args);
+        Ok(answer)
     }
 }
 

@@ -20,7 +20,10 @@ pub(super) fn scan(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> 
     let (pattern, type_filter) = (options.pattern.map(Box::from), options.type_filter.map(Box::from));
     let slot = Slot::new(slot_of_cursor(cursor) as u16).ok_or(Error::Syntax)?;
     let (db, owners) = (plane.clients[at].session.db, plane.routes.owners());
-    let (core, end) = (owners.of(slot), if plane.options.cores == 1 { SLOTS } else { owners.end_of_run(slot) });
+    let (core, end) = match plane.options.cores == 1 || plane.is_shard_for(at) {
+        true => (plane.core(), SLOTS),
+        false => (owners.of(slot), owners.end_of_run(slot)),
+    };
     let part = ScanPart { db, cursor, pattern, count: options.count, type_filter, end };
     let query = Query::Store(StoreQuery::Scan(Box::new(part.clone())));
     let then: Next = Box::new(move |plane, at, answers| match answers.into_iter().next() {

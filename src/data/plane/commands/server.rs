@@ -92,7 +92,7 @@ fn counts(answers: &[Answer]) -> u64 {
 fn dbsize(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     let db = plane.clients[at].session.db;
     let finish: Finish = Box::new(|plane, at, answers| plane.reply(at).int(counts(&answers) as i64));
-    plane.ask(at, plane.data_cores(), Query::Store(StoreQuery::Size(Scope::One(db))), finish)
+    plane.ask(at, plane.cores_seen_by(at), Query::Store(StoreQuery::Size(Scope::One(db))), finish)
 }
 
 fn keys(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
@@ -107,7 +107,7 @@ fn keys(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         }
         all.write(&mut plane.reply(at));
     });
-    plane.ask(at, plane.data_cores(), Query::Store(StoreQuery::Keys { db, pattern }), finish)
+    plane.ask(at, plane.cores_seen_by(at), Query::Store(StoreQuery::Keys { db, pattern }), finish)
 }
 
 fn randomkey(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
@@ -118,7 +118,7 @@ fn randomkey(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
         let chosen = keyspace::choose_random(candidates, plane.input.random.next_u64());
         plane.reply(at).bulk_or_null(chosen.as_deref());
     });
-    plane.ask(at, plane.data_cores(), Query::Store(StoreQuery::RandomKey { db }), finish)
+    plane.ask(at, plane.cores_seen_by(at), Query::Store(StoreQuery::RandomKey { db }), finish)
 }
 
 fn flush(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, scope: Scope) -> Done {

@@ -60,6 +60,8 @@ pub struct CrossCore {
     pub(crate) blocking: blocking::Blocking,
     /// Clients that are to move to other cores.
     pub(crate) relocating: Vec<ClientRef>,
+    /// Whether slots have changed cores since the node's start.
+    pub(crate) has_new_owners: bool,
     /// Keys on their way to other nodes.
     pub(crate) migrations: Migrations,
 }
@@ -88,6 +90,7 @@ impl CrossCore {
             quiesce: quiesce::Begun::default(),
             blocking: blocking::Blocking::default(),
             relocating: Vec::new(),
+            has_new_owners: false,
             migrations: Migrations::default(),
         }
     }

@@ -340,11 +340,7 @@ impl Plane {
             Notice::LevelAt(time) => self.replication.level_at_ms = time,
             Notice::Relocated(former) => self.end_relocation(former),
             Notice::CloseRelocated(id) => self.find_client(id).into_iter().for_each(|client| self.close(client.index)),
-            Notice::Functions(change) => {
-                if let Err(error) = self.change_functions(&change) {
-                    log::error!("Core {} can't follow a change of functions: {error}", self.core().0);
-                }
-            }
+            Notice::Functions(change) => self.follow_functions(change),
             Notice::CountAnew(_) => self.stats.counters.changed = 0,
             Notice::Script(body) => self.scripts.known.learn(body),
             Notice::MultiCoreScript(name) => {

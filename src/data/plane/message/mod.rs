@@ -188,6 +188,8 @@ pub struct Ends {
     pub tls: bool,
     /// Whether the peer is on this machine.
     pub local: bool,
+    /// Whether it has come by the port of the core that serves it.
+    pub is_core_port: bool,
     /// Whether its commands are sent on to the nodes that own their slots.
     pub is_proxied: bool,
 }

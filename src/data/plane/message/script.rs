@@ -62,7 +62,7 @@ pub struct SlowScript {
 }
 
 /// A change of the libraries.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     /// FUNCTION LOAD: the text, and whether it may replace a library.
     Load(Arc<[u8]>, bool),

@@ -149,6 +149,7 @@ impl Plane {
         self.routes.set_owners(owners.clone());
         self.stores.set_owners(owners.clone());
         self.cross_core.hops.resize_with(cores, || None);
+        self.cross_core.has_new_owners = true;
         self.push.invalidations.set_cores(cores);
         self.replication.log.set_cores(cores);
         self.replication.log.learn(logged);

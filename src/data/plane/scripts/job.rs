@@ -8,7 +8,7 @@ use crate::data::plane::client::session::Debugging;
 use crate::data::plane::message::ThreadId;
 use crate::data::plane::message::hop::{HopBatch, RunAs};
 use crate::data::plane::message::query::Query;
-use crate::data::plane::message::script::SlowScript;
+use crate::data::plane::message::script::{Change, SlowScript};
 use crate::data::plane::request::Command;
 use crate::data::route::SlotAccess;
 use crate::data::script::Engine;
@@ -32,6 +32,8 @@ pub struct Scripts {
     pub known: Known,
     /// The libraries of functions it has.
     pub libraries: Libraries,
+    /// Their last change with its answer, if another core has made it.
+    pub(crate) told_change: Option<(Change, Vec<u8>)>,
     pub(crate) job: Option<Box<Job>>,
     /// Those that borrow all stores before they run.
     pub(crate) multi_core: ScriptNames,

@@ -25,6 +25,11 @@ pub(super) const ROWS: &[Directive] = &[
     .immutable(),
     number("tls-core-port-base", 0, PORT, "0", "The same as core-port-base for clients with TLS; there are none while tls-port is 0.")
         .immutable(),
+    flag(
+        "core-port-shards",
+        "no",
+        "Each core port answers SCAN, KEYS, DBSIZE and FUNCTION as a shard of its own, for clients that ask all primaries.",
+    ),
     flag("pin-cores", "yes", "Pin each core to a CPU of its own; unasked, only where no other node has it and nothing forbids it.")
         .immutable(),
     special(
