@@ -192,3 +192,28 @@ class Generator:
         if refused := re.search(r"handle error response.*", done.stderr):
             raise RuntimeError(f"the load was refused, {refused[0]}: {' '.join(command)}")
         return done.stdout
+
+
+class CheapClient(Generator):
+    """The load of benches/cheap_client.rs: GET and SET, for less CPU than the server takes. It tells no latencies."""
+
+    def __init__(self, program: str, ports: list[int], keys: int, seconds: int) -> None:
+        self.program, self.ports, self.keys, self.seconds, self.cpus = program, ports, keys, seconds, None
+
+    def fill(self, node: Any) -> None:
+        self._ask(Scenario("fill", True, 100, 10), 0)
+
+    def run(self, node: Any, scenario: Scenario) -> Sample:
+        cpu_before = node.cpu_seconds()
+        requests, seconds = self._ask(scenario, self.seconds)
+        return Sample(requests, seconds, requests / seconds, (node.cpu_seconds() - cpu_before) / requests * 1e6, None, None, None)
+
+    def _ask(self, scenario: Scenario, seconds: int) -> tuple[int, float]:
+        options = {"ports": ",".join(map(str, self.ports)), "keys": self.keys, "seconds": seconds}
+        options |= {"clients": scenario.clients, "pipeline": scenario.pipeline}
+        command = [self.program, "set" if scenario.write else "get", *(f"--{name}={value}" for name, value in options.items())]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=seconds + 120)
+        if done.returncode:
+            raise RuntimeError(f"{' '.join(command)}: {done.stderr.strip()}")
+        requests, took = done.stdout.split()
+        return int(requests), float(took)
