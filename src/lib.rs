@@ -118,7 +118,7 @@
 //! | who is told that a key it has read has changed (CLIENT TRACKING)? | [`data::plane::push::invalidation`] |
 //! | where is a vote cast? | `cluster/failover/vote.rs`; where a node is suspected: `cluster/gossip/failure.rs` |
 //! | how does a write reach the disk? | [`node::aof`], `node/controller/aof.rs`; whole data: `node/controller/rdb.rs` |
-//! | how is data loaded at the start? | `node/controller/loading.rs` |
+//! | how is data loaded at the start? | `node/controller/loading.rs`, then `loading/start.rs` |
 //! | how does what cores change reach replicas? | [`data::plane::replication::write_log`], then [`replication`]; if one falls behind: `replication/primary.rs` |
 //! | what does a reply wait for under `ack-policy`? | [`data::plane::replication::confirm`]; why that is enough: [`cluster::lease`], `cluster/failover/heir.rs` |
 //! | how do many writes share one sync? | [`data::plane::replication::sync_group`], `cores/data_core/gathering.rs` |

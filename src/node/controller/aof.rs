@@ -3,34 +3,27 @@
 //! ```text
 //! Off -- appendonly yes --> Waiting: a rewrite, whose end makes it On; what changes since its cut is in a temporary file
 //! On  -- appendonly no  --> Off
-//! rewrite: cut in the logs -> new file for what comes behind it; parts of the cores' snapshots -> base -> manifest
 //! ```
 
-use crate::base::ids::{Db, QueryId};
+mod rewrite;
+
+use crate::base::ids::Db;
 use crate::base::limits;
 use crate::contract::log::{Audience, LogBatch, LogMark, LogPart, select};
 use crate::contract::node_state::{Disk, DiskError};
 use crate::contract::settings::Fsync;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::clock;
-use crate::data::plane::message::query::{BusCommand, Query};
+use crate::data::plane::message::query::Query;
 use crate::data::plane::message::stats::LogFacts;
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::node::aof::directory::{Directory, Names};
 use crate::node::aof::writer::{Event, LogWriter, Sizes, Task};
 use crate::node::config::Config;
-use crate::node::controller::rdb::{After, Purpose};
 use crate::node::controller::{Controller, FOR_SLOTS, Then};
 use crate::replication::primary::DiskWait;
-use crate::resp::Error;
 use std::collections::HashMap;
-use std::path::PathBuf;
 use std::time::Duration;
-
-/// Failures in a row from which rewriting waits before it is tried again, and the longest wait in minutes. Source:
-/// Redis 7.0 `aofRewriteLimited`.
-const PATIENT_FOR: u64 = 3;
-const LONGEST_WAIT: u64 = 60;
 
 /// Whether there is a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -182,32 +175,6 @@ impl AofState {
         let pending = self.take_pending().map(Box::new);
         self.writer.give(Task::Sync(pending, ticket));
     }
-
-    /// Returns whether rewrites have failed so often that the next one has to wait.
-    pub(crate) fn is_held_back(&self) -> bool {
-        self.retry_at != 0
-    }
-
-    fn is_limited(&mut self, now: u64) -> bool {
-        if self.facts.failures < PATIENT_FOR {
-            (self.wait, self.retry_at) = (0, 0);
-            return false;
-        }
-        if self.retry_at != 0 {
-            let limited = now < self.retry_at;
-            if !limited {
-                self.retry_at = 0;
-            }
-            return limited;
-        }
-        self.wait = (self.wait * 2).clamp(1, LONGEST_WAIT);
-        self.retry_at = now + self.wait * 60;
-        log::warn!(
-            "Background AOF rewrite has repeatedly failed and triggered the limit, will retry in {} minutes",
-            self.wait
-        );
-        true
-    }
 }
 
 /// Returns what the log is called.
@@ -246,127 +213,6 @@ impl Controller {
             // It leaves after what goes to the replicas.
             outgoing.push((batch.core.into(), Message::Tell(Notice::Logged(batch.number))));
         }
-    }
-
-    /// Begins a file for what is not in the base that is being written.
-    pub(crate) fn begin_incr(&mut self) {
-        let names = names(&self.config);
-        let part = &mut self.aof;
-        part.next_names = Some(names.clone());
-        part.facts.rewrites += 1;
-        part.facts.scheduled = false;
-        if part.state != State::Off {
-            part.hand_over();
-            part.selected = None;
-            part.accepts = true;
-            part.writer.give(Task::NewIncr(part.state == State::Waiting, names));
-        }
-    }
-
-    /// The base is written, or can't be.
-    pub(crate) fn base_written(&mut self, result: Result<PathBuf, String>, snapshot: bool, seconds: u64) {
-        self.aof.facts.took = seconds as i64;
-        match result {
-            Ok(path) => {
-                log::info!("Background AOF rewrite terminated with success");
-                self.aof.hand_over();
-                self.aof.placing = true;
-                self.aof.writer.give(Task::Rewritten(path, snapshot));
-            }
-            Err(error) => self.rewrite_failed(&error),
-        }
-    }
-
-    fn rewrite_failed(&mut self, error: &str) {
-        log::warn!("Background AOF rewrite terminated with error: {error}");
-        self.aof.facts.failed = true;
-        self.aof.facts.failures += 1;
-        self.wait_for_rewrite();
-    }
-
-    /// The rewrite under way comes to nothing, which is nobody's fault: the data was flushed or replaced.
-    pub(crate) fn rewrite_lost(&mut self) {
-        log::info!("The AOF rewrite begins again: the data was flushed or replaced meanwhile");
-        self.aof.facts.scheduled = true;
-        self.wait_for_rewrite();
-    }
-
-    /// A log that waits for a rewrite waits for the next.
-    fn wait_for_rewrite(&mut self) {
-        let part = &mut self.aof;
-        if part.state == State::Waiting {
-            part.accepts = false;
-            part.pending.clear();
-            part.facts.scheduled = true;
-        }
-        if part.state != State::Off {
-            part.writer.give(Task::GiveUp);
-        }
-    }
-
-    /// BGREWRITEAOF.
-    pub(crate) fn rewrite_command(
-        &mut self,
-        from: ThreadId,
-        number: QueryId,
-        command: &BusCommand,
-        outgoing: &mut Outgoing,
-    ) {
-        let scheduled = self.snapshot_is_made() || command.keys.is_some() || self.is_loading();
-        crate::node::controller::answer(from, number, command, outgoing, |reply| {
-            if self.is_rewriting() || self.aof.placing {
-                return Err(Error::new("ERR Background append only file rewriting already in progress"));
-            }
-            self.aof.facts.scheduled = true;
-            // Who asks by hand does not have to wait.
-            self.aof.facts.failures = 0;
-            let word = if scheduled { "scheduled" } else { "started" };
-            reply.simple(&format!("Background append only file rewriting {word}"));
-            Ok(())
-        });
-        self.begin_scheduled(outgoing);
-    }
-
-    /// Begins what was scheduled, if it can be.
-    pub(crate) fn begin_scheduled(&mut self, outgoing: &mut Outgoing) {
-        if self.ending.is_some() {
-            // No rewrite any more, but the last snapshot may still have to be begun.
-            return self.begin_waiting_save(outgoing);
-        }
-        if self.snapshot_is_made() || self.aof.placing || self.is_loading() {
-            return;
-        }
-        if self.replication_driver.replication.is_emptied() {
-            // What is on the disk is all there is.
-            return;
-        }
-        let now = clock::unix_us() / 1_000_000;
-        let settled = self.replication_driver.replication.is_settled();
-        if self.aof.facts.scheduled && settled && !self.aof.is_limited(now) {
-            log::info!("Background append only file rewriting started");
-            return self.begin_save(Purpose::Base, After::Nothing, outgoing);
-        }
-        self.begin_waiting_save(outgoing);
-    }
-
-    /// Looks whether the log has grown so much that it is to be rewritten.
-    pub(crate) fn tick_appending(&mut self, outgoing: &mut Outgoing) {
-        self.configure_writer();
-        let percentage: u64 = self.config.number("auto-aof-rewrite-percentage");
-        let least: u64 = self.config.number("auto-aof-rewrite-min-size");
-        let (facts, now) = (self.aof.facts(), clock::unix_us() / 1_000_000);
-        let grown = (facts.current * 100 / facts.base.max(1)).saturating_sub(100);
-        let due = self.aof.state == State::On && percentage > 0 && facts.current > least && grown >= percentage;
-        let moves = self.aof.moves(&self.config);
-        let free = !self.snapshot_is_made() && !self.is_loading() && !facts.scheduled && !facts.placing;
-        if (due || moves) && free && !self.aof.is_limited(now) {
-            match moves {
-                true => log::info!("Starting a rewrite of the AOF, which is to be in another folder"),
-                false => log::info!("Starting automatic rewriting of AOF on {grown}% growth"),
-            }
-            self.aof.facts.scheduled = true;
-        }
-        self.begin_scheduled(outgoing);
     }
 
     /// `appendonly` or something else changed.
@@ -428,13 +274,6 @@ impl Controller {
         if self.aof.state != State::Off {
             self.stop_log(outgoing);
             self.start_log(outgoing);
-        }
-    }
-
-    fn kill_rewrite(&mut self, outgoing: &mut Outgoing) {
-        if self.is_rewriting() {
-            log::info!("Killing running AOF rewrite child: {}", std::process::id());
-            self.abandon_save(outgoing);
         }
     }
 
@@ -505,17 +344,6 @@ impl Controller {
                 Event::Closed => {}
             }
         }
-    }
-
-    fn rewritten(&mut self) {
-        let part = &mut self.aof;
-        part.rewritten_size = part.sizes.base + part.sizes.incr;
-        (part.facts.failed, part.facts.failures) = (false, 0);
-        part.names = part.next_names.take();
-        if part.state == State::Waiting {
-            part.state = State::On;
-        }
-        log::info!("Background AOF rewrite finished successfully");
     }
 
     fn taken(&mut self, bytes: usize, marks: &[LogMark], sizes: Sizes, outgoing: &mut Outgoing) {

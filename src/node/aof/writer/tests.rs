@@ -82,19 +82,3 @@ fn a_log_that_moves_is_whole_in_the_old_folder_until_it_is_in_the_new_one() {
     assert_eq!(std::fs::read(new.path().join("logs/a.1.incr.aof")).unwrap(), b"twothree");
     assert_eq!(std::fs::read(old.path().join("logs/a.1.incr.aof")).unwrap(), b"onetwo");
 }
-
-#[test]
-fn a_short_write_is_told() {
-    struct Short(usize);
-    impl Write for Short {
-        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.0 -= bytes.len().min(2).min(self.0);
-            if self.0 == 0 { Err(io::ErrorKind::StorageFull.into()) } else { Ok(2) }
-        }
-        fn flush(&mut self) -> io::Result<()> {
-            Ok(())
-        }
-    }
-    let (written, result) = write_as_much(&mut Short(6), b"12345678");
-    assert_eq!((written, result.unwrap_err().kind()), (4, io::ErrorKind::StorageFull));
-}

@@ -1,0 +1,502 @@
+//! The thread that owns the append-only file: it writes, syncs and replaces it, task by task.
+
+use super::{Event, Sizes, Task};
+use crate::contract::log::LogMark;
+use crate::contract::settings::Fsync;
+use crate::cores::wake::Waker;
+use crate::node::aof::directory::{Directory, Names, Outcome};
+use crate::node::aof::moving::Moving;
+use crate::node::aof::tickets::Tickets;
+use crate::node::log::last_words;
+use std::fs::File;
+use std::io::{self, Write};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
+use std::time::{Duration, Instant};
+
+/// How long what is written may wait for a sync that is under way. Source: Redis 7.0 `flushAppendOnlyFile`.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// How often it looks whether something is due, while something is.
+const TICK: Duration = Duration::from_millis(100);
+/// Seconds between two lines of the log about failures. Source: Redis 7.0 `AOF_WRITE_LOG_ERROR_RATE`.
+const QUIET: Duration = Duration::from_secs(30);
+
+/// Tasks that are done together.
+const TOGETHER: usize = 64;
+
+/// The state of the thread.
+pub(super) struct Thread {
+    directory: Directory,
+    to_sync: Sender<(File, Vec<u64>)>,
+    events: Sender<Event>,
+    waker: Waker,
+    policy: Fsync,
+    /// No sync now, because of a snapshot.
+    spared: bool,
+    collects: bool,
+    file: Option<File>,
+    /// Whether the file is one that the manifest does not know yet.
+    temporary: bool,
+    /// The log in another folder that is to take the place of this one.
+    moving: Option<Moving>,
+    /// Bytes of the base.
+    base: u64,
+    size: u64,
+    synced: u64,
+    /// Bytes that are not written yet, and the places in the logs behind them.
+    buffer: Vec<u8>,
+    marks: Vec<LogMark>,
+    /// Bytes that came since the last word about marks.
+    came: usize,
+    /// Syncs under way.
+    syncing: usize,
+    /// Who waits for one.
+    tickets: Tickets,
+    synced_at: Instant,
+    postponed_since: Option<Instant>,
+    failing: bool,
+    complained_at: Option<Instant>,
+    delayed: u64,
+    sleep: Duration,
+    /// The sizes that were told last.
+    told: Sizes,
+    has_news: bool,
+}
+
+impl Thread {
+    pub(super) fn new(
+        directory: Directory,
+        to_sync: Sender<(File, Vec<u64>)>,
+        events: Sender<Event>,
+        waker: Waker,
+    ) -> Thread {
+        Thread {
+            directory,
+            to_sync,
+            events,
+            waker,
+            policy: Fsync::default(),
+            spared: false,
+            collects: true,
+            file: None,
+            temporary: false,
+            moving: None,
+            base: 0,
+            size: 0,
+            synced: 0,
+            buffer: Vec::new(),
+            marks: Vec::new(),
+            came: 0,
+            syncing: 0,
+            tickets: Tickets::default(),
+            synced_at: Instant::now(),
+            postponed_since: None,
+            failing: false,
+            complained_at: None,
+            delayed: 0,
+            sleep: Duration::ZERO,
+            told: Sizes::default(),
+            has_news: false,
+        }
+    }
+
+    /// Does tasks until the last one.
+    pub(super) fn run(mut self, tasks: &Receiver<Task>) {
+        loop {
+            let task = if self.has_something_due() {
+                match tasks.recv_timeout(TICK) {
+                    Err(RecvTimeoutError::Timeout) => None,
+                    Ok(task) => Some(task),
+                    Err(RecvTimeoutError::Disconnected) => return,
+                }
+            } else {
+                match tasks.recv() {
+                    Ok(task) => Some(task),
+                    Err(_) => return,
+                }
+            };
+            // What else has come is written together with it.
+            for task in task.into_iter().chain(std::iter::from_fn(|| tasks.try_recv().ok()).take(TOGETHER)) {
+                if matches!(task, Task::End) {
+                    return self.close();
+                }
+                self.carry_out(task);
+            }
+            self.flush(false);
+            self.sync_if_due();
+            self.serve_tickets();
+            self.tell_sizes();
+            if std::mem::take(&mut self.has_news) {
+                self.waker.ring();
+            }
+        }
+    }
+
+    fn has_something_due(&self) -> bool {
+        let to_sync = self.policy == Fsync::EverySecond && self.synced != self.size;
+        self.file.is_some() && (!self.buffer.is_empty() || to_sync)
+    }
+
+    fn tell(&self, event: Event) {
+        if self.events.send(event).is_ok() {
+            self.waker.ring();
+        }
+    }
+
+    /// Tells of what happens in nearly every round: the bus core is woken once, at its end.
+    fn tell_soon(&mut self, event: Event) {
+        self.has_news |= self.events.send(event).is_ok();
+    }
+
+    fn carry_out(&mut self, task: Task) {
+        match task {
+            Task::Configure(policy, spared) => (self.policy, self.spared) = (policy, spared),
+            Task::Start(snapshot, empty) => self.start(snapshot, &empty),
+            Task::Append(bytes, marks) => {
+                self.came += bytes.len();
+                self.buffer.extend(bytes);
+                self.marks.extend(marks);
+            }
+            Task::Flush => {
+                self.flush(true);
+                self.tell(Event::Flushed);
+            }
+            Task::NewIncr(temporary, names) => self.new_incr(temporary, names),
+            Task::Rewritten(path, snapshot) => self.rewritten(&path, snapshot),
+            Task::GiveUp => {
+                if self.temporary {
+                    self.forget_file();
+                    self.directory.delete_temporary();
+                }
+                self.moving = None;
+            }
+            Task::Adopt(directory) => {
+                self.directory = *directory;
+                self.base = self.directory.base_size();
+                // It may have been cut at its last whole command.
+                self.size = self.file.as_ref().and_then(|file| file.metadata().ok()).map_or(0, |found| found.len());
+                self.synced = self.size;
+            }
+            Task::Collect(collects) => {
+                self.collects = collects;
+                self.collect();
+            }
+            Task::Close => {
+                self.close();
+                self.tell(Event::Closed);
+            }
+            Task::Sleep(time) => self.sleep = time,
+            Task::Sync(before, ticket) => {
+                before.into_iter().for_each(|task| self.carry_out(*task));
+                self.tickets.asked.push(ticket);
+            }
+            Task::Synced(result, tickets) => {
+                self.syncing = self.syncing.saturating_sub(1);
+                self.tickets.damaged |= result.is_err();
+                if self.tickets.damaged {
+                    self.tickets.waiting.extend(tickets);
+                } else if !tickets.is_empty() {
+                    self.tell_soon(Event::Synced(tickets, true));
+                }
+                if let Err(error) = result {
+                    self.complain(&format!("Fail to fsync the AOF file: {error}"));
+                    self.fail(Some(error.to_string()));
+                    self.tell(Event::Damaged);
+                }
+            }
+            Task::End => {}
+        }
+    }
+
+    fn start(&mut self, snapshot: bool, empty: &[u8]) {
+        let started = self.directory.start(snapshot, empty).map(|(file, size)| {
+            self.base = self.directory.base_size();
+            (self.file, self.size, self.synced, self.temporary) = (Some(file), size, size, false);
+            self.sizes()
+        });
+        self.tell(Event::Started(started));
+        self.collect();
+    }
+
+    fn new_incr(&mut self, temporary: bool, names: Names) {
+        self.flush(true);
+        self.moving = None;
+        if names != self.directory.names {
+            if !temporary {
+                self.moving = Some(Moving::begin(names));
+                return self.tell(Event::Opened(Ok(())));
+            }
+            // There is no whole log yet that could be lost.
+            match Directory::open(names) {
+                Ok(directory) => self.directory = directory,
+                Err(error) => return self.tell(Event::Opened(Err(error))),
+            }
+        }
+        let opened = self.directory.new_incr(temporary).map(|file| {
+            if let Some(before) = self.file.replace(file) {
+                // Nothing more comes to it.
+                let _ = self.to_sync.send((before, Vec::new())).map(|()| self.syncing += 1);
+            }
+            (self.size, self.synced, self.temporary) = (0, 0, temporary);
+            self.synced_at = Instant::now();
+        });
+        self.tell(Event::Opened(opened));
+    }
+
+    fn rewritten(&mut self, path: &std::path::Path, snapshot: bool) {
+        let mut result = match self.moving.take() {
+            Some(moving) => moving.finish(path, snapshot).map(|(directory, file, size)| {
+                log::info!("The append-only file is in {} now", directory.names.dir.display());
+                (self.directory, self.file, self.size, self.synced) = (directory, Some(file), size, size);
+            }),
+            None => self.directory.rewritten(path, snapshot, self.file.is_some(), self.temporary),
+        };
+        if result.is_ok() {
+            self.temporary = false;
+            self.tickets.damaged = false;
+            self.base = self.directory.base_size();
+            self.collect();
+            result = self.recover();
+        } else {
+            // It is of no use to anybody.
+            let _ = std::fs::remove_file(path);
+        }
+        self.tell_sizes();
+        self.tell(Event::Rewritten(result));
+    }
+
+    /// All data is in new files: what the disk has lost of the old ones does not matter any more, if it takes these.
+    fn recover(&mut self) -> Outcome<()> {
+        if !self.failing || !self.buffer.is_empty() {
+            return Ok(());
+        }
+        if let Some(Err(error)) = self.file.as_ref().map(File::sync_data) {
+            self.tell(Event::Damaged);
+            return Err(format!("Fail to fsync the AOF file: {error}"));
+        }
+        self.synced = self.size;
+        self.fail(None);
+        Ok(())
+    }
+
+    fn collect(&mut self) {
+        if self.collects
+            && let Err(error) = self.directory.delete_history()
+        {
+            log::warn!("{error}");
+        }
+    }
+
+    /// Writes what waits, unless a sync is under way and that is not urgent (`force`); then its clients' replies may
+    /// leave.
+    fn flush(&mut self, force: bool) {
+        if self.marks.is_empty() && self.buffer.is_empty() {
+            return;
+        }
+        if self.file.is_none() {
+            self.buffer.clear();
+        } else if force || !self.postpones() {
+            self.write();
+        }
+        let marks = std::mem::take(&mut self.marks);
+        if !marks.is_empty() || self.came > 0 {
+            let came = std::mem::take(&mut self.came);
+            self.told = self.sizes();
+            self.tell_soon(Event::Taken(came, marks, self.told));
+        }
+    }
+
+    fn postpones(&mut self) -> bool {
+        if self.policy != Fsync::EverySecond || self.syncing == 0 {
+            return false;
+        }
+        let since = *self.postponed_since.get_or_insert_with(Instant::now);
+        if since.elapsed() < PATIENCE {
+            return true;
+        }
+        self.delayed += 1;
+        log::info!(
+            "Asynchronous AOF fsync is taking too long (disk is busy?). Writing the AOF buffer without waiting for fsync \
+             to complete, this may slow down Redis."
+        );
+        false
+    }
+
+    fn write(&mut self) {
+        self.postponed_since = None;
+        let Some(file) = self.file.as_mut().filter(|_| !self.buffer.is_empty()) else { return };
+        if !self.sleep.is_zero() {
+            std::thread::sleep(self.sleep);
+        }
+        let (written, result) = write_as_much(file, &self.buffer);
+        match result {
+            Ok(()) => {
+                self.taken(written);
+                self.buffer.shrink_to(1 << 20);
+                self.fail(None);
+                self.sync_at_once();
+            }
+            Err(error) => {
+                // What was written of it is written again, or, if it can't be taken away, gone on behind.
+                let cut = file.set_len(self.size);
+                self.complain(&format!("Error writing to the AOF file: {error}"));
+                if let Err(error) = cut {
+                    self.complain(&format!("Could not remove short write from the append-only file: {error}"));
+                    self.taken(written);
+                }
+                if self.policy == Fsync::Always {
+                    give_up("Can't recover from AOF write error when the AOF fsync policy is 'always'. Exiting...");
+                }
+                self.fail(Some(error.to_string()));
+            }
+        }
+    }
+
+    /// The file has so many bytes more of what waits.
+    fn taken(&mut self, bytes: usize) {
+        self.size += bytes as u64;
+        let written = self.buffer.drain(..bytes);
+        self.moving.iter_mut().for_each(|moving| moving.write(written.as_slice()));
+    }
+
+    fn sync_at_once(&mut self) {
+        if self.policy != Fsync::Always || self.spared {
+            return;
+        }
+        if let Some(Err(error)) = self.file.as_ref().map(File::sync_data) {
+            give_up(&format!(
+                "Can't persist AOF for fsync error when the AOF fsync policy is 'always': {error}. Exiting..."
+            ));
+        }
+        self.synced = self.size;
+        self.synced_at = Instant::now();
+    }
+
+    fn sync_if_due(&mut self) {
+        let due = self.synced != self.size && !self.spared && self.syncing == 0;
+        match self.policy {
+            Fsync::EverySecond if due && self.synced_at.elapsed() >= Duration::from_secs(1) => self.begin_sync(),
+            // It was not always so.
+            Fsync::Always if due => self.sync_at_once(),
+            _ => {}
+        }
+    }
+
+    /// Has the other thread sync the file, for those who wait for it too.
+    fn begin_sync(&mut self) {
+        if let Some(Ok(file)) = self.file.as_ref().map(File::try_clone) {
+            (self.synced, self.synced_at) = (self.size, Instant::now());
+            self.syncing += 1;
+            // The other thread lives as long as this one.
+            let _ = self.to_sync.send((file, std::mem::take(&mut self.tickets.waiting)));
+        }
+    }
+
+    /// Tells those who have asked whether all is on the disk, and syncs what is not, unless that is the kernel's business
+    /// alone (`appendfsync no`). A log without a base, or with a hole, is rewritten first.
+    fn serve_tickets(&mut self) {
+        if self.tickets.is_empty() {
+            return;
+        }
+        let is_whole = self.file.is_some() && !self.temporary && !self.tickets.damaged && self.buffer.is_empty();
+        let is_synced = is_whole && self.syncing == 0 && self.synced == self.size;
+        for (tickets, is_synced) in self.tickets.take(is_synced) {
+            self.tell_soon(Event::Synced(tickets, is_synced));
+        }
+        let may_sync = self.policy != Fsync::No && self.syncing == 0;
+        if is_whole && may_sync && !self.tickets.waiting.is_empty() {
+            self.begin_sync();
+        }
+    }
+
+    fn close(&mut self) {
+        self.flush(true);
+        if let Some(file) = self.file.take()
+            && let Err(error) = file.sync_data()
+        {
+            log::warn!("Fail to fsync the AOF file: {error}");
+        }
+        if self.temporary {
+            self.directory.delete_temporary();
+        }
+        self.moving = None;
+        self.forget_file();
+    }
+
+    fn forget_file(&mut self) {
+        self.file = None;
+        self.buffer.clear();
+        (self.size, self.synced, self.temporary, self.postponed_since) = (0, 0, false, None);
+        self.fail(None);
+    }
+
+    fn fail(&mut self, reason: Option<String>) {
+        if self.failing && reason.is_none() {
+            log::warn!("AOF write error looks solved, Redis can write again.");
+        }
+        if self.failing != reason.is_some() {
+            self.failing = reason.is_some();
+            self.tell(Event::Failing(reason));
+        }
+    }
+
+    fn complain(&mut self, text: &str) {
+        if self.complained_at.is_none_or(|at| at.elapsed() > QUIET) {
+            self.complained_at = Some(Instant::now());
+            log::warn!("{text}");
+        }
+    }
+
+    fn sizes(&self) -> Sizes {
+        let waiting = self.buffer.len() as u64;
+        Sizes { base: self.base, incr: self.size, delayed: self.delayed, waiting, syncing: self.syncing > 0 }
+    }
+
+    fn tell_sizes(&mut self) {
+        let sizes = self.sizes();
+        if sizes != self.told {
+            self.told = sizes;
+            self.tell_soon(Event::Sizes(sizes));
+        }
+    }
+}
+
+/// Writes until all is written or there is an error; returns how much was.
+fn write_as_much(file: &mut impl Write, bytes: &[u8]) -> (usize, io::Result<()>) {
+    let mut written = 0;
+    while written < bytes.len() {
+        match file.write(&bytes[written..]) {
+            Ok(0) => return (written, Err(io::ErrorKind::WriteZero.into())),
+            Ok(count) => written += count,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return (written, Err(error)),
+        }
+    }
+    (written, Ok(()))
+}
+
+/// There is no way on: what was promised can't be kept.
+fn give_up(text: &str) -> ! {
+    last_words(text);
+    std::process::exit(1);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_short_write_is_told() {
+        struct Short(usize);
+        impl Write for Short {
+            fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+                self.0 -= bytes.len().min(2).min(self.0);
+                if self.0 == 0 { Err(io::ErrorKind::StorageFull.into()) } else { Ok(2) }
+            }
+            fn flush(&mut self) -> io::Result<()> {
+                Ok(())
+            }
+        }
+        let (written, result) = write_as_much(&mut Short(6), b"12345678");
+        assert_eq!((written, result.unwrap_err().kind()), (4, io::ErrorKind::StorageFull));
+    }
+}
