@@ -281,7 +281,7 @@ def staff(scene: Scene) -> list[Worker]:
     """Those who work in a round: with what may be flushed, nobody counts what is there."""
     primary, replica, _ = scene.nodes
     workers: list[Worker] = [Mixer(scene, primary, number) for number in range(4)]
-    workers += [Mixer(scene, replica, 4), Pairs(scene, primary, 0), Pairs(scene, primary, 1)]
+    workers += [Mixer(scene, replica, 4), Mixer(scene, replica, 5), Pairs(scene, primary, 0), Pairs(scene, primary, 1)]
     workers += [Auditor(scene, node) for node in scene.nodes]
     if scene.flushes != "all":
         producer = Producer(scene, primary, 0)
