@@ -52,6 +52,9 @@ pub const PROXY_REPLY: usize = 2 << 30;
 /// such batches all the time.
 pub const HOP_REPLIES: usize = if cfg!(test) { 16 } else { 8 << 20 };
 
+/// Commands of a batch that a core which is awake answers within a few microseconds.
+pub const SHORT_BATCH: usize = 16;
+
 /// Bytes of replies that wait for the rest of their pipeline, which other cores execute: one send costs more than ten commands.
 pub const HELD_REPLIES: usize = 8 * 1024;
 

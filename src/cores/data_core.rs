@@ -332,8 +332,11 @@ impl DataCore {
             };
             self.plane.set_stamp(self.port.stamp());
             let from = ThreadId::at(peer);
-            if from != ThreadId::BUS && !matches!(message, Message::Hop(_) | Message::HopDone(_)) {
-                self.busy.was_asked();
+            match &message {
+                Message::Hop(batch) | Message::HopDone(batch) if batch.is_short() => {}
+                Message::Hop(_) | Message::HopDone(_) => self.busy.had_long_batch(),
+                _ if from != ThreadId::BUS => self.busy.was_asked(),
+                _ => {}
             }
             match message {
                 Message::Adopt(new) => {

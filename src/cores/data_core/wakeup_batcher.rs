@@ -5,6 +5,8 @@
 //! other half makes its next requests. How many it may wait for follows from how many clients sent something lately; a
 //! lone client is never kept waiting. How long it may wait follows from how much it works: at half load a quarter of the
 //! most, at a tenth nearly nothing, for a core with time to spare saves nothing that anybody needs.
+//!
+//! Cores that send each other long batches do not wait: their turns are full already, and each would hold up the other.
 
 use std::time::Duration;
 
@@ -37,6 +39,8 @@ pub struct WakeupBatcher {
     seen: Vec<u64>,
     /// The window in which another core last asked for something.
     asked: u64,
+    /// The last window for which a long batch of hops counts.
+    hurries_until: u64,
     /// When the window began, and what the thread had worked by then.
     began_ns: u64,
     worked_ns: u64,
@@ -75,9 +79,15 @@ impl WakeupBatcher {
         self.asked = self.window;
     }
 
+    /// Notes that a long batch of hops has come, or come back.
+    pub fn had_long_batch(&mut self) {
+        self.hurries_until = self.window + 1;
+    }
+
     /// Returns how many completions are worth waiting for, and how long at most, if the busiest core may wait for `most`.
     pub fn gathers(&self, most: Duration) -> Option<(usize, Duration)> {
         self.weigh((self.before.max(self.senders) / SHARE).min(MOST), self.load, most)
+            .filter(|_| self.window > self.hurries_until)
     }
 
     /// Returns the same for so many clients that are to share a sync.
@@ -135,6 +145,17 @@ mod tests {
         let mut busy = core(20, 1.0);
         busy.was_asked();
         assert!(busy.gathers(MOST_WAIT).unwrap().1 <= MOST_WAIT / SHARE_IF_ASKED);
+    }
+
+    #[test]
+    fn a_core_does_not_wait_while_long_batches_come() {
+        let mut busy = core(20, 1.0);
+        busy.had_long_batch();
+        for (window, waits) in [(20, false), (21, true)] {
+            busy.at(window * WINDOW_NS, || window * WINDOW_NS);
+            (0..20).for_each(|slot| busy.saw(slot));
+            assert_eq!(busy.gathers(MOST_WAIT).is_some(), waits);
+        }
     }
 
     #[test]

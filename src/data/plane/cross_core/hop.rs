@@ -27,9 +27,6 @@ use bumpalo::Bump;
 /// Bytes of input that take less time to send off than the clock to be read: that time counts for the next command.
 const UNTIMED_INPUT: usize = 256;
 
-/// Commands of a batch that a core which is awake answers within a few microseconds.
-const SHORT_BATCH: usize = 16;
-
 /// How many batches are on other cores: those of the current period, and those of the one before it.
 #[derive(Default)]
 pub struct Away {
@@ -43,7 +40,7 @@ impl Away {
     fn sent(&mut self, batch: &mut HopBatch) {
         batch.period = self.period;
         self.counts[self.period] += 1;
-        self.is_short = batch.commands.len() <= SHORT_BATCH;
+        self.is_short = batch.is_short();
     }
 
     fn returned(&mut self, batch: &HopBatch) {

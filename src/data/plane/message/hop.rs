@@ -1,6 +1,7 @@
 //! Commands that a core sends to the one that owns their keys, and how they come back.
 
 use crate::base::ids::{ClientRef, Db};
+use crate::base::limits;
 use crate::contract::log::{Place, Share};
 use crate::data::acl::User;
 use crate::data::exec::TimeoutReply;
@@ -98,6 +99,11 @@ impl HopBatch {
         let base = self.bytes.len();
         spans.iter().for_each(|span| self.spans.push(Span { start: base + span.start, len: span.len }));
         self.bytes.extend_from_slice(text);
+    }
+
+    /// Returns whether it takes less time than a core takes to fall asleep and wake up.
+    pub fn is_short(&self) -> bool {
+        self.commands.len() <= limits::SHORT_BATCH
     }
 
     /// Bytes of arguments it holds.
