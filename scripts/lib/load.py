@@ -183,12 +183,15 @@ class Generator:
             raise RuntimeError(f"redis-benchmark gave no figures: {' '.join(command)}\n{out[-400:]}")
         return rows[-1]
 
-    def _run(self, command: list[str]) -> str:
+    def _call(self, command: list[str]) -> subprocess.CompletedProcess[str]:
         pinned = ["taskset", "-c", ",".join(map(str, self.cpus)), *command] if self.cpus else command
         try:
-            done = subprocess.run(pinned, capture_output=True, text=True, timeout=self.seconds + 120)
+            return subprocess.run(pinned, capture_output=True, text=True, timeout=self.seconds + 120)
         except subprocess.TimeoutExpired as expired:
             raise RuntimeError(f"the load did not end: {' '.join(command)}") from expired
+
+    def _run(self, command: list[str]) -> str:
+        done = self._call(command)
         if refused := re.search(r"handle error response.*", done.stderr):
             raise RuntimeError(f"the load was refused, {refused[0]}: {' '.join(command)}")
         return done.stdout
@@ -197,8 +200,8 @@ class Generator:
 class CheapClient(Generator):
     """The load of benches/cheap_client.rs: GET and SET, for less CPU than the server takes. It tells no latencies."""
 
-    def __init__(self, program: str, ports: list[int], keys: int, seconds: int) -> None:
-        self.program, self.ports, self.keys, self.seconds, self.cpus = program, ports, keys, seconds, None
+    def __init__(self, program: str, ports: list[int], cpus: list[int], keys: int) -> None:
+        self.program, self.ports, self.cpus, self.keys, self.seconds = program, ports, cpus, keys, 1
 
     def fill(self, node: Any) -> None:
         self._ask(Scenario("fill", True, 100, 10), 0)
@@ -206,13 +209,14 @@ class CheapClient(Generator):
     def run(self, node: Any, scenario: Scenario) -> Sample:
         cpu_before = node.cpu_seconds()
         requests, seconds = self._ask(scenario, self.seconds)
-        return Sample(requests, seconds, requests / seconds, (node.cpu_seconds() - cpu_before) / requests * 1e6, None, None, None)
+        cpu_us = (node.cpu_seconds() - cpu_before) / requests * 1e6
+        return Sample(requests, seconds, requests / seconds, cpu_us, None, None, None)
 
     def _ask(self, scenario: Scenario, seconds: int) -> tuple[int, float]:
         options = {"ports": ",".join(map(str, self.ports)), "keys": self.keys, "seconds": seconds}
         options |= {"clients": scenario.clients, "pipeline": scenario.pipeline}
         command = [self.program, "set" if scenario.write else "get", *(f"--{name}={value}" for name, value in options.items())]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=seconds + 120)
+        done = self._call(command)
         if done.returncode:
             raise RuntimeError(f"{' '.join(command)}: {done.stderr.strip()}")
         requests, took = done.stdout.split()
