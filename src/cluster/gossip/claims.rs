@@ -173,17 +173,7 @@ impl Cluster {
                 self.slots.set_claimed(slot, is_claimed);
                 continue;
             }
-            let source = self.slots.opened(slot, Direction::Importing);
-            let imported = source.is_some_and(|source| source != claimer) && self.slots.claimed_owner(slot).is_some();
-            let is_newer = self.slots.claimed_owner(slot).is_none_or(|owner| {
-                let known = self.nodes[owner].config_epoch;
-                let is_moving = self.slots.opened(slot, Direction::Migrating) == Some(claimer);
-                let is_granted = owner == self.me && self.is_granted(slot, claimer);
-                is_granted || known < epoch || known == epoch && (is_moving || succeeds == Some(owner))
-            });
-            // A slot on its way to this node is an administrator's business, but for who it is that it comes from, or if
-            // nobody claims it any more: this node would be the only one not to know its owner, for ever.
-            if imported || !is_newer {
+            if self.is_imported_from_other(slot, claimer) || !self.is_newer_claim(slot, claimer, epoch, succeeds) {
                 continue;
             }
             if self.slots.arrived_from(slot).is_some() {
@@ -222,6 +212,22 @@ impl Cluster {
                 false => self.add_strays(lost),
             }
         }
+    }
+
+    /// Returns whether a slot is on its way here from another node than `claimer`: then its owner is an administrator's business.
+    /// Not if nobody claims it any more: this node would be the only one not to know its owner, for ever.
+    fn is_imported_from_other(&self, slot: Slot, claimer: NodeIx) -> bool {
+        let source = self.slots.opened(slot, Direction::Importing);
+        source.is_some_and(|source| source != claimer) && self.slots.claimed_owner(slot).is_some()
+    }
+
+    /// Returns whether a claim to a slot counts for more than its owner's: see [`claim`](Self::claim).
+    fn is_newer_claim(&self, slot: Slot, claimer: NodeIx, epoch: u64, succeeds: Option<NodeIx>) -> bool {
+        let Some(owner) = self.slots.claimed_owner(slot) else { return true };
+        let known = self.nodes[owner].config_epoch;
+        let is_moving = self.slots.opened(slot, Direction::Migrating) == Some(claimer);
+        let is_granted = owner == self.me && self.is_granted(slot, claimer);
+        is_granted || known < epoch || known == epoch && (is_moving || succeeds == Some(owner))
     }
 
     /// Returns whom to follow, now that `claimer` has `taken` so many of this shard's slots, and with them the last.
