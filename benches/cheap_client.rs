@@ -1,4 +1,4 @@
-//! A load that takes less CPU than its server does, so that the server is the limit: memtier_benchmark takes several times as much.
+//! A load that keeps a server of one CPU busy from one other CPU, which memtier_benchmark does not.
 //!
 //! All requests are made beforehand, replies are compared and not parsed, and one system call serves all connections. It prints how many
 //! requests were answered, and in how many seconds. `scripts/measure/cores --saturated` uses it.

@@ -90,6 +90,7 @@
 //! | how do slots change cores while they are served? | `data/plane/reassign`; when: `node/controller/data_cores.rs` |
 //! | why does a pipeline to several cores keep its order? | `data/plane/cross_core/round.rs`; in the log: `replication/sequencer.rs` |
 //! | how do several cores answer one command (DBSIZE, PUBLISH)? | [`data::plane::cross_core::query`] |
+//! | why does SCAN at a core port keep to its core (`core-port-shards`)? | `data/plane/commands/core_port.rs` |
 //! | how does MULTI span cores? | [`data::plane::cross_core::transaction`], [`data::plane::cross_core::borrow`] |
 //! | why does no packet come between DELSLOTS and ADDSLOTS in a MULTI? | `data/plane/cross_core/slot_changes.rs` |
 //! | how do stores that are lent one after the other show one moment? | `data/plane/cross_core/borrow/catch_up.rs` |

@@ -198,7 +198,7 @@ class Generator:
 
 
 class CheapClient(Generator):
-    """The load of benches/cheap_client.rs: GET and SET, for less CPU than the server takes. It tells no latencies."""
+    """The load of benches/cheap_client.rs: GET and SET, enough to keep a CPU busy. It tells no latencies."""
 
     def __init__(self, program: str, ports: list[int], cpus: list[int], keys: int) -> None:
         self.program, self.ports, self.cpus, self.keys, self.seconds = program, ports, cpus, keys, 1

@@ -1,7 +1,7 @@
 //! Core ports that answer as the shards which CLUSTER SHARDS says they are (`core-port-shards`).
 //!
 //! Clients that do something "on all primaries" do it at each core port. So SCAN, KEYS, DBSIZE and RANDOMKEY keep to the port's core,
-//! and a change of functions that has come by another port is answered once more.
+//! and a change of functions that has come by another port is answered once more. Each data core decides for its own clients.
 //!
 //! Once slots have changed cores, every port answers for the whole node: nothing tells clients of a new port, and a key that SCAN gives
 //! twice does less harm than one that it misses.
