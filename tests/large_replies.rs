@@ -1,4 +1,4 @@
-//! Long strings leave from where they lie, piece by piece; messages to many subscribers wait beside a turn's output. Neither
+//! Long strings leave from where they lie; messages to many subscribers wait beside a turn's output. Neither
 //! changes what a client gets, or in which order. Nor does it that long arguments are received into memory of their own.
 
 mod common;
@@ -46,6 +46,34 @@ fn get_of_a_long_string_answers_the_value_of_its_moment_in_its_place() {
         let node = Node::start_secure(&files, &["--data-cores", cores]);
         get_and_change(&mut node.connect());
         get_and_change(&mut files.connect(node.tls_port()));
+    }
+}
+
+#[test]
+fn strings_of_all_lengths_arrive_in_order_whether_the_socket_takes_them_at_once_or_not() {
+    let lengths = [100, 16_383, 16_384, 20_000, 65_535, 65_536, 262_145, 1_048_576, 1_400_000];
+    let values: Vec<Vec<u8>> = (0..).zip(lengths).map(|(seed, length)| make_value(seed)[..length].to_vec()).collect();
+    let check = |mut client: Client| {
+        for (key, value) in values.iter().enumerate() {
+            assert_eq!(client.call(&[b"SET", key.to_string().as_bytes(), value]), "+OK\r\n");
+            assert!(*client.run(&format!("GET {key}")) == make_bulk(value), "key {key} alone");
+        }
+        // Far more than the socket holds, in two pipelines of which the second finds it full.
+        let keys = || (0..300).map(|turn| turn * turn % 11 % values.len()).chain([2; 500]);
+        let pipeline: Vec<u8> = keys().flat_map(|key| encode(&["GET", &key.to_string()])).collect();
+        client.send(&pipeline);
+        for (turn, key) in keys().chain(keys()).enumerate() {
+            assert!(*client.reply() == make_bulk(&values[key]), "key {key} in turn {turn}");
+            if turn == 0 {
+                client.send(&pipeline);
+            }
+        }
+    };
+    let files = Certificates::make();
+    for cores in ["1", "3"] {
+        let node = Node::start_secure(&files, &["--data-cores", cores]);
+        check(node.connect());
+        check(files.connect(node.tls_port()));
     }
 }
 

@@ -68,10 +68,18 @@ pub const BULK_INPUT_PER_TURN: usize = 256 * 1024;
 pub const INPUTS_AHEAD: usize = 64;
 
 /// Bytes of a string from which GET sends it from where it lies, without a copy.
-pub const ATTACHED_FROM: usize = 512 * 1024;
+pub const ATTACHED_FROM: usize = 16 * 1024;
 
-/// Bytes of such a string that are encrypted and given to a socket at once.
+/// Bytes of such strings up to which they leave in one send with a client's other replies; more leave piece by piece.
+pub const ATTACHED_AT_ONCE: usize = FLUSH_OUTPUT + ATTACHMENT_PIECE;
+
+const _: () = assert!(2 * (ATTACHED_AT_ONCE / ATTACHED_FROM) < libc::UIO_MAXIOV as usize);
+
+/// Bytes of such a piece, and of strings that are encrypted at once.
 pub const ATTACHMENT_PIECE: usize = 256 * 1024;
+
+/// Bytes of a string from which a send or a record of TLS of its own costs less than a copy.
+pub const SENT_ALONE_FROM: usize = 64 * 1024;
 
 /// Bytes of messages that wait beside a turn's output, from which they are moved into it.
 pub const SPILLED_OUTPUT: usize = 512 * 1024;

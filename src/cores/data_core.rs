@@ -373,7 +373,7 @@ impl DataCore {
 
     /// Sends what there is in the middle of a turn, if that is much.
     fn flush_large_output(&mut self) -> io::Result<()> {
-        if self.plane.output.replies.bytes.len() <= limits::FLUSH_OUTPUT {
+        if self.plane.output.replies.size() <= limits::FLUSH_OUTPUT {
             return Ok(());
         }
         self.send_in_mid_turn()

@@ -12,13 +12,16 @@
 //!   the submission, and then says nothing, or reports at once how much it took. Either way nobody but
 //!   us holds the buffer when the enter returns, so the next turn reuses it. What a full socket left
 //!   over is sent from a buffer of its own ([`Ring::send_owned`]) that the ring keeps until it is done.
+//!   Long strings are not copied into the buffer: a send that has some is a `sendmsg` of its parts.
 //! - **Sockets** are direct descriptors: slot `i` of the ring's file table is connection `i`.
 #![allow(unsafe_code)] // Submission entries carry raw addresses; every one is proved where it is pushed.
 
 mod buffers;
+mod send_buffer;
 mod setup;
 
 pub use buffers::BufferId;
+pub use send_buffer::{PlannedSend, SendBuffer};
 pub use setup::{RingOptions, Unavailable, locked_kib};
 
 use crate::base::parcel::Parcel;
@@ -57,35 +60,6 @@ pub enum Completion {
     Woken,
     /// The descriptor given to [`Ring::watch`] is readable.
     Readable(u16),
-}
-
-/// The replies of one turn and who gets which part of them.
-#[derive(Default)]
-pub struct SendBuffer {
-    /// All bytes to send.
-    pub bytes: Vec<u8>,
-    /// Parts of `bytes`, one a socket at most.
-    pub sends: Vec<PlannedSend>,
-}
-
-/// One socket's part of an [`SendBuffer`].
-#[derive(Clone, Copy, Debug)]
-pub struct PlannedSend {
-    /// Who gets it.
-    pub socket: Socket,
-    /// First byte.
-    pub start: usize,
-    /// One past the last byte.
-    pub end: usize,
-}
-
-impl SendBuffer {
-    /// Empties it, keeping a bounded amount of memory.
-    pub fn clear(&mut self, keep: usize) {
-        self.bytes.clear();
-        self.bytes.shrink_to(keep);
-        self.sends.clear();
-    }
 }
 
 /// How long a turn may sleep.
@@ -134,6 +108,14 @@ const GENERATION_BITS: u32 = 24;
 
 fn user_data(op: Op, generation: u32, low: u32) -> u64 {
     (op as u64) << 56 | u64::from(generation & ((1 << GENERATION_BITS) - 1)) << 32 | u64::from(low)
+}
+
+/// Returns the header of a message that lies in `count` parts. An `IoSlice` is an `iovec`, as its documentation promises.
+fn make_header(parts: *mut libc::iovec, count: usize) -> libc::msghdr {
+    // SAFETY: a `msghdr` is numbers and raw pointers, for which zeroes are valid: no name, no control data.
+    let mut header: libc::msghdr = unsafe { std::mem::zeroed() };
+    (header.msg_iov, header.msg_iovlen) = (parts, count as _);
+    header
 }
 
 impl Ring {
@@ -267,16 +249,23 @@ impl Ring {
     /// # Errors
     /// Only what makes the ring unusable.
     pub fn turn(&mut self, send_buffer: &SendBuffer, wait: Wait) -> io::Result<()> {
+        const FLAGS: i32 = libc::MSG_DONTWAIT | libc::MSG_WAITALL | libc::MSG_NOSIGNAL;
+        // There is room for all from the start, so none moves.
+        let mut messages = Vec::with_capacity(send_buffer.strings.len());
         for (index, send) in send_buffer.sends.iter().enumerate() {
-            let bytes = &send_buffer.bytes[send.start..send.end];
-            let entry = opcode::Send::new(types::Fixed(send.socket.slot), bytes.as_ptr(), bytes.len() as u32)
-                .flags(libc::MSG_DONTWAIT | libc::MSG_WAITALL | libc::MSG_NOSIGNAL)
-                .build()
-                .flags(Flags::SKIP_SUCCESS)
-                .user_data(user_data(Op::Send, send.socket.generation, index as u32));
-            // MSG_DONTWAIT makes the kernel finish with `bytes` while it processes the submission, and
+            let target = types::Fixed(send.socket.slot);
+            let entry = if send_buffer.has_strings(index) {
+                let mut slices = send_buffer.slices_of(index);
+                messages.push((make_header(slices.as_mut_ptr().cast(), slices.len()), slices));
+                opcode::SendMsg::new(target, &raw const messages[messages.len() - 1].0).flags(FLAGS as u32).build()
+            } else {
+                let bytes = send_buffer.own_bytes(index);
+                opcode::Send::new(target, bytes.as_ptr(), bytes.len() as u32).flags(FLAGS).build()
+            };
+            // MSG_DONTWAIT makes the kernel finish with all addresses while it processes the submission, and
             // this function does not return before the submission queue is empty (see `enter`).
-            self.push(entry);
+            let data = user_data(Op::Send, send.socket.generation, index as u32);
+            self.push(entry.flags(Flags::SKIP_SUCCESS).user_data(data));
         }
         self.buffers.publish();
         self.enter(wait)

@@ -26,7 +26,7 @@ fn turn(ring: &mut Ring, send_buffer: &SendBuffer) -> Vec<Completion> {
 
 fn one_send(socket: Socket, bytes: Vec<u8>) -> SendBuffer {
     let end = bytes.len();
-    SendBuffer { bytes, sends: vec![PlannedSend { socket, start: 0, end }] }
+    SendBuffer { bytes, sends: vec![PlannedSend { socket, start: 0, end }], strings: Vec::new() }
 }
 
 #[test]
@@ -77,6 +77,21 @@ fn a_planned_send_to_a_full_socket_says_at_once_what_it_took() {
     };
     assert!(matches!(sent, Completion::Sent(to, _, Ok(())) if to == socket));
     assert_eq!(reader.join().unwrap(), size - taken);
+}
+
+#[test]
+fn a_send_with_strings_arrives_in_order_and_its_rest_is_what_the_socket_has_not_taken() {
+    let (mut ring, socket, mut peer) = pair();
+    let long: Vec<u8> = (0..64 << 20).map(|at: u32| (at % 251) as u8).collect();
+    let mut buffer = SendBuffer { bytes: b"-abc".to_vec(), ..SendBuffer::default() };
+    let strings = [(1, b"12".to_vec().into()), (2, long.clone().into())];
+    buffer.push_with_strings(PlannedSend { socket, start: 1, end: 4 }, strings.into_iter());
+    let short = turn(&mut ring, &buffer).pop();
+    let Some(Completion::SendShort(0, Ok(taken))) = short else { panic!("{short:?}") };
+    let mut got = vec![0; taken];
+    peer.read_exact(&mut got).unwrap();
+    buffer.rest_of(0, taken).iter().for_each(|part| got.extend_from_slice(part));
+    assert!(taken > 4 && got == [b"a12b", &long[..], b"c"].concat());
 }
 
 #[test]

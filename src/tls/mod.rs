@@ -14,4 +14,4 @@ pub mod testing;
 mod tests;
 
 pub use identity::{ClientAuth, Identity, Options, Pair};
-pub use session::{Error, Session, sealed_size};
+pub use session::{Error, Session};

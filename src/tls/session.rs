@@ -74,6 +74,18 @@ impl Session {
         Ok(())
     }
 
+    /// Does as [`send`](Self::send) and [`take_output`](Self::take_output), with one copy less.
+    ///
+    /// # Errors
+    /// The connection is to be closed.
+    pub fn send_into(&mut self, plain: &[u8], wire: &mut Vec<u8>) -> Result<(), Error> {
+        self.take_output(wire);
+        self.stream.get_mut().sent = std::mem::take(wire);
+        let result = self.send(plain);
+        *wire = std::mem::take(&mut self.stream.get_mut().sent);
+        result
+    }
+
     /// Says goodbye: nothing can be sent after this.
     pub fn close(&mut self) {
         if !self.handshaking {
@@ -144,7 +156,7 @@ impl Session {
 }
 
 /// Returns how many bytes so many plain ones take on the wire at most, about.
-pub fn sealed_size(plain: usize) -> usize {
+fn sealed_size(plain: usize) -> usize {
     plain + plain / 64 + 64
 }
 

@@ -5,7 +5,7 @@ use crate::base::ids::ClientRef;
 use crate::base::limits;
 use crate::base::parcel::Parcel;
 use crate::cores::sockets::{client_of, socket_of};
-use crate::data::plane::output::Action;
+use crate::data::plane::output::{Action, Attachments, Segment};
 use crate::ring::{Completion, PlannedSend, Socket, Wait};
 use std::io;
 use std::ops::Range;
@@ -51,7 +51,7 @@ impl DataCore {
                 other => self.completions.push_back(other),
             }
         }
-        self.send_buffer.sends.clear();
+        self.send_buffer.clear_sends();
         self.close_finished();
         self.begin_relocations();
         Ok(())
@@ -94,9 +94,7 @@ impl DataCore {
                     continue;
                 }
                 if has_parcels {
-                    let parts =
-                        attachments.take_parts(segment.client, &self.send_buffer.bytes[segment.start..segment.end]);
-                    self.send_parcels(socket, parts);
+                    self.send_with_strings(segment, &mut attachments, attached);
                     continue;
                 }
             } else if attached > 0 {
@@ -108,6 +106,24 @@ impl DataCore {
         self.plan_handshakes();
         self.plane.output.replies.segments = segments;
         self.plane.output.replies.segments.clear();
+    }
+
+    /// Sends the segment of a client that gets long strings, now (`attached` bytes) or still: in this turn if they are not too much.
+    fn send_with_strings(&mut self, segment: &Segment, attachments: &mut Attachments, attached: usize) {
+        let Segment { client, start, end } = *segment;
+        let (socket, is_owed_nothing) = (socket_of(client), self.plane.clients[client.index].backlog.bytes() == 0);
+        let is_free = is_owed_nothing && self.sockets.is_usable(socket) && !self.sockets.is_sending(socket);
+        if is_free && !self.secure.has(socket) && attached <= limits::ATTACHED_AT_ONCE {
+            let strings = attachments.take(client, end - start);
+            return self.send_buffer.push_with_strings(PlannedSend { socket, start, end }, strings);
+        }
+        let parts = attachments.take_parts(client, &self.send_buffer.bytes[start..end]);
+        if is_free && attached <= limits::ATTACHMENT_PIECE {
+            let start = self.send_buffer.bytes.len();
+            self.secure.seal_parcels(socket, &parts, &mut self.send_buffer.bytes);
+            return self.plan_send(socket, start..self.send_buffer.bytes.len());
+        }
+        self.send_parcels(socket, parts);
     }
 
     /// Has replies leave piece by piece, behind all that the socket is owed.
@@ -146,6 +162,11 @@ impl DataCore {
         let Some(send) = self.send_buffer.sends.get(index as usize).copied() else { return };
         let client = client_of(send.socket);
         match result {
+            Ok(taken) if self.send_buffer.has_strings(index as usize) => {
+                if self.plane.clients.get(client).is_some() {
+                    self.send_parcels(send.socket, self.send_buffer.rest_of(index as usize, taken));
+                }
+            }
             Ok(taken) => {
                 if let Some(client) = self.plane.clients.get_mut(client) {
                     client.backlog.unsent.extend_from_slice(&self.send_buffer.bytes[send.start + taken..send.end]);

@@ -95,7 +95,7 @@ impl ReplyGate {
     /// Keeps replies until the log has batch `awaited`.
     pub(crate) fn replies(&mut self, awaited: u64, out: Out, now_ns: u64) {
         if !out.segments.is_empty() {
-            self.bytes += out.bytes.len();
+            self.bytes += out.size();
             self.replies.push_back((Awaited { batch: awaited, words: self.said, since_ns: now_ns }, out));
         }
     }
@@ -108,7 +108,7 @@ impl ReplyGate {
         }
         let (Awaited { since_ns, .. }, out) = self.replies.pop_front()?;
         self.delay_ns = (self.delay_ns * (RECENT - 1) + now_ns.saturating_sub(since_ns)) / RECENT;
-        self.bytes -= out.bytes.len();
+        self.bytes -= out.size();
         Some(out)
     }
 

@@ -1,6 +1,6 @@
 //! Clients that speak TLS: what comes from their sockets is decrypted before the plane sees it, and what the plane says to
 //! them is encrypted when its send is planned. So everything behind that, which waits for a slow socket, is ready for it.
-//! Only replies with long strings wait as they are, and are encrypted piece by piece as they leave.
+//! Only replies with very long strings wait as they are, and are encrypted piece by piece as they leave.
 //!
 //! Invariants: what a session has to say leaves in the order in which it was encrypted; a client without TLS costs one look
 //! at a table, which is empty on a node without such clients.
@@ -11,7 +11,7 @@ use crate::base::limits;
 use crate::base::parcel::Parcel;
 use crate::cores::sockets::client_of;
 use crate::ring::{BufferId, Socket};
-use crate::tls::{Identity, Session, sealed_size};
+use crate::tls::{Identity, Session};
 use std::ops::Range;
 
 /// Bytes that are encrypted at once.
@@ -71,14 +71,19 @@ impl Secure {
 
     /// Returns what is to be sent for a parcel.
     pub(super) fn seal_parcel(&mut self, socket: Socket, parcel: Parcel) -> Parcel {
-        let Some(Some(session)) = self.sessions.get_mut(socket.slot as usize) else { return parcel };
-        let mut sealed = Vec::with_capacity(sealed_size(parcel.len()));
-        for piece in parcel.chunks(PIECE) {
-            // If that fails, nothing can be received either, which ends the connection.
-            let _ = session.send(piece);
-            session.take_output(&mut sealed);
+        if !self.has(socket) {
+            return parcel;
         }
+        let mut sealed = Vec::new();
+        self.seal_parcels(socket, &[parcel], &mut sealed);
         sealed.into()
+    }
+
+    /// Appends to `wire` what the session of this socket makes of `parcels`.
+    pub(super) fn seal_parcels(&mut self, socket: Socket, parcels: &[Parcel], wire: &mut Vec<u8>) {
+        let Some(Some(session)) = self.sessions.get_mut(socket.slot as usize) else { return };
+        // If that fails, nothing can be received either, which ends the connection.
+        let _ = parcels.iter().try_for_each(|parcel| session.send_into(parcel, wire));
     }
 }
 

@@ -375,7 +375,7 @@ impl Plane {
                 *used = batch.ends[index].0;
             }
             // Short commands can have long replies: the socket's limits must have their say in between.
-            let is_long = self.output.replies.bytes.len() > limits::FLUSH_OUTPUT && *used < input.len();
+            let is_long = self.output.replies.size() > limits::FLUSH_OUTPUT && *used < input.len();
             if let Some(reason) = stalled.or(is_long.then_some(StallReason::Output)) {
                 self.record_time(at, &requests[timed..index + usize::from(executed)]);
                 self.stall(at, reason);

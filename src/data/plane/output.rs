@@ -7,7 +7,7 @@ use super::client::{Client, NO_SEGMENT};
 use super::message::{Message, ThreadId};
 use crate::base::ids::ClientRef;
 use crate::base::limits;
-use crate::base::parcel::Parcel;
+use crate::base::parcel::{Parcel, interleave};
 use crate::data::plane::message::replication::ReplicaHandoff;
 use std::sync::Arc;
 
@@ -68,30 +68,39 @@ pub struct Out {
 
 /// Long strings among the replies, each with its client and the place in that one's segment where it belongs.
 #[derive(Default)]
-pub struct Attachments(Vec<(ClientRef, usize, Arc<Vec<u8>>)>);
+pub struct Attachments {
+    strings: Vec<(ClientRef, usize, Arc<Vec<u8>>)>,
+    /// Of all strings.
+    bytes: usize,
+}
 
 impl Attachments {
     /// Returns how many bytes of them are a client's.
     #[inline]
     pub fn bytes_of(&self, client: ClientRef) -> usize {
-        self.0.iter().filter(|(of, ..)| *of == client).map(|(.., string)| string.len()).sum()
+        self.strings.iter().filter(|(of, ..)| *of == client).map(|(.., string)| string.len()).sum()
+    }
+
+    /// Takes a client's strings out, each with its place. Its segment has `length` bytes: none if it was thrown away.
+    pub fn take(&mut self, client: ClientRef, length: usize) -> impl Iterator<Item = (usize, Parcel)> {
+        let taken = self.strings.extract_if(.., move |(of, ..)| *of == client);
+        let counted = taken.inspect(|(.., string)| self.bytes -= string.len());
+        counted.filter(move |(_, place, _)| *place <= length).map(|(_, place, string)| (place, string.into()))
     }
 
     /// Returns all that a client gets, in order: `bytes` of its segment, and its strings between them.
     pub fn take_parts(&mut self, client: ClientRef, bytes: &[u8]) -> Vec<Parcel> {
-        let (mut parts, mut start) = (Vec::new(), 0);
-        for (_, place, string) in self.0.extract_if(.., |(of, ..)| *of == client) {
-            // A segment may have been thrown away.
-            let Some(before) = bytes.get(start..place) else { continue };
-            parts.extend([before.to_vec().into(), string.into()]);
-            start = place;
-        }
-        parts.push(bytes[start..].to_vec().into());
-        parts
+        interleave(bytes, self.take(client, bytes.len()))
     }
 }
 
 impl Out {
+    /// Returns how many bytes there are, with those that are attached.
+    #[inline(always)]
+    pub fn size(&self) -> usize {
+        self.bytes.len() + self.attachments.bytes
+    }
+
     /// Returns where the client's next reply goes.
     #[inline]
     pub fn buffer_for<'o>(&'o mut self, client: &'o mut Client, unwanted: &'o mut Vec<u8>) -> &'o mut Vec<u8> {
@@ -169,7 +178,8 @@ impl Out {
     /// The same, where that head is the last of the client's segment.
     pub fn attach_in_place(&mut self, client: &mut Client, string: Arc<Vec<u8>>) {
         self.open(client);
-        self.attachments.0.push((client.reference, self.length_of(client), string));
+        self.attachments.bytes += string.len();
+        self.attachments.strings.push((client.reference, self.length_of(client), string));
         self.bytes.extend_from_slice(b"\r\n");
     }
 
@@ -221,7 +231,7 @@ impl Out {
         self.bytes.shrink_to(KEEP);
         self.segments.clear();
         self.open = None;
-        self.attachments.0.clear();
+        self.attachments = Attachments::default();
         self.spills.clear();
         self.spilled = 0;
     }

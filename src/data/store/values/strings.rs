@@ -137,7 +137,6 @@ impl Store {
     }
 
     /// Returns an entry's string without a copy, if it is a long one. Who changes it meanwhile makes the copy.
-    #[cold]
     pub fn share_string(&self, handle: Handle) -> Option<Arc<Vec<u8>>> {
         self.outside(handle).filter(|at| at.kind == Kind::String).map(|at| self.objects.string(at.number).clone())
     }

@@ -1,0 +1,93 @@
+//! What the sends of one turn are made of: parts of one buffer, and long strings between them that stay where they are.
+
+use super::Socket;
+use crate::base::parcel::{Parcel, interleave};
+use std::io::IoSlice;
+
+/// The replies of one turn and who gets which part of them.
+#[derive(Default)]
+pub struct SendBuffer {
+    /// All bytes to send, but for long strings.
+    pub bytes: Vec<u8>,
+    /// Parts of `bytes`, one a socket at most.
+    pub sends: Vec<PlannedSend>,
+    /// In the order of their sends.
+    pub(super) strings: Vec<LongString>,
+}
+
+/// One socket's part of a [`SendBuffer`].
+#[derive(Clone, Copy, Debug)]
+pub struct PlannedSend {
+    /// Who gets it.
+    pub socket: Socket,
+    /// First byte.
+    pub start: usize,
+    /// One past the last byte.
+    pub end: usize,
+}
+
+/// A string within a send.
+pub(super) struct LongString {
+    /// The index of the send.
+    send: usize,
+    /// How many of the send's own bytes come before it.
+    place: usize,
+    bytes: Parcel,
+}
+
+impl SendBuffer {
+    /// Adds a send with `strings` at their places in its bytes.
+    pub fn push_with_strings(&mut self, send: PlannedSend, strings: impl Iterator<Item = (usize, Parcel)>) {
+        self.strings.extend(strings.map(|(place, bytes)| LongString { send: self.sends.len(), place, bytes }));
+        self.sends.push(send);
+    }
+
+    /// Returns whether there are strings in send number `index`.
+    #[inline]
+    pub fn has_strings(&self, index: usize) -> bool {
+        !self.strings.is_empty() && !self.strings_of(index).is_empty()
+    }
+
+    /// Returns what send number `index` has beyond its first `taken` bytes.
+    pub fn rest_of(&self, index: usize, mut taken: usize) -> Vec<Parcel> {
+        let strings = self.strings_of(index).iter().map(|string| (string.place, string.bytes.clone()));
+        let mut parts = interleave(self.own_bytes(index), strings);
+        parts.iter_mut().for_each(|part| taken -= part.take_front(taken).len());
+        parts
+    }
+
+    /// Forgets the sends, and lets go of their strings.
+    pub fn clear_sends(&mut self) {
+        self.sends.clear();
+        self.strings.clear();
+    }
+
+    /// Empties it, keeping a bounded amount of memory.
+    pub fn clear(&mut self, keep: usize) {
+        self.bytes.clear();
+        self.bytes.shrink_to(keep);
+        self.clear_sends();
+    }
+
+    /// Returns all of send number `index`, in order.
+    pub(super) fn slices_of(&self, index: usize) -> Vec<IoSlice<'_>> {
+        let (bytes, strings, mut start) = (self.own_bytes(index), self.strings_of(index), 0);
+        let mut slices = Vec::with_capacity(2 * strings.len() + 1);
+        for string in strings {
+            let before = &bytes[std::mem::replace(&mut start, string.place)..string.place];
+            slices.extend([IoSlice::new(before), IoSlice::new(&string.bytes)]);
+        }
+        slices.push(IoSlice::new(&bytes[start..]));
+        slices
+    }
+
+    #[inline]
+    pub(super) fn own_bytes(&self, index: usize) -> &[u8] {
+        &self.bytes[self.sends[index].start..self.sends[index].end]
+    }
+
+    fn strings_of(&self, index: usize) -> &[LongString] {
+        let before = |index| self.strings.partition_point(|string| string.send < index);
+        &self.strings[before(index)..before(index + 1)]
+    }
+}
