@@ -168,6 +168,24 @@ fn long_arguments_are_whole_wherever_they_stand_and_whatever_their_commands_wait
 }
 
 #[test]
+fn commands_that_lie_across_receives_are_executed_in_order_and_none_after_a_goodbye() {
+    let value = make_value(0);
+    let lengths = || (0..400).map(|turn| 500 + turn * 397 % 30_000);
+    let append = |length: usize| encode(&[b"APPEND", &b"a"[..], &value[..length]]);
+    let pipeline = [lengths().flat_map(append).collect(), encode(&["QUIT"]), append(5000)].concat();
+    for cores in ["1", "3"] {
+        let node = Node::start(&["--data-cores", cores]);
+        let (mut client, mut expected) = (node.connect(), Vec::new());
+        client.send(&pipeline);
+        for length in lengths() {
+            expected.extend_from_slice(&value[..length]);
+            assert_eq!(client.reply(), format!(":{}\r\n", expected.len()).as_str());
+        }
+        assert!(*node.connect().run("GET a") == make_bulk(&expected), "{cores} cores");
+    }
+}
+
+#[test]
 fn a_long_argument_counts_for_the_input_limit() {
     let node = Node::start(&["--client-query-buffer-limit", "2mb"]);
     assert!(node.connect().try_call(&[b"SET", &b"a"[..], &make_value(0)]).is_err());
