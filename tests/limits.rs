@@ -39,6 +39,15 @@ fn timeout_closes_silent_clients_but_no_subscribers() {
 }
 
 #[test]
+fn timeout_comes_to_all_of_more_clients_than_a_tick_looks_at() {
+    let node = Node::start(&["--data-cores", "1", "--timeout", "1"]);
+    let mut subscribers: Vec<_> = (0..600).map(|_| node.connect()).collect();
+    subscribers.iter_mut().for_each(|client| _ = client.run("SUBSCRIBE news"));
+    assert_eq!(node.connect().read_to_end(), "");
+    assert_eq!(node.connect().run("PUBLISH news hello"), ":600\r\n");
+}
+
+#[test]
 fn a_client_that_does_not_read_is_closed_at_its_output_limit() {
     for cores in ["1", "3"] {
         let node =

@@ -170,6 +170,9 @@ pub const MAX_PREFIXES: usize = 65_536;
 /// Keys whose readers are forgotten at once, where there are more than `tracking-table-max-keys`.
 pub const READERS_FORGOTTEN: usize = 1000;
 
+/// Clients that a tick looks at, unless so few would not come to all of them in a second.
+pub const CLIENTS_PER_TICK: usize = 256;
+
 /// Keys active expiry looks at in one turn, for each point of `active-expire-effort`.
 pub const EXPIRE_PER_TURN: usize = 200;
 

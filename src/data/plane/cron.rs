@@ -223,10 +223,12 @@ impl Plane {
         self.announce(events);
     }
 
+    /// Looks at each client once a second at least: whether it is idle or over a limit, and what it weighs.
     fn check_clients(&mut self) {
         let now = self.now.unix_ms;
         let timeout = self.settings.timeout * 1000;
-        for reference in self.clients.references() {
+        let share = self.clients.len() / self.settings.hz.max(1) as usize + 1;
+        for reference in self.clients.next_references(share.max(limits::CLIENTS_PER_TICK)) {
             let client = &self.clients[reference.index];
             // Who only listens says nothing for as long as it likes.
             let listens = client.session.subscriptions.is_some() || client.session.monitors;
@@ -240,8 +242,8 @@ impl Plane {
             if idle || self.over_output_limit(reference.index, 0) {
                 self.close(reference.index);
             }
+            self.weigh_now(reference);
         }
-        self.count_weights();
         if self.stats.is_scraped {
             self.take_census();
         }

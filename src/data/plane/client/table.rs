@@ -8,6 +8,8 @@ use crate::base::ids::{ClientRef, ClientSlot};
 pub struct Clients {
     places: Vec<Option<Box<Client>>>,
     count: usize,
+    /// The place from which [`next_references`](Self::next_references) goes on.
+    cursor: usize,
     /// The one at [`SCRIPT_CLIENT`], which is none of the others' business.
     script: Option<Box<Client>>,
 }
@@ -84,6 +86,14 @@ impl Clients {
     /// References of all of them, for loops that change the table.
     pub fn references(&self) -> Vec<ClientRef> {
         self.iter().map(|client| client.reference).collect()
+    }
+
+    /// Returns references of the next `most` of them. After the last one it begins again.
+    pub fn next_references(&mut self, most: usize) -> Vec<ClientRef> {
+        let next = self.places[self.cursor..].iter().flatten().map(|client| client.reference);
+        let next: Vec<ClientRef> = next.take(most).collect();
+        self.cursor = next.get(most - 1).map_or(0, |last| last.index.0 as usize + 1);
+        next
     }
 }
 
