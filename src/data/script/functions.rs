@@ -45,7 +45,7 @@ pub enum Policy {
 impl Libraries {
     /// The function of this name.
     pub fn function(&self, name: &[u8]) -> Option<&Rc<Defined>> {
-        self.functions.get(&*to_lower(name))
+        self.functions.get(name).or_else(|| self.functions.get(&*to_lower(name)))
     }
 
     /// Returns how many functions there are.
