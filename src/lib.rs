@@ -41,7 +41,7 @@
 //! system call that sends all replies and sleeps. A send is `SKIP_SUCCESS`: one that the socket took whole leaves no
 //! completion, so the turn's output buffer is free again when the call returns. What a full socket left over is sent from
 //! a buffer of its own. A long string is not copied for GET: it is *attached* to the output, and sent from where it lies.
-//! SET keeps the memory in which a long value was gathered, unless it hops ([`data::plane::client::long_argument`]).
+//! A long value is received into memory of its own, which SET keeps unless it hops ([`data::plane::client::long_argument`]).
 //!
 //! A core's store is a value ([`data::store::Store`]), made of one arena of cells and one table of handles for each
 //! slot, 64-byte lines of them; the tables are our own (hashbrown serves the maps that are not hot). Because a store is a

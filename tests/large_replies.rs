@@ -186,6 +186,32 @@ fn commands_that_lie_across_receives_are_executed_in_order_and_none_after_a_good
 }
 
 #[test]
+fn long_arguments_of_many_clients_are_whole_and_those_that_leave_midway_leave_nothing() {
+    let node = Node::start(&["--data-cores", "2"]);
+    let mut clients: Vec<(Client, Vec<u8>)> = (0..12)
+        .map(|seed| (node.connect(), encode(&[b"SET", &[seed][..], &make_value(seed), b"EX", b"1000"])))
+        .collect();
+    let mut admin = node.connect();
+    const HEAD: &str = "*5\r\n$3\r\nSET\r\n$1\r\nk\r\n$3000000\r\n";
+    // Each piece has been taken before the next is sent, so all clients wait in the midst of their values.
+    for piece in [0..100_000, 100_000..100_001, 100_001..2_000_000] {
+        clients.iter_mut().for_each(|(client, command)| client.send(&command[piece.clone()]));
+        let has_all = |line: &&str| line.contains(&format!("qbuf={} ", piece.end - HEAD.len()));
+        eventually("the pieces are taken", || admin.run("CLIENT LIST").text().lines().filter(has_all).count() == 12);
+    }
+    clients.truncate(8);
+    for (seed, (client, command)) in (0..).zip(&mut clients) {
+        client.send(&[&command[2_000_000..], &encode(&[b"GET", &[seed][..]])].concat());
+        assert_eq!(client.reply(), "+OK\r\n");
+        assert!(*client.reply() == make_bulk(&make_value(seed)), "client {seed}");
+        client.send(&command[..200_000]);
+    }
+    eventually("four have left", || admin.run("INFO clients").contains("connected_clients:9\r"));
+    assert_eq!([admin.run("CLIENT KILL TYPE normal").int(), admin.run("DBSIZE").int()], [8, 8]);
+    assert!(clients.iter_mut().all(|(client, _)| client.try_call(&["PING"]).is_err()));
+}
+
+#[test]
 fn a_long_argument_counts_for_the_input_limit() {
     let node = Node::start(&["--client-query-buffer-limit", "2mb"]);
     assert!(node.connect().try_call(&[b"SET", &b"a"[..], &make_value(0)]).is_err());

@@ -64,6 +64,15 @@ pub const JUDGED_SCRIPT: usize = 32 * 1024;
 /// Bytes that a turn takes from clients whose input fills whole receive buffers.
 pub const BULK_INPUT_PER_TURN: usize = 256 * 1024;
 
+/// Bytes that a long argument must lack after its first buffer for the rest to be received into its own memory.
+pub const LANDED_FROM: usize = 32 * 1024;
+
+/// Bytes that one such receive takes at most.
+pub const LANDED_AT_ONCE: usize = 512 * 1024;
+
+/// Bytes that those of a core may ask for together, about: all of them may come in one turn.
+pub const LANDING_BYTES: usize = 2 * 1024 * 1024;
+
 /// Clients whose first keys a turn fetches before it serves any of them.
 pub const INPUTS_AHEAD: usize = 64;
 

@@ -263,6 +263,13 @@ impl DataCore {
                     hear(&mut self.plane, &mut self.handoffs, &self.bump, socket, bytes);
                 }
                 self.ring.release(buffer);
+                if length == self.ring.buffer_size() {
+                    self.look_for_long_argument(socket);
+                }
+                self.flush_large_output()?;
+            }
+            Completion::Landed(socket, landing) => {
+                self.landed(socket, landing);
                 self.flush_large_output()?;
             }
             Completion::ReceiveEnded(socket, result) => {
@@ -273,7 +280,7 @@ impl DataCore {
                     }
                     // Buffers ran out, or a pause is over or beginning: the socket decides whether to go on.
                     Err(error) if matches!(error.raw_os_error(), Some(libc::ENOBUFS | libc::ECANCELED)) => {
-                        self.sockets.receive(&mut self.ring, socket);
+                        self.receive_more(socket);
                     }
                     Ok(_) => {
                         let client = client_of(socket);
@@ -501,6 +508,7 @@ impl DataCore {
 mod admission;
 mod gathering;
 mod intake;
+mod landing;
 mod links;
 mod output;
 mod relocation;

@@ -13,6 +13,10 @@ struct State {
     generation: u32,
     open: bool,
     receiving: bool,
+    /// Whether that receive ends by itself, or has been told to.
+    ends_soon: bool,
+    /// Whether the last bytes were of a long argument.
+    sends_long: bool,
     sending: bool,
     closing: bool,
     paused: bool,
@@ -54,13 +58,36 @@ impl Sockets {
 
     /// Starts receiving, unless the socket is being closed, paused, or receives already.
     pub fn receive(&mut self, ring: &mut Ring, socket: Socket) {
-        if let Some(state) = self.state(socket)
-            && !state.receiving
-            && !state.closing
-            && !state.paused
-        {
-            state.receiving = true;
-            ring.receive(socket);
+        self.receive_or_land(ring, socket, || None);
+    }
+
+    /// Does the same, into the memory that `lend` may give, and so many bytes. After a long argument only one buffer is taken:
+    /// another one is likely to begin in it.
+    pub fn receive_or_land(
+        &mut self,
+        ring: &mut Ring,
+        socket: Socket,
+        lend: impl FnOnce() -> Option<(Vec<u8>, usize)>,
+    ) {
+        let Some(state) = self.state(socket).filter(|state| !state.receiving && !state.closing && !state.paused) else {
+            return;
+        };
+        let lent = lend();
+        let sent_long = std::mem::replace(&mut state.sends_long, lent.is_some());
+        (state.receiving, state.ends_soon) = (true, sent_long || lent.is_some());
+        match lent {
+            Some((bytes, wanted)) => ring.receive_into(socket, bytes, wanted),
+            None if sent_long => ring.receive_once(socket),
+            None => ring.receive(socket),
+        }
+    }
+
+    /// Has the receive end, as a long argument has begun.
+    pub fn expect_long(&mut self, ring: &mut Ring, socket: Socket) {
+        let Some(state) = self.state(socket) else { return };
+        state.sends_long = true;
+        if state.receiving && !std::mem::replace(&mut state.ends_soon, true) {
+            ring.stop_receiving(socket);
         }
     }
 

@@ -6,7 +6,8 @@
 //!
 //! Shapes worth knowing:
 //! - **Receiving**: one multishot receive a socket, into buffers that the kernel takes from a shared
-//!   pool (`buffers`) only when data is there. An idle connection holds no buffer.
+//!   pool (`buffers`) only when data is there. An idle connection holds no buffer. The rest of a long value
+//!   can be received into its own memory instead ([`Ring::receive_into`]).
 //! - **Sending**: all replies of a turn lie in one buffer ([`SendBuffer`]). Its sends are `MSG_DONTWAIT |
 //!   MSG_WAITALL` with `IOSQE_CQE_SKIP_SUCCESS`: the kernel either takes everything while it processes
 //!   the submission, and then says nothing, or reports at once how much it took. Either way nobody but
@@ -17,10 +18,12 @@
 #![allow(unsafe_code)] // Submission entries carry raw addresses; every one is proved where it is pushed.
 
 mod buffers;
+mod landing;
 mod send_buffer;
 mod setup;
 
 pub use buffers::BufferId;
+pub use landing::Landing;
 pub use send_buffer::{PlannedSend, SendBuffer};
 pub use setup::{RingOptions, Unavailable, locked_kib};
 
@@ -28,6 +31,7 @@ use crate::base::parcel::Parcel;
 use buffers::BufferPool;
 use io_uring::squeue::Flags;
 use io_uring::{IoUring, cqueue, opcode, squeue, types};
+use landing::Landings;
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::time::Duration;
@@ -47,8 +51,10 @@ pub struct Socket {
 pub enum Completion {
     /// Bytes from a socket: buffer and length. Give the buffer back with [`Ring::release`].
     Received(Socket, BufferId, usize),
-    /// The socket's receive has ended: by the peer's end of stream (`Ok`), by an error, or because no
-    /// buffer was free (`ENOBUFS`). It is no longer armed.
+    /// The memory of a [`Ring::receive_into`] is back. The receive's end follows.
+    Landed(Socket, Box<Landing>),
+    /// The socket's receive has ended: by the peer's end of stream (`Ok`), by an error, or because it
+    /// has no more room (`ENOBUFS`). It is no longer armed.
     ReceiveEnded(Socket, io::Result<()>),
     /// A planned send of the last turn took only this many bytes (0: none); or failed.
     SendShort(u32, io::Result<usize>),
@@ -88,6 +94,7 @@ pub struct Ring {
     /// Buffers of owned sends in flight, by index; the kernel reads them until their completion.
     owned: Vec<Option<(Socket, Parcel)>>,
     owned_free: Vec<u32>,
+    landings: Landings,
     can_install: bool,
 }
 
@@ -126,7 +133,14 @@ impl Ring {
     pub fn new(options: RingOptions) -> Result<Ring, Unavailable> {
         let (uring, can_install) = setup::build(&options)?;
         let buffers = BufferPool::register(&uring, options.buffers, options.buffer_size)?;
-        Ok(Ring { uring, buffers, owned: Vec::new(), owned_free: Vec::new(), can_install })
+        Ok(Ring {
+            uring,
+            buffers,
+            owned: Vec::new(),
+            owned_free: Vec::new(),
+            landings: Landings::default(),
+            can_install,
+        })
     }
 
     /// The descriptor other rings ring at.
@@ -151,12 +165,25 @@ impl Ring {
 
     /// Receives from `socket` until [`Completion::ReceiveEnded`].
     pub fn receive(&mut self, socket: Socket) {
-        let entry = opcode::RecvMulti::new(types::Fixed(socket.slot), BufferPool::GROUP).build().user_data(user_data(
-            Op::Receive,
-            socket.generation,
-            socket.slot,
-        ));
-        self.push(entry);
+        self.push_receive(socket, opcode::RecvMulti::new(types::Fixed(socket.slot), BufferPool::GROUP).build());
+    }
+
+    /// Does the same, and ends after one buffer.
+    pub fn receive_once(&mut self, socket: Socket) {
+        let receive = opcode::Recv::new(types::Fixed(socket.slot), std::ptr::null_mut(), 0);
+        self.push_receive(socket, receive.buf_group(BufferPool::GROUP).build().flags(Flags::BUFFER_SELECT));
+    }
+
+    /// Receives once, up to `wanted` bytes behind those in `bytes`; [`Completion::Landed`] gives them back.
+    pub fn receive_into(&mut self, socket: Socket, bytes: Vec<u8>, wanted: usize) {
+        // The header and all that it points to are on the heap, and in `landings` until the completion.
+        let header = self.landings.begin(socket.slot, bytes, wanted);
+        self.push_receive(socket, opcode::RecvMsg::new(types::Fixed(socket.slot), header).build());
+    }
+
+    /// Returns how many bytes such receives are asking for now.
+    pub fn landing_bytes(&self) -> usize {
+        self.landings.wanted
     }
 
     /// Ends a receive early; its [`Completion::ReceiveEnded`] still comes.
@@ -275,9 +302,9 @@ impl Ring {
     pub fn completions(&mut self, out: &mut Vec<Completion>) {
         // The queue borrows the ring; a completion's bookkeeping needs the rest of it. The buffer pool and
         // the owned sends are separate fields, so split the borrow by hand.
-        let Ring { uring, buffers, owned, owned_free, .. } = self;
+        let Ring { uring, buffers, owned, owned_free, landings, .. } = self;
         for entry in uring.completion() {
-            decode(&entry, buffers, owned, owned_free, out);
+            decode(&entry, buffers, owned, owned_free, landings, out);
         }
         buffers.offer_more_if_short();
     }
@@ -286,13 +313,17 @@ impl Ring {
         loop {
             // SAFETY: every address in `entry` is valid until its completion:
             // - planned sends: see `turn`; owned sends: see `send_owned`; `signal`: a static;
-            // - receives name only the buffer group, whose memory lives as long as the ring.
+            // - receives name the buffer group, whose memory lives as long as the ring, or see `receive_into`.
             if unsafe { self.uring.submission().push(&entry) }.is_ok() {
                 return;
             }
             // Full: hand over what is there. An error here shows again, and is reported, in `enter`.
             let _ = self.uring.submit();
         }
+    }
+
+    fn push_receive(&mut self, socket: Socket, entry: squeue::Entry) {
+        self.push(entry.user_data(user_data(Op::Receive, socket.generation, socket.slot)));
     }
 
     fn cancel(&mut self, target: u64) {
@@ -341,7 +372,7 @@ impl Ring {
 
 impl Drop for Ring {
     fn drop(&mut self) {
-        // Owned sends may be in flight: their buffers must outlive the kernel's use of them.
+        // Owned sends and landings may be in flight: their buffers must outlive the kernel's use of them.
         let cancel = types::CancelBuilder::any();
         let _ = self.uring.submitter().register_sync_cancel(None, cancel);
     }
@@ -352,6 +383,7 @@ fn decode(
     buffers: &mut BufferPool,
     owned: &mut [Option<(Socket, Parcel)>],
     owned_free: &mut Vec<u32>,
+    landings: &mut Landings,
     out: &mut Vec<Completion>,
 ) {
     let data = entry.user_data();
@@ -372,8 +404,11 @@ fn decode(
                 }
             }
             if !more {
+                // SAFETY: this is the last completion of the socket's only receive, and has its count.
+                let landing = unsafe { landings.end(socket.slot, *result.as_ref().unwrap_or(&0)) };
+                out.extend(landing.map(|landing| Completion::Landed(socket, landing)));
                 let ended = match result {
-                    // Data came and the kernel stopped the multishot: as if buffers had run out.
+                    // Data came to a single receive, or the kernel stopped the multishot: as if buffers had run out.
                     Ok(length) if length > 0 => Err(io::Error::from_raw_os_error(libc::ENOBUFS)),
                     other => other.map(drop),
                 };

@@ -95,6 +95,37 @@ fn a_send_with_strings_arrives_in_order_and_its_rest_is_what_the_socket_has_not_
 }
 
 #[test]
+fn a_single_receive_leaves_the_rest_to_one_that_lands_behind_given_bytes() {
+    let (mut ring, socket, mut peer) = pair();
+    peer.write_all(&[&[b'-'; 1024][..], b"cdef\r\n"].concat()).unwrap();
+    ring.receive_once(socket);
+    let first = turn(&mut ring, &SendBuffer::default());
+    assert!(matches!(first[..], [Completion::Received(_, _, 1024), Completion::ReceiveEnded(_, Err(_))]), "{first:?}");
+    ring.receive_into(socket, b"ab".to_vec(), 4);
+    assert_eq!(ring.landing_bytes(), 4);
+    let second = turn(&mut ring, &SendBuffer::default());
+    let [Completion::Landed(_, landing), Completion::ReceiveEnded(_, Err(_))] = &second[..] else {
+        panic!("{second:?}")
+    };
+    assert_eq!((&landing.bytes[..], landing.tail(), ring.landing_bytes()), (&b"abcdef"[..], &b"\r\n"[..], 0));
+}
+
+#[test]
+fn a_landing_that_is_stopped_or_meets_the_end_gives_its_bytes_back() {
+    let (mut ring, socket, peer) = pair();
+    let is_back = |completions: &[Completion], is_end: bool| {
+        matches!(completions, [Completion::Landed(_, landing), Completion::ReceiveEnded(_, result)]
+            if landing.bytes == b"ab" && landing.tail().is_empty() && result.is_ok() == is_end)
+    };
+    ring.receive_into(socket, b"ab".to_vec(), 4);
+    ring.stop_receiving(socket);
+    assert!(is_back(&turn(&mut ring, &SendBuffer::default()), false));
+    ring.receive_into(socket, b"ab".to_vec(), 4);
+    drop(peer);
+    assert!(is_back(&turn(&mut ring, &SendBuffer::default()), true));
+}
+
+#[test]
 fn a_stopped_receive_ends_and_can_be_armed_again() {
     let (mut ring, socket, mut peer) = pair();
     ring.receive(socket);

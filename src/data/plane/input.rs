@@ -109,6 +109,29 @@ impl Plane {
         self.run_received(at, bytes, bump);
     }
 
+    /// Returns whether much of a client's long argument is still to come.
+    pub fn awaits_long_argument(&self, client: ClientRef) -> bool {
+        self.clients
+            .get(client)
+            .and_then(|client| client.long_argument.as_deref())
+            .is_some_and(|long| long.missing() >= limits::LANDED_FROM)
+    }
+
+    /// Returns the memory of a long argument that is not whole, and for how many more bytes it has room.
+    pub fn lend_long_argument(&mut self, client: ClientRef) -> Option<(Vec<u8>, usize)> {
+        let long = self.clients.get_mut(client)?.long_argument.as_mut()?;
+        (long.missing() > 0).then(|| long.lend())
+    }
+
+    /// Takes that memory back, and the bytes that have come behind what it had room for.
+    pub fn long_argument_landed(&mut self, client: ClientRef, bytes: Vec<u8>, tail: &[u8], bump: &Bump) {
+        let open = self.clients.get_mut(client).filter(|client| !client.session.closing);
+        if let Some(long) = open.and_then(|client| client.long_argument.as_mut()) {
+            self.stats.counters.net_input += long.take_back(bytes) as u64;
+            self.received(client.index, tail, bump);
+        }
+    }
+
     /// Adds bytes to the input that a client has. Where they complete its command, what follows is not copied.
     fn add_input(&mut self, at: ClientSlot, bytes: &[u8], bump: &Bump) {
         let client = &mut self.clients[at];
@@ -116,16 +139,16 @@ impl Plane {
         let missing = client.parse.command_end().map(|end| end.saturating_sub(client.input.len()));
         let cut = missing.filter(|missing| missing + WORTH_A_BATCH < bytes.len()).unwrap_or(bytes.len());
         let (reference, (own, following)) = (client.reference, bytes.split_at(cut));
-        self.keep_input(at, own, bump);
+        self.append_input(at, own, bump);
         match self.clients.get(reference).filter(|client| !following.is_empty() && !client.session.closing) {
             Some(client) if client.stall.is_none() && client.input.is_empty() => self.run_received(at, following, bump),
-            Some(_) => self.keep_input(at, following, bump),
+            Some(_) => self.append_input(at, following, bump),
             None => {}
         }
     }
 
     /// Copies bytes behind a client's input, and goes on with that unless the client waits.
-    fn keep_input(&mut self, at: ClientSlot, bytes: &[u8], bump: &Bump) {
+    fn append_input(&mut self, at: ClientSlot, bytes: &[u8], bump: &Bump) {
         self.clients[at].input.extend_from_slice(bytes);
         if self.evicts_for_input(at) {
             return;
@@ -147,10 +170,7 @@ impl Plane {
             let client = &mut self.clients[at];
             client.parse = state;
             if used < bytes.len() {
-                let needed = std::mem::take(&mut self.input.needed);
-                client.input.reserve(if client.parse.large_argument().is_some() { 0 } else { needed });
-                client.input.extend_from_slice(&bytes[used..]);
-                client.cut_out_long_argument();
+                client.keep_input(&bytes[used..], std::mem::take(&mut self.input.needed));
                 self.limit_input(at);
             }
         }

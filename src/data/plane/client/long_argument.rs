@@ -1,7 +1,9 @@
 //! A long argument, which is received into memory of its own: SET keeps that as the value, without another copy.
 //!
-//! It is of the first command in its client's input, where an empty argument stands in its place.
+//! It is of the first command in its client's input, where an empty argument stands in its place. The driver can borrow
+//! that memory, for the kernel to receive into; nothing else comes from the client meanwhile.
 
+use crate::base::limits;
 use crate::resp::parse::{Span, worth_reserving};
 use std::sync::Arc;
 
@@ -10,34 +12,64 @@ pub struct LongArgument {
     /// What has come of it.
     pub bytes: Arc<Vec<u8>>,
     length: usize,
+    /// How many bytes it had when its memory was lent, while that is.
+    lent: usize,
     /// The empty argument in the input.
     pub place: Span,
 }
 
 impl LongArgument {
-    /// Takes an argument out of `input`, which ends within it or its line end.
-    pub fn cut_out(input: &mut Vec<u8>, argument: Span) -> LongArgument {
-        let came = input.split_off(argument.start);
+    /// Takes an argument out of `input`, which ends where that begins. `came` follows, and ends within it or its line end.
+    pub fn cut_out(input: &mut Vec<u8>, argument: Span, came: &[u8]) -> LongArgument {
         let digits = argument.len.ilog10() as usize + 1;
         input.truncate(argument.start - digits - 2);
         input.extend_from_slice(b"0\r\n");
         let place = Span { start: input.len(), len: 0 };
-        let mut long = LongArgument { bytes: Arc::default(), length: argument.len, place };
-        input.extend_from_slice(long.fill(&came));
+        let mut long = LongArgument { bytes: Arc::default(), length: argument.len, lent: 0, place };
+        input.extend_from_slice(long.fill(came));
         long
     }
 
     /// Takes what belongs to it from the start of `bytes`, and returns the rest.
     pub fn fill<'b>(&mut self, bytes: &'b [u8]) -> &'b [u8] {
-        let (own, rest) = bytes.split_at(bytes.len().min(self.length - self.bytes.len()));
+        let (own, rest) = bytes.split_at(bytes.len().min(self.missing()));
         if !own.is_empty() {
-            let held = Arc::make_mut(&mut self.bytes);
-            if held.capacity() < held.len() + own.len() {
-                held.reserve_exact(worth_reserving(self.length, held.len() + own.len()) - held.len());
-            }
-            held.extend_from_slice(own);
+            self.make_room(own.len()).extend_from_slice(own);
         }
         rest
+    }
+
+    /// Returns how many of its bytes have come.
+    pub fn received(&self) -> usize {
+        self.bytes.len() + self.lent
+    }
+
+    /// Gives its memory away, with room for so many more bytes.
+    pub fn lend(&mut self) -> (Vec<u8>, usize) {
+        let (missing, bytes) = (self.missing(), self.make_room(1));
+        let wanted = (bytes.capacity() - bytes.len()).min(missing).min(limits::LANDED_AT_ONCE);
+        let bytes = std::mem::take(bytes);
+        self.lent = bytes.len();
+        (bytes, wanted)
+    }
+
+    /// Takes its memory back. Returns how many bytes have come meanwhile.
+    pub fn take_back(&mut self, bytes: Vec<u8>) -> usize {
+        *Arc::make_mut(&mut self.bytes) = bytes;
+        self.bytes.len() - std::mem::take(&mut self.lent)
+    }
+
+    /// Returns how many of its bytes are still to come.
+    pub fn missing(&self) -> usize {
+        self.length - self.received()
+    }
+
+    fn make_room(&mut self, more: usize) -> &mut Vec<u8> {
+        let held = Arc::make_mut(&mut self.bytes);
+        if held.capacity() < held.len() + more {
+            held.reserve_exact(worth_reserving(self.length, held.len() + more) - held.len());
+        }
+        held
     }
 }
 
@@ -52,12 +84,25 @@ mod tests {
         let command = [head, &value[..], b"\r\n$1\r\ny\r\n"].concat();
         for first in [0, 1, 5000, 99_999, 100_000, 100_001] {
             let (begun, rest) = command.split_at(head.len() + first);
-            let mut input = begun.to_vec();
-            let mut long = LongArgument::cut_out(&mut input, Span { start: head.len(), len: value.len() });
+            let (mut input, argument) = (head.to_vec(), Span { start: head.len(), len: value.len() });
+            let mut long = LongArgument::cut_out(&mut input, argument, &begun[head.len()..]);
             assert!(long.bytes.capacity() <= 128 * first + 16 * 1024, "announcing takes no memory");
             rest.chunks(7000).for_each(|piece| input.extend_from_slice(long.fill(piece)));
             assert_eq!(input, b"*3\r\n$1\r\nx\r\n$0\r\n\r\n$1\r\ny\r\n");
             assert!(*long.bytes == value && long.bytes.capacity() == value.len() && long.place.start == 15);
         }
+    }
+
+    #[test]
+    fn memory_that_is_lent_still_counts_and_grows_with_what_has_come() {
+        let mut long = LongArgument::cut_out(&mut b"$9000000\r\n".to_vec(), Span { start: 10, len: 9_000_000 }, b"ab");
+        while long.missing() > 0 {
+            let (before, (mut bytes, wanted)) = (long.received(), long.lend());
+            assert!(long.received() == before && wanted > 0 && bytes.capacity() <= 128 * before + 32 * 1024);
+            bytes.resize(before + wanted, b'c');
+            assert_eq!(long.take_back(bytes), wanted);
+        }
+        assert!(long.fill(b"\r\n") == b"\r\n" && long.bytes.starts_with(b"abc") && long.bytes.capacity() == 9_000_000);
+        assert_eq!(long.received(), 9_000_000);
     }
 }

@@ -23,7 +23,7 @@ use crate::data::plane::client::tracking::Mode;
 use crate::data::plane::client::withheld::{Guard, Withheld};
 use crate::data::plane::message::replication::ReplicaHandoff;
 use crate::data::plane::request::StallReason;
-use crate::resp::parse::ParseState;
+use crate::resp::parse::{ParseState, Span};
 use crate::slot::Slot;
 use std::collections::VecDeque;
 
@@ -156,17 +156,35 @@ impl Client {
 
     /// Returns how many bytes of its input are kept.
     pub fn input_bytes(&self) -> usize {
-        self.input.len() + self.long_argument.as_ref().map_or(0, |long| long.bytes.len())
+        self.input.len() + self.long_argument.as_ref().map_or(0, |long| long.received())
+    }
+
+    /// Keeps `bytes` as its input, for which `needed` are expected. It has none.
+    pub fn keep_input(&mut self, bytes: &[u8], needed: usize) {
+        let Some(argument) = self.find_long_argument() else {
+            self.input.reserve(needed);
+            return self.input.extend_from_slice(bytes);
+        };
+        let (head, came) = bytes.split_at(argument.start);
+        self.input.extend_from_slice(head);
+        self.begin_long_argument(argument, came);
     }
 
     /// Has a long argument that is on its way go to memory of its own, if it is the command's first.
     pub fn cut_out_long_argument(&mut self) {
-        if let Some(argument) =
-            self.parse.large_argument().filter(|_| self.long_argument.is_none() && !self.session.closing)
-        {
-            self.long_argument = Some(Box::new(LongArgument::cut_out(&mut self.input, argument)));
-            self.parse = ParseState::default();
+        if let Some(argument) = self.find_long_argument() {
+            let came = self.input.split_off(argument.start);
+            self.begin_long_argument(argument, &came);
         }
+    }
+
+    fn find_long_argument(&self) -> Option<Span> {
+        self.parse.large_argument().filter(|_| self.long_argument.is_none() && !self.session.closing)
+    }
+
+    fn begin_long_argument(&mut self, argument: Span, came: &[u8]) {
+        self.long_argument = Some(Box::new(LongArgument::cut_out(&mut self.input, argument, came)));
+        self.parse = ParseState::default();
     }
 
     /// Returns when all was done that it has been answered for; `u64::MAX`: just now.

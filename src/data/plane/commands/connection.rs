@@ -495,7 +495,8 @@ impl Plane {
             now.saturating_sub(session.activity.active) / 1000,
             session.db,
             (client.input_bytes() + client.reading.bytes).saturating_sub(large.map_or(0, |large| large.start)),
-            client.input.capacity() + long.map_or(0, |long| long.bytes.capacity()) - client.input_bytes(),
+            client.input.capacity() - client.input.len()
+                + long.map_or(0, |long| long.bytes.capacity() - long.bytes.len()),
             session.multi.as_ref().map_or(0, |transaction| transaction.bytes),
             client.queue.len(),
             client.output_bytes(),
