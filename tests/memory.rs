@@ -125,3 +125,30 @@ fn memory_of_deleted_keys_is_given_back() {
     client.run("FLUSHALL");
     eventually("it is free again", || info(&node, "used_memory") < empty + 5 * MIB);
 }
+
+#[test]
+fn hashes_with_the_same_fields_take_little_and_answer_and_load_as_in_redis() {
+    let fill = |node: &Node| {
+        let mut client = node.connect();
+        for key in 0..300 {
+            let pairs: String = (0..100).map(|field| format!(" field:{field} value-{:04}", key + field)).collect();
+            assert_eq!(client.run(&format!("HSET {key}{pairs}")), ":100\r\n");
+        }
+    };
+    let options = ["--enable-debug-command", "yes", "--rdbcompression", "no"];
+    let (ours, theirs) = (Node::start(&[&options[..], &["--data-cores", "2"]].concat()), Node::redis(&options));
+    [&ours, &theirs].into_iter().for_each(fill);
+    let (mut client, mut reference) = (ours.connect(), theirs.connect());
+    let long = format!("HSET 204 field:1 {}", "x".repeat(65));
+    let changes = ["HSET 200 field:7 7", "HINCRBY 200 field:7 1", "HSET 201 more 1", "HDEL 202 field:0 none", &long];
+    let others = ["HDEL 203 none", "RENAME 205 moved", "COPY 206 copied", "DEBUG RELOAD", "HGET moved field:99"];
+    for line in changes.into_iter().chain(others) {
+        assert_eq!(client.run(line), reference.run(line), "{line}");
+        for read in ["DEBUG DIGEST", "OBJECT ENCODING 204", "HGETALL 200", "HSCAN 201 0", "DUMP 202", "DUMP 203"] {
+            assert_eq!(client.run(read), reference.run(read), "{read} after {line}");
+        }
+    }
+    let [own, other] = [client, reference]
+        .map(|mut client| (0..200).map(|key| client.run(&format!("MEMORY USAGE {key}")).int()).sum::<i64>());
+    assert!(own * 10 < other * 6, "{own} and {other} bytes");
+}

@@ -20,6 +20,7 @@ ADD_TO_ALL = """local n = 0
 for i, key in ipairs(KEYS) do n = n + redis.call('incrby', key, ARGV[1]) end
 return n"""
 REACH = """redis.call('set', ARGV[1], ARGV[3]) redis.call('rpush', ARGV[2], ARGV[3]) return redis.call('llen', ARGV[2])"""
+RECORD = "redis.call('del', KEYS[1]) return redis.call('hset', KEYS[1], unpack(ARGV))"
 WIDE = """local n = 0
 for i = 1, 20 do n = n + redis.call('exists', 'str:' .. i) end
 redis.call('set', KEYS[1], n) return n"""
@@ -153,6 +154,7 @@ class Mix:
         return self.one(
             ("HSET", key, *pairs), ("HSET", key, *pairs), ("HSET", key, self.member(), self.value()), ("HDEL", key, *self.members()), ("HINCRBY", key, "count", r.randrange(9)), ("HINCRBYFLOAT", key, "float", "0.25"),
             ("HGETALL", key), ("HMGET", key, *self.members()), ("HSETNX", key, self.member(), "new"), ("HRANDFIELD", key, 3), ("HSCAN", key, 0), ("HLEN", key),
+            ("EVAL", RECORD, 1, key, *(word for field in range(40) for word in (f"m{field}", self.member()))), ("HSET", key, f"m{r.randrange(40)}", self.member()),
         )
 
     def make_stream(self) -> list[str]:

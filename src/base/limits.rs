@@ -230,6 +230,9 @@ pub const MIGRATE_PIECE: usize = 64 * 1024;
 /// Bytes of a core's snapshot that may wait to be taken away; beyond, the snapshot is lost.
 pub const SNAPSHOT_WAITING: usize = 256 * 1024 * 1024;
 
+/// Bytes, about, that a store keeps of fields which its hashes share.
+pub const SCHEMA_BYTES: usize = 1 << 20;
+
 /// Members of one sorted set, which numbers them in 32 bits. So many take 200 GiB.
 pub const MAX_ZSET_MEMBERS: usize = u32::MAX as usize;
 

@@ -6,11 +6,11 @@ use crate::data::key::Key;
 use crate::data::rdb::dump;
 use crate::data::rdb::write::Style;
 use crate::data::store::Store;
-use crate::data::types::hash::Hash;
 use crate::data::types::list::List;
 use crate::data::types::listpack::Listpack;
 use crate::data::types::value::Value;
 use crate::resp::Error;
+use std::borrow::Cow;
 use std::fmt::Write;
 
 /// `DEBUG OBJECT key`: one line of `name:value` words, in Redis's order; none if there is no such key. No address is
@@ -61,11 +61,11 @@ fn list_details(list: &List, settings: &Settings) -> String {
 pub fn listpack_text(store: &mut Store, db: Db, key: &Key<'_>) -> Result<String, Error> {
     let handle = store.peek(db, key, 0).ok_or(Error::NoSuchKey)?;
     let pack = match store.value(handle) {
-        Value::Hash(Hash::Listpack(pack)) => Some(pack),
-        Value::Zset(zset) => zset.listpack(),
+        Value::Hash(hash) => hash.to_listpack(),
+        Value::Zset(zset) => zset.listpack().map(Cow::Borrowed),
         _ => None,
     };
-    pack.map(describe_listpack).ok_or(Error::new("ERR Not a listpack encoded object."))
+    pack.as_deref().map(describe_listpack).ok_or(Error::new("ERR Not a listpack encoded object."))
 }
 
 fn describe_listpack(pack: &Listpack) -> String {

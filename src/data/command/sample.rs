@@ -101,7 +101,7 @@ impl Source for Hash {
     }
 
     fn is_small(&self) -> bool {
-        matches!(self, Hash::Listpack(_))
+        Hash::is_small(self)
     }
 
     fn all(&self) -> Vec<Pair<'_>> {

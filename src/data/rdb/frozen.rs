@@ -53,7 +53,7 @@ impl Frozen {
             Value::Hash(hash) => match hash.form() {
                 Form::Dict(dict) => Content::Hash(Box::new(dict.clone())),
                 Form::Expiring(hash) if dict_of(hash).is_some() => Content::Expiring(Box::new(hash.clone())),
-                Form::Expiring(_) | Form::Listpack(_) => return None,
+                Form::Expiring(_) | Form::Listpack(_) | Form::Record(_) => return None,
             },
             Value::Zset(zset) => Content::Zset(zset.elements()?.clone()),
             Value::Stream(stream) => Content::Stream(Box::new(stream.clone()), Box::default()),

@@ -150,7 +150,7 @@ pub(super) fn kind_of(value: Value<'_>, style: Style) -> u8 {
         Value::Zset(zset) if zset.listpack().is_some() => kind::ZSET_LISTPACK,
         Value::Zset(_) => kind::ZSET_2,
         Value::Hash(hash) => match hash.form() {
-            Form::Listpack(_) => kind::HASH_LISTPACK,
+            Form::Listpack(_) | Form::Record(_) => kind::HASH_LISTPACK,
             Form::Dict(_) => kind::HASH,
             Form::Expiring(_) if style.for_valkey => kind::VALKEY_HASH_2 & !kind::OF_VALKEY,
             Form::Expiring(_) => kind::HASH_EXPIRING,
@@ -194,6 +194,7 @@ fn put_hash(out: &mut Vec<u8>, hash: &Hash, style: Style) {
     let put = &mut |out: &mut Vec<u8>, text: &[u8]| put_string(out, text, style.compressed);
     match hash.form() {
         Form::Listpack(listpack) => put(out, listpack.as_bytes()),
+        Form::Record(record) => put(out, record.to_listpack().as_bytes()),
         Form::Dict(dict) => {
             put_length(out, dict.len() as u64);
             for (field, value) in dict.iter() {

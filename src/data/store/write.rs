@@ -8,7 +8,6 @@ use crate::base::ids::Db;
 use crate::data::key::Key;
 use crate::data::store::cells::arena;
 use crate::data::store::interest::tracking::Cause;
-use crate::data::types::hash::{Hash, Large};
 use crate::data::types::stream::Stream;
 use crate::data::types::value::{Kind, Object};
 use std::sync::Arc;
@@ -281,11 +280,12 @@ impl Store {
             Content::Bytes(bytes) => {
                 entry::value_part_mut(self.arena.memory_mut(), handle, header).copy_from_slice(bytes);
             }
-            Content::Object(object) => {
-                if let Object::Hash(Hash::Large(hash)) = &object
-                    && let Large::Expiring(_) = **hash
-                {
-                    self.note_expiring(db, key.bytes);
+            Content::Object(mut object) => {
+                if let Object::Hash(hash) = &mut object {
+                    self.objects.schemas.share(hash, self.hasher);
+                    if hash.expiring().is_some() {
+                        self.note_expiring(db, key.bytes);
+                    }
                 }
                 self.used.heap += object.heap_bytes();
                 let number = self.objects.insert(object).to_le_bytes();

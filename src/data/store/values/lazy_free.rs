@@ -204,7 +204,11 @@ impl Store {
     pub fn reclaim(&mut self, steps: usize) -> bool {
         let mut step =
             || self.lazy_free.step() || self.free_doomed_later() || self.arena.trim() || self.tracking.free_some();
-        (0..steps).all(|_| step())
+        let has_more = (0..steps).all(|_| step());
+        if !has_more {
+            self.objects.schemas.free_unused();
+        }
+        has_more
     }
 
     /// Returns how much waits to be freed (large values, and what flushed stores have left), and how many large values

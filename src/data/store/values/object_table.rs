@@ -2,6 +2,7 @@
 //! Millions of small collections are to take no more than they must, and each slab's places are as small as its type.
 
 use crate::data::store::cells::slab::Slab;
+use crate::data::types::hash::record::Schemas;
 use crate::data::types::value::{Kind, Object, Value};
 use crate::data::types::{hash::Hash, list::List, set::Set, stream::Stream, zset::Zset};
 use std::sync::Arc;
@@ -15,6 +16,8 @@ pub struct ObjectTable {
     pub(crate) zsets: Slab<Zset>,
     pub(crate) hashes: Slab<Hash>,
     pub(crate) streams: Slab<Option<Box<Stream>>>,
+    /// The fields that its hashes share.
+    pub(crate) schemas: Schemas,
 }
 
 /// Which value: that of an entry with [`OUTSIDE`](crate::data::store::entry::OUTSIDE).
@@ -117,10 +120,10 @@ impl ObjectTable {
         }
     }
 
-    /// Bytes of all places.
+    /// Bytes of all places, and of shared fields.
     pub fn overhead(&self) -> usize {
         let plain = self.lists.overhead() + self.sets.overhead() + self.zsets.overhead() + self.hashes.overhead();
-        plain + self.strings.overhead() + self.streams.overhead()
+        plain + self.strings.overhead() + self.streams.overhead() + self.schemas.heap_bytes()
     }
 
     /// Takes off the last place of some slab, whatever it holds; none: there is no more. For when all are to go.

@@ -53,6 +53,7 @@ impl<'v> Probe<'v> {
             Value::Hash(hash) => match hash.form() {
                 Form::Dict(dict) => return dict.probe(member?).map(Probe::Hash),
                 Form::Listpack(listpack) => listpack,
+                Form::Record(record) => record.values(),
                 Form::Expiring(_) => return None,
             },
             Value::Zset(zset) => match zset.listpack() {

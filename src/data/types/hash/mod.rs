@@ -1,7 +1,8 @@
 //! The hash: a listpack of fields and values while it is small, then a dict; and beside that the deadlines of its fields, if
-//! there are any.
+//! there are any. Small hashes with the same fields share these ([`record`]).
 
 pub mod expiring;
+pub mod record;
 
 use super::EncodingConfig;
 use super::dict::{Bytes, Dict};
@@ -9,6 +10,8 @@ use super::listpack::{Entry, Listpack, Place};
 use crate::base::random::Random;
 use crate::data::key::KeyHasher;
 use expiring::Expiring;
+use record::Record;
+use std::borrow::Cow;
 use std::collections::HashSet;
 
 /// A hash.
@@ -27,6 +30,8 @@ pub enum Large {
     Dict(Dict<Bytes>),
     /// Any number of fields, some with deadlines.
     Expiring(Box<Expiring>),
+    /// The values of a listpack, whose fields are shared.
+    Record(Record),
 }
 
 const _: () = assert!(size_of::<Large>() == size_of::<Dict<Bytes>>());
@@ -39,6 +44,8 @@ pub enum Form<'h> {
     Dict(&'h Dict<Bytes>),
     /// See [`Large::Expiring`].
     Expiring(&'h Expiring),
+    /// See [`Large::Record`].
+    Record(&'h Record),
 }
 
 /// The same, to change.
@@ -46,6 +53,7 @@ enum FormMut<'h> {
     Listpack(&'h mut Listpack),
     Dict(&'h mut Dict<Bytes>),
     Expiring(&'h mut Expiring),
+    Record(&'h mut Record),
 }
 
 /// A field and its value.
@@ -71,6 +79,7 @@ impl Hash {
             Hash::Large(large) => match &**large {
                 Large::Dict(dict) => Form::Dict(dict),
                 Large::Expiring(expiring) => Form::Expiring(expiring),
+                Large::Record(record) => Form::Record(record),
             },
         }
     }
@@ -82,6 +91,7 @@ impl Hash {
             Hash::Large(large) => match &mut **large {
                 Large::Dict(dict) => FormMut::Dict(dict),
                 Large::Expiring(expiring) => FormMut::Expiring(expiring),
+                Large::Record(record) => FormMut::Record(record),
             },
         }
     }
@@ -95,6 +105,20 @@ impl Hash {
         let mut fields = HashSet::with_capacity(length / 2);
         let unique = listpack.iter().step_by(2).all(|field| fields.insert(field.to_vec()));
         unique.then_some(Hash::Listpack(listpack))
+    }
+
+    /// Returns it as a listpack, if that is its encoding.
+    pub fn to_listpack(&self) -> Option<Cow<'_, Listpack>> {
+        match self.form() {
+            Form::Listpack(listpack) => Some(Cow::Borrowed(listpack)),
+            Form::Record(record) => Some(Cow::Owned(record.to_listpack())),
+            Form::Dict(_) | Form::Expiring(_) => None,
+        }
+    }
+
+    /// Returns whether its encoding is a listpack without deadlines.
+    pub fn is_small(&self) -> bool {
+        matches!(self.form(), Form::Listpack(_) | Form::Record(_))
     }
 
     /// Makes it a dict if it has or will have more than the limits allow; for one that came from elsewhere.
@@ -130,6 +154,7 @@ impl Hash {
     /// Gives `field`, which is there, a deadline.
     pub fn set_deadline(&mut self, field: &[u8], deadline: u64, hasher: KeyHasher) {
         if self.expiring().is_none() {
+            self.unshare();
             let expiring = Box::new(Expiring::new(std::mem::take(self), hasher));
             *self = Hash::Large(Box::new(Large::Expiring(expiring)));
         }
@@ -185,6 +210,7 @@ impl Hash {
     pub fn len(&self) -> usize {
         match self.form() {
             Form::Listpack(listpack) => listpack.len() / 2,
+            Form::Record(record) => record.values().len(),
             Form::Dict(dict) => dict.len(),
             Form::Expiring(expiring) => expiring.plain().len(),
         }
@@ -194,6 +220,7 @@ impl Hash {
     pub fn is_empty(&self) -> bool {
         match self.form() {
             Form::Listpack(listpack) => listpack.is_empty(),
+            Form::Record(_) => false,
             Form::Dict(dict) => dict.is_empty(),
             Form::Expiring(expiring) => expiring.plain().is_empty(),
         }
@@ -206,6 +233,7 @@ impl Hash {
                 let value = listpack.next(find(listpack, field)?)?;
                 Some(listpack.get(value))
             }
+            Form::Record(record) => record.get(field),
             Form::Dict(dict) => dict.get(field).map(Entry::Bytes),
             Form::Expiring(expiring) => expiring.plain().get(field),
         }
@@ -215,6 +243,7 @@ impl Hash {
     pub fn contains(&self, field: &[u8]) -> bool {
         match self.form() {
             Form::Listpack(listpack) => find(listpack, field).is_some(),
+            Form::Record(record) => record.get(field).is_some(),
             Form::Dict(dict) => dict.contains(field),
             Form::Expiring(expiring) => expiring.plain().contains(field),
         }
@@ -230,13 +259,20 @@ impl Hash {
 
     /// Gives `field` a value, and takes its deadline away; false: it had a value, which is replaced.
     pub fn set(&mut self, field: &[u8], value: &[u8], encoding: EncodingConfig<'_>) -> bool {
-        if let Hash::Listpack(listpack) = self {
-            let longest = field.len().max(value.len());
-            if longest > encoding.limits.hash_value || !listpack.may_add(field.len() + value.len()) {
-                self.make_dict(encoding);
-            }
+        let is_short = field.len().max(value.len()) <= encoding.limits.hash_value;
+        if let Hash::Listpack(listpack) = self
+            && !(is_short && listpack.may_add(field.len() + value.len()))
+        {
+            self.make_dict(encoding);
         }
         match self.form_mut() {
+            FormMut::Record(record) => {
+                if is_short && record.replace(field, value) {
+                    return false;
+                }
+                self.unshare();
+                self.set(field, value, encoding)
+            }
             FormMut::Dict(dict) => dict.insert(field, value),
             FormMut::Expiring(expiring) => {
                 let is_new = expiring.plain.set(field, value, encoding);
@@ -261,6 +297,11 @@ impl Hash {
     /// Takes `field` out; false: there is none.
     pub fn remove(&mut self, field: &[u8]) -> bool {
         match self.form_mut() {
+            FormMut::Record(record) if record.get(field).is_none() => false,
+            FormMut::Record(_) => {
+                self.unshare();
+                self.remove(field)
+            }
             FormMut::Dict(dict) => dict.remove(field),
             FormMut::Expiring(expiring) => {
                 let was_there = expiring.plain.remove(field);
@@ -279,14 +320,15 @@ impl Hash {
 
     /// Its fields and values.
     pub fn iter(&self) -> impl Iterator<Item = Pair<'_>> {
-        let (listpack, dict) = match self.plain().form() {
-            Form::Listpack(listpack) => (Some(listpack), None),
+        let (listpacks, dict) = match self.plain().form() {
+            Form::Listpack(listpack) => (Some((listpack, None)), None),
+            Form::Record(record) => (Some((record.fields(), Some(record.values()))), None),
             Form::Dict(dict) => (None, Some(dict)),
             Form::Expiring(_) => (None, None),
         };
-        let small = listpack.into_iter().flat_map(|listpack| {
-            let mut entries = listpack.iter();
-            std::iter::from_fn(move || Some((entries.next()?, entries.next()?)))
+        let small = listpacks.into_iter().flat_map(|(listpack, values)| {
+            let (mut entries, mut values) = (listpack.iter(), values.map(Listpack::iter));
+            std::iter::from_fn(move || Some((entries.next()?, values.as_mut().unwrap_or(&mut entries).next()?)))
         });
         let large = dict.into_iter().flat_map(|dict| dict.iter());
         small.chain(large.map(|(field, value)| (Entry::Bytes(field), Entry::Bytes(value))))
@@ -299,6 +341,7 @@ impl Hash {
                 let place = listpack.seek(random.index(self.len()) as i64 * 2)?;
                 Some((listpack.get(place), listpack.get(listpack.next(place)?)))
             }
+            Form::Record(record) => record.pair(random.index(self.len())),
             Form::Dict(dict) => {
                 let (field, value) = dict.random(random)?;
                 Some((Entry::Bytes(field), Entry::Bytes(value)))
@@ -310,7 +353,7 @@ impl Hash {
     /// Visits some fields and their values from `cursor` on; returns where to go on, 0: nowhere. See [`Dict::scan`].
     pub fn scan(&self, cursor: u64, mut visit: impl FnMut(&[u8], &[u8])) -> u64 {
         match self.form() {
-            Form::Listpack(_) => {
+            Form::Listpack(_) | Form::Record(_) => {
                 for (field, value) in self.iter() {
                     visit(field.text(&mut itoa::Buffer::new()), value.text(&mut itoa::Buffer::new()));
                 }
@@ -325,6 +368,7 @@ impl Hash {
     pub fn heap_bytes(&self) -> usize {
         match self.form() {
             Form::Listpack(listpack) => listpack.heap_bytes(),
+            Form::Record(record) => size_of::<Large>() + record.values().heap_bytes(),
             Form::Dict(dict) => size_of::<Dict<Bytes>>() + dict.heap_bytes(),
             Form::Expiring(expiring) => size_of::<Large>() + expiring.heap_bytes(),
         }
@@ -333,9 +377,9 @@ impl Hash {
     /// The word OBJECT ENCODING answers with.
     pub fn encoding(&self) -> &'static str {
         match self.form() {
-            Form::Listpack(_) => "listpack",
+            Form::Listpack(_) | Form::Record(_) => "listpack",
             Form::Dict(_) => "hashtable",
-            Form::Expiring(expiring) if matches!(expiring.plain(), Hash::Listpack(_)) => "listpackex",
+            Form::Expiring(expiring) if expiring.plain().is_small() => "listpackex",
             Form::Expiring(expiring) => expiring.plain().encoding(),
         }
     }
@@ -343,9 +387,16 @@ impl Hash {
     /// Frees at most about `budget` elements; whether any are left.
     pub fn release(&mut self, budget: usize) -> bool {
         match self.form_mut() {
-            FormMut::Listpack(_) => false,
+            FormMut::Listpack(_) | FormMut::Record(_) => false,
             FormMut::Dict(dict) => dict.release(budget),
             FormMut::Expiring(expiring) => expiring.release(budget),
+        }
+    }
+
+    /// Makes a record a listpack again.
+    fn unshare(&mut self) {
+        if let Form::Record(record) = self.form() {
+            *self = Hash::Listpack(record.to_listpack());
         }
     }
 

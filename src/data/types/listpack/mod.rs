@@ -345,6 +345,33 @@ impl Listpack {
         })
     }
 
+    /// Returns a listpack of every other entry, from number `first` on.
+    pub fn every_other(&self, first: usize) -> Listpack {
+        Listpack::of_encoded(self.encoded().skip(first).step_by(2))
+    }
+
+    /// Returns a listpack of its entries and those of `other` in turn.
+    pub fn interleave(&self, other: &Listpack) -> Listpack {
+        Listpack::of_encoded(self.encoded().zip(other.encoded()).flat_map(<[_; 2]>::from))
+    }
+
+    /// Returns the bytes of each entry.
+    fn encoded(&self) -> impl Iterator<Item = &[u8]> + Clone {
+        let mut rest = &self.as_bytes()[HEADER..self.end()];
+        std::iter::from_fn(move || if rest.is_empty() { None } else { rest.split_off(..entry_size(rest)) })
+    }
+
+    fn of_encoded<'e>(entries: impl Iterator<Item = &'e [u8]> + Clone) -> Listpack {
+        let (count, size) = entries.clone().fold((0, 0), |(count, size), entry| (count + 1, size + entry.len()));
+        let mut listpack = Listpack::new();
+        let room = listpack.make_room(HEADER, 0, size, count);
+        entries.fold(0, |at, entry| {
+            room[at..at + entry.len()].copy_from_slice(entry);
+            at + entry.len()
+        });
+        listpack
+    }
+
     #[inline]
     fn told_count(&self) -> u16 {
         self.bytes.get(4..6).map_or(0, |count| u16::from_le_bytes([count[0], count[1]]))

@@ -1,0 +1,241 @@
+//! Records: small hashes that share their fields with others, as the objects of an application do, and keep only their values.
+//!
+//! A hash becomes one when it is put into a store that has lately seen the same fields in the same order. It is a listpack again
+//! when it gains or loses a field. Clients can't tell the two apart, but by the memory that they take.
+
+use super::{Hash, Large, Pair};
+use crate::base::limits;
+use crate::data::key::KeyHasher;
+use crate::data::types::dict::{Bytes, Dict};
+use crate::data::types::listpack::{Entry, Listpack, Place};
+use hashbrown::HashMap;
+use std::sync::Arc;
+
+/// Fields from which sharing them is worth a pointer more on the way to a value.
+const FEWEST_FIELDS: usize = 16;
+/// Bytes that the fields of a schema have: more than a record takes for itself, and few enough to index them in one turn.
+const FIELD_BYTES: std::ops::RangeInclusive<usize> = 2 * size_of::<Large>()..=16 * 1024;
+/// How many hashes must have come with the same fields: one that is renamed or copied comes twice.
+const SIGHTINGS: u32 = 4;
+/// Lists of fields whose sightings are counted at a time.
+const CANDIDATES: usize = 1024;
+
+/// See the module's description.
+#[derive(Clone, Debug)]
+pub struct Record {
+    schema: Arc<Schema>,
+    values: Listpack,
+}
+
+/// The fields of records.
+#[derive(Debug)]
+struct Schema {
+    fields: Listpack,
+    /// The index of each, as a `u16`.
+    indexes: Dict<Bytes>,
+}
+
+/// The schemas that a store has made, within [`limits::SCHEMA_BYTES`].
+#[derive(Default)]
+pub struct Schemas {
+    /// By the hash of their fields.
+    all: HashMap<u64, Arc<Schema>>,
+    /// How often fields without a schema have come, by their hash.
+    candidates: HashMap<u64, u32>,
+    bytes: usize,
+}
+
+impl Record {
+    /// Returns its fields, in order.
+    pub fn fields(&self) -> &Listpack {
+        &self.schema.fields
+    }
+
+    /// Returns their values.
+    pub fn values(&self) -> &Listpack {
+        &self.values
+    }
+
+    /// Returns the value of `field`.
+    pub fn get(&self, field: &[u8]) -> Option<Entry<'_>> {
+        self.find(field).map(|place| self.values.get(place))
+    }
+
+    /// Returns the field with this index, and its value.
+    pub fn pair(&self, index: usize) -> Option<Pair<'_>> {
+        let (fields, index) = (self.fields(), index as i64);
+        Some((fields.get(fields.seek(index)?), self.values.get(self.values.seek(index)?)))
+    }
+
+    /// Gives `field` another value. Returns false if it has no such field, or no room.
+    pub fn replace(&mut self, field: &[u8], value: &[u8]) -> bool {
+        let has_room = self.values.may_add(self.fields().as_bytes().len() + value.len());
+        self.find(field).filter(|_| has_room).map(|place| self.values.replace(place, value)).is_some()
+    }
+
+    /// Returns fields and values in one listpack.
+    pub fn to_listpack(&self) -> Listpack {
+        self.fields().interleave(&self.values)
+    }
+
+    fn find(&self, field: &[u8]) -> Option<Place> {
+        let index = u16::from_le_bytes(*self.schema.indexes.get(field)?.first_chunk()?);
+        self.values.seek(index.into())
+    }
+}
+
+impl Schema {
+    fn new(fields: Listpack, hasher: KeyHasher) -> Schema {
+        let mut indexes = Dict::new(hasher);
+        for (index, field) in (0_u16..).zip(fields.iter()) {
+            indexes.insert(field.text(&mut itoa::Buffer::new()), &index.to_le_bytes()[..]);
+        }
+        Schema { fields, indexes }
+    }
+
+    fn heap_bytes(&self) -> usize {
+        size_of::<Schema>() + self.fields.heap_bytes() + self.indexes.heap_bytes()
+    }
+}
+
+impl Schemas {
+    /// Makes a record of `hash` if its fields are common.
+    pub fn share(&mut self, hash: &mut Hash, hasher: KeyHasher) {
+        if let Hash::Listpack(pairs) = hash
+            && pairs.len() >= 2 * FEWEST_FIELDS
+            && let Some(schema) = self.find_or_make(pairs.every_other(0), hasher)
+        {
+            *hash = Hash::Large(Box::new(Large::Record(Record { schema, values: pairs.every_other(1) })));
+        }
+    }
+
+    /// Frees those that no record has any more.
+    pub fn free_unused(&mut self) {
+        let unused = self.all.extract_if(|_, schema| Arc::strong_count(schema) == 1);
+        self.bytes -= unused.map(|(_, schema)| schema.heap_bytes()).sum::<usize>();
+    }
+
+    /// Returns how many bytes they take.
+    pub fn heap_bytes(&self) -> usize {
+        self.bytes
+    }
+
+    fn find_or_make(&mut self, fields: Listpack, hasher: KeyHasher) -> Option<Arc<Schema>> {
+        if !FIELD_BYTES.contains(&fields.as_bytes().len()) {
+            return None;
+        }
+        let key = hasher.hash(fields.as_bytes());
+        if let Some(schema) = self.all.get(&key) {
+            return (schema.fields == fields).then(|| schema.clone());
+        }
+        if self.bytes >= limits::SCHEMA_BYTES || self.count_sighting(key) < SIGHTINGS {
+            return None;
+        }
+        let schema = Arc::new(Schema::new(fields, hasher));
+        self.bytes += schema.heap_bytes();
+        self.candidates.remove(&key);
+        self.all.insert(key, schema.clone());
+        Some(schema)
+    }
+
+    fn count_sighting(&mut self, key: u64) -> u32 {
+        if self.candidates.len() == CANDIDATES {
+            self.candidates.clear();
+        }
+        let count = self.candidates.entry(key).or_default();
+        *count += 1;
+        *count
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::random::Random;
+    use crate::contract::settings::EncodingLimits;
+    use crate::data::types::EncodingConfig;
+    use crate::data::types::hash::Form;
+    use proptest::prelude::*;
+
+    fn encoding() -> EncodingConfig<'static> {
+        EncodingConfig { limits: Box::leak(Box::new(EncodingLimits::default())), hasher: KeyHasher::new(1) }
+    }
+
+    /// Every third field is a number.
+    fn name_field(kind: usize, index: usize) -> Vec<u8> {
+        if index.is_multiple_of(3) { format!("{index}") } else { format!("field:{kind}:{index}") }.into_bytes()
+    }
+
+    fn make_hash(kind: usize, fields: usize) -> Hash {
+        let (mut hash, encoding) = (Hash::new(), encoding());
+        (0..fields).for_each(|index| _ = hash.set(&name_field(kind, index), &name_field(0, index + 1), encoding));
+        hash
+    }
+
+    fn share_often(schemas: &mut Schemas, hash: &Hash, times: u32) -> Hash {
+        let mut copies = vec![hash.clone(); times as usize];
+        copies.iter_mut().for_each(|copy| schemas.share(copy, encoding().hasher));
+        copies.pop().unwrap()
+    }
+
+    fn is_record(hash: &Hash) -> bool {
+        matches!(hash.form(), Form::Record(_))
+    }
+
+    #[test]
+    fn only_many_fields_that_come_often_are_shared_and_only_while_a_record_has_them() {
+        let (mut schemas, hash) = (Schemas::default(), make_hash(0, 100));
+        assert!(!is_record(&share_often(&mut schemas, &make_hash(0, FEWEST_FIELDS - 1), 10)));
+        assert!(!is_record(&share_often(&mut schemas, &hash, SIGHTINGS - 1)));
+        let record = share_often(&mut schemas, &hash, 1);
+        assert!(is_record(&record) && record.heap_bytes() * 10 < hash.heap_bytes() * 6);
+        assert!(!is_record(&share_often(&mut schemas, &make_hash(1, 100), 1)));
+        schemas.free_unused();
+        assert!(schemas.heap_bytes() > 1000);
+        drop(record);
+        schemas.free_unused();
+        assert_eq!(schemas.heap_bytes(), 0);
+    }
+
+    #[test]
+    fn schemas_and_candidates_are_bounded() {
+        let mut schemas = Schemas::default();
+        let kept: Vec<Hash> =
+            (0..3000).map(|kind| share_often(&mut schemas, &make_hash(kind, 20), SIGHTINGS)).collect();
+        assert!(is_record(&kept[0]) && !is_record(&kept[2999]) && schemas.heap_bytes() < limits::SCHEMA_BYTES + 10_000);
+        let mut schemas = Schemas::default();
+        (0..3000).for_each(|kind| _ = share_often(&mut schemas, &make_hash(kind, 20), 1));
+        assert!(schemas.candidates.len() <= CANDIDATES && schemas.heap_bytes() == 0);
+    }
+
+    proptest! {
+        #[test]
+        fn a_record_does_all_as_its_listpack(
+            steps in proptest::collection::vec((0..21_usize, 0..12_u8, "[0-9]{1,20}|[a-z]{0,66}"), 0..12),
+        ) {
+            let (mut plain, encoding) = (make_hash(0, 20), encoding());
+            let mut record = share_often(&mut Schemas::default(), &plain, SIGHTINGS);
+            prop_assert!(is_record(&record));
+            for (index, step, value) in steps {
+                let field = name_field(0, index);
+                let [one, other] = [&mut record, &mut plain].map(|hash| {
+                    let result = match step {
+                        0 => hash.remove(&field),
+                        1 if hash.contains(&field) => {
+                            hash.set_deadline(&field, 5, encoding.hasher);
+                            true
+                        }
+                        _ => hash.set(&field, value.as_bytes(), encoding),
+                    };
+                    let mut scanned = Vec::new();
+                    let cursor = hash.scan(0, |field, value| scanned.push([field, value].concat()));
+                    let drawn = hash.random(&mut Random::new(index as u64)).map(|(field, value)| [field.to_vec(), value.to_vec()]);
+                    let packed = hash.to_listpack().map(|listpack| listpack.as_bytes().to_vec());
+                    (result, hash.len(), hash.encoding(), cursor, scanned, drawn, packed)
+                });
+                prop_assert_eq!(one, other);
+                prop_assert_eq!(&plain, &record);
+            }
+        }
+    }
+}
