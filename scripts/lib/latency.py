@@ -1,15 +1,17 @@
 """The latency that a client sees while its server does something else, on a machine that has few CPUs for both."""
 
 import os
+import subprocess
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from itertools import cycle
 from pathlib import Path
 
 from lib.node import Connection, Node
 
 THINK_SECONDS = 0.0001
+CPUS = sorted(os.sched_getaffinity(0))
 
 
 class Client:
@@ -43,7 +45,7 @@ def find_p999_us(times: Sequence[float]) -> float:
 
 
 def can_isolate() -> bool:
-    return os.geteuid() == 0 and len(os.sched_getaffinity(0)) > 1
+    return os.geteuid() == 0 and len(CPUS) > 1
 
 
 def list_threads(node: Node) -> dict[int, str]:
@@ -55,7 +57,7 @@ def isolate(server: Node, others: Sequence[Node] = ()) -> Iterator[None]:
     """Gives the first CPU to the threads of `server` that serve clients and to this process, and the rest to all other threads.
 
     This process has real-time priority, as if it were on another machine."""
-    first, *rest = cpus = sorted(os.sched_getaffinity(0))
+    first, *rest = CPUS
     threads = list_threads(server)
     serving = [thread for thread, name in threads.items() if name.startswith("data")] or [server.process.pid]
     for node in (server, *others):
@@ -67,4 +69,14 @@ def isolate(server: Node, others: Sequence[Node] = ()) -> Iterator[None]:
         yield
     finally:
         os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
-        os.sched_setaffinity(0, cpus)
+        os.sched_setaffinity(0, CPUS)
+
+
+@contextmanager
+def keep_cpus_busy() -> Iterator[None]:
+    """Lets two CPUs spin whenever nobody wants them, for a minute at most: a control for what a host does to a busy guest."""
+    with ExitStack() as stack:
+        for cpu in CPUS[:2]:
+            spin = ["chrt", "--idle", "0", "taskset", "-c", str(cpu), "bash", "-c", "while ((SECONDS < 60)); do :; done"]
+            stack.callback(stack.enter_context(subprocess.Popen(spin)).kill)
+        yield

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from lib.bench.contest import OWN, Contest
 from lib.cluster import fields, wait_until
-from lib.latency import Client, can_isolate, find_p999_us, isolate
+from lib.latency import Client, can_isolate, find_p999_us, isolate, keep_cpus_busy
 from lib.node import Connection, Node
 
 LOADED_KEYS, SAVED_KEYS, WEIGHED_KEYS = 10_000_000, 2_000_000, 2_000_000
@@ -52,6 +52,9 @@ def list_chores(node: Node, replica: Node) -> Iterator[tuple[str, Callable[[], b
     """Begins one after the other. Each comes with what tells whether it is still under way."""
     until = time.monotonic() + 1
     yield "nothing", lambda: time.monotonic() < until
+    with keep_cpus_busy():
+        until = time.monotonic() + 2
+        yield "nothing, with busy CPUs", lambda: time.monotonic() < until
     node.call("BGSAVE")
     yield "a snapshot", lambda: is_saving(node)
     node.call("BGREWRITEAOF")
