@@ -108,6 +108,44 @@ fn acl_setuser_does_not_reorder_commands_under_way() {
 }
 
 #[test]
+fn a_transaction_that_changes_another_user_keeps_the_rights_that_it_began_with() {
+    for cores in ["1", "3"] {
+        let node = Node::start(&["--data-cores", cores, "--busy-reply-threshold", "60000"]);
+        let (mut client, mut administrator, mut listener) = (node.connect(), node.connect(), node.connect());
+        administrator.run("ACL SETUSER worker on >secret ~* &* +@all");
+        listener.run("SUBSCRIBE news");
+        let work = "EVAL for\ti=1,30000000\tdo\tend 0";
+        for line in
+            ["AUTH worker secret", "MULTI", "INCR a", "PUBLISH news begun", work, "ACL SETUSER other on", "INCR b"]
+        {
+            client.run(line);
+        }
+        client.begin("EXEC");
+        listener.reply();
+        assert_eq!(administrator.run("ACL SETUSER worker -incr"), "+OK\r\n");
+        assert_eq!(client.reply(), "*5\r\n:1\r\n:1\r\n$-1\r\n+OK\r\n:1\r\n", "{cores} cores");
+        assert!(client.run("INCR b").contains("NOPERM"));
+    }
+}
+
+#[test]
+fn a_transaction_that_changes_its_own_user_goes_on_with_the_new_rights_as_in_redis() {
+    let changes = ["AUTH reader secret", "ACL SETUSER default -incr", "ACL SETUSER reader -get"];
+    let replies_of = |node: Node| {
+        changes.map(|change| {
+            let mut client = node.connect();
+            client.run("ACL SETUSER default +@all");
+            client.run("ACL SETUSER reader on >secret ~* +@all -incr");
+            ["MULTI", "INCR a", change, "INCR a"].iter().for_each(|line| _ = client.run(line));
+            client.run("EXEC")
+        })
+    };
+    let expected = replies_of(Node::redis(&[]));
+    assert_eq!(expected.each_ref().map(|reply| reply.contains("NOPERM")), [true, true, false]);
+    assert_eq!(replies_of(Node::start(&["--data-cores", "3"])), expected);
+}
+
+#[test]
 fn replies_that_have_waited_for_the_log_do_not_wait_for_a_tick_too() {
     // A core that slept over a request would do so for a second each time, hundreds of times.
     let node = Node::start(&["--data-cores", "2", "--appendonly", "yes", "--hz", "1"]);

@@ -259,6 +259,14 @@ impl Session {
     /// Makes it act as this user from now on.
     pub fn become_user(&mut self, user: Arc<User>) {
         self.login = Login { user, identified: true, authenticated: true, password: None };
+        self.renew_acting_user();
+    }
+
+    /// Has a transaction that is being executed go on with the user of its login, which it has changed itself.
+    pub fn renew_acting_user(&mut self) {
+        if let Some(user) = self.multi.as_mut().and_then(|transaction| transaction.user.as_mut()) {
+            *user = self.login.user.clone();
+        }
     }
 }
 

@@ -31,7 +31,7 @@ pub struct Transaction {
     pub interrupted: bool,
     /// Unix time in ms at which it began: time stands still for its commands.
     pub began_ms: u64,
-    /// The user whose rights it has, once it executes: those it began with.
+    /// The user whose rights it has, once it executes: those it began with, unless it changes them itself.
     pub user: Option<Arc<User>>,
     /// Whether memory was used up when it began, so that its scripts may take no more.
     pub lacks_room: bool,

@@ -366,20 +366,21 @@ impl Plane {
         let open = self.access.users.default_user().is_open();
         let Some(client) = self.clients.get_mut(reference) else { return };
         let session = &mut client.session;
+        let asked = asked_by == Some(session.id);
         let stays = match self.access.users.successor(&session.login.user) {
             None => false,
             Some(user) => {
                 let lost = user.may_lose_channels_of(&session.login.user)
                     && session.subscriptions.as_ref().is_some_and(|heard| !heard.all_allowed(user));
-                session.login.user = user.clone();
+                let former = std::mem::replace(&mut session.login.user, user.clone());
+                // A transaction that changes other users does not learn by that what others have done to its own.
+                if asked && !Arc::ptr_eq(&former, user) {
+                    session.renew_acting_user();
+                }
                 !lost
             }
         };
         session.login.authenticated = session.login.identified || open;
-        let asked = asked_by == Some(session.id);
-        if let Some(transaction) = session.multi.as_mut().filter(|_| asked) {
-            transaction.user = None;
-        }
         client.refresh_fast_path();
         match (stays, asked) {
             (true, _) => {}
