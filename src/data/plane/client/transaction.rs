@@ -4,6 +4,7 @@ use crate::base::ids::{CoreId, Db};
 use crate::data::acl::User;
 use crate::data::plane::request::Command;
 use crate::data::write_log::Unit;
+use crate::resp::Error;
 use crate::slot::Slot;
 use bumpalo::Bump;
 use std::collections::VecDeque;
@@ -33,14 +34,30 @@ pub struct Transaction {
     pub began_ms: u64,
     /// The user whose rights it has, once it executes: those it began with, unless it changes them itself.
     pub user: Option<Arc<User>>,
-    /// Whether memory was used up when it began, so that its scripts may take no more.
-    pub lacks_room: bool,
+    /// What the node lacked when it began: its scripts go by that.
+    pub shortages: Shortages,
     /// How EXEC was written, if that is to be shown.
     pub said: Option<Vec<u8>>,
     /// What it has logged so far, while it executes.
     pub unit: Unit,
     /// Replies to its next commands, which the bus core has executed together with an earlier one.
     pub replies: VecDeque<Vec<u8>>,
+}
+
+/// What a node lacks for writes. That is judged once, before a transaction or script begins, so that none is left half done.
+#[derive(Clone, Default)]
+pub struct Shortages {
+    /// Whether memory is used up. Keys are evicted when this is judged, never later: what was read must be there for the next write.
+    pub lacks_room: bool,
+    /// What a write is answered, if the disk fails or there are too few replicas.
+    pub refusal: Option<Error>,
+}
+
+impl Shortages {
+    /// Returns whether the disk and the replicas allow a write.
+    pub(crate) fn admit_write(&self) -> Result<(), Error> {
+        self.refusal.clone().map_or(Ok(()), Err)
+    }
 }
 
 /// Commands with their arguments, which lie in one piece of memory.

@@ -297,6 +297,27 @@ fn no_key_is_evicted_between_two_commands_of_a_script_or_transaction() {
     }
 }
 
+#[test]
+fn scripts_of_a_transaction_write_though_replicas_or_memory_have_run_short_since_it_began() {
+    let settings = Settings { min_replicas_to_write: 1, maxmemory: 20 << 20, ..Settings::default() };
+    let stand = |good_replicas| Query::Stand(Arc::new(NodeState { good_replicas, ..NodeState::default() }));
+    let work = format!("EVAL {WORK} 0");
+    for (cores, shebang) in [(1, ""), (1, "#!lua\n"), (3, ""), (3, "#!lua\n")] {
+        let write = format!("EVAL {shebang}return\tredis.call('incr',KEYS[1]) 1 b");
+        let mut node = Node::slow(cores, 7, settings.clone());
+        ask_all(&mut node, &stand(1));
+        node.settle();
+        let client = node.connect(0);
+        node.send(client, &lines(&["MULTI", "SETRANGE a 30000000 x", &work, &write, "EXEC"]));
+        until_script_runs(&mut node);
+        ask_all(&mut node, &stand(0));
+        node.settle();
+        let got = String::from_utf8(node.take_replies(client)).expect("text");
+        assert!(got.ends_with("*3\r\n:30000001\r\n$-1\r\n:1\r\n"), "{cores} cores, {shebang:?}: {got}");
+        assert!(node.call(client, &write).starts_with("-NOREPLICAS"));
+    }
+}
+
 /// Returns what an administrator, or the bus core, does in the midst of everything.
 fn change(number: usize) -> Query {
     let stand = |replica| Query::Stand(Arc::new(NodeState { replica, link_up: true, ..NodeState::default() }));

@@ -303,10 +303,11 @@ impl Plane {
         let lacks_room = is_full && flags & flag::DENYOOM != 0;
         let served = self.check_transaction(at).and_then(|()| self.admit_exec_again(at));
         let (now, user) = (self.now.unix_ms, self.clients[at].session.login.user.clone());
+        let shortages = self.judge_shortages(is_full);
         let Some(transaction) = &mut self.clients[at].session.multi else { return Flow::Done };
         transaction.user = Some(user);
         let running = if gives_back { cores.to_vec() } else { Vec::new() };
-        (transaction.running, transaction.began_ms, transaction.lacks_room) = (Some(running), now, is_full);
+        (transaction.running, transaction.began_ms, transaction.shortages) = (Some(running), now, shortages);
         if let Err(error) = served {
             transaction.commands.clear();
             self.reply_error(at, &error);

@@ -7,6 +7,7 @@ use crate::contract::replica_info::snapshot_kind;
 use crate::contract::settings::EvictionPolicy;
 use crate::data::command::spec::flag;
 use crate::data::plane::Plane;
+use crate::data::plane::client::transaction::Shortages;
 use crate::data::plane::message::query::Answer;
 use crate::data::plane::message::{GlobalOp, Message};
 use crate::data::plane::request::Command;
@@ -54,6 +55,12 @@ impl Plane {
     /// Returns whether what is written could be saved.
     pub(crate) fn admit_to_disk(&self) -> Result<(), Error> {
         self.replication.state.disk.error.as_ref().map_or(Ok(()), |error| Err(disk_error(error)))
+    }
+
+    /// Returns what the node lacks now, for a transaction or script that begins.
+    pub(crate) fn judge_shortages(&self, lacks_room: bool) -> Shortages {
+        let of_replicas = || self.replication.lacks_replicas.then_some(Error::NotEnoughReplicas);
+        Shortages { lacks_room, refusal: self.admit_to_disk().err().or_else(of_replicas) }
     }
 
     /// Returns whether the node's state allows this command to a client, which says it with these flags in effect.

@@ -188,7 +188,7 @@ impl Plane {
         self.admit_in_script(request, command)?;
         self.admit_undone(command)?;
         let Some(job) = &self.scripts.job else { return Err(Error::new(NO_ENGINE)) };
-        let (wrote, flags, lacks_room) = (job.progress.wrote, job.script.flags, job.lacks_room);
+        let (wrote, flags, lacks_room) = (job.progress.wrote, job.script.flags, job.shortages.lacks_room);
         if job.script.read_only && command.spec.flags() & (flag::WRITE | flag::MAY_REPLICATE) != 0 {
             return Err(Error::new("ERR Write commands are not allowed from read-only scripts."));
         }
@@ -196,10 +196,7 @@ impl Plane {
             if self.replication.state.is_read_only() && self.settings.replica_read_only {
                 return Err(Error::ReadOnly);
             }
-            self.admit_to_disk()?;
-            if self.replication.lacks_replicas {
-                return Err(Error::NotEnoughReplicas);
-            }
+            job.shortages.admit_write()?;
         }
         let may_be_short =
             self.replication.applying || wrote || !flags.any(Flags::COMPATIBLE) && flags.any(Flags::ALLOW_OOM);

@@ -5,6 +5,7 @@ use crate::base::ids::{BorrowId, ClientRef, CoreId, Db, QueryId};
 use crate::base::limits;
 use crate::data::origin::Origin;
 use crate::data::plane::client::session::Debugging;
+use crate::data::plane::client::transaction::Shortages;
 use crate::data::plane::message::ThreadId;
 use crate::data::plane::message::hop::{HopBatch, RunAs};
 use crate::data::plane::message::query::Query;
@@ -137,9 +138,8 @@ pub(crate) struct Job {
     pub(crate) args: Vec<Vec<u8>>,
     /// What it has logged, while it stands still.
     pub(crate) unit: Option<Unit>,
-    /// Whether memory was used up when it began. Keys are evicted before a script, never within one: what it has read must be
-    /// there when it writes.
-    pub(crate) lacks_room: bool,
+    /// What the node lacked when it began, or its transaction did.
+    pub(crate) shortages: Shortages,
     /// The session of its debugger.
     pub(crate) session: Option<Session>,
 }

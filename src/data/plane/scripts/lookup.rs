@@ -1,8 +1,8 @@
 //! Finding the script that a command calls, and whether it may run now. Part of [`run`](crate::data::plane::scripts::run).
 
 use crate::base::number;
-use crate::data::command::spec::flag;
 use crate::data::plane::Plane;
+use crate::data::plane::client::transaction::Shortages;
 use crate::data::plane::message::{Message, Notice};
 use crate::data::plane::request::Command;
 use crate::data::plane::scripts::job::{NO_ENGINE, Name, Scripts};
@@ -52,7 +52,6 @@ impl Plane {
             let found = self.scripts.libraries.function(args[1]).cloned();
             let function = found.ok_or(Error::new("ERR Function not found"))?;
             let (keys, argv) = split_arguments(args, Error::new("ERR Bad number of keys provided"))?;
-            self.admit_script(function.flags, read_only)?;
             let (function, flags, name) = (function.function.clone(), function.flags, Name::Function(function));
             return Ok(Prepared { function, flags, name, keys, argv, read_only, is_function });
         }
@@ -68,7 +67,6 @@ impl Plane {
         if new {
             self.teach(args[1]);
         }
-        self.admit_script(flags, read_only)?;
         Ok(Prepared { function, flags, name: Name::Script(sha), keys, argv, read_only, is_function })
     }
 
@@ -81,7 +79,7 @@ impl Plane {
     }
 
     /// Returns whether a script that says this of itself may run now.
-    fn admit_script(&mut self, flags: Flags, read_only: bool) -> Result<(), Error> {
+    pub(crate) fn admit_script(&self, flags: Flags, read_only: bool, shortages: &Shortages) -> Result<(), Error> {
         let stale = self.replication.state.replica
             && !self.replication.state.link_up
             && !self.settings.replica_serve_stale_data;
@@ -101,13 +99,10 @@ impl Plane {
             if read_only {
                 return Err(Error::new("ERR Can not execute a script with write flag using *_ro command."));
             }
-            self.admit_to_disk()?;
-            if self.replication.lacks_replicas {
-                return Err(Error::NotEnoughReplicas);
-            }
+            shortages.admit_write()?;
         }
         let may_be_short = flags.any(Flags::ALLOW_OOM) || flags.any(Flags::NO_WRITES);
-        if !may_be_short && self.lacks_room(flag::DENYOOM, &[self.core()]) {
+        if !may_be_short && shortages.lacks_room {
             return Err(Error::new(
                 "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",
             ));

@@ -19,6 +19,7 @@ use crate::data::command::spec::flag;
 use crate::data::origin::Origin;
 use crate::data::plane::Plane;
 use crate::data::plane::client::SCRIPT_CLIENT;
+use crate::data::plane::client::transaction::Shortages;
 use crate::data::plane::message::ThreadId;
 use crate::data::plane::message::hop::HopBatch;
 use crate::data::plane::request::{Command, Flow, Outcome, Request, StallReason, command_keys};
@@ -230,7 +231,10 @@ impl Plane {
         let transacts = matches!(&call.caller, Caller::Client(client) if self.transacting(client.index));
         let in_transaction = transacts || self.replication.applying && self.replication.log.is_in_unit();
         let (origin, tracks) = self.origin_of(&call.caller);
-        let lacks_room = self.lacks_room_for(&call, transacts);
+        let shortages = self.shortages_for(&call, transacts);
+        if let Err(error) = self.admit_script(flags, read_only, &shortages) {
+            return Err((call.caller, error));
+        }
         // The clock was read when what came before was done.
         let began_ns = self.now.mono_ns;
         let declared = !flags.any(Flags::COMPATIBLE);
@@ -269,7 +273,7 @@ impl Plane {
             began_ms: if self.replication.applying { 0 } else { self.now.unix_ms },
             args: Vec::new(),
             unit: (!in_transaction).then(Unit::default),
-            lacks_room,
+            shortages,
             session: call.debugging.map(Session::new),
         };
         let Some(engine) = self.scripts.engine.as_deref_mut() else { return Err((job.caller, Error::new(NO_ENGINE))) };
@@ -308,17 +312,18 @@ impl Plane {
         }
     }
 
-    /// Returns whether memory is used up for a script. That is judged once, before it begins; for a transaction's with it.
-    fn lacks_room_for(&mut self, call: &Call<'_>, transacts: bool) -> bool {
-        match &call.caller {
-            Caller::Primary => false,
+    /// Returns what the node lacks for a script that begins; for one of a transaction, what it lacked when that began.
+    fn shortages_for(&mut self, call: &Call<'_>, transacts: bool) -> Shortages {
+        let lacks_room = match &call.caller {
+            Caller::Primary => return Shortages::default(),
             Caller::Client(client) if transacts => {
                 let transaction = self.clients[client.index].session.multi.as_ref();
-                transaction.is_some_and(|transaction| transaction.lacks_room)
+                return transaction.map(|transaction| transaction.shortages.clone()).unwrap_or_default();
             }
             _ if call.borrowed.cores.is_empty() => self.lacks_room(flag::DENYOOM, &[self.core()]),
             _ => self.lacks_room(flag::DENYOOM, &call.borrowed.cores),
-        }
+        };
+        self.judge_shortages(lacks_room)
     }
 
     /// The interpreter, made when it is first needed.
