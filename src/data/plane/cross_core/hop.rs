@@ -308,6 +308,7 @@ impl Plane {
         let mut deferred = std::mem::take(&mut batch.deferred);
         let mut slow = std::mem::take(&mut batch.slow);
         let mut attachments = std::mem::take(&mut batch.attachments);
+        let mut attached_bytes: usize = attachments.iter().map(|(_, string)| string.len()).sum();
         let args = batch.args(bump);
         let mut outcomes = bumpalo::collections::Vec::with_capacity_in(batch.commands.len(), bump);
         if batch.commands.len() > 1 {
@@ -337,8 +338,9 @@ impl Plane {
                 let attached = self.effects.attachment.as_ref().map_or(0, |string| string.len() + 2);
                 self.note_cost(command, args, began, replies.len() - ends.last().unwrap_or(&0) + attached);
             }
-            if self.effects.attachment.is_some() {
-                attachments.extend(self.effects.attachment.take().map(|string| (ends.len(), string)));
+            if let Some(string) = self.effects.attachment.take() {
+                attached_bytes += string.len();
+                attachments.push((ends.len(), string));
             }
             ends.push(replies.len());
             if let Some(block) = self.effects.block.take() {
@@ -351,7 +353,7 @@ impl Plane {
             }
             self.serve_ready(bump);
             first = last;
-            if replies.len() >= self.cross_core.most_replies {
+            if replies.len() + attached_bytes >= self.cross_core.most_replies {
                 break;
             }
         }
