@@ -21,6 +21,7 @@ SLOW = "for i = 1, tonumber(ARGV[#ARGV]) do end "
 LOOPS_PER_MS = 100_000
 TWO_KEYS = f"redis.call('incr', KEYS[1]) {SLOW} return redis.call('incr', KEYS[2])"
 UNDECLARED = f"redis.call('incr', ARGV[1]) {SLOW} return redis.call('incr', ARGV[2])"
+WITH_FLAGS = "#!lua\nreturn redis.call('incr', KEYS[1])"
 # What shows how much there is, in each of the ways that one may ask. The last script works meanwhile.
 COUNTS: tuple[Command, ...] = (
     ["INFO", "keyspace", "persistence"],
@@ -168,7 +169,7 @@ class Pairs(Worker):
             scripts.append(["EVAL", UNDECLARED, 0, one, other, loops])
         if self.random.random() < 0.4:
             return [self.random.choice(scripts)]
-        between: Command = self.random.choice(
+        between: list[Command] = self.random.choices(
             (
                 ["EVAL", SLOW, 0, loops],
                 ["EVAL", SLOW, 0, loops],
@@ -179,9 +180,11 @@ class Pairs(Worker):
                 ["LASTSAVE"],
                 ["CLIENT", "LIST"],
                 ["ACL", "SETUSER", "somebody", "on"],
-            )
+            ),
+            k=self.random.randint(1, 4),
         )
-        return [["MULTI"], ["INCR", one], between, ["INCR", other], ["EXEC"]]
+        last: Command = self.random.choice((["INCR", other], ["EVAL", WITH_FLAGS, 1, other]))
+        return [["MULTI"], ["INCR", one], *between, last, ["EXEC"]]
 
 
 class Auditor(Worker):
