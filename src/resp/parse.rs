@@ -96,14 +96,6 @@ impl ParseState {
         self.partial.is_some()
     }
 
-    /// Returns where the command will end, if its last argument is being received.
-    pub fn command_end(&self) -> Option<usize> {
-        match self.partial.as_deref()?.cursor {
-            Cursor { at, body: Some(len), missing: 1 } => Some(at + len + 2),
-            _ => None,
-        }
-    }
-
     /// Returns where the argument that is being received will lie, if it is a large one.
     pub fn large_argument(&self) -> Option<Span> {
         match self.partial.as_deref()?.cursor {

@@ -23,9 +23,6 @@ use std::ops::ControlFlow::{Break, Continue};
 /// Commands parsed ahead of their execution.
 const BATCH: usize = 32;
 
-/// Bytes whose copy costs more than a batch of their own.
-const WORTH_A_BATCH: usize = 2048;
-
 /// The next commands of a client, and what follows them.
 #[derive(Default)]
 struct Batch {
@@ -102,11 +99,31 @@ impl Plane {
         self.stats.counters.net_input += bytes.len() as u64;
         self.stats.counters.reads += 1;
         self.weigh(at);
-        let client = &self.clients[at];
+        let client = &mut self.clients[at];
         if client.stall.is_some() || !client.input.is_empty() {
-            return self.add_input(at, bytes, bump);
+            let rest = client.long_argument.as_mut().map_or(bytes, |long| long.fill(bytes));
+            client.input.extend_from_slice(rest);
+            if self.evicts_for_input(at) {
+                return;
+            }
+            if self.clients[at].stall.is_none() {
+                self.run_input(at, bump);
+            } else if self.talks_to_debugger(at) {
+                self.told_debugger(at, bump);
+            } else {
+                self.limit_input(at);
+            }
+            return;
         }
-        self.run_received(at, bytes, bump);
+        let mut state = std::mem::take(&mut client.parse);
+        if let Some(used) = self.run(at, bytes, &mut state, bump) {
+            let client = &mut self.clients[at];
+            client.parse = state;
+            if used < bytes.len() {
+                client.keep_input(&bytes[used..], std::mem::take(&mut self.input.needed));
+                self.limit_input(at);
+            }
+        }
     }
 
     /// Returns whether much of a client's long argument is still to come.
@@ -129,50 +146,6 @@ impl Plane {
         if let Some(long) = open.and_then(|client| client.long_argument.as_mut()) {
             self.stats.counters.net_input += long.take_back(bytes) as u64;
             self.received(client.index, tail, bump);
-        }
-    }
-
-    /// Adds bytes to the input that a client has. Where they complete its command, what follows is not copied.
-    fn add_input(&mut self, at: ClientSlot, bytes: &[u8], bump: &Bump) {
-        let client = &mut self.clients[at];
-        let bytes = client.long_argument.as_mut().map_or(bytes, |long| long.fill(bytes));
-        let missing = client.parse.command_end().map(|end| end.saturating_sub(client.input.len()));
-        let cut = missing.filter(|missing| missing + WORTH_A_BATCH < bytes.len()).unwrap_or(bytes.len());
-        let (reference, (own, following)) = (client.reference, bytes.split_at(cut));
-        self.append_input(at, own, bump);
-        match self.clients.get(reference).filter(|client| !following.is_empty() && !client.session.closing) {
-            Some(client) if client.stall.is_none() && client.input.is_empty() => self.run_received(at, following, bump),
-            Some(_) => self.append_input(at, following, bump),
-            None => {}
-        }
-    }
-
-    /// Copies bytes behind a client's input, and goes on with that unless the client waits.
-    fn append_input(&mut self, at: ClientSlot, bytes: &[u8], bump: &Bump) {
-        self.clients[at].input.extend_from_slice(bytes);
-        if self.evicts_for_input(at) {
-            return;
-        }
-        if self.clients[at].stall.is_none() {
-            self.run_input(at, bump);
-        } else if self.talks_to_debugger(at) {
-            self.told_debugger(at, bump);
-        } else {
-            self.limit_input(at);
-        }
-    }
-
-    /// Executes bytes where they lie, for a client that has no other input; keeps what is left.
-    #[inline(always)]
-    fn run_received(&mut self, at: ClientSlot, bytes: &[u8], bump: &Bump) {
-        let mut state = std::mem::take(&mut self.clients[at].parse);
-        if let Some(used) = self.run(at, bytes, &mut state, bump) {
-            let client = &mut self.clients[at];
-            client.parse = state;
-            if used < bytes.len() {
-                client.keep_input(&bytes[used..], std::mem::take(&mut self.input.needed));
-                self.limit_input(at);
-            }
         }
     }
 
