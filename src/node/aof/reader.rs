@@ -168,7 +168,7 @@ impl LogFile<'_> {
             }
         }
         self.base_or_nothing()?;
-        let mut scan = Scan::new(BufReader::new(file), position);
+        let mut scan = Scan::new(BufReader::with_capacity(BATCH, file), position);
         let ended = self.commands(&mut scan);
         self.before += scan.valid();
         let (Err(fault), valid) = (ended, scan.valid()) else { return Ok(false) };

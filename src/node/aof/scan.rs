@@ -4,6 +4,8 @@
 //! never a guess.
 
 use crate::data::command::foreign;
+use crate::resp::parse::{Args, Limits, ParseState, Parsed, Span, parse};
+use arrayvec::ArrayVec;
 use std::io::{self, BufRead, Read};
 
 /// The longest line. Source: Redis 7.0 `AOF_ANNOTATION_LINE_MAX_LEN`.
@@ -40,12 +42,14 @@ pub struct Scan<R> {
     /// The end of the last unit.
     valid: u64,
     line: Vec<u8>,
+    /// Where the arguments of the last command lie in it.
+    spans: Args,
 }
 
 impl<R: BufRead> Scan<R> {
     /// Scans `source` from where it is, which is `position`.
     pub fn new(source: R, position: u64) -> Scan<R> {
-        Scan { source, position, valid: position, line: Vec::new() }
+        Scan { source, position, valid: position, line: Vec::new(), spans: Args::new() }
     }
 
     /// The end of the last whole unit.
@@ -72,11 +76,52 @@ impl<R: BufRead> Scan<R> {
         }
     }
 
-    /// The next command.
+    /// Adds the next command to `unit`.
     fn command(&mut self, unit: &mut Vec<u8>, knows: &impl Fn(&[&[u8]]) -> bool) -> Result<Option<Word>, Fault> {
+        let start = unit.len();
+        if !self.copy_command(unit) && !self.read_command(unit)? {
+            return Ok(None);
+        }
+        // Subcommands count: there is no command that needs a third word to be known.
+        let words: ArrayVec<&[u8], 2> = self.spans.iter().take(2).map(|span| span.of(&unit[start..])).collect();
+        if !knows(&words) {
+            return Err(Fault::Unknown(words[0].to_vec(), foreign::explain(&words)));
+        }
+        let is = |name: &[u8]| words[0].eq_ignore_ascii_case(name);
+        Ok(Some(if is(b"multi") {
+            Word::Multi
+        } else if is(b"exec") || is(b"discard") {
+            Word::Exec
+        } else {
+            Word::Other
+        }))
+    }
+
+    /// Takes the next command as it is, if it lies whole in the source's buffer and is written as servers write it.
+    fn copy_command(&mut self, unit: &mut Vec<u8>) -> bool {
+        let Ok(bytes) = self.source.fill_buf() else { return false };
+        self.spans.clear();
+        let parsed = parse(bytes, &mut ParseState::default(), &Limits::primary(), &mut self.spans);
+        let Parsed::Command { consumed } = parsed else { return false };
+        // That parser does not look at all of a line's end.
+        let stands_alone =
+            |span: &Span| bytes[span.start - 1] == b'\n' && bytes[span.start + span.len..].starts_with(b"\r\n");
+        let after_count = bytes.iter().skip_while(|byte| **byte != b'\r').nth(1);
+        if after_count != Some(&b'\n') || !self.spans.iter().all(stands_alone) {
+            return false;
+        }
+        unit.extend_from_slice(&bytes[..consumed]);
+        self.source.consume(consumed);
+        self.position += consumed as u64;
+        true
+    }
+
+    /// Reads the next command line by line, and notes where its first two arguments lie. Returns false if there is none.
+    fn read_command(&mut self, unit: &mut Vec<u8>) -> Result<bool, Fault> {
+        let begin = unit.len();
         let count = loop {
             if !self.read_line()? {
-                return Ok(None);
+                return Ok(false);
             }
             match self.line.first() {
                 Some(b'#') => {}
@@ -85,8 +130,7 @@ impl<R: BufRead> Scan<R> {
             }
         };
         unit.extend(format!("*{count}\r\n").into_bytes());
-        // Subcommands count: there is no command that needs a third word to be known.
-        let mut words = [(0, 0); 2];
+        self.spans.clear();
         for index in 0..count {
             if !self.read_line()? {
                 return Err(Fault::Short);
@@ -104,21 +148,12 @@ impl<R: BufRead> Scan<R> {
             if read < length || end < 2 {
                 return Err(Fault::Short);
             }
-            if let Some(word) = words.get_mut(index as usize) {
-                *word = (start, unit.len());
+            if index < 2 {
+                self.spans.push(Span { start: start - begin, len: unit.len() - start });
             }
             unit.extend(b"\r\n");
         }
-        let words = words.map(|(start, end)| &unit[start..end]);
-        let words = &words[..words.len().min(count as usize)];
-        if !knows(words) {
-            return Err(Fault::Unknown(words[0].to_vec(), foreign::explain(words)));
-        }
-        Ok(Some(match words[0].to_ascii_lowercase().as_slice() {
-            b"multi" => Word::Multi,
-            b"exec" | b"discard" => Word::Exec,
-            _ => Word::Other,
-        }))
+        Ok(true)
     }
 
     /// Reads a line; false: there is none.
@@ -160,7 +195,11 @@ mod tests {
     }
 
     fn scan(text: &str) -> (Vec<String>, u64, Option<Fault>) {
-        let (mut scan, mut units) = (Scan::new(text.as_bytes(), 0), Vec::new());
+        scan_source(text.as_bytes())
+    }
+
+    fn scan_source(source: impl BufRead) -> (Vec<String>, u64, Option<Fault>) {
+        let (mut scan, mut units) = (Scan::new(source, 0), Vec::new());
         loop {
             let mut unit = Vec::new();
             match scan.next(&mut unit, |words| words[0] != b"BAD") {
@@ -190,6 +229,20 @@ mod tests {
         assert!(matches!(scan(&(whole.clone() + "!!!\r\n")).2, Some(Fault::Format)));
         assert!(matches!(scan("*1\r\n*1\r\n").2, Some(Fault::Format)));
         assert!(matches!(scan(&encode("BAD 1")).2, Some(Fault::Unknown(name, _)) if name == b"BAD"));
+    }
+
+    #[test]
+    fn a_file_with_any_byte_changed_is_read_the_same_from_a_large_buffer_as_byte_by_byte() {
+        let lines = ["SET a 0", "MULTI", "SET  0123456789", "exec", "PING", "BAD x y"];
+        for text in ["", "#TS:1\r\n"].map(|between| lines.map(encode).join(between)) {
+            for (at, byte) in (0..text.len()).flat_map(|at| b"\r\n*$01-x ".map(|byte| (at, byte))) {
+                let mut bytes = text.as_bytes().to_vec();
+                bytes[at] = byte;
+                let (at_once, by_bytes) =
+                    (scan_source(&bytes[..]), scan_source(io::BufReader::with_capacity(1, &bytes[..])));
+                assert_eq!(format!("{at_once:?}"), format!("{by_bytes:?}"), "{:?}", bytes.escape_ascii().to_string());
+            }
+        }
     }
 
     proptest! {
