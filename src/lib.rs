@@ -96,6 +96,7 @@
 //! | how do stores that are lent one after the other show one moment? | `data/plane/cross_core/borrow/catch_up.rs` |
 //! | how does one borrow do for many clients? | `data/plane/cross_core/borrow/joint.rs` |
 //! | what do cores say to each other? | [`data::plane::message`] |
+//! | how do small hashes share their fields? | [`data::types::hash::record`] |
 //! | where do keys expire, where are they evicted? | `data/store/expiry.rs`, `eviction.rs`; when: [`data::plane::cron`] |
 //! | who judges `maxmemory` and `maxmemory-clients`, which are the node's? | [`data::plane::memory_limit::maxmemory`], [`data::plane::memory_limit::client_eviction`], by what cores show each other: [`data::plane::memory_limit::usage`] |
 //! | who answers CLUSTER SLOTS? | [`cluster::command`], on the bus core |
