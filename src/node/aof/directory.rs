@@ -193,7 +193,7 @@ impl Directory {
     /// A new file for what changes from now on; `temporary`: the log knows it only when it has a base.
     ///
     /// # Errors
-    /// When that can't be done, in words for the log; nothing has changed then.
+    /// When that can't be done, in words for the log; the file before it is to be written on then.
     pub fn new_incr(&mut self, temporary: bool) -> Outcome<File> {
         self.names.make_folder()?;
         let mut manifest = self.manifest.clone();
@@ -215,7 +215,7 @@ impl Directory {
     /// which may be `temporary` so far.
     ///
     /// # Errors
-    /// When that can't be done, in words for the log; the log is what it was then.
+    /// When that can't be done, in words for the log; the log is whole then, with the old base or with this one.
     pub fn rewritten(&mut self, written: &Path, snapshot: bool, writing: bool, temporary: bool) -> Outcome<()> {
         self.names.make_folder()?;
         let mut manifest = self.manifest.clone();
@@ -262,7 +262,8 @@ impl Directory {
         Ok(())
     }
 
-    /// Writes a manifest, which then counts.
+    /// Writes a manifest. It counts once it has its name, also if the disk fails after that: the next start may find it, so the
+    /// names in it must not be given to other files.
     fn put(&mut self, manifest: Manifest) -> Outcome<()> {
         let name = self.names.manifest();
         let temporary = self.names.path(&format!("temp-{name}"));
@@ -270,11 +271,10 @@ impl Directory {
             file.write_all(&manifest.text())?;
             file.sync_all()?;
             fs::rename(&temporary, self.names.path(&name))?;
+            self.manifest = manifest;
             folder::sync(&self.names.path(""))
         });
-        wrong(written, format_args!("The AOF manifest file {name} can't be written"))?;
-        self.manifest = manifest;
-        Ok(())
+        wrong(written, format_args!("The AOF manifest file {name} can't be written"))
     }
 }
 

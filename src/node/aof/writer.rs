@@ -7,6 +7,9 @@
 //!
 //! A log whose folder is to be another one moves with a rewrite. Until the new one has its base, both get what changes: so
 //! there is a whole log at any time (`moving`).
+//!
+//! Invariant: a base gets into the log only if the files behind it begin exactly at its cut. The thread sees to that itself: the
+//! bus core may hear of a failure after it has handed over the base.
 
 mod thread;
 
@@ -32,8 +35,8 @@ pub enum Task {
     Append(Vec<u8>, Vec<LogMark>),
     /// Answer when all before it is written.
     Flush,
-    /// What comes next goes to a new file (true: a temporary one) of the log with these names.
-    NewIncr(bool, Names),
+    /// The rewrite with this number, of the log with these names, has its point in time here: what comes next is not in its base.
+    Cut(u64, Incr, Names),
     /// The log was rewritten, to this file (true: a snapshot).
     Rewritten(PathBuf, bool),
     /// It will not be rewritten: forget the temporary file.
@@ -54,6 +57,17 @@ pub enum Task {
     End,
 }
 
+/// Where that goes which changes behind the cut of a rewrite.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Incr {
+    /// Nowhere: the log is off.
+    None,
+    /// To a file that the manifest gets with the base: there is no whole log yet.
+    Temporary,
+    /// To one more file of the log.
+    Listed,
+}
+
 /// What has happened.
 #[derive(Debug)]
 pub enum Event {
@@ -65,8 +79,8 @@ pub enum Event {
     Failing(Option<String>),
     /// The disk has lost something of the log: only a rewrite brings it back.
     Damaged,
-    /// There is a new file, or not.
-    Opened(Outcome<()>),
+    /// The rewrite with this number has no file for what comes behind its cut, for this reason: its base will be refused.
+    Uncut(u64, String),
     /// The log was rewritten, or is what it was.
     Rewritten(Outcome<()>),
     /// All is written that was to be.

@@ -14,13 +14,12 @@ use crate::contract::node_state::{Disk, DiskError};
 use crate::contract::settings::Fsync;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::clock;
-use crate::data::plane::message::query::Query;
 use crate::data::plane::message::stats::LogFacts;
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::node::aof::directory::{Directory, Names};
 use crate::node::aof::writer::{Event, LogWriter, Sizes, Task};
 use crate::node::config::Config;
-use crate::node::controller::{Controller, FOR_SLOTS, Then};
+use crate::node::controller::{Controller, FOR_SLOTS};
 use crate::replication::primary::DiskWait;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -56,11 +55,13 @@ pub struct AofState {
     pub(super) holds: bool,
     /// Why writing fails, if it does.
     failing: Option<String>,
+    /// Whether the disk has lost something of the log that no rewrite has brought back yet.
+    damaged: bool,
     sizes: Sizes,
     /// The size of the log after it was rewritten.
     rewritten_size: u64,
     facts: LogFacts,
-    /// Whether a base is written and not in its place yet, and whether it is of a log that was given up since.
+    /// Whether a base is written and not in its place yet, and whether the log was switched off or on since.
     placing: bool,
     outdated: bool,
     /// Where the log is, and where it will be after the rewrite under way.
@@ -74,8 +75,8 @@ pub struct AofState {
     pub(crate) waits: HashMap<u64, DiskWait>,
     /// Where a replica's stream was when it was last to be synced.
     pub(crate) stream_offset: Option<u64>,
-    /// Whether the node ends when the log is closed.
-    ending: bool,
+    /// Whether the log is closed for the node's end: no reply leaves any more that would have to wait for it.
+    closed: bool,
 }
 
 impl AofState {
@@ -93,6 +94,7 @@ impl AofState {
             untaken: 0,
             holds: false,
             failing: None,
+            damaged: false,
             sizes: Sizes::default(),
             rewritten_size: 0,
             facts: LogFacts { took: -1, ..LogFacts::default() },
@@ -105,7 +107,7 @@ impl AofState {
             configured: None,
             waits: HashMap::new(),
             stream_offset: None,
-            ending: false,
+            closed: false,
         }
     }
 
@@ -202,7 +204,7 @@ impl Controller {
             }
         }
         self.record_for_export(batch, outgoing);
-        if batch.number == 0 {
+        if batch.number == 0 || self.aof.closed {
             return;
         }
         let part = &mut self.aof;
@@ -248,6 +250,7 @@ impl Controller {
             log::warn!("AOF reopen, just ignore the last error.");
         }
         self.aof.state = State::Waiting;
+        self.aof.outdated = self.aof.placing;
         self.aof.accepts = false;
         self.aof.facts.scheduled = true;
         self.tell_disk(outgoing);
@@ -262,7 +265,7 @@ impl Controller {
         part.writer.give(Task::Close);
         part.state = State::Off;
         part.outdated = part.placing;
-        (part.accepts, part.facts.scheduled, part.failing) = (false, false, None);
+        (part.accepts, part.facts.scheduled, part.failing, part.damaged) = (false, false, None, false);
         self.end_waits_for_log(outgoing);
         self.kill_rewrite(outgoing);
         self.tell_disk(outgoing);
@@ -318,21 +321,13 @@ impl Controller {
                     part.names = Some(names(&self.config));
                     self.log_is_open(outgoing);
                 }
-                // Nothing that is on the disk can be trusted to be all there.
-                Event::Damaged if self.aof.state == State::On => self.aof.facts.scheduled = true,
-                Event::Damaged => {}
+                Event::Damaged => self.aof.note_damage(),
                 Event::Started(Err(error)) => self.give_up(&error),
-                Event::Opened(Ok(())) => {}
-                Event::Opened(Err(error)) => {
-                    log::warn!("{error}");
-                    self.aof.facts.failed = true;
-                    self.abandon_save(outgoing);
-                    self.wait_for_rewrite();
-                }
+                Event::Uncut(number, error) => self.fail_save(number, error, outgoing),
                 Event::Rewritten(result) => {
                     self.aof.placing = false;
                     match result {
-                        // It ended the log that was closed meanwhile. The one that was begun since has no base yet.
+                        // A log that was begun since has no base yet.
                         _ if std::mem::take(&mut self.aof.outdated) => {}
                         Ok(()) => self.rewritten(),
                         Err(error) => self.rewrite_failed(&error),
@@ -340,7 +335,7 @@ impl Controller {
                 }
                 Event::Flushed => self.log_flushed(outgoing),
                 Event::Synced(tickets, is_synced) => self.log_synced(&tickets, is_synced, outgoing),
-                Event::Closed if self.aof.ending => self.end_now(),
+                Event::Closed if self.aof.closed => self.end_now(),
                 Event::Closed => {}
             }
         }
@@ -406,19 +401,14 @@ impl Controller {
         self.aof.writer.give(Task::Flush);
     }
 
-    /// Closes the log and ends the node.
-    pub(crate) fn close_log_and_end(&mut self, outgoing: &mut Outgoing) {
-        self.aof.ending = true;
-        self.ask_all(&Query::Barrier, Then::CloseLog, outgoing);
-    }
-
-    /// All cores have logged what they had to.
+    /// Closes the log, and then ends the node: all cores have logged what they had to.
     pub(crate) fn close_log(&mut self, outgoing: &mut Outgoing) {
         self.with_replication(outgoing, |replication| replication.drain_log());
         if self.aof.state != State::Off {
             log::info!("Calling fsync() on the AOF file.");
         }
         self.aof.hand_over();
+        self.aof.closed = true;
         self.aof.writer.give(Task::Close);
     }
 

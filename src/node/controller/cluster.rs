@@ -19,6 +19,7 @@ use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::links::LinkCommand;
 use crate::data::plane::message::query::{Answer, BusCommand, Query, Scope, StoreQuery};
 use crate::data::plane::message::{Message, Notice, ThreadId};
+use crate::node::controller::pause::Holder;
 use crate::node::controller::{Controller, Then, answer, now};
 use crate::node::saver::{Outlives, Saver};
 use crate::resp::{Error, Reply};
@@ -61,31 +62,6 @@ struct List {
     number: u64,
     actions: VecDeque<Action>,
     then: Then,
-}
-
-/// Writes are held back in steps: every data core is told; when all are, each says when those are done that were on their
-/// way already; then everything these changed has come here before the next answers do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Writes {
-    /// They are not.
-    Free,
-    /// The data cores were told to hold them back until this time.
-    Pausing(u64),
-    /// All do so. Some may be under way still.
-    Draining(u64),
-    /// None is.
-    Held(u64),
-}
-
-/// What all data cores have answered, for the pause that ends at this time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Held {
-    /// Writes are held back.
-    Paused(u64),
-    /// Those are done that were under way.
-    Quiet(u64),
-    /// What was sent before.
-    Drained(u64),
 }
 
 impl ClusterDriver {
@@ -209,7 +185,6 @@ impl Controller {
 
     /// The control plane's regular work.
     pub(crate) fn tick_cluster(&mut self, loads: &[(LinkId, usize)], outgoing: &mut Outgoing) {
-        self.check_writes();
         self.with_cluster(outgoing, |cluster| {
             for (link, bytes) in loads {
                 cluster.link_stats(*link, report(*bytes as u64));
@@ -239,7 +214,7 @@ impl Controller {
 
     /// The data's state, for the control plane.
     fn replication(&self) -> Replication {
-        let state = self.replication_driver.state_for_cluster(self.writes_are_held());
+        let state = self.replication_driver.state_for_cluster(self.pause.holds());
         let wanted = self.part.as_ref().and_then(|part| part.cluster.primary_address());
         if wanted.is_none() || wanted == self.copied() { state } else { state.without_link() }
     }
@@ -392,7 +367,7 @@ impl Controller {
             Action::Send(link, packet) => outgoing.links.push(LinkCommand::Send(link, packet)),
             Action::Close(link) => outgoing.links.push(LinkCommand::Close(link)),
             Action::DropSlots(slots) => self.drop_lost_slots(slots, outgoing),
-            Action::PauseWrites(until) => self.pause_writes(until, outgoing),
+            Action::PauseWrites(until) => self.pause_writes(Holder::Failover, until, outgoing),
             Action::HandedOver(number, moved) => self.handed_over(number, moved, outgoing),
             Action::HandoverIsLate => self.handover_is_late(outgoing),
             Action::Confirmed => self.retry_unconfirmed(outgoing),
@@ -405,46 +380,6 @@ impl Controller {
         for core in 0..self.cores as u16 {
             let notice = Notice::Publish { channel: channel.clone(), message: message.clone(), sharded };
             outgoing.push((ThreadId(core), Message::Tell(notice)));
-        }
-    }
-
-    /// Has clients' writes wait until this time, or go on.
-    pub(crate) fn pause_writes(&mut self, until: Option<u64>, outgoing: &mut Outgoing) {
-        self.writes = until.map_or(Writes::Free, Writes::Pausing);
-        let then = until.map_or(Then::Nothing, |until| Then::Hold(Held::Paused(until)));
-        self.ask_all(&Query::PauseWrites(until), then, outgoing);
-    }
-
-    /// Returns whether none is executed any more, and all that were have come here.
-    pub(crate) fn writes_are_held(&self) -> bool {
-        matches!(self.writes, Writes::Held(_))
-    }
-
-    /// A step on the way to a replication offset that stands still; see [`Writes`].
-    pub(crate) fn writes_held(&mut self, held: Held, outgoing: &mut Outgoing) {
-        match (self.writes, held) {
-            (Writes::Pausing(until), Held::Paused(ending)) if ending == until => {
-                self.writes = Writes::Draining(until);
-                self.ask_all(&Query::Quiet, Then::Hold(Held::Quiet(until)), outgoing);
-            }
-            (Writes::Draining(until), Held::Quiet(ending)) if ending == until => {
-                self.after_log(Then::Hold(Held::Drained(until)), outgoing);
-            }
-            (Writes::Draining(until), Held::Drained(ending)) if ending == until => {
-                self.writes = Writes::Held(until);
-                self.writes_stand_still(outgoing);
-            }
-            _ => {}
-        }
-    }
-
-    /// Notices when the pause is over.
-    fn check_writes(&mut self) {
-        match self.writes {
-            Writes::Pausing(until) | Writes::Draining(until) | Writes::Held(until) if until <= now().unix_ms => {
-                self.writes = Writes::Free;
-            }
-            _ => {}
         }
     }
 }

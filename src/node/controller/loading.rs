@@ -23,6 +23,7 @@ use crate::node::aof::directory::Directory;
 use crate::node::aof::reader::{self, LogReader};
 use crate::node::controller::aof::State;
 use crate::node::controller::parts::ok;
+use crate::node::controller::pause::{FOR_GOOD, Holder};
 use crate::node::controller::rdb::{After, plan, refuse};
 use crate::node::controller::{Controller, answer, answer_later, aof};
 use crate::node::log::last_words;
@@ -175,7 +176,7 @@ impl Controller {
             };
             let quiet = if has(b"nosave") { Quiet::Snapshot } else { Quiet::Save };
             self.loading.quiet = Some((quiet, answer_later(from, number, outgoing)));
-            return self.pause_writes(Some(u64::MAX), outgoing);
+            return self.pause_writes(Holder::Reload, FOR_GOOD, outgoing);
         };
         answer(from, number, command, outgoing, |_| Err(Error::new(refusal)));
     }
@@ -195,7 +196,7 @@ impl Controller {
         if saved {
             self.want(Wanted::Snapshot(command.0, command.1), outgoing);
         } else {
-            self.pause_writes(None, outgoing);
+            self.pause_writes(Holder::Reload, None, outgoing);
             refuse(command, "ERR", outgoing);
         }
     }
@@ -214,7 +215,7 @@ impl Controller {
             return answer(from, number, command, outgoing, |_| Err(error));
         }
         self.loading.quiet = Some((Quiet::Log, answer_later(from, number, outgoing)));
-        self.pause_writes(Some(u64::MAX), outgoing);
+        self.pause_writes(Holder::Reload, FOR_GOOD, outgoing);
     }
 
     /// Has something loaded when all data cores go by that.
@@ -437,11 +438,11 @@ impl Controller {
         let seconds = clock::monotonic_ns().saturating_sub(load.began_ns) as f64 / 1e9;
         match load.wanted {
             Wanted::Snapshot(to, number) => {
-                self.pause_writes(None, outgoing);
+                self.pause_writes(Holder::Reload, None, outgoing);
                 ok((to, number), outgoing);
             }
             Wanted::Log(to, number) => {
-                self.pause_writes(None, outgoing);
+                self.pause_writes(Holder::Reload, None, outgoing);
                 log::warn!("Append Only File loaded by DEBUG LOADAOF");
                 directory.into_iter().for_each(|directory| self.adopt_log(directory));
                 self.replication_driver.pending.push((to, number));
@@ -487,7 +488,7 @@ impl Controller {
             Wanted::Log(to, number) => ((to, number), "ERR Error trying to load the AOF files, check server logs"),
         };
         log::error!("{text}: {reason}");
-        self.pause_writes(None, outgoing);
+        self.pause_writes(Holder::Reload, None, outgoing);
         self.tell_disk(outgoing);
         refuse(command, text, outgoing);
     }

@@ -17,6 +17,7 @@ mod memory;
 mod obeying;
 mod oom_score;
 pub mod parts;
+mod pause;
 mod rdb;
 mod replication;
 mod shutdown;
@@ -41,7 +42,6 @@ use crate::node::http::HttpServer;
 
 pub use crate::node::controller::aof::{AofState, names as log_names};
 pub use crate::node::controller::cluster::ClusterDriver;
-use crate::node::controller::cluster::Writes;
 use crate::node::controller::rdb::After;
 
 pub use crate::node::controller::rdb::RdbState;
@@ -58,6 +58,7 @@ pub use config::link_settings;
 use data_cores::DataCores;
 pub use loading::LoadState;
 use parts::HeldParts;
+use pause::Pause;
 
 pub use replication::ReplicationDriver;
 use replication::confirming::Confirmer;
@@ -108,7 +109,7 @@ pub struct Controller {
     cores: usize,
     data_cores: DataCores,
     /// Whether writes are held back for a failover or the end.
-    writes: Writes,
+    pause: Pause,
     held_parts: HeldParts,
     confirmer: Confirmer,
     /// The end that waits for replicas.
@@ -164,7 +165,7 @@ impl Controller {
             cores: owners.cores().count(),
             owners,
             data_cores,
-            writes: Writes::Free,
+            pause: Pause::default(),
             held_parts: HeldParts::default(),
             confirmer: Confirmer::default(),
             ending: None,

@@ -102,6 +102,13 @@ pub enum After {
     End,
 }
 
+impl After {
+    /// Returns whether somebody can't go on without the snapshot.
+    fn is_awaited(self) -> bool {
+        !matches!(self, After::Nothing | After::Flushed)
+    }
+}
+
 impl RdbState {
     /// A state that has nothing to do.
     pub fn new(hasher: KeyHasher, waker: Waker) -> RdbState {
@@ -271,7 +278,7 @@ impl Controller {
         let then = save.then;
         log::info!("The snapshot under way is given up: {reason}");
         self.abandon_save(outgoing);
-        if !matches!(then, After::Nothing | After::Flushed) {
+        if then.is_awaited() {
             self.save_and(then, outgoing);
         }
     }
@@ -289,18 +296,19 @@ impl Controller {
         if let Value::Save(points) = self.config.value("save") { points } else { &[] }
     }
 
-    /// Saves before the node ends, if that is wanted; otherwise it ends now.
-    pub(crate) fn save_and_end(&mut self, wanted: bool, outgoing: &mut Outgoing) {
-        if !wanted {
-            return self.end(outgoing);
-        }
+    /// Makes the snapshot with which the node ends, before all others. Who waits for one gets it if the node goes on after all.
+    pub(crate) fn save_and_end(&mut self, outgoing: &mut Outgoing) {
         log::warn!("Saving the final RDB snapshot before exiting.");
         // One that is being made lacks what came since, and a replica that is getting one would not get the rest.
+        self.postpone_rewrite("the node ends", outgoing);
+        let interrupted = self.rdb.save.as_ref().map(|save| save.then).filter(|then| then.is_awaited());
         self.abandon_save(outgoing);
         self.with_replication(outgoing, |replication| {
             replication.close_replicas(|replica| !replica.is_online());
         });
-        self.save_and(After::End, outgoing);
+        self.rdb.waiting.extend(interrupted);
+        self.rdb.waiting.push_front(After::End);
+        self.begin_waiting_save(outgoing);
     }
 
     /// Replaces what is to follow a snapshot.

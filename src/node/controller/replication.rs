@@ -28,6 +28,7 @@ use crate::data::store::Progress;
 use crate::node::config::Config;
 use crate::node::controller::connections::Connections;
 use crate::node::controller::memory::process_facts;
+use crate::node::controller::pause::Holder;
 use crate::node::controller::shutdown::Ending;
 use crate::node::controller::{Controller, FOR_SLOTS, Then, now};
 use crate::node::loader::SnapshotLoader;
@@ -214,7 +215,7 @@ pub fn options(config: &Config) -> Options {
 impl Controller {
     /// The regular work.
     pub(crate) fn tick_replication(&mut self, outgoing: &mut Outgoing) {
-        let held = self.writes_are_held();
+        let held = self.pause.holds();
         self.with_replication(outgoing, |replication| {
             replication.tick(now().mono_ms);
             replication.advance_failover(held);
@@ -367,7 +368,7 @@ impl Controller {
             }
             Action::BeginLoad { spooled } => self.begin_load(spooled, outgoing),
             Action::CountKeys => self.ask_all(&Query::Store(StoreQuery::Size(Scope::All)), Then::Counted, outgoing),
-            Action::HoldWrites(hold) => self.pause_writes(hold.then_some(u64::MAX), outgoing),
+            Action::HoldWrites(hold) => self.pause_writes(Holder::Failover, hold.then_some(u64::MAX), outgoing),
             Action::Copy(primary) => self.copy(primary, None, outgoing),
             Action::Load(bytes) => self.load(bytes, outgoing),
             Action::EndLoad => {

@@ -2,27 +2,49 @@
 //! over. Each step may fail or be given up, and then the node goes on as before.
 //!
 //! ```text
-//! asked -> writes held, until every replica has all there is or shutdown-timeout is over -> saving -> the end
+//! asked -> writes held, until every replica has all there is or shutdown-timeout is over
+//!       -> those are done that were under way -> saving -> the log is closed -> the end
 //! ```
+//!
+//! Invariant: no client is told of a write that is neither in the last snapshot nor in the log, where the node has one of them.
 
 use crate::base::ids::QueryId;
 use crate::cores::bus::driver::Outgoing;
-use crate::data::plane::message::query::{Answer, BusCommand};
+use crate::data::plane::message::query::{Answer, BusCommand, Query};
 use crate::data::plane::message::{Message, ThreadId};
-use crate::node::controller::{After, Controller, answer, now};
+use crate::node::controller::pause::{FOR_GOOD, Holder};
+use crate::node::controller::{After, Controller, Then, answer, now};
 use crate::node::log::last_words;
 use crate::node::service;
 use crate::resp::Error;
+
+/// Milliseconds for which a node that saves nothing waits for writes that are under way: a script may never end.
+const WRITES_PATIENCE_MS: u64 = 500;
 
 /// How it is to end.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ShutdownOptions {
     /// With a snapshot.
     pub save: bool,
+    /// Without one, whatever was asked for before.
+    pub nosave: bool,
     /// Without waiting for replicas.
     pub now: bool,
     /// Even if the snapshot can't be saved.
     pub force: bool,
+}
+
+/// What an end waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Stage {
+    /// Replicas that lack something.
+    Replicas,
+    /// Writes that are under way, until this time if nothing is saved.
+    Writes(u64),
+    /// The last snapshot.
+    Snapshot,
+    /// The log. There is no way back from here.
+    Log,
 }
 
 /// An end that was asked for and has not come yet.
@@ -30,8 +52,7 @@ pub struct Ending {
     options: ShutdownOptions,
     /// When replicas have had their time.
     deadline: u64,
-    /// Whether they were waited for.
-    rdb: bool,
+    stage: Stage,
     /// The commands that asked for it.
     commands: Vec<(ThreadId, QueryId)>,
 }
@@ -60,7 +81,7 @@ pub struct Signals {
 impl Controller {
     /// SIGTERM or SIGINT came. Who interrupts a node a second time wants it to end at once.
     pub(crate) fn hear_signal(&mut self, interrupt: bool, outgoing: &mut Outgoing) {
-        let saves = self.ending.as_ref().is_some_and(|ending| ending.rdb);
+        let saves = self.ending.as_ref().is_some_and(|ending| ending.stage > Stage::Replicas);
         if interrupt && (self.signals.pending.is_some() || saves) {
             log::warn!("You insist... exiting now.");
             self.abandon_save(outgoing);
@@ -97,17 +118,20 @@ impl Controller {
             });
         }
         log::warn!("User requested shutdown...");
-        let save = has(b"save") || self.has_save_points() && !has(b"nosave");
-        let options = ShutdownOptions { save, now: has(b"now"), force: has(b"force") };
+        let options = self.shutdown_options(|word| has(word.as_bytes()));
         self.begin_to_end(options, Some((from, number)), outgoing);
     }
 
     /// Ends the node because of a signal, as its `directive` says.
     fn end_on_signal(&mut self, directive: &str, outgoing: &mut Outgoing) {
         let words = self.config.words(directive);
-        let has = |word| words.contains(&word);
+        let options = self.shutdown_options(|word| words.contains(&word));
+        self.begin_to_end(options, None, outgoing);
+    }
+
+    fn shutdown_options(&self, has: impl Fn(&'static str) -> bool) -> ShutdownOptions {
         let save = has("save") || self.has_save_points() && !has("nosave");
-        self.begin_to_end(ShutdownOptions { save, now: has("now"), force: has("force") }, None, outgoing);
+        ShutdownOptions { save, nosave: has("nosave"), now: has("now"), force: has("force") }
     }
 
     /// Ends the process as this signal does that nobody handles.
@@ -134,42 +158,77 @@ impl Controller {
         }
         if let Some(ending) = &mut self.ending {
             ending.commands.extend(command);
-            if options.now && !ending.rdb {
-                ending.options = options;
-                self.go_on_to_end(outgoing);
-            }
-            return;
+            return self.hurry_end(options, outgoing);
         }
         let timeout = self.config.number::<u64>("shutdown-timeout") * 1000;
         let deadline = now().mono_ms + timeout;
         let commands = command.into_iter().collect();
-        self.ending = Some(Ending { options, deadline, rdb: false, commands });
+        self.ending = Some(Ending { options, deadline, stage: Stage::Replicas, commands });
+        // What clients are told from now on could not be saved any more.
+        self.pause_writes(Holder::Shutdown, FOR_GOOD, outgoing);
         if options.now || timeout == 0 || self.replication_driver.replication.is_all_there() {
-            return self.go_on_to_end(outgoing);
+            return self.leave_replicas(outgoing);
         }
         log::info!("Waiting for replicas before shutting down.");
-        self.pause_writes(Some(u64::MAX), outgoing);
         self.with_replication(outgoing, |replication| replication.ask_for_acks());
     }
 
-    /// Looks whether the replicas have all there is.
-    pub(crate) fn tick_shutdown(&mut self, outgoing: &mut Outgoing) {
-        self.heed_signal(outgoing);
-        let Some(ending) = self.ending.as_ref().filter(|ending| !ending.rdb) else { return };
-        let all_there = self.writes_are_held() && self.replication_driver.replication.is_all_there();
-        if all_there || ending.left() == 0 {
-            self.go_on_to_end(outgoing);
+    /// Goes by a second demand for the end, where that wants less than the first.
+    fn hurry_end(&mut self, options: ShutdownOptions, outgoing: &mut Outgoing) {
+        let Some(ending) = &mut self.ending else { return };
+        ending.options.save &= !options.nosave;
+        ending.options.force |= options.force;
+        match ending.stage {
+            Stage::Replicas if options.now => {
+                ending.options.save |= options.save;
+                self.leave_replicas(outgoing);
+            }
+            Stage::Snapshot if options.nosave => {
+                self.then_after_save(After::End, After::Nothing);
+                self.end(outgoing);
+            }
+            _ => {}
         }
     }
 
-    /// Replicas have what they will get: saves, if that is wanted, and ends.
-    fn go_on_to_end(&mut self, outgoing: &mut Outgoing) {
-        let Some(ending) = &mut self.ending else { return };
-        ending.rdb = true;
-        let ShutdownOptions { save, force, .. } = ending.options;
-        // What clients are told from now on could not be saved any more.
-        self.pause_writes(Some(u64::MAX), outgoing);
+    /// The regular work.
+    pub(crate) fn tick_shutdown(&mut self, outgoing: &mut Outgoing) {
+        self.heed_signal(outgoing);
+        self.advance_shutdown(outgoing);
+    }
+
+    /// Looks whether the replicas have all there is, and whether nothing is written any more.
+    pub(crate) fn advance_shutdown(&mut self, outgoing: &mut Outgoing) {
+        let Some(ending) = &self.ending else { return };
+        let stands_still = self.pause.holds();
+        match ending.stage {
+            Stage::Replicas
+                if stands_still && self.replication_driver.replication.is_all_there() || ending.left() == 0 =>
+            {
+                self.leave_replicas(outgoing);
+            }
+            Stage::Writes(until) if stands_still || !ending.options.save && now().mono_ms >= until => {
+                self.save_or_end(ending.options, outgoing);
+            }
+            _ => {}
+        }
+    }
+
+    /// Replicas have what they will get.
+    fn leave_replicas(&mut self, outgoing: &mut Outgoing) {
         self.replication_driver.replication.report_lagging();
+        self.enter(Stage::Writes(now().mono_ms + WRITES_PATIENCE_MS));
+        self.advance_shutdown(outgoing);
+    }
+
+    fn enter(&mut self, stage: Stage) {
+        if let Some(ending) = &mut self.ending {
+            ending.stage = stage;
+        }
+    }
+
+    /// Nothing is written any more: saves, if that is wanted, and ends.
+    fn save_or_end(&mut self, ShutdownOptions { save, force, .. }: ShutdownOptions, outgoing: &mut Outgoing) {
         if self.aof.is_waiting() {
             if !force {
                 return self.cannot_end("Writing initial AOF, can't exit.", outgoing);
@@ -179,7 +238,11 @@ impl Controller {
         if self.aof.is_misplaced(&self.config) && !force {
             return self.cannot_end("The AOF is on its way to another folder, can't exit.", outgoing);
         }
-        self.save_and_end(save, outgoing);
+        if !save {
+            return self.end(outgoing);
+        }
+        self.enter(Stage::Snapshot);
+        self.save_and_end(outgoing);
     }
 
     /// The data could not be saved.
@@ -202,6 +265,9 @@ impl Controller {
         if self.ending.is_none() && !signalled {
             return Err(Error::new("ERR No shutdown in progress."));
         }
+        if self.ending.as_ref().is_some_and(|ending| ending.stage == Stage::Log) {
+            return Err(Error::new("ERR It is too late to abort the shutdown: the files are being closed."));
+        }
         log::info!("Shutdown manually aborted.");
         self.give_up_end(outgoing);
         Ok(())
@@ -210,7 +276,7 @@ impl Controller {
     fn give_up_end(&mut self, outgoing: &mut Outgoing) {
         let Some(ending) = self.ending.take() else { return };
         self.then_after_save(After::End, After::Nothing);
-        self.pause_writes(None, outgoing);
+        self.pause_writes(Holder::Shutdown, None, outgoing);
         for (to, number) in ending.commands {
             let error = Error::new("ERR Errors trying to SHUTDOWN. Check logs.");
             outgoing.push((to, Message::Answer(number, Answer::Reply(Err(error)))));
@@ -219,7 +285,8 @@ impl Controller {
 
     /// Ends the node when its log has what was said to be in it.
     pub(crate) fn end(&mut self, outgoing: &mut Outgoing) {
-        self.close_log_and_end(outgoing);
+        self.enter(Stage::Log);
+        self.ask_all(&Query::Barrier, Then::CloseLog, outgoing);
     }
 
     /// All is on the disk that was to be.

@@ -1,6 +1,6 @@
 //! Steps that the controller takes with all data cores: it asks each, and goes on when the last has answered.
 
-use super::cluster::Held;
+use super::pause;
 use super::slot_migration::{ExportStep, ImportStep};
 use super::{Controller, now};
 use crate::base::ids::{ClientId, QueryId};
@@ -34,8 +34,8 @@ pub(crate) enum Then {
     Awake,
     /// Execute this CLUSTER command; the sum is the number of keys it depends on.
     Cluster(ThreadId, QueryId, Box<BusCommand>),
-    /// A step on the way to a standing replication offset.
-    Hold(Held),
+    /// A step of this round on the way to data that stands still.
+    Pause(u64, pause::Step),
     /// That core may write again, which was stopped: what follows from the stop has been told.
     StopNoticed(ThreadId, u64),
     /// The data cores go by the node's state that they were told.
@@ -127,7 +127,7 @@ impl Controller {
             Then::Awake => outgoing.streams.push(StreamCommand::HoldAll(false)),
             Then::Cluster(from, number, command) => self.cluster_command(from, number, &command, sum, outgoing),
             Then::StopNoticed(to, number) => outgoing.push((to, Message::Tell(Notice::WasStopped(number)))),
-            Then::Hold(held) => self.writes_held(held, outgoing),
+            Then::Pause(round, step) => self.advance_pause(round, step, outgoing),
             Then::Emptied => self.emptied(outgoing),
             Then::Stood => {
                 self.with_replication(outgoing, |replication| replication.stood());

@@ -31,8 +31,7 @@ fn what_is_appended_is_in_the_file_when_it_is_said_to_be() {
     writer.give(Task::Append(b"one".to_vec(), mark(1)));
     assert!(matches!(next(&writer), Event::Taken(3, marks, Sizes { incr: 3, .. }) if marks == mark(1)));
     assert_eq!(std::fs::read(dir.path().join("logs/a.1.incr.aof")).unwrap(), b"one");
-    writer.give(Task::NewIncr(false, names(dir.path())));
-    assert!(matches!(next(&writer), Event::Opened(Ok(()))));
+    writer.give(Task::Cut(1, Incr::Listed, names(dir.path())));
     let base = dir.path().join("temp");
     std::fs::write(&base, "base").unwrap();
     writer.give(Task::Append(b"two".to_vec(), mark(2)));
@@ -53,20 +52,41 @@ fn what_comes_while_the_log_is_closed_is_nobodys() {
     let writer = writer(dir.path());
     writer.give(Task::Append(b"one".to_vec(), vec![LogMark { core: CoreId(0), number: 1 }]));
     assert!(matches!(next(&writer), Event::Taken(3, ..)));
-    writer.give(Task::NewIncr(true, names(dir.path())));
-    assert!(matches!(next(&writer), Event::Opened(Ok(()))));
+    writer.give(Task::Cut(1, Incr::Temporary, names(dir.path())));
     writer.give(Task::GiveUp);
     writer.give(Task::Close);
     assert!(matches!(next(&writer), Event::Closed));
     assert!(!dir.path().join("logs/temp-a.incr").exists());
 }
+
+#[test]
+fn a_base_is_refused_if_no_file_begins_at_its_cut() {
+    let dir = tempfile::tempdir().unwrap();
+    let writer = writer(dir.path());
+    let base = dir.path().join("temp");
+    std::fs::write(&base, "one").unwrap();
+    std::fs::create_dir_all(dir.path().join("logs/a.2.incr.aof")).unwrap();
+    writer.give(Task::Start(true, b"empty".to_vec()));
+    writer.give(Task::Append(b"one".to_vec(), Vec::new()));
+    writer.give(Task::Cut(7, Incr::Listed, names(dir.path())));
+    writer.give(Task::Append(b"two".to_vec(), Vec::new()));
+    writer.give(Task::Rewritten(base.clone(), true));
+    while !matches!(next(&writer), Event::Uncut(7, _)) {}
+    let placed = std::iter::repeat_with(|| next(&writer)).find(|event| matches!(event, Event::Rewritten(_)));
+    assert!(matches!(placed, Some(Event::Rewritten(Err(_)))), "{placed:?}");
+    drop(writer);
+    assert_eq!(Directory::open(names(dir.path())).unwrap().parts(), ["a.1.base.rdb", "a.1.incr.aof"]);
+    assert_eq!(std::fs::read(dir.path().join("logs/a.1.incr.aof")).unwrap(), b"onetwo");
+    assert!(!base.exists());
+}
+
 #[test]
 fn a_log_that_moves_is_whole_in_the_old_folder_until_it_is_in_the_new_one() {
     let (old, new) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let writer = writer(old.path());
     writer.give(Task::Start(true, b"empty".to_vec()));
     writer.give(Task::Append(b"one".to_vec(), Vec::new()));
-    writer.give(Task::NewIncr(false, names(new.path())));
+    writer.give(Task::Cut(1, Incr::Listed, names(new.path())));
     writer.give(Task::Append(b"two".to_vec(), Vec::new()));
     writer.give(Task::Flush);
     while !matches!(next(&writer), Event::Flushed) {}

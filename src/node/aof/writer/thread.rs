@@ -1,6 +1,6 @@
 //! The thread that owns the append-only file: it writes, syncs and replaces it, task by task.
 
-use super::{Event, Sizes, Task};
+use super::{Event, Incr, Sizes, Task};
 use crate::contract::log::LogMark;
 use crate::contract::settings::Fsync;
 use crate::cores::wake::Waker;
@@ -23,6 +23,18 @@ const QUIET: Duration = Duration::from_secs(30);
 /// Tasks that are done together.
 const TOGETHER: usize = 64;
 
+/// What becomes of the base of the rewrite under way.
+#[derive(Default)]
+enum Rewrite {
+    /// It gets into this log.
+    #[default]
+    InPlace,
+    /// It begins the log in another folder that is to take the place of this one.
+    Moving(Moving),
+    /// Nothing, for this reason.
+    Failed(String),
+}
+
 /// The state of the thread.
 pub(super) struct Thread {
     directory: Directory,
@@ -36,8 +48,7 @@ pub(super) struct Thread {
     file: Option<File>,
     /// Whether the file is one that the manifest does not know yet.
     temporary: bool,
-    /// The log in another folder that is to take the place of this one.
-    moving: Option<Moving>,
+    rewrite: Rewrite,
     /// Bytes of the base.
     base: u64,
     size: u64,
@@ -79,7 +90,7 @@ impl Thread {
             collects: true,
             file: None,
             temporary: false,
-            moving: None,
+            rewrite: Rewrite::default(),
             base: 0,
             size: 0,
             synced: 0,
@@ -152,6 +163,11 @@ impl Thread {
             Task::Configure(policy, spared) => (self.policy, self.spared) = (policy, spared),
             Task::Start(snapshot, empty) => self.start(snapshot, &empty),
             Task::Append(bytes, marks) => {
+                if let Rewrite::Moving(moving) = &mut self.rewrite
+                    && let Err(error) = moving.write(&bytes)
+                {
+                    self.rewrite = Rewrite::Failed(error);
+                }
                 self.came += bytes.len();
                 self.buffer.extend(bytes);
                 self.marks.extend(marks);
@@ -160,14 +176,21 @@ impl Thread {
                 self.flush(true);
                 self.tell(Event::Flushed);
             }
-            Task::NewIncr(temporary, names) => self.new_incr(temporary, names),
+            Task::Cut(number, incr, names) => {
+                // A move that was given up takes its file with it.
+                self.rewrite = Rewrite::default();
+                self.rewrite = self.cut(incr, names).unwrap_or_else(|error| {
+                    self.tell(Event::Uncut(number, error.clone()));
+                    Rewrite::Failed(error)
+                });
+            }
             Task::Rewritten(path, snapshot) => self.rewritten(&path, snapshot),
             Task::GiveUp => {
                 if self.temporary {
                     self.forget_file();
                     self.directory.delete_temporary();
                 }
-                self.moving = None;
+                self.rewrite = Rewrite::default();
             }
             Task::Adopt(directory) => {
                 self.directory = *directory;
@@ -217,38 +240,43 @@ impl Thread {
         self.collect();
     }
 
-    fn new_incr(&mut self, temporary: bool, names: Names) {
+    /// Begins the file for what comes behind the cut of a rewrite.
+    fn cut(&mut self, incr: Incr, names: Names) -> Outcome<Rewrite> {
         self.flush(true);
-        self.moving = None;
         if names != self.directory.names {
-            if !temporary {
-                self.moving = Some(Moving::begin(names));
-                return self.tell(Event::Opened(Ok(())));
+            if incr == Incr::Listed {
+                return Moving::begin(names).map(Rewrite::Moving);
             }
-            // There is no whole log yet that could be lost.
-            match Directory::open(names) {
-                Ok(directory) => self.directory = directory,
-                Err(error) => return self.tell(Event::Opened(Err(error))),
-            }
+            // There is no whole log that could be lost.
+            self.directory = Directory::open(names)?;
         }
-        let opened = self.directory.new_incr(temporary).map(|file| {
-            if let Some(before) = self.file.replace(file) {
-                // Nothing more comes to it.
-                let _ = self.to_sync.send((before, Vec::new())).map(|()| self.syncing += 1);
-            }
-            (self.size, self.synced, self.temporary) = (0, 0, temporary);
-            self.synced_at = Instant::now();
-        });
-        self.tell(Event::Opened(opened));
+        if incr == Incr::None {
+            return Ok(Rewrite::InPlace);
+        }
+        if !self.buffer.is_empty() {
+            // In the new file it would be executed a second time, behind the base that has it.
+            return Err("The AOF file does not take what came before the rewrite".to_owned());
+        }
+        let temporary = incr == Incr::Temporary;
+        if let Some(before) = self.file.replace(self.directory.new_incr(temporary)?) {
+            // Nothing more comes to it.
+            let _ = self.to_sync.send((before, Vec::new())).map(|()| self.syncing += 1);
+        }
+        (self.size, self.synced, self.temporary) = (0, 0, temporary);
+        self.synced_at = Instant::now();
+        Ok(Rewrite::InPlace)
     }
 
     fn rewritten(&mut self, path: &std::path::Path, snapshot: bool) {
-        let mut result = match self.moving.take() {
-            Some(moving) => moving.finish(path, snapshot).map(|(directory, file, size)| {
+        let mut result = match std::mem::take(&mut self.rewrite) {
+            Rewrite::InPlace => self.directory.rewritten(path, snapshot, self.file.is_some(), self.temporary),
+            Rewrite::Moving(moving) => moving.finish(path, snapshot).map(|(directory, file, size)| {
                 log::info!("The append-only file is in {} now", directory.names.dir.display());
                 (self.directory, self.file, self.size, self.synced) = (directory, Some(file), size, size);
+                // What the old file has not taken is in the base, or in the new one.
+                self.buffer.clear();
             }),
-            None => self.directory.rewritten(path, snapshot, self.file.is_some(), self.temporary),
+            Rewrite::Failed(error) => Err(error),
         };
         if result.is_ok() {
             self.temporary = false;
@@ -354,8 +382,7 @@ impl Thread {
     /// The file has so many bytes more of what waits.
     fn taken(&mut self, bytes: usize) {
         self.size += bytes as u64;
-        let written = self.buffer.drain(..bytes);
-        self.moving.iter_mut().for_each(|moving| moving.write(written.as_slice()));
+        self.buffer.drain(..bytes);
     }
 
     fn sync_at_once(&mut self) {
@@ -418,7 +445,7 @@ impl Thread {
         if self.temporary {
             self.directory.delete_temporary();
         }
-        self.moving = None;
+        self.rewrite = Rewrite::default();
         self.forget_file();
     }
 

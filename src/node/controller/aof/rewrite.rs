@@ -10,7 +10,7 @@ use crate::cores::bus::driver::Outgoing;
 use crate::cores::clock;
 use crate::data::plane::message::ThreadId;
 use crate::data::plane::message::query::BusCommand;
-use crate::node::aof::writer::Task;
+use crate::node::aof::writer::{Incr, Task};
 use crate::node::controller::Controller;
 use crate::node::controller::rdb::{After, Purpose};
 use crate::resp::Error;
@@ -20,11 +20,26 @@ use std::path::PathBuf;
 /// Redis 7.0 `aofRewriteLimited`.
 const PATIENT_FOR: u64 = 3;
 const LONGEST_WAIT: u64 = 60;
+/// Seconds that it waits instead while the disk has no whole log.
+const URGENT_WAIT: u64 = 5;
 
 impl AofState {
     /// Returns whether rewrites have failed so often that the next one has to wait.
     pub(crate) fn is_held_back(&self) -> bool {
         self.retry_at != 0
+    }
+
+    /// Has the log rewritten until that succeeds: nothing that is on the disk can be trusted to be all there.
+    pub(super) fn note_damage(&mut self) {
+        if self.state != State::Off {
+            (self.damaged, self.facts.scheduled) = (true, true);
+            self.retry_at = self.retry_at.min(clock::unix_us() / 1_000_000 + URGENT_WAIT);
+        }
+    }
+
+    /// Returns whether the disk lacks data until a rewrite succeeds.
+    fn needs_rewrite(&self) -> bool {
+        self.damaged || self.state == State::Waiting
     }
 
     fn is_limited(&mut self, now: u64) -> bool {
@@ -39,6 +54,11 @@ impl AofState {
             }
             return limited;
         }
+        if self.needs_rewrite() {
+            self.retry_at = now + URGENT_WAIT;
+            log::warn!("Background AOF rewrite has repeatedly failed, will retry in {URGENT_WAIT} seconds");
+            return true;
+        }
         self.wait = (self.wait * 2).clamp(1, LONGEST_WAIT);
         self.retry_at = now + self.wait * 60;
         log::warn!(
@@ -50,19 +70,21 @@ impl AofState {
 }
 
 impl Controller {
-    /// Begins a file for what is not in the base that is being written.
-    pub(crate) fn begin_incr(&mut self) {
+    /// Begins a file for what is not in the base that is being written, the snapshot with this number.
+    pub(crate) fn begin_incr(&mut self, number: u64) {
         let names = names(&self.config);
         let part = &mut self.aof;
         part.next_names = Some(names.clone());
         part.facts.rewrites += 1;
         part.facts.scheduled = false;
-        if part.state != State::Off {
-            part.hand_over();
-            part.selected = None;
-            part.accepts = true;
-            part.writer.give(Task::NewIncr(part.state == State::Waiting, names));
-        }
+        let incr = match part.state {
+            State::Off => Incr::None,
+            State::Waiting => Incr::Temporary,
+            State::On => Incr::Listed,
+        };
+        part.hand_over();
+        (part.selected, part.accepts) = (None, incr != Incr::None);
+        part.writer.give(Task::Cut(number, incr, names));
     }
 
     /// The base is written, or can't be.
@@ -86,20 +108,23 @@ impl Controller {
         self.wait_for_rewrite();
     }
 
-    /// The rewrite under way comes to nothing, which is nobody's fault: the data was flushed or replaced.
-    pub(crate) fn rewrite_lost(&mut self) {
-        log::info!("The AOF rewrite begins again: the data was flushed or replaced meanwhile");
-        self.aof.facts.scheduled = true;
-        self.wait_for_rewrite();
+    /// Gives up the rewrite under way, if there is one, for a reason that is nobody's fault: it is made again.
+    pub(crate) fn postpone_rewrite(&mut self, reason: &str, outgoing: &mut Outgoing) {
+        if self.is_rewriting() {
+            log::info!("The AOF rewrite is given up, and scheduled again: {reason}");
+            self.abandon_save(outgoing);
+            self.aof.facts.scheduled = true;
+            self.wait_for_rewrite();
+        }
     }
 
-    /// A log that waits for a rewrite waits for the next.
-    pub(super) fn wait_for_rewrite(&mut self) {
+    /// A log that needs a rewrite waits for the next.
+    fn wait_for_rewrite(&mut self) {
         let part = &mut self.aof;
+        part.facts.scheduled |= part.needs_rewrite();
         if part.state == State::Waiting {
             part.accepts = false;
             part.pending.clear();
-            part.facts.scheduled = true;
         }
         if part.state != State::Off {
             part.writer.give(Task::GiveUp);
@@ -182,6 +207,8 @@ impl Controller {
         let part = &mut self.aof;
         part.rewritten_size = part.sizes.base + part.sizes.incr;
         (part.facts.failed, part.facts.failures) = (false, 0);
+        // What was lost behind the cut has scheduled the next.
+        part.damaged &= part.facts.scheduled;
         part.names = part.next_names.take();
         if part.state == State::Waiting {
             part.state = State::On;

@@ -82,7 +82,7 @@ impl Controller {
         };
         let base = save.purpose == Purpose::Base;
         if base {
-            self.begin_incr();
+            self.begin_incr(number);
         } else if save.then == After::Nothing {
             self.answer_beginners(outgoing);
         }
@@ -213,8 +213,7 @@ impl Controller {
     /// if that happens time after time, it counts as failed.
     fn save_lost(&mut self, outgoing: &mut Outgoing) {
         if self.is_rewriting() {
-            self.abandon_save(outgoing);
-            return self.rewrite_lost();
+            return self.postpone_rewrite("the data was flushed or replaced meanwhile", outgoing);
         }
         self.rdb.lost += 1;
         if self.rdb.lost > PATIENT_FOR {
@@ -231,6 +230,13 @@ impl Controller {
         self.rdb.save = None;
         self.remove_spool();
         snapshot_file::remove_unfinished(self.config.dir());
+    }
+
+    /// Ends the file with this number as failed, if it is being made still.
+    pub(in crate::node::controller) fn fail_save(&mut self, number: u64, error: String, outgoing: &mut Outgoing) {
+        if self.rdb.save.as_ref().is_some_and(|save| save.number == number) {
+            self.end_save(Err(error), outgoing);
+        }
     }
 
     fn end_save(&mut self, result: Result<(), String>, outgoing: &mut Outgoing) {

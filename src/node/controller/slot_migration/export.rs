@@ -18,7 +18,6 @@ use crate::data::plane::message::query::Query;
 use crate::data::plane::message::replication::SnapshotPart;
 use crate::data::plane::message::{Message, Notice};
 use crate::data::store::Progress;
-use crate::node::controller::cluster::Writes;
 use crate::node::controller::{Controller, Then, now};
 use crate::node::slot_commands::{Part, SlotRewriter};
 use crate::replication::LinkId;
@@ -419,7 +418,7 @@ impl Controller {
 
     /// Has writes to the slots wait when the target lacks little.
     fn pause_for_export(&mut self, outgoing: &mut Outgoing) {
-        let is_free = self.writes == Writes::Free && self.ending.is_none();
+        let is_free = !self.pause.is_wanted() && self.ending.is_none();
         let few = match self.config.number::<i64>("slot-migration-max-failover-repl-bytes") {
             -1 => usize::MAX,
             bytes => FEW.max(bytes as usize),
