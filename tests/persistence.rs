@@ -92,6 +92,31 @@ fn a_log_with_a_torn_end_is_loaded_as_far_as_it_goes_or_refused() {
 }
 
 #[test]
+fn a_torn_file_is_cut_off_only_if_nothing_was_written_behind_it() {
+    let mut node = Node::start(&args(&[]));
+    node.connect().run("SET whole 1");
+    kill(&mut node);
+    let file = |name: &str| node.folder().join(format!("appendonlydir/appendonly.aof.{name}"));
+    let (torn, next, manifest) = (file("1.incr.aof"), file("2.incr.aof"), file("manifest"));
+    let append = |path: &std::path::Path, text: &str| {
+        let before = std::fs::read_to_string(path).unwrap_or_default();
+        std::fs::write(path, before + text).expect("a file of the log");
+    };
+    append(&torn, "*3\r\n$3\r\nSET\r\n$4\r\nto");
+    append(&manifest, "file appendonly.aof.2.incr.aof seq 2 type i\n");
+    append(&next, "*2\r\n$4\r\nINCR\r\n$5\r\nwhole\r\n");
+    // As a service manager tries it.
+    for _ in 0..2 {
+        node.launch_again(&args(&[]));
+        assert!(!node.wait().success());
+    }
+    assert_eq!(node.log().matches("the truncated file is not the last file").count(), 2);
+    std::fs::write(&next, "").expect("an empty file");
+    node.restart(&args(&[]));
+    assert_eq!(node.connect().run("GET whole"), "$1\r\n1\r\n");
+}
+
+#[test]
 fn a_clusters_replica_that_starts_again_loads_what_it_has_before_it_asks_its_primary() {
     let args = args_of_cluster();
     let (primary, mut replica) = (Node::start(&args), Node::start(&args));

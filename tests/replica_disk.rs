@@ -19,7 +19,11 @@ fn follow(replica: &Node, primary: &Node) {
     let port = primary.port().to_string();
     assert_eq!(replica.connect().call(&["REPLICAOF", "127.0.0.1", &port]), "+OK\r\n");
     eventually("the link is up", || replica.connect().run("INFO replication").contains("master_link_status:up"));
-    // Until its log has a new base, the disk has what the replica had before.
+    await_new_log(replica);
+}
+
+/// Waits until its log has a new base: until then the disk has what the replica had before.
+fn await_new_log(replica: &Node) {
     eventually("its log is rewritten", || {
         replica.connect().run("INFO persistence").contains("aof_rewrite_in_progress:0\r\naof_rewrite_scheduled:0")
     });
@@ -86,6 +90,47 @@ fn the_disk_has_the_old_data_until_it_has_the_new() {
     kill(&mut replica);
     replica.restart(&own);
     assert_eq!(replica.connect().run("DBSIZE"), ":203\r\n");
+}
+
+#[test]
+fn a_snapshot_that_has_come_is_loaded_though_its_primary_dies() {
+    let mut primary = start(&["--data-cores", "2"]);
+    let mut replica = start(&["--data-cores", "2", "--appendonly", "yes", "--key-load-delay", "5000"]);
+    let mut client = replica.connect();
+    client.run("SET old 1");
+    primary.connect().run("DEBUG POPULATE 203 new");
+    assert_eq!(client.run(&format!("REPLICAOF 127.0.0.1 {}", primary.port())), "+OK\r\n");
+    eventually("the new data is being loaded", || client.run("GET old").starts_with(b"-LOADING"));
+    kill(&mut primary);
+    eventually("it is promoted", || client.run("REPLICAOF NO ONE") == "+OK\r\n");
+    assert_eq!(client.run("DBSIZE"), ":203\r\n");
+    restart_with_log(&mut replica);
+    assert_eq!(replica.connect().run("DBSIZE"), ":203\r\n");
+}
+
+#[test]
+fn a_replica_that_is_promoted_without_data_has_none_on_its_disk_nor_in_its_history() {
+    let mut primary = start(&["--rdb-key-save-delay", "100000"]);
+    let mut replica = start(&["--appendonly", "yes", "--repl-diskless-load", "on-empty-db"]);
+    let mut client = replica.connect();
+    // No key, so that it goes before anything has come.
+    client.call(&["FUNCTION", "LOAD", LIBRARY]);
+    primary.connect().run("DEBUG POPULATE 1000 new");
+    assert_eq!(client.run(&format!("REPLICAOF 127.0.0.1 {}", primary.port())), "+OK\r\n");
+    eventually("the old data is gone", || replica.log().contains("Flushing old data"));
+    kill(&mut primary);
+    eventually("it is promoted", || client.run("REPLICAOF NO ONE") == "+OK\r\n");
+    assert!(client.run("INFO replication").contains(&format!("master_replid2:{}", "0".repeat(40))));
+    eventually("its log begins anew", || replica.log().contains("AOF rewrite finished successfully"));
+    let functions = client.run("FUNCTION LIST").text();
+    restart_with_log(&mut replica);
+    assert_eq!(replica.connect().run("FUNCTION LIST").text(), functions);
+}
+
+fn restart_with_log(node: &mut Node) {
+    await_new_log(node);
+    kill(node);
+    node.restart(&LOG);
 }
 
 /// Answers each replica that comes to `listener` with a full synchronisation, whose snapshot is `bytes`.

@@ -77,9 +77,10 @@ impl NodeState {
         self.replica || self.loading || self.disk.error.is_some()
     }
 
-    /// Returns whether clients' writes are refused because this node is a replica: not if it is about to be none.
-    pub fn is_read_only(&self) -> bool {
-        self.replica && self.waits == PausedClients::Nobody
+    /// Returns whether a write that arrives now waits for the next state, and is judged by that: a replica may be about to be none.
+    /// What is past its admission can't wait, and goes by this one.
+    pub fn defers_writes(&self) -> bool {
+        self.waits != PausedClients::Nobody
     }
 
     /// Returns who profits from this state in the place of `before`.

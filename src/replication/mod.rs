@@ -96,6 +96,8 @@ pub enum Action {
     EndLoad,
     /// No more will come: forget what was loaded.
     AbortLoad,
+    /// The data is not what the append-only log says, and no snapshot will come: the log begins again.
+    RestartLog,
     /// Let the cores execute this; when they have, call [`Replication::applied`] with its number.
     Apply(u64, Window),
     /// Have clients' writes wait, or go on.

@@ -35,7 +35,7 @@ enum State {
     Handshake(VecDeque<Asked>),
     /// The snapshot is coming.
     Receiving(Transfer),
-    /// It is here, and is not yet in the place of the data.
+    /// It is here, and is not yet in the place of the data. It gets there also if the link ends: the old data may be gone.
     Loading,
     Up,
 }
@@ -181,6 +181,11 @@ impl Upstream {
     /// Returns whether a snapshot is coming or being loaded.
     pub fn is_synchronising(&self) -> bool {
         matches!(self.state, State::Receiving(_) | State::Loading)
+    }
+
+    /// Returns whether a snapshot may take the place of old data that is still there, at any moment.
+    fn may_be_replaced(&self) -> bool {
+        matches!((&self.state, self.way), (State::Loading, Way::Beside { .. }))
     }
 
     /// Returns whether the cores may get what came: from a stream that comes, or the rest of one that has ended.
@@ -368,8 +373,9 @@ impl Replication {
                 upstream.emptied = false;
                 let rest = std::mem::take(&mut upstream.input);
                 upstream.splitter.push(&rest);
+                let has_link = upstream.link.is_some();
                 self.up();
-                self.dispatch();
+                if has_link { self.dispatch() } else { self.upstream_lost("it ended while the snapshot was loaded") }
             }
             (Err(reason), _) if upstream.is_synchronising() => {
                 self.refuse(reason);
@@ -540,6 +546,10 @@ impl Replication {
     pub(super) fn upstream_lost(&mut self, reason: &str) {
         let now = self.now;
         let Some(upstream) = &mut self.upstream else { return };
+        upstream.link = None;
+        if matches!(upstream.state, State::Loading) && upstream.target.is_some() {
+            return log::warn!("The link to the master has ended: {reason}. Its snapshot is whole, and is loaded.");
+        }
         if upstream.leaving {
             log::info!("The link to the former master is closed: {reason}");
         } else if upstream.is_up() {
@@ -559,7 +569,6 @@ impl Replication {
             }
             self.actions.push(Action::AbortLoad);
         }
-        upstream.link = None;
         upstream.forget_disk();
         upstream.kept = Kept::No;
         upstream.state = State::Idle;

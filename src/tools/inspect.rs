@@ -80,7 +80,7 @@ impl Inspection {
         self.add(&names.dir, &names.file, |path| log_file(path, &registry, true));
         let parts = directory.parts();
         for (index, part) in parts.iter().enumerate() {
-            let is_last = index + 1 == parts.len();
+            let is_last = directory.is_last(index);
             let path = names.path(part);
             let size = fs::metadata(&path).map_or(0, |found| found.len());
             self.tell(&format!("{}/{part}", names.folder), size, log_file(&path, &registry, is_last));

@@ -307,8 +307,10 @@ impl Plane {
             return Err(Error::NotEnoughReplicas);
         }
         if self.replication.state.restricts() {
-            self.admit_to_replica(at, command, self.flags_in_effect(at, command))?;
-            self.admit_in_state(command, self.flags_in_effect(at, command))?;
+            let flags = self.flags_in_effect(at, command);
+            self.admit_to_replica(at, command, flags)?;
+            let deferred = if self.replication.state.defers_writes() { flag::WRITE } else { 0 };
+            self.admit_in_state(command, flags & !deferred)?;
         }
         self.admit_subscriber(at, command)
     }

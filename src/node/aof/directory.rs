@@ -149,6 +149,13 @@ impl Directory {
         self.manifest.parts().map(|part| part.name.clone()).collect()
     }
 
+    /// Returns whether the part with this index was the last to be written on, so that a crash can have torn its end. Empty files
+    /// behind it don't count: a failing disk may have kept the node from going on with one that the manifest had got.
+    pub fn is_last(&self, index: usize) -> bool {
+        let is_base = index == 0 && self.begins_with_base();
+        self.manifest.parts().skip(index + 1).all(|part| !is_base && self.size(&part.name) == Ok(0))
+    }
+
     /// Returns how long a file is.
     ///
     /// # Errors

@@ -120,10 +120,7 @@ fn read(request: Request, tell: &Tell) -> Result<Directory, String> {
     let mut file = LogFile { request: &request, tell, before: 0, based: false };
     for (index, name) in parts.iter().enumerate() {
         let started = Instant::now();
-        let truncated = file.load(name, &directory)?;
-        if truncated && index + 1 < parts.len() {
-            return Err("Fatal error: the truncated file is not the last file".to_owned());
-        }
+        file.load(name, &directory, directory.is_last(index))?;
         let kind = if index == 0 && directory.begins_with_base() { "base" } else { "incr" };
         log::info!("DB loaded from {kind} file {name}: {:.3} seconds", started.elapsed().as_secs_f64());
     }
@@ -142,8 +139,8 @@ struct LogFile<'r> {
 }
 
 impl LogFile<'_> {
-    /// Loads a file; true: it was cut off at its last whole command.
-    fn load(&mut self, name: &str, directory: &Directory) -> Result<bool, String> {
+    /// Loads a file. The last one with something in it may be cut off at its last whole command.
+    fn load(&mut self, name: &str, directory: &Directory, is_last: bool) -> Result<(), String> {
         let path = directory.names.path(name);
         let unreadable = |error: io::Error| format!("Unrecoverable error reading the append only file {name}: {error}");
         let mut file = File::open(&path)
@@ -171,7 +168,7 @@ impl LogFile<'_> {
         let mut scan = Scan::new(BufReader::with_capacity(BATCH, file), position);
         let ended = self.commands(&mut scan);
         self.before += scan.valid();
-        let (Err(fault), valid) = (ended, scan.valid()) else { return Ok(false) };
+        let (Err(fault), valid) = (ended, scan.valid()) else { return Ok(()) };
         match fault {
             Fault::Unreadable(error) => return Err(unreadable(error)),
             Fault::Unknown(command, why) => {
@@ -194,12 +191,16 @@ impl LogFile<'_> {
                  'aof-load-truncated' configuration option to yes and restart the server."
             ));
         }
+        if !is_last {
+            // It stays as it is: cut off, it would be loaded at the next start, with a hole behind it.
+            return Err(format!("Fatal error: the truncated file is not the last file, but {name}"));
+        }
         log::warn!("!!! Warning: short read while loading the AOF file {name}!!!");
         log::warn!("!!! Truncating the AOF {name} at offset {valid} !!!");
         let cut = OpenOptions::new().write(true).open(path).and_then(|file| file.set_len(valid));
         cut.map_err(|error| format!("Error truncating the AOF file {name}: {error}"))?;
         log::warn!("AOF {name} loaded anyway because aof-load-truncated is enabled");
-        Ok(true)
+        Ok(())
     }
 
     /// Loads a snapshot; where it ends.

@@ -378,9 +378,10 @@ impl Controller {
             }
             Action::AbortLoad => {
                 part.loader = None;
-                part.replacing = None;
+                part.replacing.iter_mut().for_each(|replacing| replacing.is_wanted = false);
                 part.loaded = None;
             }
+            Action::RestartLog => self.restart_log(outgoing),
             Action::Apply(number, window) => {
                 self.check_disk_for_primary();
                 self.apply(number, window, outgoing);

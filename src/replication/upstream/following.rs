@@ -15,7 +15,11 @@ impl Replication {
     /// Copies the node at this address from now on, or nobody.
     pub fn follow(&mut self, primary: Option<(String, u16)>) {
         self.first_upstream = None;
-        let before = self.upstream.take();
+        let mut before = self.upstream.take();
+        // A snapshot that is given up so late may have taken the place of the data already.
+        if let Some(before) = before.as_mut().filter(|before| before.may_be_replaced()) {
+            before.consistent = false;
+        }
         let was_primary = before.is_none();
         self.upstream = match (before, primary) {
             (None, None) => return,
@@ -109,13 +113,15 @@ impl Replication {
 
     /// Becomes a primary when all is done that the former one has sent.
     pub(super) fn leave_upstream(&mut self) {
-        if !self.upstream.as_ref().is_some_and(|upstream| upstream.leaving && upstream.is_drained()) {
-            return;
-        }
-        (self.upstream, self.asked) = (None, 0..0);
+        let Some(before) = self.upstream.take_if(|upstream| upstream.leaving && upstream.is_drained()) else { return };
+        self.asked = 0..0;
         self.moments = OffsetTimeline::from(self.stream.end());
         let id = self.history.random_name();
         self.history.fork(id, self.stream.end());
+        if !before.consistent {
+            // Who has that history has other data.
+            self.history.forget_former();
+        }
         log::info!(
             "MASTER MODE enabled. Setting secondary replication ID to {}, valid up to offset: {}. New replication ID is {}",
             self.history.former,
@@ -127,6 +133,9 @@ impl Replication {
         self.selected = None;
         self.alone_since = self.now;
         self.stand();
+        if before.emptied {
+            self.actions.push(Action::RestartLog);
+        }
     }
 
     /// Returns whether this node is to be a primary once what its former one has sent is executed.

@@ -121,6 +121,16 @@ impl Plane {
             .queries
             .client_of(question)
             .is_some_and(|client| self.cross_core.quiesce.transaction == Some(client));
+        if !self.cross_core.quiesce.changes_role {
+            return;
+        }
+        // Its answer comes when the node stands, so no earlier state may wait for its end either.
+        for (from, number, query) in std::mem::take(&mut self.cross_core.quiesce.changes) {
+            match query {
+                Query::Stand(_) => self.asked(from, number, query),
+                _ => self.answer_after_begun(from, number, query),
+            }
+        }
     }
 
     /// Sends the stores home that a transaction has: the answer that it waits for depends on them.

@@ -1,7 +1,7 @@
 //! Transactions and scripts that take many turns, while everything around them changes.
 
 use crate::base::ids::QueryId;
-use crate::contract::node_state::NodeState;
+use crate::contract::node_state::{NodeState, PausedClients};
 use crate::contract::settings::{EvictionPolicy, Settings};
 use crate::data::command::testing::START;
 use crate::data::plane::Plane;
@@ -193,6 +193,41 @@ fn a_node_becomes_a_replica_when_its_scripts_have_ended_and_are_logged() {
     assert_eq!(node.call(other, "EXISTS a {a}2"), ":2\r\n");
     assert!(node.call(other, "SET a 2").starts_with("-READONLY"));
     node.assert_at_rest();
+}
+
+#[test]
+fn a_script_that_has_waited_for_stores_writes_nothing_on_a_replica_that_is_about_to_be_none() {
+    let stand = |waits| Query::Stand(Arc::new(NodeState { replica: true, waits, ..NodeState::default() }));
+    for seed in 0..20 {
+        let mut node = Node::new(3, seed, Settings::default());
+        let client = node.connect(0);
+        ask_all(&mut node, &stand(PausedClients::Nobody));
+        node.settle();
+        node.send(client, &encode("EVAL return\tredis.call('incr',KEYS[1]) 1 a"));
+        ask_all(&mut node, &stand(PausedClients::Writers));
+        node.settle();
+        ask_all(&mut node, &stand(PausedClients::Nobody));
+        node.settle();
+        assert!(node.take_replies(client).starts_with(b"-READONLY"), "seed {seed}");
+        assert_eq!(node.call(client, "EXISTS a"), ":0\r\n");
+    }
+}
+
+#[test]
+fn a_transaction_that_changes_the_role_holds_back_no_earlier_state() {
+    let mut node = Node::new(1, 7, Settings::default());
+    let client = node.connect(0);
+    node.unanswered = Some(Vec::new());
+    node.send(client, &lines(&["MULTI", "REPLICAOF host 1", "EXEC"]));
+    node.settle();
+    let (_, number) = node.unanswered.take().and_then(|asked| asked.first().copied()).expect("it is asked");
+    // A replica has come just before.
+    ask_all(&mut node, &Query::Stand(Arc::new(NodeState { log: true, ..NodeState::default() })));
+    node.settle();
+    assert!(!node.planes[0].replication.state.log);
+    node.bus_says(ThreadId(0), Message::Tell(Notice::ChangesRole(number)));
+    node.settle();
+    assert!(node.planes[0].replication.state.log, "the bus core answers when every state is confirmed");
 }
 
 #[test]

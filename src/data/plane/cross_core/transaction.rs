@@ -371,8 +371,7 @@ impl Plane {
     /// Returns whether a transaction may go on to write: another node may have become the primary meanwhile.
     fn admit_after_interruption(&self, at: ClientSlot, command: &Command) -> Result<(), Error> {
         let interrupted = self.clients[at].session.multi.as_ref().is_some_and(|transaction| transaction.interrupted);
-        let refused =
-            self.replication.state.is_read_only() && self.settings.replica_read_only && command.spec.is(flag::WRITE);
+        let refused = self.is_read_only() && command.spec.is(flag::WRITE);
         if interrupted && refused { Err(Error::ReadOnly) } else { Ok(()) }
     }
 

@@ -52,6 +52,11 @@ impl Plane {
         }
     }
 
+    /// Returns whether clients' writes are refused because this node is a replica.
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.replication.state.replica && self.settings.replica_read_only
+    }
+
     /// Returns whether what is written could be saved.
     pub(crate) fn admit_to_disk(&self) -> Result<(), Error> {
         self.replication.state.disk.error.as_ref().map_or(Ok(()), |error| Err(disk_error(error)))
@@ -69,7 +74,7 @@ impl Plane {
         if flags & flag::WRITE != 0 || command.spec.full_name() == "ping" {
             self.admit_to_disk()?;
         }
-        if node_state.is_read_only() && self.settings.replica_read_only && flags & flag::WRITE != 0 {
+        if self.is_read_only() && flags & flag::WRITE != 0 {
             return Err(Error::ReadOnly);
         }
         let stale = node_state.replica && !node_state.link_up && !self.settings.replica_serve_stale_data;

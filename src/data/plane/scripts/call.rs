@@ -193,7 +193,7 @@ impl Plane {
             return Err(Error::new("ERR Write commands are not allowed from read-only scripts."));
         }
         if command.spec.is(flag::WRITE) && !wrote && !self.replication.applying {
-            if self.replication.state.is_read_only() && self.settings.replica_read_only {
+            if self.is_read_only() {
                 return Err(Error::ReadOnly);
             }
             job.shortages.admit_write()?;

@@ -21,6 +21,8 @@ pub(crate) struct Replacing {
     db: Db,
     /// Whether the node's own snapshot file is the same.
     saved: bool,
+    /// Whether replication still waits for it. The order can't be taken back.
+    pub(super) is_wanted: bool,
 }
 
 impl Controller {
@@ -111,7 +113,7 @@ impl Controller {
         let db = loaded.facts.replication_db.and_then(|db| u32::try_from(db).ok()).map_or(Db::default(), Db);
         let stores: Vec<Box<Store>> = loaded.stores.into_iter().map(Box::new).collect();
         self.last.0 += 1;
-        self.replication_driver.replacing = Some(Replacing { number: self.last, db, saved });
+        self.replication_driver.replacing = Some(Replacing { number: self.last, db, saved, is_wanted: true });
         let order = GlobalOp::Replace(stores, loaded.functions);
         outgoing.push((ThreadId(0), Message::GlobalOp(self.last, Box::new(order))));
     }
@@ -130,19 +132,23 @@ impl Controller {
             log::warn!("The old data is freed by the bus core: {error}");
         }
         let replacing = &mut self.replication_driver.replacing;
-        if let Some(Replacing { db, saved, .. }) = replacing.take_if(|replacing| replacing.number == number) {
+        if let Some(Replacing { db, saved, is_wanted, .. }) = replacing.take_if(|replacing| replacing.number == number)
+        {
             if saved {
                 // Before the stream goes on: what it changes is not in the file.
                 self.ask_all(&Query::Stats(StatsQuery::Changes), Then::Loaded, outgoing);
             }
-            self.with_replication(outgoing, |replication| replication.loaded(Ok(db)));
+            if is_wanted {
+                self.with_replication(outgoing, |replication| replication.loaded(Ok(db)));
+            }
             self.restart_log(outgoing);
         }
     }
 
     /// The snapshot that was loaded can't serve.
     pub(in crate::node::controller) fn refused(&mut self, number: QueryId, error: &Error, outgoing: &mut Outgoing) {
-        if self.replication_driver.replacing.take_if(|replacing| replacing.number == number).is_some() {
+        let replacing = self.replication_driver.replacing.take_if(|replacing| replacing.number == number);
+        if replacing.is_some_and(|replacing| replacing.is_wanted) {
             self.with_replication(outgoing, |replication| replication.loaded(Err(error.to_string())));
         }
     }
