@@ -1,0 +1,99 @@
+// A disk that fails on demand, for a process that has this in LD_PRELOAD. `failing_disk.py` builds and steers it.
+//
+// Only calls about the folder in which the process was started count, and none about its standard output.
+
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <limits.h>
+#include <signal.h>
+#include <stdarg.h>
+#include <stdbool.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+enum trouble { NONE, FAILS_ONCE, FAILS, STALLS, KILLS };
+enum { STALL_MICROSECONDS = 250000 };
+
+// Shared with whoever steers, by the file that $FAILING_DISK names.
+static volatile struct {
+    int trouble;
+    int at;             // the call with which it begins, from 1
+    int counts_appends; // whether the log's writes and syncs count, which would outnumber all other calls
+    int calls;
+    char met[240]; // that call, in words
+} *plan;
+static char folder[PATH_MAX];
+
+#define REAL(name) ((__typeof__(name) *)dlsym(RTLD_NEXT, #name))
+
+__attribute__((constructor)) static void read_plan(void) {
+    const char *path = getenv("FAILING_DISK");
+    int file = path ? open(path, O_RDWR) : -1;
+    if (file < 0 || !getcwd(folder, sizeof folder)) return;
+    void *shared = mmap(NULL, sizeof *plan, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
+    plan = shared == MAP_FAILED ? NULL : shared;
+    close(file);
+}
+
+// Returns whether this call is to fail, with errno set.
+static bool fails(const char *call, const char *path, bool is_append) {
+    if (!plan || plan->trouble == NONE) return false;
+    if (path[0] == '/' && strncmp(path, folder, strlen(folder))) return false;
+    bool counts = !is_append || plan->counts_appends;
+    int number = counts ? __sync_add_and_fetch(&plan->calls, 1) : plan->calls;
+    bool begins = counts && number == plan->at;
+    if (begins) {
+        snprintf((char *)plan->met, sizeof plan->met, "%s %s", call, path[0] == '/' ? path + strlen(folder) : path);
+        if (plan->trouble == KILLS) kill(getpid(), SIGKILL);
+        if (plan->trouble == STALLS) usleep(STALL_MICROSECONDS);
+    }
+    bool failed = plan->trouble == FAILS_ONCE ? begins : plan->trouble == FAILS && number >= plan->at;
+    if (failed) errno = EIO;
+    return failed;
+}
+
+static bool fails_for(const char *call, int file) {
+    if (!plan || plan->trouble == NONE || file <= STDERR_FILENO) return false;
+    char link[32], path[PATH_MAX] = "";
+    snprintf(link, sizeof link, "/proc/self/fd/%d", file);
+    return readlink(link, path, sizeof path - 1) > 0 && path[0] == '/' && fails(call, path, strstr(path, ".incr"));
+}
+
+// As on a disk that runs full, a part is written, and the next call tells the error.
+ssize_t write(int file, const void *bytes, size_t length) {
+    static __thread int torn = -1;
+    if (torn == file) {
+        torn = -1;
+        errno = ENOSPC;
+        return -1;
+    }
+    if (!fails_for("write", file)) return REAL(write)(file, bytes, length);
+    if (length < 2) return -1;
+    torn = file;
+    return REAL(write)(file, bytes, length / 2);
+}
+
+ssize_t pwrite64(int file, const void *bytes, size_t length, off64_t at) {
+    return fails_for("pwrite", file) ? -1 : REAL(pwrite64)(file, bytes, length, at);
+}
+
+int open64(const char *path, int flags, ...) {
+    va_list rest;
+    va_start(rest, flags);
+    int mode = flags & O_CREAT ? va_arg(rest, int) : 0;
+    va_end(rest);
+    return fails("open", path, false) ? -1 : REAL(open64)(path, flags, mode);
+}
+
+int fsync(int file) { return fails_for("fsync", file) ? -1 : REAL(fsync)(file); }
+int fdatasync(int file) { return fails_for("fdatasync", file) ? -1 : REAL(fdatasync)(file); }
+int ftruncate64(int file, off64_t length) { return fails_for("ftruncate", file) ? -1 : REAL(ftruncate64)(file, length); }
+int rename(const char *from, const char *to) { return fails("rename", to, false) ? -1 : REAL(rename)(from, to); }
+int unlink(const char *path) { return fails("unlink", path, false) ? -1 : REAL(unlink)(path); }
+int mkdir(const char *path, mode_t mode) { return fails("mkdir", path, false) ? -1 : REAL(mkdir)(path, mode); }
