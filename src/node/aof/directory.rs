@@ -55,6 +55,14 @@ impl Names {
         wrong(made, format_args!("Can't open or create append-only dir {}", self.folder))
     }
 
+    /// Opens a file of changes. A new one is emptied: a crash may have left one of that name that no manifest knows any more.
+    fn open_incr(&self, name: &str, is_new: bool) -> Outcome<File> {
+        // What is written after a truncation by another hand goes to the end all the same.
+        let opened = OpenOptions::new().create(true).append(true).open(self.path(name));
+        let emptied = opened.and_then(|file| if is_new { file.set_len(0).map(|()| file) } else { Ok(file) });
+        wrong(emptied, format_args!("Can't open the append-only file {name}"))
+    }
+
     /// The file of changes while the log waits for its first base.
     fn temporary(&self) -> String {
         format!("temp-{}.incr", self.file)
@@ -187,10 +195,9 @@ impl Directory {
             log::info!("Creating AOF base file {name} on server start");
         }
         let last = manifest.incr.last().map(|part| part.name.clone());
-        let verb = if last.is_some() { "Opening" } else { "Creating" };
+        let (is_new, verb) = if last.is_some() { (false, "Opening") } else { (true, "Creating") };
         let name = last.unwrap_or_else(|| manifest.new_incr(&self.names.file));
-        let opened = OpenOptions::new().create(true).append(true).open(self.names.path(&name));
-        let file = wrong(opened, format_args!("Can't open the append-only file {name}"))?;
+        let file = self.names.open_incr(&name, is_new)?;
         self.put(manifest)?;
         log::info!("{verb} AOF incr file {name} on server start");
         let size = self.size(&name)?;
@@ -205,12 +212,7 @@ impl Directory {
         self.names.make_folder()?;
         let mut manifest = self.manifest.clone();
         let name = if temporary { self.names.temporary() } else { manifest.new_incr(&self.names.file) };
-        let path = self.names.path(&name);
-        let file = wrong(File::create(&path), format_args!("Can't open the append-only file {name}"))?;
-        // What is written after a truncation by another hand goes to the end all the same.
-        drop(file);
-        let opened = OpenOptions::new().append(true).open(path);
-        let file = wrong(opened, format_args!("Can't open the append-only file {name}"))?;
+        let file = self.names.open_incr(&name, true)?;
         if !temporary {
             self.put(manifest)?;
         }
@@ -295,6 +297,22 @@ mod tests {
 
     fn content(names: &Names, name: &str) -> String {
         fs::read_to_string(names.path(name)).unwrap()
+    }
+
+    #[test]
+    fn a_start_goes_on_in_no_file_that_a_rewrite_has_replaced() {
+        // A crash behind a rewrite of a log that was off: before its history is out of the manifest, and before that is deleted.
+        for history in ["file a.aof.1.incr.aof seq 1 type h\n", ""] {
+            let dir = tempfile::tempdir().unwrap();
+            let names = names(dir.path());
+            names.make_folder().unwrap();
+            fs::write(names.path("a.aof.manifest"), format!("file a.aof.2.base.rdb seq 2 type b\n{history}")).unwrap();
+            fs::write(names.path("a.aof.1.incr.aof"), "in the base").unwrap();
+            let mut log = Directory::open(names.clone()).unwrap();
+            log.start(true, b"").unwrap().0.write_all(b"new").unwrap();
+            log.delete_history().unwrap();
+            assert_eq!(content(&names, &log.parts()[1]), "new");
+        }
     }
 
     #[test]

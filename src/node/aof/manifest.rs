@@ -158,8 +158,14 @@ impl Manifest {
 
     /// A new file of changes; its name.
     pub fn new_incr(&mut self, file: &str) -> String {
-        self.last_incr += 1;
-        let name = format!("{file}.{}.incr.aof", self.last_incr);
+        // A manifest without such files tells their last number by its history only, whose files are about to be deleted.
+        let name = loop {
+            self.last_incr += 1;
+            let name = format!("{file}.{}.incr.aof", self.last_incr);
+            if self.history.iter().all(|part| part.name != name) {
+                break name;
+            }
+        };
         self.incr.push(Part { name: name.clone(), number: self.last_incr });
         name
     }
