@@ -173,6 +173,20 @@ fn config_set_appendonly_off_and_on_during_a_rewrite_loses_nothing() {
 }
 
 #[test]
+fn debug_loadaof_waits_until_the_base_of_a_rewrite_is_in_its_place() {
+    let node = start(&["--appendonly", "yes", "--rdb-key-save-delay", "500", "--key-load-delay", "500"]);
+    let mut client = node.connect();
+    client.run("DEBUG POPULATE 200 key");
+    for count in 1..=5 {
+        assert_eq!(client.run("INCR count").int(), count);
+        assert!(client.run("BGREWRITEAOF").contains("rewriting"));
+        eventually("it is rewritten", || info(&mut client, "aof_rewrites") == count.to_string());
+        assert_eq!(client.run("DEBUG LOADAOF"), "+OK\r\n");
+        assert_eq!(client.run("DBSIZE"), ":201\r\n");
+    }
+}
+
+#[test]
 fn debug_loadaof_keeps_writes_that_come_meanwhile() {
     let node = start(&["--data-cores", "3", "--appendonly", "yes"]);
     let port = node.port();

@@ -263,6 +263,10 @@ impl Controller {
 
     /// All that was logged is in the file.
     pub(crate) fn log_flushed(&mut self, outgoing: &mut Outgoing) {
+        if self.aof.facts().placing {
+            // A new base came behind it, which takes the files away that would be read.
+            return self.flush_log();
+        }
         if std::mem::take(&mut self.loading.flushing) {
             self.load_wanted(outgoing);
         }
