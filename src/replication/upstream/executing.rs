@@ -1,0 +1,111 @@
+//! The primary's stream on its way through the cores: window by window, a bounded number at a time, into this node's own.
+
+use super::UnderWay;
+use crate::base::limits;
+use crate::replication::stream_splitter::StreamSplitter;
+use crate::replication::{Action, Replication};
+
+impl Replication {
+    /// Hands the cores what can be executed now.
+    pub(super) fn dispatch(&mut self) {
+        loop {
+            let Some(upstream) = &mut self.upstream else { return };
+            let busy = upstream.under_way.len() >= limits::PIECES_UNDER_WAY
+                || upstream.under_way.iter().any(|window| window.together);
+            if upstream.held || self.halted || busy || !upstream.executes() {
+                break;
+            }
+            let window = match upstream
+                .next
+                .take()
+                .map_or_else(|| upstream.splitter.next(&self.target), |window| Ok(Some(window)))
+            {
+                Ok(Some(window)) => window,
+                Ok(None) => break,
+                Err(error) => {
+                    upstream.consistent = false;
+                    upstream.splitter = StreamSplitter::new(upstream.db);
+                    return self.fail(&format!("Protocol error from the primary: {error}"));
+                }
+            };
+            if window.together && !upstream.under_way.is_empty() {
+                upstream.next = Some(window);
+                break;
+            }
+            upstream.windows += 1;
+            upstream.db = window.db;
+            upstream.under_way.push_back(UnderWay {
+                number: upstream.windows,
+                bytes: window.stream.clone(),
+                wants_ack: window.wants_ack,
+                together: window.together,
+                done: window.commands.is_empty(),
+            });
+            if !window.commands.is_empty() {
+                self.actions.push(Action::Apply(upstream.windows, window));
+            }
+            self.take_done();
+        }
+        self.pause_reading();
+    }
+
+    /// Does not read on while the cores have much to do.
+    fn pause_reading(&mut self) {
+        let Some(upstream) = &mut self.upstream else { return };
+        let waits = upstream.held || self.halted || !upstream.under_way.is_empty();
+        let pause = waits && upstream.splitter.waiting() > limits::LINK_INPUT;
+        if let Some(link) = upstream.link.filter(|_| upstream.paused != pause) {
+            upstream.paused = pause;
+            self.actions.push(Action::Pause(link, pause));
+        }
+    }
+
+    /// The cores have executed the window with this number.
+    pub fn applied(&mut self, number: u64) {
+        let Some(upstream) = &mut self.upstream else { return };
+        if let Some(window) = upstream.under_way.iter_mut().find(|window| window.number == number) {
+            window.done = true;
+        }
+        self.take_done();
+        self.dispatch();
+        self.leave_upstream();
+        self.feed_replicas();
+        self.advance();
+    }
+
+    /// Adds what was executed to this node's stream.
+    fn take_done(&mut self) {
+        let mut wants_ack = false;
+        while let Some(upstream) = &mut self.upstream
+            && upstream.under_way.front().is_some_and(|window| window.done)
+            && let Some(window) = upstream.under_way.pop_front()
+        {
+            self.stream.append(&window.bytes);
+            wants_ack |= window.wants_ack;
+        }
+        if wants_ack {
+            self.acknowledge();
+        }
+    }
+
+    /// Returns whether the data is at a point in the stream that a snapshot can be taken at. A replica's is when
+    /// nothing is under way; if something is, no more is begun.
+    pub(in crate::replication) fn may_cut(&mut self) -> bool {
+        match &mut self.upstream {
+            None => true,
+            Some(upstream) => {
+                upstream.held = true;
+                upstream.under_way.is_empty()
+            }
+        }
+    }
+
+    /// The snapshot's point in time has passed, or nobody wants it any more.
+    pub(in crate::replication) fn go_on_executing(&mut self) {
+        if let Some(upstream) = self.upstream.as_mut().filter(|upstream| upstream.held) {
+            upstream.held = false;
+            self.dispatch();
+            self.leave_upstream();
+        }
+    }
+}
