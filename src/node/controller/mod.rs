@@ -2,7 +2,13 @@
 //! SHUTDOWN, and sees to it that every data core goes by what was decided before the client is told.
 //!
 //! Owned by the bus core's thread. Files are written here or by a helper of this thread (nodes.conf, redis.conf, the
-//! log), never on a data core. `config` is CONFIG, `control` works for the control plane.
+//! log), never on a data core.
+//!
+//! - Commands: `config`, `acl`, `failover`, `connections`, `shutdown`.
+//! - Other nodes: `cluster`, `slot_migration`, `replication`, `obeying`.
+//! - The disk: `rdb`, `aof`, `loading`.
+//! - Work with all data cores: `steps`, `pause`, `parts`, `data_cores`.
+//! - The process: `memory`, `oom_score`, `endpoint`.
 
 mod acl;
 mod aof;

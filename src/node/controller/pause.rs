@@ -1,4 +1,5 @@
 //! Pauses of clients' writes that the node itself needs. Several may want one at a time: it ends when the last has let go.
+//! Owned by the controller.
 //!
 //! ```text
 //! every data core is told -> when all are, each says when what was under way is done -> all that this changed has come here
