@@ -49,6 +49,8 @@ pub struct Destination {
     pub unfinished: PathBuf,
     /// Its name.
     pub path: PathBuf,
+    /// Whether it keeps that name, which has to be on the disk then. A base gets another in the log's folder.
+    pub keeps_name: bool,
     /// How it is written.
     pub format: Format,
     /// Whether it is synced piece by piece.
@@ -127,7 +129,7 @@ fn write_file(
     incoming: &Receiver<Next>,
     tell: impl Fn(Written) -> bool,
 ) -> io::Result<()> {
-    let Destination { unfinished, path, format, syncs } = destination;
+    let Destination { unfinished, path, keeps_name, format, syncs } = destination;
     let mut form = Form::new(*format);
     let mut unsynced = 0;
     file.write_all(&form.beginning())?;
@@ -156,7 +158,7 @@ fn write_file(
         return Err(ErrorKind::Interrupted.into());
     }
     fs::rename(unfinished, path)?;
-    path.parent().map_or(Ok(()), folder::sync)
+    path.parent().filter(|_| *keeps_name).map_or(Ok(()), folder::sync)
 }
 
 /// What becomes of a snapshot on its way to the file.

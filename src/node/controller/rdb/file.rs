@@ -123,6 +123,7 @@ impl Controller {
             return Destination {
                 unfinished: dir.join(format!("temp-{name}.rdb")),
                 path: self.snapshot_path(),
+                keeps_name: true,
                 format: Format::Snapshot { checked },
                 syncs: self.config.flag("rdb-save-incremental-fsync"),
             };
@@ -135,6 +136,7 @@ impl Controller {
         Destination {
             unfinished: dir.join(format!("temp-rewriteaof-{name}.aof")),
             path: dir.join(format!("temp-rewriteaof-bg-{name}.aof")),
+            keeps_name: false,
             format,
             syncs: self.config.flag("aof-rewrite-incremental-fsync"),
         }
