@@ -131,6 +131,21 @@ fn config_set_dir_moves_the_append_only_file() {
 }
 
 #[test]
+fn config_set_dir_moves_the_append_only_file_at_once_from_where_rewrites_fail() {
+    let mut node = start(&["--appendonly", "yes", "--auto-aof-rewrite-min-size", "1kb"]);
+    let (mut client, new) = (node.connect(), tempfile::tempdir().expect("a folder"));
+    let path = new.path().to_str().expect("a path").to_owned();
+    std::fs::create_dir(node.folder().join("appendonlydir/temp-appendonly.aof.manifest")).expect("a folder in the way");
+    client.call(&["SET", "long", &"x".repeat(2000)]);
+    eventually("rewrites are given up", || node.log().contains("will retry in 1 minutes"));
+    assert_eq!(client.call(&["CONFIG", "SET", "dir", &path]), "+OK\r\n");
+    eventually("it is there", || new.path().join("appendonlydir/appendonly.aof.manifest").exists());
+    kill(&mut node);
+    node.restart(&["--appendonly", "yes", "--dir", &path]);
+    assert_eq!(node.connect().run("STRLEN long"), ":2000\r\n");
+}
+
+#[test]
 fn config_set_appendonly_is_refused_where_it_cannot_write() {
     let node = start(&[]);
     std::fs::write(node.folder().join("appendonlydir"), "no folder").expect("a file in the way");
@@ -174,15 +189,17 @@ fn config_set_appendonly_off_and_on_during_a_rewrite_loses_nothing() {
 
 #[test]
 fn debug_loadaof_waits_until_the_base_of_a_rewrite_is_in_its_place() {
-    let node = start(&["--appendonly", "yes", "--rdb-key-save-delay", "500", "--key-load-delay", "500"]);
-    let mut client = node.connect();
-    client.run("DEBUG POPULATE 200 key");
-    for count in 1..=5 {
-        assert_eq!(client.run("INCR count").int(), count);
-        assert!(client.run("BGREWRITEAOF").contains("rewriting"));
-        eventually("it is rewritten", || info(&mut client, "aof_rewrites") == count.to_string());
-        assert_eq!(client.run("DEBUG LOADAOF"), "+OK\r\n");
-        assert_eq!(client.run("DBSIZE"), ":201\r\n");
+    for is_on in ["yes", "no"] {
+        let node = start(&["--appendonly", is_on, "--rdb-key-save-delay", "500", "--key-load-delay", "500"]);
+        let mut client = node.connect();
+        client.run("DEBUG POPULATE 200 key");
+        for count in 1..=5 {
+            assert_eq!(client.run("INCR count").int(), count);
+            assert!(client.run("BGREWRITEAOF").contains("rewriting"));
+            eventually("it is rewritten", || info(&mut client, "aof_rewrites") == count.to_string());
+            assert_eq!(client.run("DEBUG LOADAOF"), "+OK\r\n");
+            assert_eq!(client.run("DBSIZE"), ":201\r\n", "appendonly {is_on}");
+        }
     }
 }
 

@@ -143,7 +143,7 @@ impl AofState {
 
     /// Returns whether a node that ends now would not find its log where it looks for it, unless that can't be helped.
     pub(crate) fn is_misplaced(&self, config: &Config) -> bool {
-        self.moves(config) && !self.facts.failed
+        self.moves(config) && self.facts.failures == 0
     }
 
     /// Adds commands on a database.

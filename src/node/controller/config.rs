@@ -110,6 +110,9 @@ impl Controller {
         if changes.contains("data-cores") {
             self.resize_cores();
         }
+        if changes.contains("dir") {
+            self.aof.forget_failures();
+        }
         if tls.is_some() {
             self.identity.become_like(&identity);
         }

@@ -21,7 +21,6 @@ use crate::data::plane::message::{GlobalOp, Message, ThreadId};
 use crate::data::store::Store;
 use crate::node::aof::directory::Directory;
 use crate::node::aof::reader::{self, LogReader};
-use crate::node::controller::aof::State;
 use crate::node::controller::parts::ok;
 use crate::node::controller::pause::{FOR_GOOD, Holder};
 use crate::node::controller::rdb::{After, plan, refuse};
@@ -250,8 +249,8 @@ impl Controller {
         match self.loading.wanted {
             // A snapshot is of the data that there was.
             Some(Wanted::Log(..)) if self.snapshot_is_made() => {}
-            // Nothing is logged any more, and what was is on its way.
-            Some(Wanted::Log(..)) if self.aof.state != State::Off => {
+            // Nothing is logged any more, and what was is on its way. So may a base be, also of a log that is off.
+            Some(Wanted::Log(..)) => {
                 if !self.loading.flushing {
                     self.loading.flushing = true;
                     self.flush_log();

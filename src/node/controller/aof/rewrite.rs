@@ -29,6 +29,11 @@ impl AofState {
         self.retry_at != 0
     }
 
+    /// Lets the next rewrite begin at once: somebody has seen to what made the last ones fail.
+    pub(crate) fn forget_failures(&mut self) {
+        self.facts.failures = 0;
+    }
+
     /// Has the log rewritten until that succeeds: nothing that is on the disk can be trusted to be all there.
     pub(super) fn note_damage(&mut self) {
         if self.state != State::Off {
@@ -145,8 +150,7 @@ impl Controller {
                 return Err(Error::new("ERR Background append only file rewriting already in progress"));
             }
             self.aof.facts.scheduled = true;
-            // Who asks by hand does not have to wait.
-            self.aof.facts.failures = 0;
+            self.aof.forget_failures();
             let word = if scheduled { "scheduled" } else { "started" };
             reply.simple(&format!("Background append only file rewriting {word}"));
             Ok(())
