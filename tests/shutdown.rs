@@ -111,3 +111,16 @@ fn shutdown_nosave_ends_a_node_whose_end_waits_for_a_script() {
     client.begin("SHUTDOWN NOSAVE");
     assert!(node.wait().success());
 }
+
+#[test]
+fn a_node_that_saves_nothing_ends_though_a_script_never_does_and_logs_none_of_it() {
+    let args = ["--appendonly", "yes", "--busy-reply-threshold", "10"];
+    let mut node = start(&args);
+    let (mut client, mut looping) = (node.connect(), node.connect());
+    client.run("SET a before");
+    looping.send(&encode(&["EVAL", "redis.call('SET', 'a', 'half') while true do end", "0"]));
+    eventually("the script is busy", || client.run("GET a").contains("BUSY"));
+    assert!(node.terminate().success());
+    node.restart(&args);
+    assert_eq!(node.connect().run("GET a"), "$6\r\nbefore\r\n");
+}

@@ -91,6 +91,12 @@ fn a_folder_is_told_with_all_that_it_holds_and_damage_with_its_place() {
     edit(folder, &log, |bytes| bytes.truncate(bytes.len() - 3));
     let (whole, text) = check(folder);
     assert!(whole && text.contains("as after a crash: a start cuts these "), "{text}");
+    let (manifest, next) = ("appendonlydir/appendonly.aof.manifest", folder.join("appendonlydir/next.aof"));
+    edit(folder, manifest, |bytes| bytes.extend(b"file next.aof seq 9 type i\n"));
+    for (behind, is_whole) in [("*1\r\n$4\r\nPING\r\n", false), ("", true)] {
+        fs::write(&next, behind).expect("a file behind the torn one");
+        assert_eq!(check(folder).0, is_whole, "{behind:?}");
+    }
     edit(folder, &log, |bytes| bytes[0] = b'!');
     let (whole, text) = check(folder);
     assert!(!whole && text.contains("DAMAGED: what follows byte 0 is no command"), "{text}");
