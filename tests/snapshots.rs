@@ -204,6 +204,16 @@ fn debug_loadaof_waits_until_the_base_of_a_rewrite_is_in_its_place() {
 }
 
 #[test]
+fn debug_loadaof_reads_a_log_that_has_not_moved_yet_where_it_is() {
+    let node = start(&["--appendonly", "yes"]);
+    let (mut client, new) = (node.connect(), tempfile::tempdir().expect("a folder"));
+    client.run("SET k v");
+    assert_eq!(client.call(&["CONFIG", "SET", "dir", new.path().to_str().expect("a path")]), "+OK\r\n");
+    assert_eq!(client.run("DEBUG LOADAOF"), "+OK\r\n");
+    assert_eq!(client.run("GET k"), "$1\r\nv\r\n");
+}
+
+#[test]
 fn debug_loadaof_keeps_writes_that_come_meanwhile() {
     let node = start(&["--data-cores", "3", "--appendonly", "yes"]);
     let port = node.port();

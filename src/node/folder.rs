@@ -17,3 +17,12 @@ pub fn sync(path: &Path) -> io::Result<()> {
         result => result,
     }
 }
+
+/// Brings the file `path` to the disk, and its name.
+///
+/// # Errors
+/// When the disk has not got them.
+pub fn sync_file(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()?;
+    path.parent().map_or(Ok(()), sync)
+}

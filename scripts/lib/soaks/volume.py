@@ -16,11 +16,12 @@ KINDS = {"ext4": "loop,data=writeback,noauto_da_alloc", "xfs": "loop", "btrfs": 
 
 
 class Volume:
-    """Is mounted at `folder`, inside of `with`."""
+    """Is mounted at `folder`, inside of `with`. A command line that begins with `prefix` runs there."""
 
     def __init__(self, kind: str) -> None:
         self.kind, self.scratch = kind, Path(tempfile.mkdtemp(prefix="coreslot-volume-"))
         self.image, self.folder = self.scratch / "image", self.scratch / "mounted"
+        self.prefix = ["env", "--chdir", str(self.folder)]
 
     def __enter__(self) -> Volume:
         self.folder.mkdir()

@@ -133,7 +133,9 @@ impl Directory {
         // What a start has left that ended before the manifest was written.
         let _ = fs::remove_file(&path);
         let there = fs::hard_link(snapshot, &path).or_else(|_| fs::copy(snapshot, &path).map(drop));
-        wrong(there, format_args!("Can't begin the append-only file {name} with the snapshot"))?;
+        // Whoever has put the snapshot there need not have synced it.
+        let synced = there.and_then(|()| File::open(&path)?.sync_all());
+        wrong(synced, format_args!("Can't begin the append-only file {name} with the snapshot"))?;
         self.put(manifest)
     }
 
@@ -279,6 +281,8 @@ impl Directory {
         let written = File::create(&temporary).and_then(|mut file| {
             file.write_all(&manifest.text())?;
             file.sync_all()?;
+            // The files that it names first: Btrfs may bring a later name to the disk without the earlier ones.
+            folder::sync(&self.names.path(""))?;
             fs::rename(&temporary, self.names.path(&name))?;
             self.manifest = manifest;
             folder::sync(&self.names.path(""))

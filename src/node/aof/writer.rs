@@ -33,6 +33,8 @@ pub enum Task {
     Start(bool, Vec<u8>),
     /// Write this; these places in the cores' logs are then in it.
     Append(Vec<u8>, Vec<LogMark>),
+    /// Bring this file to the disk, with its name: a start needs it to understand what comes next.
+    Keep(PathBuf),
     /// Answer when all before it is written.
     Flush,
     /// The rewrite with this number, of the log with these names, has its point in time here: what comes next is not in its base.

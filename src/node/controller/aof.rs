@@ -22,6 +22,7 @@ use crate::node::config::Config;
 use crate::node::controller::{Controller, FOR_SLOTS};
 use crate::replication::primary::DiskWait;
 use std::collections::HashMap;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// Whether there is a log.
@@ -144,6 +145,16 @@ impl AofState {
     /// Returns whether a node that ends now would not find its log where it looks for it, unless that can't be helped.
     pub(crate) fn is_misplaced(&self, config: &Config) -> bool {
         self.moves(config) && self.facts.failures == 0
+    }
+
+    /// Returns where the log is now, which need not be where it is to be.
+    pub(crate) fn place(&self, config: &Config) -> Names {
+        self.names.clone().filter(|_| self.state == State::On).unwrap_or_else(|| names(config))
+    }
+
+    /// Has this file on the disk before anything that is logged from now on.
+    pub(crate) fn keep_first(&self, path: PathBuf) {
+        self.writer.give(Task::Keep(path));
     }
 
     /// Adds commands on a database.

@@ -323,7 +323,7 @@ impl Controller {
         }
         let (registry, owners) = (self.replication_driver.registry, plan.owners.clone());
         let request = reader::Request {
-            names: aof::names(&self.config),
+            names: self.aof.place(&self.config),
             plan,
             settings,
             may_truncate: self.config.flag("aof-load-truncated"),

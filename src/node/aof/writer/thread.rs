@@ -7,6 +7,7 @@ use crate::cores::wake::Waker;
 use crate::node::aof::directory::{Directory, Names, Outcome};
 use crate::node::aof::moving::Moving;
 use crate::node::aof::tickets::Tickets;
+use crate::node::folder;
 use crate::node::log::last_words;
 use std::fs::File;
 use std::io::{self, Write};
@@ -171,6 +172,14 @@ impl Thread {
                 self.came += bytes.len();
                 self.buffer.extend(bytes);
                 self.marks.extend(marks);
+            }
+            Task::Keep(path) => {
+                // One that is gone is not needed any more.
+                if let Some(error) =
+                    folder::sync_file(&path).err().filter(|error| error.kind() != io::ErrorKind::NotFound)
+                {
+                    log::warn!("Fail to fsync {}: {error}", path.display());
+                }
             }
             Task::Flush => {
                 self.flush(true);

@@ -30,7 +30,9 @@ impl Controller {
         let slots: SlotSet = imports.iter().flat_map(|import| import.job.slots.iter()).collect();
         let unfinished = path.with_extension("imports.tmp");
         fs::write(&unfinished, slots.to_string())?;
-        fs::rename(unfinished, path)
+        fs::rename(unfinished, &path)?;
+        self.aof.keep_first(path);
+        Ok(())
     }
 
     /// Takes those of the `populated` slots out that were on their way here when this node ended, or when the file was written
