@@ -128,7 +128,8 @@ impl Nodes {
     pub fn retain(&mut self, stays: impl FnMut(&Node) -> bool) {
         match self {
             Nodes::Few(few) => change(few, |nodes| nodes.retain(stays)),
-            Nodes::Many(nodes) => nodes.retain(stays),
+            // Not `Vector::retain`: see clippy.toml.
+            Nodes::Many(nodes) => **nodes = std::mem::take(&mut **nodes).into_iter().filter(stays).collect(),
         }
         self.settle();
     }

@@ -184,7 +184,7 @@ impl Quicklist {
 
     /// Deletes at most `limit` elements that are `text`, from that end on; returns how many.
     pub fn delete_equal(&mut self, from: End, text: &[u8], limit: usize) -> usize {
-        let (mut deleted, nodes) = (0, self.nodes.len());
+        let (mut deleted, mut has_empty, nodes) = (0, false, self.nodes.len());
         for step in 0..nodes {
             if deleted == limit {
                 break;
@@ -192,8 +192,17 @@ impl Quicklist {
             let at = if from == End::Head { step } else { nodes - 1 - step };
             if self.nodes[at].has(text) {
                 deleted += self.change(at, |node| node.delete_equal(from, text, limit - deleted));
+                has_empty |= self.nodes[at].count() == 0;
             }
         }
+        if has_empty {
+            self.drop_empty();
+        }
+        deleted
+    }
+
+    /// Takes the nodes out that have no elements, in one pass: each by itself would cost as much as a thousand that stay.
+    fn drop_empty(&mut self) {
         let content = &mut self.content;
         self.nodes.retain(|node| {
             let stays = node.count() > 0;
@@ -201,7 +210,6 @@ impl Quicklist {
             stays
         });
         self.unpack_ends();
-        deleted
     }
 
     /// Frees nodes, about `budget` elements of them; whether any are left.

@@ -35,6 +35,11 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
+/// Elements to begin with, and their ends: mostly none, or so many that a vector of their nodes is a tree.
+fn beginning() -> impl Strategy<Value = Vec<(bool, Vec<u8>)>> {
+    prop_oneof![9 => Just(Vec::new()), 1 => prop::collection::vec((any::<bool>(), text()), 200..500)]
+}
+
 fn end(head: bool) -> End {
     if head { End::Head } else { End::Tail }
 }
@@ -43,9 +48,13 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 4 } else { 300 }, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_list_is_a_deque_of_strings(steps in prop::collection::vec(step(), 1..150), fill in select(vec![-2, 1, 2, 5]), large in select(vec![100, LARGE]), depth in 0..3usize) {
+    fn a_list_is_a_deque_of_strings(first in beginning(), steps in prop::collection::vec(step(), 1..150), fill in select(vec![-2, 1, 2, 5]), large in select(vec![100, LARGE]), depth in 0..3usize) {
         let limits = Limits { fill, large, depth };
         let (mut list, mut model) = (List::default(), VecDeque::<Vec<u8>>::new());
+        for (head, text) in first {
+            list.push(end(head), &text, &limits);
+            if head { model.push_front(text) } else { model.push_back(text) }
+        }
         for step in steps {
             match step {
                 Step::Push(head, text) => {
@@ -99,7 +108,7 @@ proptest! {
                     prop_assert!(!is_compressed || (depth > 0 && !is_end));
                 }
             }
-            for (at, element) in model.iter().enumerate() {
+            for (at, element) in model.iter().enumerate().step_by(model.len() / 50 + 1) {
                 prop_assert_eq!(list.get(at as i64, |element| element.to_vec()), Some(element.clone()));
             }
             let half = model.len() / 2;
@@ -107,6 +116,18 @@ proptest! {
             prop_assert_eq!(list.texts(End::Tail, ends.clone()), model.iter().rev().skip(half).cloned().collect::<Vec<_>>());
             prop_assert_eq!(list.texts(End::Head, ends), model.iter().skip(half).cloned().collect::<Vec<_>>());
         }
+    }
+}
+
+#[test]
+fn a_long_queue_of_large_jobs_loses_only_those_that_are_deleted() {
+    let limits = Limits { fill: -2, large: LARGE, depth: 0 };
+    let mut jobs: Vec<Vec<u8>> = (0..300).map(|number| format!("{number:9000}").into_bytes()).collect();
+    let mut list = List::default();
+    jobs.iter().rev().for_each(|job| list.push(End::Head, job, &limits));
+    for at in [0, 3, 150, 296] {
+        assert_eq!(list.delete_equal(End::Head, &jobs.remove(at), 1), 1);
+        assert!(list.to_vec() == jobs, "after job {at}");
     }
 }
 
