@@ -99,6 +99,22 @@ fn a_primary_that_starts_with_less_data_than_its_replica_hands_over_to_it() {
 }
 
 #[test]
+fn a_primary_that_starts_as_a_replica_has_the_keys_that_outlived_their_deadline_in_its_snapshot() {
+    let saves = ["--save", "1000 1"];
+    let mut nodes = cluster(&saves);
+    let mut client = nodes[0].connect();
+    assert_eq!(client.run("SET bar session PX 3000"), "+OK\r\n");
+    assert_eq!(client.run("SAVE"), "+OK\r\n");
+    assert_eq!(client.run("PERSIST bar"), ":1\r\n");
+    std::thread::sleep(Duration::from_secs(3));
+    crash(&mut nodes, &saves);
+    eventually("it follows its successor", || role(&nodes[0]) == "slave" && is_in_sync(&nodes[0]));
+    let mut follower = nodes[0].connect();
+    follower.run("READONLY");
+    eventually("it has the key", || follower.run("GET bar") == "$7\r\nsession\r\n");
+}
+
+#[test]
 fn a_primary_that_starts_with_all_its_data_stays_one() {
     let log = [&PATIENT[..], &["--appendonly", "yes"]].concat();
     let mut nodes = cluster(&log);

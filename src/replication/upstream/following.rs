@@ -87,6 +87,10 @@ impl Replication {
     /// The data is that of this place in a stream: it was loaded when the node started. A replica goes on from there; the
     /// replicas that a primary had can do so. `expired`: keys that died before they were loaded, which those have still.
     pub fn resume(&mut self, place: SnapshotFacts, replica: bool, expired: &[(Db, Vec<u8>)]) {
+        if replica && !expired.is_empty() {
+            // It began to load as a primary. The stream may prolong the lives of these keys, and would not bring them again.
+            return log::info!("{} expired keys were not loaded: I need all of my master's data.", expired.len());
+        }
         let SnapshotFacts { db, id, offset } = place;
         self.stream.restart(offset);
         if replica {
