@@ -235,6 +235,33 @@ fn debug_loadaof_keeps_writes_that_come_meanwhile() {
 }
 
 #[test]
+fn a_replica_that_reloads_keeps_what_its_primary_sends_meanwhile() {
+    for (cores, command) in
+        [("1", "DEBUG RELOAD"), ("3", "DEBUG RELOAD"), ("1", "DEBUG LOADAOF"), ("3", "DEBUG LOADAOF")]
+    {
+        let primary = start(&["--repl-diskless-sync-delay", "0"]);
+        let port = primary.port();
+        let replica =
+            start(&["--data-cores", cores, "--appendonly", "yes", "--replicaof", "127.0.0.1", &port.to_string()]);
+        let mut client = replica.connect();
+        eventually("it follows", || client.run("INFO replication").contains("master_link_status:up"));
+        eventually("it has a log", || {
+            ["aof_rewrite_scheduled", "aof_rewrite_in_progress"].map(|field| info(&mut client, field)) == ["0"; 2]
+        });
+        let writer = std::thread::spawn(move || {
+            let mut client = Client::connect(port);
+            (0..1500).for_each(|turn| _ = client.run(&format!("INCR counter:{}", turn % 7)));
+        });
+        while !writer.is_finished() {
+            assert_eq!(client.run(command), "+OK\r\n");
+        }
+        writer.join().expect("it ends");
+        let digest = primary.connect().run("DEBUG DIGEST");
+        eventually(&format!("it has all after {command}"), || client.run("DEBUG DIGEST") == digest);
+    }
+}
+
+#[test]
 fn debug_loadaof_serves_no_waiting_client_with_what_was_popped_long_ago() {
     for cores in ["1", "3"] {
         let node = start(&["--data-cores", cores, "--appendonly", "yes"]);

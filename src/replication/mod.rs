@@ -164,6 +164,8 @@ pub struct Replication {
     target: TargetOf,
     /// Whether the data cores are halted, and get nothing to execute.
     halted: bool,
+    /// Whether their data is on its way to the disk and back: what they executed meanwhile would be lost.
+    reloading: bool,
     replica_command_error: JudgeReplicaCommand,
 }
 
@@ -249,6 +251,7 @@ impl Replication {
             header,
             target,
             halted: false,
+            reloading: false,
             replica_command_error,
         }
     }

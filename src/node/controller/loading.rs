@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Meanwhile clients are told that the node is loading; DEBUG RELOAD holds their writes instead, since the old data serves
-//! until the new is there.
+//! until the new is there. So do a primary's stream and snapshot wait, and slots do not come: what they changed would be undone.
 
 mod start;
 
@@ -86,7 +86,9 @@ pub struct LoadState {
     has_log: bool,
     /// The slots that hold keys, as the data cores tell them at the start.
     pub(crate) populated: Vec<u64>,
-    /// A DEBUG RELOAD or LOADAOF that waits until no write is under way.
+    /// Whether a DEBUG RELOAD or LOADAOF is under way.
+    pub(super) reloads: bool,
+    /// One that waits until no write is under way.
     quiet: Option<(Quiet, (ThreadId, QueryId))>,
     /// What it does with the data that is there.
     onto: Onto,
@@ -165,8 +167,8 @@ impl Controller {
             .all(|given| [&b"merge"[..], b"noflush", b"nosave"].iter().any(|word| given.eq_ignore_ascii_case(word)));
         let refusal = if !known {
             "ERR DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options."
-        } else if self.is_loading() || self.loading.quiet.is_some() {
-            "ERR Background save already in progress"
+        } else if let Some(refusal) = self.refuse_reload() {
+            refusal
         } else {
             self.loading.onto = match (has(b"noflush"), has(b"merge")) {
                 (false, _) => Onto::Nothing,
@@ -174,20 +176,42 @@ impl Controller {
                 (true, true) => Onto::Any,
             };
             let quiet = if has(b"nosave") { Quiet::Snapshot } else { Quiet::Save };
-            self.loading.quiet = Some((quiet, answer_later(from, number, outgoing)));
-            return self.pause_writes(Holder::Reload, FOR_GOOD, outgoing);
+            return self.begin_reload(quiet, answer_later(from, number, outgoing), outgoing);
         };
         answer(from, number, command, outgoing, |_| Err(Error::new(refusal)));
     }
 
-    /// No write is under way any more: DEBUG RELOAD or LOADAOF goes on, if one waits for that.
-    pub(crate) fn writes_stand_still(&mut self, outgoing: &mut Outgoing) {
-        match self.loading.quiet.take() {
-            Some((Quiet::Save, (to, number))) => self.save_and(After::Reload(to, number), outgoing),
-            Some((Quiet::Snapshot, (to, number))) => self.want(Wanted::Snapshot(to, number), outgoing),
-            Some((Quiet::Log, (to, number))) => self.want(Wanted::Log(to, number), outgoing),
-            None => {}
+    /// Returns why there can be no DEBUG RELOAD or LOADAOF now.
+    fn refuse_reload(&self) -> Option<&'static str> {
+        if self.is_loading() || self.loading.reloads {
+            return Some("ERR Background save already in progress");
         }
+        (!self.slot_migrations.is_idle()).then_some("ERR Slots are being moved: try again when they have arrived")
+    }
+
+    fn begin_reload(&mut self, quiet: Quiet, command: (ThreadId, QueryId), outgoing: &mut Outgoing) {
+        (self.loading.reloads, self.loading.quiet) = (true, Some((quiet, command)));
+        self.pause_writes(Holder::Reload, FOR_GOOD, outgoing);
+    }
+
+    /// No write of a client is under way any more: DEBUG RELOAD or LOADAOF goes on, if one waits for that.
+    pub(crate) fn writes_stand_still(&mut self, outgoing: &mut Outgoing) {
+        let Some((quiet, (to, number))) = self.loading.quiet.take() else { return };
+        self.with_replication(outgoing, |replication| replication.hold_stream(true));
+        match quiet {
+            Quiet::Save => self.save_and(After::Reload(to, number), outgoing),
+            Quiet::Snapshot => self.want(Wanted::Snapshot(to, number), outgoing),
+            Quiet::Log => self.want(Wanted::Log(to, number), outgoing),
+        }
+    }
+
+    /// Lets all go on that has waited for DEBUG RELOAD or LOADAOF.
+    fn end_reload(&mut self, outgoing: &mut Outgoing) {
+        self.loading.reloads = false;
+        self.tell_disk(outgoing);
+        self.pause_writes(Holder::Reload, None, outgoing);
+        self.with_replication(outgoing, |replication| replication.hold_stream(false));
+        self.put_in_place(outgoing);
     }
 
     /// The snapshot for DEBUG RELOAD is there, or could not be made.
@@ -195,7 +219,7 @@ impl Controller {
         if saved {
             self.want(Wanted::Snapshot(command.0, command.1), outgoing);
         } else {
-            self.pause_writes(Holder::Reload, None, outgoing);
+            self.end_reload(outgoing);
             refuse(command, "ERR", outgoing);
         }
     }
@@ -209,12 +233,10 @@ impl Controller {
         command: &BusCommand,
         outgoing: &mut Outgoing,
     ) {
-        if self.is_loading() || self.loading.quiet.is_some() {
-            let error = Error::new("ERR Background save already in progress");
-            return answer(from, number, command, outgoing, |_| Err(error));
+        match self.refuse_reload() {
+            Some(refusal) => answer(from, number, command, outgoing, |_| Err(Error::new(refusal))),
+            None => self.begin_reload(Quiet::Log, answer_later(from, number, outgoing), outgoing),
         }
-        self.loading.quiet = Some((Quiet::Log, answer_later(from, number, outgoing)));
-        self.pause_writes(Holder::Reload, FOR_GOOD, outgoing);
     }
 
     /// Has something loaded when all data cores go by that.
@@ -441,13 +463,13 @@ impl Controller {
         let seconds = clock::monotonic_ns().saturating_sub(load.began_ns) as f64 / 1e9;
         match load.wanted {
             Wanted::Snapshot(to, number) => {
-                self.pause_writes(Holder::Reload, None, outgoing);
+                self.end_reload(outgoing);
                 ok((to, number), outgoing);
             }
             Wanted::Log(to, number) => {
-                self.pause_writes(Holder::Reload, None, outgoing);
                 log::warn!("Append Only File loaded by DEBUG LOADAOF");
                 directory.into_iter().for_each(|directory| self.adopt_log(directory));
+                self.end_reload(outgoing);
                 self.replication_driver.pending.push((to, number));
             }
             Wanted::Start => {
@@ -491,8 +513,7 @@ impl Controller {
             Wanted::Log(to, number) => ((to, number), "ERR Error trying to load the AOF files, check server logs"),
         };
         log::error!("{text}: {reason}");
-        self.pause_writes(Holder::Reload, None, outgoing);
-        self.tell_disk(outgoing);
+        self.end_reload(outgoing);
         refuse(command, text, outgoing);
     }
 

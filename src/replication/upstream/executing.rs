@@ -12,7 +12,7 @@ impl Replication {
             let Some(upstream) = &mut self.upstream else { return };
             let busy = upstream.under_way.len() >= limits::PIECES_UNDER_WAY
                 || upstream.under_way.iter().any(|window| window.together);
-            if upstream.held || self.halted || busy || !upstream.executes() {
+            if upstream.held || self.halted || self.reloading || busy || !upstream.executes() {
                 break;
             }
             let window = match upstream
@@ -49,10 +49,17 @@ impl Replication {
         self.pause_reading();
     }
 
+    /// Hands the cores nothing while their data is loaded again from the disk.
+    pub fn hold_stream(&mut self, reloading: bool) {
+        self.reloading = reloading;
+        self.dispatch();
+        self.leave_upstream();
+    }
+
     /// Does not read on while the cores have much to do.
     fn pause_reading(&mut self) {
         let Some(upstream) = &mut self.upstream else { return };
-        let waits = upstream.held || self.halted || !upstream.under_way.is_empty();
+        let waits = upstream.held || self.halted || self.reloading || !upstream.under_way.is_empty();
         let pause = waits && upstream.splitter.waiting() > limits::LINK_INPUT;
         if let Some(link) = upstream.link.filter(|_| upstream.paused != pause) {
             upstream.paused = pause;

@@ -105,10 +105,10 @@ impl Controller {
         self.put_in_place(outgoing);
     }
 
-    /// Puts what was loaded in the place of the data, if the old data is gone.
-    fn put_in_place(&mut self, outgoing: &mut Outgoing) {
-        let part = &mut self.replication_driver;
-        let Some((loaded, saved)) = part.loaded.take_if(|_| part.emptying == 0) else { return };
+    /// Puts what was loaded in the place of the data, if the old data is gone, and not about to come back from the disk.
+    pub(in crate::node::controller) fn put_in_place(&mut self, outgoing: &mut Outgoing) {
+        let is_free = self.replication_driver.emptying == 0 && !(self.loading.reloads && self.is_loading());
+        let Some((loaded, saved)) = self.replication_driver.loaded.take_if(|_| is_free) else { return };
         self.rdb.facts.loaded = (loaded.keys, loaded.expired.len() as u64);
         let db = loaded.facts.replication_db.and_then(|db| u32::try_from(db).ok()).map_or(Db::default(), Db);
         let stores: Vec<Box<Store>> = loaded.stores.into_iter().map(Box::new).collect();

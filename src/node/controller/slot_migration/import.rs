@@ -202,7 +202,7 @@ impl Controller {
             return Err(refuse("a slot is being moved already"));
         }
         let has_trouble = self.snapshots_fail() || self.log_fails();
-        if self.is_loading() || self.ending.is_some() || has_trouble {
+        if self.is_loading() || self.loading.reloads || self.ending.is_some() || has_trouble {
             return Err(refuse("this node is not ready for slots"));
         }
         Ok(wanted)
