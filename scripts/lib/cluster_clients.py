@@ -2,7 +2,7 @@
 that was acknowledged may be lost, nothing may be done twice, and no error may come that the protocol does not define.
 
 Of our own: one that knows of each command whether it was done, not done, or may have been; one that changes pairs of keys
-together; one that sends pipelines of everything. Then redis-py, whose own retries would count twice, so that it adds members
+together; two that send pipelines of everything. Then redis-py, whose own retries would count twice, so that it adds members
 to sets, each once; and memtier_benchmark, if it is installed.
 """
 
@@ -17,6 +17,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -30,6 +31,7 @@ from lib.soaks.workers import LOOPS_PER_MS, SLOW, TWO_KEYS
 COUNTERS = 400
 PAIRS = 100
 SETS = 200
+HOT_TAGS = (460, 450, 335)  # one for each primary, in the slots that a reshard takes first
 REDIRECTIONS = 10
 REFUSED_SECONDS = 60  # from a kill to the end of what repairs it, and some more
 STUCK_SECONDS = 10
@@ -197,15 +199,19 @@ class Everything(Client):
 
     kind = "everything"
 
-    def __init__(self, number: int, ports: list[int]) -> None:
+    def __init__(self, seed: int, ports: list[int]) -> None:
         super().__init__()
-        self.random, self.ports = random.Random(f"everything {number}"), ports
-        self.mix = Mix(self.random, databases=1, tags=30)
+        self.random, self.ports = random.Random(f"{self.kind} {seed}"), ports
+        self.mix = Mix(self.random, databases=1, tags=range(30))
         self.told: Counter[str] = Counter()
+
+    def choose_port(self) -> int:
+        """Returns where the next pipelines go."""
+        return self.random.choice(self.ports)
 
     def work(self) -> None:
         """Some pipelines on one connection."""
-        with soak_client.Client(self.random.choice(self.ports)) as connection:
+        with soak_client.Client(self.choose_port()) as connection:
             try:
                 for _ in range(self.random.randrange(10)):
                     self.done += len(connection.pipeline(self.mix.pipeline()))
@@ -218,6 +224,21 @@ class Everything(Client):
     def report(self) -> str:
         """The errors that it met most."""
         return f"errors: {dict(self.told.most_common(5))}"
+
+
+class HotKeys(Everything):
+    """The same on few keys, at the node that has them: values grow large, and deadlines are moved before they come."""
+
+    kind = "hot keys"
+
+    def choose_port(self) -> int:
+        """Chooses a hash tag, and returns who has its keys."""
+        tag, port = self.random.choice(HOT_TAGS), super().choose_port()
+        self.mix = Mix(self.random, databases=1, keys=8, tags=[tag])
+        with soak_client.Client(port) as connection, suppress(OSError):
+            if (told := str(connection.ask("EXISTS", f"{{{tag}}}"))).startswith("MOVED"):
+                return int(told.rpartition(":")[2])
+        return port
 
 
 class Library(Client):

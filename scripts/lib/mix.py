@@ -7,6 +7,7 @@ command may go to a key of another type now and then. `Administration` adds what
 from __future__ import annotations
 
 import zlib
+from collections.abc import Sequence
 from random import Random
 
 from lib.soaks.administration import Administration
@@ -27,10 +28,12 @@ redis.call('set', KEYS[1], n) return n"""
 
 
 class Mix:
-    """Draws commands. `databases` is how many of them it moves keys between; `tags`: how many hash tags keys have, those
-    of a command or a transaction the same one, as a cluster wants it (0: none). `flushes`: see `Administration`."""
+    """Draws commands. `databases` is how many of them it moves keys between; `tags`: the hash tags that keys have, those
+    of a command or a transaction the same one, as a cluster wants it. `flushes`: see `Administration`."""
 
-    def __init__(self, random: Random, databases: int = 3, keys: int = 30, tags: int = 0, flushes: str = "nothing") -> None:
+    def __init__(
+        self, random: Random, databases: int = 3, keys: int = 30, tags: Sequence[int] = (), flushes: str = "nothing"
+    ) -> None:
         self.random, self.databases, self.keys, self.tags, self.tag = random, databases, keys, tags, ""
         self.administration = Administration(random, databases, flushes)
         self.makers = [getattr(self, name) for name in dir(self) if name.startswith("make_")]
@@ -207,6 +210,6 @@ class Mix:
         """What a client sends before it reads replies."""
         commands = []
         for _ in range(self.random.choice((1, 1, 2, 5, 20, 100))):
-            self.tag = f"{{{self.random.randrange(self.tags)}}}" if self.tags else ""
+            self.tag = f"{{{self.random.choice(self.tags)}}}" if self.tags else ""
             commands += self.transaction() if self.random.random() < 0.05 else [self.command()]
         return commands

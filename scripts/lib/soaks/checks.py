@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import time
-from itertools import zip_longest
 from random import Random
 
 from lib.cluster import wait_until
 from lib.node import Node
 from lib.soaks import disks
 from lib.soaks.client import Wrong
-from lib.soaks.contents import contents, differences, value_of
+from lib.soaks.contents import contents, describe_differences
 from lib.soaks.scene import Scene
 from lib.soaks.situations import Situations
 from lib.soaks.starts import start
@@ -43,30 +42,12 @@ class Checks:
         except RuntimeError as error:
             links = [self.scene.info(node, "replication").get("master_link_status") for node in self.scene.nodes[1:]]
             self.scene.found(f"{error}: {self._digests()}, links {links}")
-            self._tell_differences()
+            for replica in self.scene.nodes[1:]:
+                for line in describe_differences(self.scene.primary.port, replica.port, self.scene.count_databases):
+                    self.scene.say(f"  {replica.name}: {line}")
 
     def _digests(self) -> list[str]:
         return [str(self.scene.ask(node, "DEBUG", "DIGEST")) for node in self.scene.nodes]
-
-    def _tell_differences(self) -> None:
-        """Names the keys, and shows where their values differ."""
-        primary, *replicas = self.scene.nodes
-        databases = self.scene.count_databases
-        wanted = contents(primary.port, databases)
-        for replica in replicas:
-            found = contents(replica.port, databases)
-            for difference in differences(wanted, found):
-                self.scene.say(f"  {replica.name}: {difference}")
-            common = [key for key in wanted.keys if key in found.keys and wanted.keys[key] != found.keys[key]]
-            for database, name in common[:5]:
-                self._tell_values(replica, database, name)
-
-    def _tell_values(self, replica: Node, database: int, name: str) -> None:
-        mine, other = (value_of(node.port, database, name) for node in (self.scene.primary, replica))
-        if isinstance(mine, list) and isinstance(other, list):
-            unequal = [each for each in zip_longest(mine, other) if each[0] != each[1]]
-            mine, other = [one for one, _ in unequal[:4]], [two for _, two in unequal[:4]]
-        self.scene.say(f"    db {database} {name}: primary {str(mine)[:200]}; {replica.name} {str(other)[:200]}")
 
     def idle(self) -> None:
         """No thread works while nobody asks for anything (and no save goes on)."""

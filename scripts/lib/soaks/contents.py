@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import zip_longest
 from typing import Any
 
 from lib.soaks.client import Client, Command
@@ -61,9 +63,23 @@ def differences(expected: Contents, found: Contents) -> list[str]:
     return told
 
 
+def describe_differences(primary: int, replica: int, databases: int) -> Iterator[str]:
+    """Names the keys in which the nodes on these ports differ, and shows where some of the values do."""
+    wanted, found = contents(primary, databases), contents(replica, databases)
+    yield from differences(wanted, found)
+    unequal = [key for key in sorted(wanted.keys.keys() | found.keys.keys()) if wanted.keys.get(key) != found.keys.get(key)]
+    for database, name in unequal[:5]:
+        one, other = value_of(primary, database, name), value_of(replica, database, name)
+        if isinstance(one, list) and isinstance(other, list):
+            pairs = [pair for pair in zip_longest(one, other) if pair[0] != pair[1]][:4]
+            one, other = [pair[0] for pair in pairs], [pair[1] for pair in pairs]
+        yield f"  db {database} {name}: primary {str(one)[:200]}; replica {str(other)[:200]}"
+
+
 def value_of(port: int, database: int, name: str) -> Any:
     """The value of a key, in an order that does not depend on the node."""
     with Client(port) as client:
+        client.ask("READONLY")
         kind = client.pipeline([["SELECT", database], ["TYPE", name]])[1].decode()
         if kind not in READERS:
             return None

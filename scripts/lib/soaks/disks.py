@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import re
+import shutil
 import signal
 import subprocess
 from contextlib import suppress
+from pathlib import Path
 
 from lib.cluster import wait_until
 from lib.node import Node, free_port
@@ -58,3 +60,10 @@ def look(setup: Setup, node: Node, how: str, expected: Contents, databases: int)
         found = contents(port, databases)
     told = f"the {node.name}, ended by {how} and started alone from its own disk"
     return [f"{told}: {difference}" for difference in differences(expected, found)]
+
+
+def keep(node: Node, place: Path) -> None:
+    """Copies the files of a node to where they stay. One that runs may remove some meanwhile."""
+    shutil.rmtree(place, ignore_errors=True)
+    with suppress(shutil.Error):
+        shutil.copytree(node.folder, place)

@@ -49,7 +49,7 @@ class Scene:
         self.cluster = options.cluster
         self.round, self.stopping, self.over, self.flushes = 0, False, False, "nothing"
         # Clients may do anything to the first databases, and nobody flushes or swaps the one that is kept, nor the next.
-        self.databases, self.kept, self.tags = (1, 0, TAGS) if options.cluster else (DATABASES, DATABASES, 0)
+        self.databases, self.kept, self.tags = (1, 0, range(TAGS)) if options.cluster else (DATABASES, DATABASES, range(0))
         self.count_databases = 1 if options.cluster else DATABASES + 2
         self.setups: dict[str, Setup] = {}
         self.primary = self._start("primary", 0, self._cores(), running)
