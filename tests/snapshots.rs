@@ -235,6 +235,30 @@ fn debug_loadaof_keeps_writes_that_come_meanwhile() {
 }
 
 #[test]
+fn a_save_that_meets_a_full_synchronisation_is_not_empty() {
+    for cores in ["1", "3"] {
+        let primary = start(&["--repl-diskless-sync-delay", "0"]);
+        let mut writer = primary.connect();
+        writer.run("DEBUG POPULATE 300 key");
+        let replica = start(&["--data-cores", cores, "--replicaof", "127.0.0.1", &primary.port().to_string()]);
+        let (mut client, file) = (replica.connect(), replica.folder().join("dump.rdb"));
+        for round in 0..40 {
+            eventually("it follows", || client.run("INFO replication").contains("master_link_status:up"));
+            for line in ["DEBUG CHANGE-REPL-ID", "CLIENT KILL TYPE replica", &format!("SET round {round}")] {
+                writer.run(line);
+            }
+            let began = std::time::Instant::now();
+            while !client.run("GET round").contains(&format!("\n{round}\r")) {
+                client.run("SAVE");
+                let bytes = file.metadata().expect("a snapshot").len();
+                assert!(bytes > 3000, "{bytes} bytes in round {round}");
+                assert!(began.elapsed().as_secs() < 30, "it does not follow");
+            }
+        }
+    }
+}
+
+#[test]
 fn a_replica_that_reloads_keeps_what_its_primary_sends_meanwhile() {
     for (cores, command) in
         [("1", "DEBUG RELOAD"), ("3", "DEBUG RELOAD"), ("1", "DEBUG LOADAOF"), ("3", "DEBUG LOADAOF")]

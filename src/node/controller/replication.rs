@@ -362,10 +362,7 @@ impl Controller {
             }
             Action::HearOut(link) => outgoing.streams.push(StreamCommand::HearOut(link)),
             Action::Pause(link, pause) => outgoing.streams.push(StreamCommand::Pause(link, pause)),
-            Action::Empty => {
-                part.loader.iter_mut().for_each(SnapshotLoader::go_on);
-                self.empty(&Query::Store(StoreQuery::Flush(Scope::All)), outgoing);
-            }
+            Action::Empty => self.make_room(outgoing),
             Action::BeginLoad { spooled } => self.begin_load(spooled, outgoing),
             Action::CountKeys => self.ask_all(&Query::Store(StoreQuery::Size(Scope::All)), Then::Counted, outgoing),
             Action::HoldWrites(hold) => self.pause_writes(Holder::Failover, hold.then_some(u64::MAX), outgoing),

@@ -83,6 +83,7 @@ impl Replication {
 
     pub(in crate::replication) fn begin_file_cut(&mut self) {
         if let FileCut::Wanted(number) = self.file_cut
+            && !self.is_emptied()
             && self.may_cut()
         {
             self.file_cut = FileCut::Under(number);

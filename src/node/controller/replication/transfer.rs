@@ -5,7 +5,7 @@ use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::replica_links::StreamCommand;
 use crate::cores::clock;
 use crate::data::load::Plan;
-use crate::data::plane::message::query::{Query, StatsQuery};
+use crate::data::plane::message::query::{Query, Scope, StatsQuery, StoreQuery};
 use crate::data::plane::message::{GlobalOp, Message, ThreadId};
 use crate::data::store::Store;
 use crate::node::controller::{Controller, Then};
@@ -70,10 +70,7 @@ impl Controller {
         }
         match loader.event() {
             None => {}
-            Some(Event::Kept) => {
-                self.forget_old_snapshot("the data is replaced by that of the master", outgoing);
-                self.with_replication(outgoing, |replication| replication.snapshot_kept());
-            }
+            Some(Event::Kept) => self.with_replication(outgoing, |replication| replication.snapshot_kept()),
             Some(Event::Loaded(loaded, saved)) => {
                 part.loader = None;
                 log::info!("MASTER <-> REPLICA sync: {} keys loaded", loaded.keys);
@@ -90,6 +87,15 @@ impl Controller {
     /// Deletes the file of a snapshot that will not come any more.
     pub(in crate::node::controller) fn remove_spool(&mut self) {
         self.replication_driver.loader.take().iter().for_each(SnapshotLoader::remove_file);
+    }
+
+    /// Deletes the old data. No file that has begun goes on: it would take the place of the new one, or show nothing.
+    pub(super) fn make_room(&mut self, outgoing: &mut Outgoing) {
+        const REPLACED: &str = "the data is replaced by that of the master";
+        self.forget_old_snapshot(REPLACED, outgoing);
+        self.postpone_rewrite(REPLACED, outgoing);
+        self.replication_driver.loader.iter_mut().for_each(SnapshotLoader::go_on);
+        self.empty(&Query::Store(StoreQuery::Flush(Scope::All)), outgoing);
     }
 
     /// Has the data cores delete what `query` says. They hear of it by another way than of stores that take the place of
