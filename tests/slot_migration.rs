@@ -342,6 +342,20 @@ fn the_pause_holds_writes_to_the_moving_slots_alone_and_outlasts_other_pauses() 
 }
 
 #[test]
+fn a_target_does_not_reload_while_slots_come() {
+    let [source, target] = pair(&[&args("1")[..], &["--enable-debug-command", "yes"]].concat());
+    let (mut false_source, mut client) = (target.connect(), target.connect());
+    let name = "a".repeat(40);
+    ok(
+        &mut false_source,
+        &format!("CLUSTER SYNCSLOTS ESTABLISH SOURCE {} NAME {name} SLOTSRANGE 3300 3300", id(&source)),
+    );
+    assert_eq!(client.run("DEBUG RELOAD"), "-ERR Slots are being imported: try again when they have arrived\r\n");
+    drop(false_source);
+    eventually("it reloads when they come no more", || client.run("DEBUG RELOAD") == "+OK\r\n");
+}
+
+#[test]
 fn values_of_many_megabytes_move_with_their_slots() {
     let [source, target] = pair(&args("2"));
     let mut client = source.connect();

@@ -186,7 +186,7 @@ impl Controller {
         if self.is_loading() || self.loading.reloads {
             return Some("ERR Background save already in progress");
         }
-        (!self.slot_migrations.is_idle()).then_some("ERR Slots are being moved: try again when they have arrived")
+        self.slot_migrations.has_imports().then_some("ERR Slots are being imported: try again when they have arrived")
     }
 
     fn begin_reload(&mut self, quiet: Quiet, command: (ThreadId, QueryId), outgoing: &mut Outgoing) {

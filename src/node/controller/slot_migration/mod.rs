@@ -76,6 +76,11 @@ pub struct SlotMigrations {
 }
 
 impl SlotMigrations {
+    /// Returns whether slots come.
+    pub(crate) fn has_imports(&self) -> bool {
+        !self.imports.is_empty()
+    }
+
     /// Returns whether no slots leave or come.
     pub(crate) fn is_idle(&self) -> bool {
         self.exports.is_empty() && self.imports.is_empty()
