@@ -2,8 +2,8 @@
 that was acknowledged may be lost, nothing may be done twice, and no error may come that the protocol does not define.
 
 Of our own: one that knows of each command whether it was done, not done, or may have been; one that changes pairs of keys
-together; two that send pipelines of everything. Then redis-py, whose own retries would count twice, so that it adds members
-to sets, each once; and memtier_benchmark, if it is installed.
+together; two that send pipelines of everything; one that asks who has the slots. Then redis-py, whose own retries would count
+twice, so that it adds members to sets, each once; and memtier_benchmark, if it is installed.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from itertools import cycle
 from pathlib import Path
 from typing import Any
 
@@ -41,7 +42,9 @@ DEFINED = ("MOVED", "ASK", "TRYAGAIN", "CLUSTERDOWN", "LOADING")
 # A command and its key, answered by who has the key.
 Ask = Callable[[str, str], Any]
 # What memtier_benchmark says of a reply that is none.
-NO_REPLY = ("response parsing failed", "cluster slot failed", "authentication failed", "HELLO failed", "caught")
+NO_REPLY = ("response parsing failed", "authentication failed", "HELLO failed", "caught")
+# What it says of nodes that come and go. One that was removed knows no slots, and it does not say who that was: see `Routes`.
+UNREACHED = "onnection dropped|onnection error|connect failed|Connection timeout|cluster slot failed"
 
 
 class Client(threading.Thread):
@@ -241,6 +244,26 @@ class HotKeys(Everything):
         return port
 
 
+class Routes(Client):
+    """Asks the nodes that stay in the cluster who has the slots: each knows, from its first reply on."""
+
+    kind = "routes"
+
+    def __init__(self, ports: list[int]) -> None:
+        super().__init__()
+        self.connections = cycle([soak_client.Client(port) for port in ports])
+
+    def work(self) -> None:
+        """Asks the next one."""
+        connection = next(self.connections)
+        with suppress(OSError):
+            table = connection.ask("CLUSTER", "SLOTS")
+            if isinstance(table, list) and table:
+                self.done += 1
+            elif not str(table).startswith("LOADING"):
+                self.strange[f"CLUSTER SLOTS on port {connection.port} is answered by {table!r}"] += 1
+
+
 class Library(Client):
     """redis-py as it comes, with its own redirections and retries: it adds members to sets, each member once."""
 
@@ -379,7 +402,7 @@ class Memtier(Client):
                 self.told[told.split()[0]] += 1
             elif any(word in line for word in NO_REPLY):
                 self.strange[line] += 1
-            elif found := re.search("onnection dropped|onnection error|connect failed|Connection timeout", line):
+            elif found := re.search(UNREACHED, line):
                 self.told[found[0]] += 1
 
     def lines(self) -> list[str]:
