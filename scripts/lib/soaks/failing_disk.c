@@ -17,7 +17,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-enum trouble { NONE, FAILS_ONCE, FAILS, STALLS, KILLS };
+enum trouble { NONE, FAILS_ONCE, FAILS, STALLS, KILLS, SYNCS_NO_FOLDER };
 enum { STALL_MICROSECONDS = 250000 };
 
 // Shared with whoever steers, by the file that $FAILING_DISK names.
@@ -91,7 +91,15 @@ int open64(const char *path, int flags, ...) {
     return fails("open", path, false) ? -1 : REAL(open64)(path, flags, mode);
 }
 
-int fsync(int file) { return fails_for("fsync", file) ? -1 : REAL(fsync)(file); }
+int fsync(int file) {
+    struct stat status;
+    if (plan && plan->trouble == SYNCS_NO_FOLDER && !fstat(file, &status) && S_ISDIR(status.st_mode)) {
+        errno = EINVAL;
+        return -1;
+    }
+    return fails_for("fsync", file) ? -1 : REAL(fsync)(file);
+}
+
 int fdatasync(int file) { return fails_for("fdatasync", file) ? -1 : REAL(fdatasync)(file); }
 int ftruncate64(int file, off64_t length) { return fails_for("ftruncate", file) ? -1 : REAL(ftruncate64)(file, length); }
 int rename(const char *from, const char *to) { return fails("rename", to, false) ? -1 : REAL(rename)(from, to); }

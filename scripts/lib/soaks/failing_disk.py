@@ -19,6 +19,7 @@ class Trouble(IntEnum):
     FAILS = 2  # and all that follow it
     STALLS = 3
     KILLS = 4
+    SYNCS_NO_FOLDER = 5  # from the first call on, as the shared folder of a virtual machine
 
 
 class FailingDisk:

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import signal
+import socket
 import subprocess
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from itertools import pairwise
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 from lib.cluster import fields, wait_until
-from lib.node import Connection, Node, binary, free_port
+from lib.node import Connection, Node, binary, free_port, make_certificate
 from lib.soaks import disks
 from lib.soaks.client import Client, Wrong
+from lib.soaks.failing_disk import FailingDisk, Trouble
 from lib.soaks.scene import Scene, resident
 from lib.soaks.setups import Setup
 from lib.soaks.starts import EagerReplica
@@ -23,6 +27,7 @@ KEYS = ("a0", "b0", "c1")  # of three cores, where there are three
 SLOW_SCRIPT = "for i = 1, 1e7 do end return 1"
 MOST_BYTES = 150 << 20  # of memory, for almost nothing
 SLOW_DISK = "300000"  # microseconds
+NOT_FOR_REDIS = ("snapshot_unreadable", "tls_only")  # it empties itself first; it has no core ports
 
 
 class Situations:
@@ -33,17 +38,18 @@ class Situations:
 
     def all(self) -> dict[str, Callable[[], None]]:
         """Those that are wanted."""
-        return {name: getattr(self, name) for name in NAMES if self.scene.runs(name)}
+        impossible = NOT_FOR_REDIS if self.scene.options.redis else ()
+        return {name: getattr(self, name) for name in NAMES if name not in impossible and self.scene.runs(name)}
 
     @contextmanager
-    def _node(self, **settings: str) -> Iterator[Node]:
-        """A node with these settings beside the defaults."""
+    def _node(self, prefix: Sequence[str] = (), /, **settings: str) -> Iterator[Node]:
+        """A node with these settings beside the defaults, and `prefix` before its command line."""
         ours = not self.scene.options.redis
         cores = {"data-cores": str(self.random.choice(self.scene.options.cores)), "pin-cores": "no"} if ours else {}
         every = {**cores, "enable-debug-command": "yes", "repl-diskless-sync-delay": "0"}
         every |= {name.replace("_", "-"): value for name, value in settings.items()}
         setup = Setup(binary() if ours else "redis-server", free_port(), every)
-        with Node(setup.command(), setup.port, name="single") as node:
+        with Node([*prefix, *setup.command()], setup.port, name="single") as node:
             try:
                 yield node
             except OSError as error:
@@ -119,21 +125,45 @@ class Situations:
                 ["a0", "c1"],
             )
 
+    def folder_without_sync(self) -> None:
+        """A file system that has no sync for folders keeps snapshots, the log and nodes.conf all the same."""
+        with TemporaryDirectory() as scratch:
+            disk = FailingDisk(Path(scratch))
+            disk.expect(Trouble.SYNCS_NO_FOLDER, 0, counts_appends=False)
+            with self._node(disk.prefix, cluster_enabled="yes", appendonly="yes", appendfsync="always") as node:
+                node.serve_all_slots()
+                with self._client(node) as client:
+                    replies = client.pipeline([["SAVE"], ["CLUSTER", "SAVECONFIG"], ["SET", "a0", 1]])
+                self._is("replies where folders can't be synced", replies, [b"OK"] * 3)
+                self._restart(node)
+                self._is("keys after kill -9 and a start where folders can't be synced", node.call("KEYS", "*"), ["a0"])
+
     def log_switched_in_rewrite(self) -> None:
         """The append-only file has no hole, also where it is switched off and on while a rewrite is put in its place."""
-        with self._node(appendonly="yes", appendfsync="always") as node, self._client(node) as client:
-            client.pipeline([["DEBUG", "POPULATE", 50_000], *(["RPUSH", "list", n] for n in range(100))])
+        with (
+            self._node(appendonly="yes", appendfsync="always", rdb_key_save_delay="5000") as node,
+            self._client(node) as client,
+            self._client(node) as other,
+        ):
+            client.pipeline([["DEBUG", "POPULATE", 20], *(["RPUSH", "list", n] for n in range(100))])
             client.pipeline([["DEBUG", "AOF-FLUSH-SLEEP", SLOW_DISK], ["BGREWRITEAOF"]])
+            self._wait_for_incr_file(node, 2)
+            other.send([["SET", "a0", 1]])  # keeps the log's writer busy while the base is written
             with suppress(RuntimeError):
                 wait_until("the rewrite is made", lambda: "rewrite terminated with success" in node.log_tail(), FEW_SECONDS)
             client.pipeline([["CONFIG", "SET", "appendonly", "no"], *(["RPUSH", "list", n] for n in range(100, 200))])
-            client.pipeline([["CONFIG", "SET", "appendonly", "yes"], ["DEBUG", "AOF-FLUSH-SLEEP", 0]])
-            time.sleep(self.random.uniform(0, 0.3))
+            client.ask("CONFIG", "SET", "rdb-key-save-delay", 200_000)  # the next base is not whole before the end
+            client.ask("CONFIG", "SET", "appendonly", "yes")
+            self._wait_for_incr_file(node, 3)
+            client.ask("DEBUG", "AOF-FLUSH-SLEEP", 0)
             client.pipeline([["RPUSH", "list", n] for n in range(200, 300)])
             self._restart(node)
             found = list(map(int, node.call("LRANGE", "list", 0, -1)))
             holes = [one for one, next_one in pairwise(found) if next_one != one + 1]
             self._is("elements before a hole after appendonly no and yes in a rewrite, kill -9 and a start", holes, [])
+
+    def _wait_for_incr_file(self, node: Node, number: int) -> None:
+        wait_until("the log has a new file", lambda: node.log_tail(100).count("Creating AOF incr file") >= number, FEW_SECONDS)
 
     def told_before_saved(self) -> None:
         """What a subscriber has heard of a transaction is on the disk, with appendfsync always."""
@@ -196,6 +226,42 @@ class Situations:
             with self._client(node) as stranger:
                 self._is("answers without the password", len(stranger.pipeline([["GET", "x"]] * 100)), 100)
 
+    def right_taken(self) -> None:
+        """Once ACL SETUSER has said OK, no command begins by the right that it took: nor one that has waited for stores."""
+        script = ["EVAL", "local now = redis.call('time') for i = 1, 3e6 do end return now", len(KEYS), *KEYS]
+        with self._node() as node, self._client(node) as admin, ExitStack() as connected:
+            users = [connected.enter_context(self._client(node)) for _ in range(6)]
+            for _ in range(5):
+                admin.ask("ACL", "SETUSER", "user", "on", "nopass", "~*", "+@all")
+                for user in users:
+                    user.ask("AUTH", "user", "")
+                for user in users:
+                    user.send([script])
+                time.sleep(0.005)
+                admin.ask("ACL", "SETUSER", "user", "-eval")
+                told, replies = time.time(), [user.receive() for user in users]
+                began = [int(reply[0]) + int(reply[1]) / 1e6 for reply in replies if isinstance(reply, list)]
+                self._is("scripts that began after their right was taken", sum(each > told for each in began), 0)
+
+    def tls_only(self) -> None:
+        """With `port 0`, no port takes plain text."""
+        with TemporaryDirectory() as scratch, self._node() as node:
+            cert, key = make_certificate(scratch)
+            tls = free_port(following=max(self.scene.options.cores))
+            node.kill()
+            node.command += ["--tls-port", str(tls), "--core-port-base", str(tls + 1), "--tls-auth-clients", "no"]
+            node.command += ["--tls-cert-file", cert, "--tls-key-file", key]
+            node.start()
+            self._is("a core port answers beside the port", self._answers(tls + 1), True)
+            with self._client(node) as client:
+                self._is("CONFIG SET port 0", client.ask("CONFIG", "SET", "port", 0), b"OK")
+            self._is("a core port takes plain text with port 0", self._answers(tls + 1), False)
+
+    def _answers(self, port: int) -> bool:
+        with suppress(OSError), Client(port, FEW_SECONDS) as client:
+            return bool(client.ask("PING") == b"PONG")
+        return False
+
     def monitor_is_idle(self) -> None:
         """`timeout` does not end who only listens."""
         with self._node(timeout="1") as node, self._client(node) as client:
@@ -239,6 +305,19 @@ class Situations:
                 wait_until("the transfer begins", lambda: "RDB transfer started" in primary.log_tail(), FEW_SECONDS)
                 wrong = disks.end(primary, self.random.choice(("SIGTERM", "SHUTDOWN")))
             self._is("the end of a primary whose replica takes its data", wrong, [])
+
+    def snapshot_unreadable(self) -> None:
+        """A replica keeps its data when its primary is of a version that it can't read."""
+        snapshot = b"REDIS0099 and what is not known yet"
+        greeting = (b"+PONG", b"+OK", b"+OK", b"+FULLRESYNC %s 0" % (b"0" * 40), b"$%d" % len(snapshot), snapshot)
+        with self._node() as replica, socket.create_server(("127.0.0.1", 0)) as primary:
+            primary.settimeout(FEW_SECONDS)
+            replica.call("SET", "a0", 1)
+            replica.call("REPLICAOF", *primary.getsockname())
+            with primary.accept()[0] as link:
+                link.sendall(b"\r\n".join(greeting))
+                wait_until("the snapshot is refused", lambda: "RDB format version 99" in replica.log_tail(), FEW_SECONDS)
+            self._is("keys of a replica that has refused a snapshot", replica.call("KEYS", "*"), ["a0"])
 
     def replica_reads(self) -> None:
         """A replica that takes over its primary's data never lacks what both have."""
@@ -287,8 +366,10 @@ class Situations:
         return fields(replica.call("INFO", "replication")).get("master_link_status") == "up"
 
     def _switch(self, primary: Node, replica: Node) -> None:
-        script = "redis.call('incr', KEYS[1]) for i = 1, 1e6 do end redis.call('incr', KEYS[2])"
-        scripts = [["EVAL", script, 2, "a0", "c1"]] * 20
+        script = "redis.call('incr', KEYS[1]) for i = 1, tonumber(ARGV[1]) do end redis.call('incr', KEYS[2])"
+        # If one ends between the two changes, a full synchronisation hides what the next leaves behind.
+        count = self.random.choice((20, 2, 2))
+        scripts = [["EVAL", script, 2, "a0", "c1", 20_000_000 // count]] * count
         with self._client(primary) as client, self._client(primary) as another:
             client.send(scripts)
             another.send(scripts)
