@@ -13,7 +13,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from lib.cluster import fields, wait_until
+from lib.cluster import fields, slot_of, wait_until
 from lib.node import Connection, Node, binary, free_port, make_certificate
 from lib.soaks import disks
 from lib.soaks.client import Client, Wrong
@@ -379,6 +379,17 @@ class Situations:
             for _ in scripts:
                 client.receive()
                 another.receive()
+
+    def slot_lost_in_script(self) -> None:
+        """A script that has begun ends, though its slot goes, or another one and with it the cluster."""
+        script = "redis.call('set', KEYS[1], 1) for i = 1, 3e7 do end return redis.call('set', KEYS[2], 1)"
+        with self._node(cluster_enabled="yes") as node, self._client(node) as client:
+            node.serve_all_slots()
+            client.send([["EVAL", script, 2, "{k}1", "{k}2"]])
+            time.sleep(0.02)
+            node.call("CLUSTER", "DELSLOTS", self.random.choice((0, slot_of("k"))))
+            if (reply := client.receive()) != b"OK":  # it may have come too late to begin
+                self._is(f"keys of a script that was told {reply}", node.call("DBSIZE"), 0)
 
     def slots_of_keys(self) -> None:
         """A cluster node that has keys and no slots takes those of its keys."""
