@@ -284,7 +284,7 @@ class Library(Client):
         try:
             self.write_and_read()
             self.add_members()
-        except (self.redis.RedisError, OSError) as error:
+        except (self.redis.RedisError, self.redis.exceptions.RedisClusterException, OSError) as error:
             self.errors[type(error).__name__] += 1
             if not self.is_defined(error):
                 self.strange[f"{type(error).__name__}: {str(error)[:150]}"] += 1
