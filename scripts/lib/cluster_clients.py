@@ -110,7 +110,7 @@ class Counting(Client):
 
     def work(self) -> None:
         """Counts once, and remembers how sure it is."""
-        counter = self.random.randrange(self.count)
+        counter = self._choose_counter()
         slot = slot_of(self.names(counter)[0])
         try:
             if not (refusal := self._send(slot, self.change(counter))):
@@ -124,6 +124,12 @@ class Counting(Client):
         # Somebody else may own the slot by now, but it takes him a while.
         self.owners.pop(slot, None)
         time.sleep(0.05)
+
+    def _choose_counter(self) -> int:
+        """Often one that was refused: left alone until the next outage, it would seem to have been refused ever since."""
+        if self.refused and self.random.random() < 0.5:
+            return self.random.choice(list(self.refused))
+        return self.random.randrange(self.count)
 
     def _note_refusal(self, counter: int, refusal: str) -> None:
         """A key may be out of reach for a while, not for ever: no error is strange, but they don't end."""
