@@ -14,6 +14,10 @@ pub const MAX_DATABASES: usize = 16384;
 /// Arguments one command can have. Source: Redis 7.0 `processMultibulkBuffer`.
 pub const MAX_ARGS: usize = 1024 * 1024;
 
+/// Bytes to which a command of the primary or of the append-only file can grow a string, if `proto-max-bulk-len` is less.
+/// A damaged offset must not take all memory.
+pub const MAX_APPLIED_STRING: u64 = 2 << 30;
+
 /// Bytes of replies that a client without a password may leave unread. Source: Redis's fix of CVE-2025-21605.
 pub const MAX_STRANGER_OUTPUT: u64 = 1024;
 

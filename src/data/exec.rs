@@ -5,6 +5,7 @@ use super::rewritten::Rewritten;
 use super::store::{Handle, Store, Stores};
 use super::types::EncodingConfig;
 use crate::base::ids::Db;
+use crate::base::limits;
 use crate::base::notify::Class;
 use crate::contract::settings::Settings;
 use crate::resp::{Error, Reply};
@@ -68,6 +69,23 @@ impl<'t> Exec<'t> {
     pub fn find(&mut self, key: &Key<'_>) -> Option<Handle> {
         let (db, now) = (self.db, self.now);
         self.store(key.slot).find(db, key, now)
+    }
+
+    /// Returns whether the command comes from the primary or the append-only file. It has succeeded once, perhaps under other
+    /// settings, so rules for clients do not hold for it.
+    pub fn is_applying(&self) -> bool {
+        self.now == 0
+    }
+
+    /// Returns the bytes to which this command can grow a string.
+    pub fn max_string_len(&self) -> u64 {
+        let least = if self.is_applying() { limits::MAX_APPLIED_STRING } else { 0 };
+        self.settings.proto_max_bulk_len.max(least)
+    }
+
+    /// Returns whether a cluster forbids this command to name another database.
+    pub fn is_kept_to_one_database(&self) -> bool {
+        self.settings.has_one_database_for_cluster() && !self.is_applying()
     }
 
     /// Returns what decides on the form of a collection.

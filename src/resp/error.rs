@@ -23,6 +23,9 @@ pub enum Error {
     /// An index is out of range.
     #[error("ERR index out of range")]
     IndexOutOfRange,
+    /// The node has no database of this number.
+    #[error("ERR DB index is out of range")]
+    NoSuchDatabase,
     /// An offset is out of range.
     #[error("ERR offset is out of range")]
     OffsetOutOfRange,

@@ -203,16 +203,21 @@ impl FlushMode {
     }
 }
 
-/// Reads SWAPDB's two databases.
+/// Reads the two databases of a client's SWAPDB.
 pub fn parse_swapdb(first: &[u8], second: &[u8], settings: &Settings) -> Result<(Db, Db), Error> {
     if settings.cluster_enabled {
         return Err(Error::new("ERR SWAPDB is not allowed in cluster mode"));
     }
+    parse_databases(first, second, settings)
+}
+
+/// Reads the two databases of any SWAPDB.
+pub fn parse_databases(first: &[u8], second: &[u8], settings: &Settings) -> Result<(Db, Db), Error> {
     let index = |text, error| parse_i64(text).and_then(|index| i32::try_from(index).ok()).ok_or(Error::new(error));
     let first = index(first, "ERR invalid first DB index")?;
     let second = index(second, "ERR invalid second DB index")?;
     let exists = |index: i32| Db::named(index.into(), settings.databases);
-    exists(first).zip(exists(second)).ok_or(Error::new("ERR DB index is out of range"))
+    exists(first).zip(exists(second)).ok_or(Error::NoSuchDatabase)
 }
 
 /// What INFO tells of one database.
@@ -378,8 +383,8 @@ mod tests {
         assert_eq!(parse("0", "15"), Ok((Db(0), Db(15))));
         assert_eq!(parse("x", "y"), Err(Error::new("ERR invalid first DB index")));
         assert_eq!(parse("99", "4294967296"), Err(Error::new("ERR invalid second DB index")));
-        assert_eq!(parse("0", "16"), Err(Error::new("ERR DB index is out of range")));
-        assert_eq!(parse("-1", "0"), Err(Error::new("ERR DB index is out of range")));
+        assert_eq!(parse("0", "16"), Err(Error::NoSuchDatabase));
+        assert_eq!(parse("-1", "0"), Err(Error::NoSuchDatabase));
         let cluster = Settings { cluster_enabled: true, ..settings.clone() };
         assert_eq!(parse_swapdb(b"0", b"1", &cluster), Err(Error::new("ERR SWAPDB is not allowed in cluster mode")));
     }

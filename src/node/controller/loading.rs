@@ -490,6 +490,16 @@ impl Controller {
         self.data_is_there(outgoing);
     }
 
+    /// Gives up a log that uses a database which the node lacks: the next rewrite would delete its keys for good.
+    pub(super) fn refuse_log_of_more_databases(&mut self, outgoing: &mut Outgoing) {
+        let Some(load) = &self.loading.load else { return };
+        let directive = if self.part.is_some() { "cluster-databases" } else { "databases" };
+        let count: u64 = self.config.number(directive);
+        let reason =
+            format!("The append-only file uses more databases than the {count} of this node: raise '{directive}'");
+        self.load_failed(load.wanted, &reason, outgoing);
+    }
+
     fn load_failed(&mut self, wanted: Wanted, reason: &str, outgoing: &mut Outgoing) {
         self.loading.load = None;
         self.loading.onto = Onto::Nothing;

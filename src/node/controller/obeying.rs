@@ -1,8 +1,10 @@
 //! What a node does that can't do as its primary, or its append-only log, says: `propagation-error-behavior` and
 //! `replica-ignore-disk-write-errors`.
 
+use crate::cores::bus::driver::Outgoing;
 use crate::node::controller::loading::FROM_DISK;
 use crate::node::controller::{Controller, now};
+use crate::resp::Error;
 
 /// Milliseconds between two complaints of a disk. Source: Redis 7.0 `processCommand`.
 const COMPLAIN_EVERY: u64 = 10_000;
@@ -19,9 +21,12 @@ pub struct Obeying {
 impl Controller {
     /// A command that comes from the disk or from the primary could not be executed: this node's data may differ from
     /// what it should be, and `propagation-error-behavior` says what follows.
-    pub(crate) fn cannot_apply(&mut self, number: u64, name: &str) {
+    pub(crate) fn cannot_apply(&mut self, number: u64, name: &str, error: &Error, outgoing: &mut Outgoing) {
         self.obeying.unexpected_errors += 1;
         let from_disk = number & FROM_DISK != 0;
+        if from_disk && *error == Error::NoSuchDatabase {
+            return self.refuse_log_of_more_databases(outgoing);
+        }
         let ends = match self.config.choice("propagation-error-behavior") {
             "panic" => from_disk || self.config.flag("replica-read-only"),
             "panic-on-replicas" => !from_disk && self.config.flag("replica-read-only"),

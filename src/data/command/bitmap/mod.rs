@@ -31,7 +31,7 @@ fn parse_offset(exec: &Exec<'_>, text: &[u8], width: Option<u32>) -> Result<u64,
         _ => parse_i64(text),
     };
     let offset = offset.and_then(|offset| u64::try_from(offset).ok());
-    let offset = offset.filter(|offset| offset >> 3 < exec.settings.proto_max_bulk_len);
+    let offset = offset.filter(|offset| offset >> 3 < exec.max_string_len());
     offset.ok_or(Error::new("ERR bit offset is not an integer or out of range"))
 }
 

@@ -10,7 +10,7 @@ use crate::resp::Error;
 /// `COPY source destination [DB index] [REPLACE]`
 pub fn copy(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let Options { target, replace } = Options::parse(exec, &args[3..])?;
-    if exec.settings.has_one_database_for_cluster() && target != Db(0) {
+    if exec.is_kept_to_one_database() && target != Db(0) {
         return Err(Error::new("ERR Copying to another database is not allowed in cluster mode"));
     }
     if target == exec.db && args[1] == args[2] {
@@ -62,7 +62,7 @@ impl Options {
                 }
                 [word, index, rest @ ..] if word.eq_ignore_ascii_case(b"DB") => {
                     // A cluster node with one database refuses the others for what they are.
-                    let is_single = exec.settings.has_one_database_for_cluster();
+                    let is_single = exec.is_kept_to_one_database();
                     let databases = if is_single { usize::MAX } else { exec.settings.databases };
                     options.target = database(index, databases)?;
                     rest

@@ -97,7 +97,7 @@ fn database(text: &[u8], databases: usize) -> Result<Db, Error> {
     if i32::try_from(index).is_err() {
         return Err(Error::new("ERR value is out of range, value must between -2147483648 and 2147483647"));
     }
-    Db::named(index, databases).ok_or(Error::new("ERR DB index is out of range"))
+    Db::named(index, databases).ok_or(Error::NoSuchDatabase)
 }
 
 #[cfg(test)]

@@ -41,7 +41,7 @@ fn rename_unless(exec: &mut Exec<'_>, args: &[&[u8]], keep_target: bool) -> Resu
 
 /// `MOVE key db`
 pub fn move_key(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    if exec.settings.has_one_database_for_cluster() {
+    if exec.is_kept_to_one_database() {
         return Err(Error::new("ERR MOVE is not allowed in cluster mode"));
     }
     let source = exec.db;

@@ -32,7 +32,7 @@ pub const HANDLERS: &[(&str, Handler)] = &[("sort", sort), ("sort_ro", sort_ro)]
 
 /// `SORT key [BY pattern] [LIMIT start count] [GET pattern ...] [ASC | DESC] [ALPHA] [STORE destination]`
 pub fn sort(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let options = Options::parse(&args[2..], true, exec.settings.cluster_enabled)?;
+    let options = Options::parse(&args[2..], true, exec.settings.cluster_enabled && !exec.is_applying())?;
     run(exec, args[1], options)
 }
 

@@ -87,7 +87,7 @@ pub fn setrange(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 /// Refuses a string of `length + more` bytes when no client could ever be sent it.
 fn check_length(exec: &Exec<'_>, length: usize, more: usize) -> Result<(), Error> {
     match (length as u64).checked_add(more as u64) {
-        Some(total) if total <= exec.settings.proto_max_bulk_len => Ok(()),
+        Some(total) if total <= exec.max_string_len() => Ok(()),
         _ => Err(Error::StringTooLong),
     }
 }

@@ -180,7 +180,7 @@ fn select(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     if plane.settings.has_one_database_for_cluster() && index != 0 {
         return Err(Error::new("ERR SELECT is not allowed in cluster mode"));
     }
-    let db = Db::named(index, plane.settings.databases).ok_or(Error::new("ERR DB index is out of range"))?;
+    let db = Db::named(index, plane.settings.databases).ok_or(Error::NoSuchDatabase)?;
     plane.clients[at].session.db = db;
     plane.reply(at).ok();
     Ok(Flow::Done)

@@ -269,8 +269,8 @@ pub enum Notice {
     CountAnew(Option<(ClientRef, u32)>),
     /// The snapshot with this number is wanted no more.
     EndSnapshot(u64),
-    /// The sender could not execute this command of the piece with that number, for the bus core.
-    CannotApply(u64, String),
+    /// The sender could not execute this command of the piece with that number, and why; for the bus core.
+    CannotApply(u64, Box<str>, Box<Error>),
     /// That client does not wait for replicas any more, for the bus core.
     WaitNoMore(ClientId),
     /// Word of a busy script.

@@ -26,9 +26,6 @@ use bumpalo::Bump;
 /// Commands whose keys are looked for together: memory is slow.
 const AHEAD: usize = 16;
 
-/// What is told in the place of a command's name if there is no memory for it.
-pub const OUT_OF_MEMORY: &str = "OOM";
-
 /// Memory for so many commands, at first.
 const ARENA: usize = 16 * 1024;
 
@@ -47,7 +44,8 @@ impl Plane {
         }
         self.replication.importing = batch.window & FOR_SLOTS != 0;
         if self.replication.importing && self.lacks_room(flag::DENYOOM, &[self.core()]) {
-            self.send(self.bus(), Message::Tell(Notice::CannotApply(batch.window, OUT_OF_MEMORY.to_owned())));
+            let notice = Notice::CannotApply(batch.window, Box::default(), Box::new(Error::OutOfMemory));
+            self.send(self.bus(), Message::Tell(notice));
         }
         batch.share.into_iter().for_each(|share| self.replication.log.begin_share(share, self.cross_core.stamp));
         self.apply_here(&batch);
@@ -126,14 +124,14 @@ impl Plane {
         if let Err(error) = result {
             let name = String::from_utf8_lossy(request.args[0]).into_owned();
             log::warn!("== CRITICAL == This replica can't execute its primary's command '{name}': {error}");
-            self.send(self.bus(), Message::Tell(Notice::CannotApply(window, name)));
+            self.send(self.bus(), Message::Tell(Notice::CannotApply(window, name.into(), Box::new(error))));
         }
     }
 
     fn apply_command(&mut self, db: Db, request: &Request<'_>) -> Result<(), Error> {
         let args = request.args;
         match request.command {
-            _ if db.index() >= self.settings.databases => Err(Error::new("ERR DB index is out of range")),
+            _ if db.index() >= self.settings.databases => Err(Error::NoSuchDatabase),
             Some(command) if !command.spec.arity_fits(args.len()) => Err(Error::Arity(command.spec.full_name().into())),
             Some(command) => match &command.run {
                 Run::Keyed(handler) => self.apply_keyed(db, request, *handler),
@@ -217,7 +215,7 @@ impl Plane {
             "cluster|setslot" | "cluster|syncslots" => return Ok(()),
             "flushdb" => self.flush_stores(Scope::One(db)),
             "swapdb" => {
-                let (first, second) = keyspace::parse_swapdb(args[1], args[2], &self.settings)?;
+                let (first, second) = keyspace::parse_databases(args[1], args[2], &self.settings)?;
                 self.answer_for_all(&StoreQuery::Swap(first, second));
                 self.stats.counters.changed += 1;
             }

@@ -15,7 +15,6 @@ use crate::cores::bus::replica_links::StreamCommand;
 use crate::data::plane::message::query::{Query, StoreQuery};
 use crate::data::plane::message::replication::ReplicaHandoff;
 use crate::data::plane::registry::Registry;
-use crate::data::plane::replication::apply::OUT_OF_MEMORY;
 use crate::data::plane::request::Run;
 use crate::node::controller::replication::refuse;
 use crate::node::controller::replication::windows::spread;
@@ -338,12 +337,12 @@ impl Controller {
     }
 
     /// A core could not execute a command of this window.
-    pub(crate) fn import_refused(&mut self, window: u64, name: &str, outgoing: &mut Outgoing) {
+    pub(crate) fn import_refused(&mut self, window: u64, name: &str, error: &Error, outgoing: &mut Outgoing) {
         let has = |import: &&Import| import.under_way.iter().any(|(name, _)| *name == window);
         if let Some(number) = self.slot_migrations.imports.iter().find(has).map(|import| import.number) {
-            let reason = match name {
-                OUT_OF_MEMORY => "this node has no memory left".to_owned(),
-                name => format!("the command '{name}' can't be executed"),
+            let reason = match error {
+                Error::OutOfMemory => "this node has no memory left".to_owned(),
+                _ => format!("the command '{name}' can't be executed"),
             };
             self.fail_import(number, &reason, outgoing);
         }
@@ -543,7 +542,10 @@ fn is_syncslots(words: &[&[u8]]) -> bool {
 /// Returns who executes a command of a source. What is not of its slots, and what it says to the bus core, stands alone.
 fn target(registry: &Registry, owners: &OwnerMap, slots: &SlotSet, args: &[&[u8]]) -> Target {
     let Some(command) = registry.find_logged(args) else { return Target::Several };
-    if !matches!(command.run, Run::Keyed(_)) || !command.spec.arity_fits(args.len()) {
+    if !matches!(command.run, Run::Keyed(_))
+        || !command.spec.arity_fits(args.len())
+        || command.spec.reaches_any_key(args)
+    {
         return Target::Several;
     }
     if command.single_key > 0 {
