@@ -4,6 +4,7 @@ mod common;
 
 use common::client::Client;
 use common::{Node, eventually};
+use std::sync::mpsc::{TryRecvError, channel};
 
 /// With an append-only log, which is no part of how nodes are told to start in other tests.
 const LOG: [&str; 6] = ["--appendonly", "yes", "--enable-debug-command", "yes", "--pin-cores", "no"];
@@ -175,5 +176,43 @@ fn a_snapshot_that_cannot_be_read_costs_a_replica_nothing() {
         eventually("it is refused", || replica.log().contains(reason));
         assert_eq!(client.run("GET old"), "$4\r\ndata\r\n");
         assert!(snapshot_of(&replica).contains("1 keys read"));
+    }
+}
+
+/// Does `work` while a client writes to `node`.
+fn beside_writes(node: &Node, work: impl FnOnce()) {
+    let (mut client, (working, news)) = (node.connect(), channel::<()>());
+    let writer = std::thread::spawn(move || {
+        for number in (0..100).cycle().take_while(|_| news.try_recv() == Err(TryRecvError::Empty)) {
+            client.run(&format!("INCR key:{number}"));
+        }
+    });
+    work();
+    drop(working);
+    writer.join().expect("the writer");
+}
+
+#[test]
+fn cluster_reset_leaves_a_replica_no_key_in_memory_or_on_its_disk() {
+    for persistence in [["--appendonly", "yes"], ["--save", "1000 1"]] {
+        for lines in [&["CLUSTER RESET"][..], &["MULTI", "CLUSTER RESET HARD", "EXEC"]] {
+            let args = [&["--cluster-enabled", "yes", "--data-cores", "3"][..], &persistence].concat();
+            let (primary, mut replica) = (start(&args), start(&args));
+            Node::form_cluster(&[&primary, &replica], 1);
+            let mut client = replica.connect();
+            let name = &primary.connect().run("CLUSTER MYID").strings()[0];
+            assert_eq!(client.call(&["CLUSTER", "REPLICATE", name]), "+OK\r\n");
+            beside_writes(&primary, || {
+                eventually("keys come", || client.run("DBSIZE") == ":100\r\n");
+                await_new_log(&replica);
+                assert_eq!(client.run("SAVE"), "+OK\r\n");
+                lines.iter().for_each(|line| assert!(!client.run(line).contains("ERR"), "{line}"));
+                eventually("it is a primary", || replica.log().contains("MASTER MODE enabled"));
+                assert_eq!(client.run("DBSIZE"), ":0\r\n", "{lines:?}");
+            });
+            replica.terminate();
+            replica.restart(&args);
+            assert_eq!(replica.connect().run("DBSIZE"), ":0\r\n", "{persistence:?} {lines:?}");
+        }
     }
 }

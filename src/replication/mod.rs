@@ -98,6 +98,8 @@ pub enum Action {
     AbortLoad,
     /// The data is not what the append-only log says, and no snapshot will come: the log begins again.
     RestartLog,
+    /// Delete all keys as FLUSHALL does: on the disk too.
+    FlushAll,
     /// Let the cores execute this; when they have, call [`Replication::applied`] with its number.
     Apply(u64, Window),
     /// Have clients' writes wait, or go on.

@@ -147,6 +147,8 @@ pub struct Upstream {
     syncs_again: bool,
     /// Whether this node is to be a primary once everything under way is done.
     leaving: bool,
+    /// Whether all keys are deleted then.
+    discards: bool,
 }
 
 impl Upstream {
@@ -287,6 +289,7 @@ impl Upstream {
             syncing: None,
             syncs_again: false,
             leaving: false,
+            discards: false,
         }
     }
 }

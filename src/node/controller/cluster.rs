@@ -357,7 +357,7 @@ impl Controller {
             Action::SaveConfig | Action::WriteConfig => {}
             Action::StopReplication => self.replicate(None, outgoing),
             Action::Replicate { ip, port } => self.replicate(Some((ip, port)), outgoing),
-            Action::FlushAll => self.empty(&Query::Store(StoreQuery::Flush(Scope::All)), outgoing),
+            Action::FlushAll => self.discard_data(outgoing),
             Action::PublishTopology(topology) => {
                 let is_needed = |slot| topology.is_mine(slot) || topology.importing_from(slot).is_some();
                 self.finish_lost_slots(is_needed, outgoing);
@@ -373,6 +373,13 @@ impl Controller {
             Action::Confirmed => self.retry_unconfirmed(outgoing),
             Action::Deliver { sharded, channel, message } => self.deliver(sharded, &channel, &message, outgoing),
         }
+    }
+
+    /// Deletes the keys of a replica that is reset.
+    fn discard_data(&mut self, outgoing: &mut Outgoing) {
+        // This comes before the reply. The FLUSHALL for the disk needs all stores, which a transaction can't wait for.
+        self.empty(&Query::Store(StoreQuery::Flush(Scope::All)), outgoing);
+        self.with_replication(outgoing, |replication| replication.discard_data());
     }
 
     fn deliver(&mut self, sharded: bool, channel: &[u8], message: &[u8], outgoing: &mut Outgoing) {

@@ -378,6 +378,10 @@ impl Controller {
                 part.replacing.iter_mut().for_each(|replacing| replacing.is_wanted = false);
                 part.loaded = None;
             }
+            Action::FlushAll => {
+                self.last.0 += 1;
+                outgoing.push((ThreadId(0), Message::GlobalOp(self.last, Box::new(GlobalOp::FlushAll))));
+            }
             Action::RestartLog => self.restart_log(outgoing),
             Action::Apply(number, window) => {
                 self.check_disk_for_primary();

@@ -63,6 +63,30 @@ impl Replication {
         self.advance();
     }
 
+    /// Has all keys deleted behind the last command of the former primary, which is not heard out.
+    pub fn discard_data(&mut self) {
+        let Some(before) = self.upstream.take() else { return self.flush_all() };
+        self.drop_link(&before);
+        self.upstream = Some(Upstream {
+            leaving: true,
+            discards: true,
+            consistent: false,
+            state: State::Idle,
+            link: None,
+            splitter: StreamSplitter::new(before.db),
+            next: None,
+            ..before
+        });
+        self.dispatch();
+        self.leave_upstream();
+    }
+
+    fn flush_all(&mut self) {
+        // Cores that still go by the former role keep it out of the stream.
+        self.history.forget_former();
+        self.actions.push(Action::FlushAll);
+    }
+
     /// Gives the data cores nothing to execute until [`end_halt`](Self::end_halt): their slots are about to change.
     pub fn halt(&mut self) {
         self.halted = true;
@@ -137,6 +161,9 @@ impl Replication {
         self.selected = None;
         self.alone_since = self.now;
         self.stand();
+        if before.discards {
+            self.flush_all();
+        }
         if before.emptied {
             self.actions.push(Action::RestartLog);
         }

@@ -213,6 +213,8 @@ pub enum GlobalOp {
         /// Whether what is there is replaced.
         replaces: bool,
     },
+    /// Delete all keys, and log that as FLUSHALL.
+    FlushAll,
     /// Execute commands of the primary whose keys lie on several cores.
     Apply(Box<ApplyBatch>),
 }

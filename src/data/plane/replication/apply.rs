@@ -187,6 +187,14 @@ impl Plane {
         }
     }
 
+    /// Deletes all keys, where no client waits for the reply. All stores are here.
+    pub(super) fn apply_flushall(&mut self) {
+        self.flush_stores(Scope::All);
+        if self.settings.has_save_points && !self.replication.state.disk.loading {
+            self.count_anew(None);
+        }
+    }
+
     /// Executes a command about the whole node, and logs it as its primary sent it. All stores are here, so that it has one
     /// place among the writes of all cores. A message alone comes to each core, and is for no log.
     fn apply_to_node(&mut self, db: Db, args: &[&[u8]], command: &Command) -> Result<(), Error> {
@@ -201,12 +209,7 @@ impl Plane {
                 }
                 return Ok(());
             }
-            "flushall" => {
-                self.flush_stores(Scope::All);
-                if self.settings.has_save_points && !self.replication.state.disk.loading {
-                    self.count_anew(None);
-                }
-            }
+            "flushall" => self.apply_flushall(),
             "trimslots" | "cluster|flushslot" => {
                 self.answer_for_all(&StoreQuery::DropSlots(slots::slots_to_empty(command, args)?));
                 return Ok(());

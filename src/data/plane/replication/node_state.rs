@@ -147,6 +147,11 @@ impl Plane {
                 };
                 return self.send(self.bus(), Message::Answer(number, answer));
             }
+            GlobalOp::FlushAll => {
+                self.apply_flushall();
+                self.log_as_sent(Db(0), &[b"FLUSHALL"]);
+                self.replication.log.end_unit();
+            }
             GlobalOp::Apply(batch) => {
                 self.apply_here(&batch);
                 self.send(self.bus(), Message::Applied(batch));
