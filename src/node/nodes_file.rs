@@ -60,7 +60,7 @@ pub struct NodesFile {
     locked: File,
     /// The file beside it with a newer text that the disk need not have yet.
     newer: Option<File>,
-    /// That text, and whether a sync of it failed: the kernel tells of what the disk has lost only once, so it is written
+    /// The last text, and whether a sync of it failed: the kernel tells of what the disk has lost only once, so it is written
     /// again before the next.
     text: String,
     lost: bool,
@@ -96,7 +96,20 @@ impl NodesFile {
         };
         // Without a text the node is to be new: somebody has taken its file away.
         let text = (!text.is_empty()).then(|| file.left_behind().unwrap_or(text));
-        Ok((file, text))
+        Ok((NodesFile { text: text.clone().unwrap_or_default(), ..file }, text))
+    }
+
+    /// Keeps the text at `path` from now on. The former file stays behind, and goes on counting if this fails.
+    pub fn move_to(&mut self, path: &Path) -> io::Result<()> {
+        if is_at(&self.locked, path)? {
+            self.path = fs::canonicalize(path)?;
+            return Ok(());
+        }
+        let (mut moved, _) = NodesFile::open(path).map_err(io::Error::other)?;
+        moved.write(&self.text)?;
+        moved.sync()?;
+        *self = moved;
+        Ok(())
     }
 
     /// Replaces the text. When this returns, it outlives this process; when it fails, the old one is still there.

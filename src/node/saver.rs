@@ -10,6 +10,7 @@
 use super::nodes_file::NodesFile;
 use crate::cores::wake::Waker;
 use std::io;
+use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
@@ -35,6 +36,7 @@ enum Job {
     Save(String, Outlives),
     /// The sender is dropped when it is done.
     Prepare(Sender<()>),
+    Move(PathBuf),
 }
 
 /// The bus core's end.
@@ -63,9 +65,18 @@ impl Saver {
 
     /// Has `text` written.
     pub fn save(&self, text: String, outlives: Outlives) {
+        self.give(Job::Save(text, outlives));
+    }
+
+    /// Has the file kept at `path` from now on.
+    pub fn move_to(&self, path: PathBuf) {
+        self.give(Job::Move(path));
+    }
+
+    fn give(&self, job: Job) {
         if let Some(jobs) = &self.jobs {
             // Without the thread there is no result either, which nobody takes for success.
-            let _ = jobs.send(Job::Save(text, outlives));
+            let _ = jobs.send(job);
         }
     }
 
@@ -73,9 +84,7 @@ impl Saver {
     pub fn prepare(&mut self) {
         let (done, preparation) = channel();
         self.preparation = Some(preparation);
-        if let Some(jobs) = &self.jobs {
-            let _ = jobs.send(Job::Prepare(done));
-        }
+        self.give(Job::Prepare(done));
     }
 
     /// Returns whether that is under way.
@@ -139,6 +148,11 @@ impl Worker {
                     self.sync_at = Some(Instant::now() + SYNC_AFTER);
                     drop(done);
                     self.waker.ring();
+                }
+                Ok(Job::Move(path)) => {
+                    if let Err(error) = self.file().move_to(&path) {
+                        log::error!("The cluster configuration file stays in the former 'dir': {error}");
+                    }
                 }
                 Err(RecvTimeoutError::Timeout) => self.sync(),
                 Err(RecvTimeoutError::Disconnected) => break,

@@ -26,6 +26,13 @@ impl Names {
         self.dir.join(&self.folder).join(name)
     }
 
+    /// Names the same files as before: the folder `old` is called `new` now.
+    pub fn follow_rename(&mut self, old: &Path, new: &Path) {
+        if self.dir == old {
+            self.dir = new.to_owned();
+        }
+    }
+
     /// Returns where a log of Redis before 7.0 is.
     fn old(&self) -> PathBuf {
         self.dir.join(&self.file)
@@ -51,7 +58,8 @@ impl Names {
         if path.is_dir() {
             return Ok(());
         }
-        let made = fs::create_dir_all(&path).and_then(|()| folder::sync(&self.dir));
+        // Not the node's own folder: if that is missing, the log is somewhere else.
+        let made = fs::create_dir(&path).and_then(|()| folder::sync(&self.dir));
         wrong(made, format_args!("Can't open or create append-only dir {}", self.folder))
     }
 

@@ -45,6 +45,8 @@ pub enum Task {
     GiveUp,
     /// Go on with the folder as it was found on the disk.
     Adopt(Box<Directory>),
+    /// The first folder has the second name now.
+    Renamed(PathBuf, PathBuf),
     /// Delete what is history, from now on too or not.
     Collect(bool),
     /// Close the file, with all in it on the disk; answer.

@@ -240,7 +240,7 @@ impl Config {
     }
 
     /// Gives a text parameter the value that follows from others.
-    pub fn assume(&mut self, name: &str, text: &str) {
+    pub fn assume(&mut self, name: &str, text: impl Into<Vec<u8>>) {
         if let Some(row) = table::find(name.as_bytes()) {
             self.put(row, Value::Text(text.into()));
         }

@@ -152,6 +152,12 @@ impl AofState {
         self.names.clone().filter(|_| self.state == State::On).unwrap_or_else(|| names(config))
     }
 
+    /// Goes on with the same files: the folder `old` is called `new` now.
+    pub(super) fn follow_rename(&mut self, old: PathBuf, new: PathBuf) {
+        self.names.iter_mut().chain(&mut self.next_names).for_each(|names| names.follow_rename(&old, &new));
+        self.writer.give(Task::Renamed(old, new));
+    }
+
     /// Has this file on the disk before anything that is logged from now on.
     pub(crate) fn keep_first(&self, path: PathBuf) {
         self.writer.give(Task::Keep(path));

@@ -25,6 +25,7 @@ use crate::node::saver::{Outlives, Saver};
 use crate::resp::{Error, Reply};
 use std::collections::VecDeque;
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 /// The control plane with its file.
@@ -90,6 +91,11 @@ impl ClusterDriver {
     /// Returns whether that is under way.
     pub(super) fn prepares_save(&self) -> bool {
         self.saver.is_preparing()
+    }
+
+    /// Has the configuration kept at `path` from now on.
+    pub(super) fn move_file(&self, path: PathBuf) {
+        self.saver.move_to(path);
     }
 
     /// Adds a list.

@@ -17,6 +17,7 @@ use std::sync::Arc;
 impl Controller {
     /// CONFIG in all its forms.
     pub(crate) fn config(&mut self, from: ThreadId, number: QueryId, command: &BusCommand, outgoing: &mut Outgoing) {
+        self.follow_renamed_dir();
         let args: Vec<&[u8]> = command.args.iter().map(Vec::as_slice).collect();
         let subcommand = args[1].to_ascii_lowercase();
         match subcommand.as_slice() {
@@ -107,11 +108,13 @@ impl Controller {
             log::warn!("{error}");
             return Err(self.take_back(changes, name, "Unable to listen there for HTTP. Check server logs."));
         }
+        if changes.contains("dir")
+            && let Err(error) = self.enter_dir()
+        {
+            return Err(self.take_back(changes, "dir", &error.to_string()));
+        }
         if changes.contains("data-cores") {
             self.resize_cores();
-        }
-        if changes.contains("dir") {
-            self.aof.forget_failures();
         }
         if tls.is_some() {
             self.identity.become_like(&identity);

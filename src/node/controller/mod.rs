@@ -6,7 +6,7 @@
 //!
 //! - Commands: `config`, `acl`, `failover`, `connections`, `shutdown`.
 //! - Other nodes: `cluster`, `slot_migration`, `replication`, `obeying`.
-//! - The disk: `rdb`, `aof`, `loading`.
+//! - The disk: `rdb`, `aof`, `loading`, `working_dir`.
 //! - Work with all data cores: `steps`, `pause`, `parts`, `data_cores`.
 //! - The process: `memory`, `oom_score`, `endpoint`.
 
@@ -29,6 +29,7 @@ mod replication;
 mod shutdown;
 mod slot_migration;
 mod steps;
+mod working_dir;
 
 use crate::base::ids::QueryId;
 use crate::cluster::command::Query as Wanted;
@@ -364,6 +365,7 @@ impl ControlPlane for Controller {
     }
 
     fn tick(&mut self, loads: &[(LinkId, usize)], outgoing: &mut Outgoing) {
+        self.follow_renamed_dir();
         self.hand_out_parts(outgoing);
         self.tick_loading(outgoing);
         self.tick_saving(outgoing);

@@ -208,6 +208,7 @@ impl Thread {
                 self.size = self.file.as_ref().and_then(|file| file.metadata().ok()).map_or(0, |found| found.len());
                 self.synced = self.size;
             }
+            Task::Renamed(old, new) => self.directory.names.follow_rename(&old, &new),
             Task::Collect(collects) => {
                 self.collects = collects;
                 self.collect();

@@ -21,6 +21,7 @@ const PATIENT_FOR: u8 = 3;
 
 impl Controller {
     pub(in crate::node::controller) fn begin_save(&mut self, purpose: Purpose, then: After, outgoing: &mut Outgoing) {
+        self.follow_renamed_dir();
         if self.over {
             return; // Its files are removed already.
         }
