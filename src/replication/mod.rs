@@ -168,6 +168,8 @@ pub struct Replication {
     halted: bool,
     /// Whether their data is on its way to the disk and back: what they executed meanwhile would be lost.
     reloading: bool,
+    /// Whether CLIENT PAUSE keeps the primary's commands from them.
+    clients_paused: bool,
     replica_command_error: JudgeReplicaCommand,
 }
 
@@ -254,6 +256,7 @@ impl Replication {
             target,
             halted: false,
             reloading: false,
+            clients_paused: false,
             replica_command_error,
         }
     }

@@ -133,7 +133,7 @@ pub struct Upstream {
     splitter: StreamSplitter,
     /// The database selected behind all that was handed to the cores.
     db: Db,
-    /// A window that waits until all before it is done.
+    /// A window that waits until all before it is done, or for the end of CLIENT PAUSE.
     next: Option<Window>,
     under_way: VecDeque<UnderWay>,
     windows: u64,
@@ -238,7 +238,8 @@ impl Upstream {
 
     /// Bytes of the stream that came but are not executed yet.
     pub fn unexecuted(&self) -> usize {
-        self.splitter.waiting() + self.under_way.iter().map(|window| window.bytes.len()).sum::<usize>()
+        let next = self.next.as_ref().map_or(0, |window| window.stream.len());
+        self.splitter.waiting() + next + self.under_way.iter().map(|window| window.bytes.len()).sum::<usize>()
     }
 
     pub(super) fn is_link(&self, link: LinkId) -> bool {

@@ -160,6 +160,13 @@ class Mishaps:
         if after - before not in NO_WRITES and not is_over:
             self.scene.found(f"CLIENT PAUSE has said OK, and {after - before} bytes were written after that")
 
+    def pause_replica(self) -> None:
+        """Pauses a replica for longer than any reply may take: it saves all the same."""
+        self.scene.ask(self.replica, "CLIENT", "PAUSE", 3_600_000, "WRITE")
+        time.sleep(0.2)
+        self.scene.ask(self.replica, "SAVE")
+        self.scene.insist(self.replica, "CLIENT", "UNPAUSE")
+
     def _offset(self) -> int:
         return int(self.scene.info(self.primary, "replication")["master_repl_offset"])
 

@@ -437,9 +437,10 @@ fn bus_answer(message: Message) -> Option<Message> {
             Some(Message::Answer(number, Answer::Reply(Ok(b"+OK\r\n".to_vec()))))
         }
         Message::Ask(number, Query::ClientList(_)) => Some(Message::Answer(number, Answer::Clients(Vec::new()))),
-        Message::Ask(number, Query::Stats(StatsQuery::ResetStats) | Query::Debug(DebugAction::Sleep(_))) => {
-            Some(Message::Answer(number, Answer::Done))
-        }
+        Message::Ask(
+            number,
+            Query::Stats(StatsQuery::ResetStats) | Query::Debug(DebugAction::Sleep(_)) | Query::Pause(_) | Query::Quiet,
+        ) => Some(Message::Answer(number, Answer::Done)),
         Message::Ask(number, Query::ClientKill(_)) => Some(Message::Answer(number, Answer::Count(0))),
         Message::Resolve(number, _) => Some(Message::Resolved(number, Vec::new())),
         Message::Ask(number, Query::Stats(StatsQuery::Report { .. })) => {

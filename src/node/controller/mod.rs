@@ -117,6 +117,7 @@ pub struct Controller {
     data_cores: DataCores,
     /// Whether writes are held back for a failover or the end.
     pause: Pause,
+    client_pause: pause::client::ClientPause,
     held_parts: HeldParts,
     confirmer: Confirmer,
     /// The end that waits for replicas.
@@ -173,6 +174,7 @@ impl Controller {
             owners,
             data_cores,
             pause: Pause::default(),
+            client_pause: pause::client::ClientPause::default(),
             held_parts: HeldParts::default(),
             confirmer: Confirmer::default(),
             ending: None,
@@ -300,6 +302,11 @@ impl ControlPlane for Controller {
             Message::Ask(number, Query::Barrier) => {
                 self.ask_all(&Query::Barrier, Then::Reply(from, number, Vec::new()), outgoing);
             }
+            Message::Ask(number, Query::Pause(pause)) => {
+                self.pause_stream(pause.map(|pause| pause.until), outgoing);
+                outgoing.push((from, Message::Answer(number, Answer::Done)));
+            }
+            Message::Ask(number, Query::Quiet) => self.answer_when_stream_rests(from, number, outgoing),
             Message::Ask(number, Query::ClientList(filter)) => {
                 let lines = self.client_lines(&filter);
                 outgoing.push((from, Message::Answer(number, Answer::Clients(lines))));
@@ -327,7 +334,10 @@ impl ControlPlane for Controller {
             Message::Resolve(number, target) => self.resolver.resolve(from, number, *target),
             Message::Reassign(step) => self.halt_answered(from, step, outgoing),
             Message::Tell(Notice::Load(samples)) => self.data_cores.balancer.add(&samples),
-            Message::Applied(batch) => self.applied(&batch, outgoing),
+            Message::Applied(batch) => {
+                self.applied(&batch, outgoing);
+                self.advance_client_pause(outgoing);
+            }
             Message::Snapshot(part) => self.part_made(part, outgoing),
             Message::Depart(handoff) => self.arrived(*handoff, outgoing),
             Message::Tell(Notice::FlushedAll) => self.save_flushed(outgoing),
@@ -369,6 +379,7 @@ impl ControlPlane for Controller {
         self.hand_out_parts(outgoing);
         self.tick_loading(outgoing);
         self.tick_saving(outgoing);
+        self.advance_client_pause(outgoing);
         self.tick_replication(outgoing);
         self.go_on_after_log(outgoing);
         self.tick_appending(outgoing);

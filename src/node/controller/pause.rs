@@ -5,6 +5,8 @@
 //! every data core is told -> when all are, each says when what was under way is done -> all that this changed has come here
 //! ```
 
+pub mod client;
+
 use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::query::Query;
 use crate::node::controller::{Controller, Then, now};

@@ -28,7 +28,9 @@ impl Replication {
                     return self.fail(&format!("Protocol error from the primary: {error}"));
                 }
             };
-            if window.together && !upstream.under_way.is_empty() {
+            // A promotion neither waits for the end of a pause, nor loses what has come in it.
+            let is_paused = self.clients_paused && !upstream.leaving && !window.commands.is_empty();
+            if is_paused || window.together && !upstream.under_way.is_empty() {
                 upstream.next = Some(window);
                 break;
             }
@@ -56,10 +58,22 @@ impl Replication {
         self.leave_upstream();
     }
 
+    /// Hands the cores no commands while CLIENT PAUSE lasts.
+    pub fn set_clients_paused(&mut self, paused: bool) {
+        self.clients_paused = paused;
+        self.dispatch();
+    }
+
+    /// Returns whether the cores have commands of the primary that they have not executed yet.
+    pub fn is_executing(&self) -> bool {
+        self.upstream.as_ref().is_some_and(|upstream| !upstream.under_way.is_empty())
+    }
+
     /// Does not read on while the cores have much to do.
     fn pause_reading(&mut self) {
         let Some(upstream) = &mut self.upstream else { return };
-        let waits = upstream.held || self.halted || self.reloading || !upstream.under_way.is_empty();
+        let is_busy = upstream.next.is_some() || !upstream.under_way.is_empty();
+        let waits = upstream.held || self.halted || self.reloading || is_busy;
         let pause = waits && upstream.splitter.waiting() > limits::LINK_INPUT;
         if let Some(link) = upstream.link.filter(|_| upstream.paused != pause) {
             upstream.paused = pause;

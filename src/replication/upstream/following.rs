@@ -96,7 +96,11 @@ impl Replication {
     pub fn end_halt(&mut self, cores: usize, target: TargetOf) {
         (self.halted, self.target) = (false, target);
         self.merge.set_cores(cores);
-        self.upstream.iter_mut().for_each(|upstream| upstream.splitter.forget_targets());
+        if let Some(upstream) = &mut self.upstream {
+            upstream.splitter.forget_targets();
+            // Its commands name the former owners of their slots.
+            upstream.next.iter_mut().for_each(|window| window.together = true);
+        }
         self.dispatch();
         self.leave_upstream();
     }

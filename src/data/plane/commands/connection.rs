@@ -353,13 +353,18 @@ fn client_pause(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Don
             plane.reply(at).ok();
             return Ok(Flow::Done);
         }
-        plane.tell_all_and_ok(at, Query::Quiet)
+        tell_everybody(plane, at, Query::Quiet)
     });
-    plane.ask_then(at, plane.data_cores(), Query::Pause(Some(pause)), next)
+    plane.ask_then(at, plane.everybody(), Query::Pause(Some(pause)), next)
 }
 
 fn client_unpause(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
-    plane.tell_all_and_ok(at, Query::Pause(None))
+    tell_everybody(plane, at, Query::Pause(None))
+}
+
+/// Replies OK when the data cores have answered, and the bus core, which pauses the primary's stream.
+fn tell_everybody(plane: &mut Plane, at: ClientSlot, query: Query) -> Done {
+    plane.ask(at, plane.everybody(), query, Box::new(|plane, at, _| plane.reply(at).ok()))
 }
 
 fn client_unblock(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {

@@ -32,8 +32,9 @@ const ARENA: usize = 16 * 1024;
 impl Plane {
     /// Executes a batch and sends it back.
     pub(crate) fn apply(&mut self, from: ThreadId, mut batch: Box<ApplyBatch>) {
-        if self.input.pauses.client.is_some() || !self.replication.paused_applies.is_empty() {
-            // CLIENT PAUSE holds for the primary too, as in Redis. The log can't wait for its end.
+        let is_import = batch.window & FOR_SLOTS != 0;
+        if is_import && (self.input.pauses.client.is_some() || !self.replication.paused_applies.is_empty()) {
+            // A primary's stream waits on the bus core instead. The log can't wait for the end of CLIENT PAUSE.
             batch.share.take().into_iter().for_each(|share| self.replication.log.end_share(share));
             self.replication.paused_applies.push((from, batch));
             return;
@@ -42,7 +43,7 @@ impl Plane {
             self.cross_core.stall(from, Message::Apply(batch));
             return;
         }
-        self.replication.importing = batch.window & FOR_SLOTS != 0;
+        self.replication.importing = is_import;
         if self.replication.importing && self.lacks_room(flag::DENYOOM, &[self.core()]) {
             let notice = Notice::CannotApply(batch.window, Box::default(), Box::new(Error::OutOfMemory));
             self.send(self.bus(), Message::Tell(notice));
@@ -54,7 +55,7 @@ impl Plane {
         self.send(from, Message::Applied(batch));
     }
 
-    /// Executes the batches that waited for the end of a pause.
+    /// Executes the imports that waited for the end of a pause.
     pub(crate) fn apply_after_pause(&mut self) {
         if self.input.pauses.client.is_none() {
             for (from, batch) in std::mem::take(&mut self.replication.paused_applies) {

@@ -41,7 +41,7 @@ pub struct Replication {
     pub(crate) applying: bool,
     /// Whether it is of slots on their way here: nobody is told of their keys.
     pub(crate) importing: bool,
-    /// What the primary has sent during a pause.
+    /// Commands of imported slots that came during a pause.
     pub(crate) paused_applies: Vec<(ThreadId, Box<ApplyBatch>)>,
     /// Keys to which clients of a writable replica gave deadlines: nobody else will delete them.
     pub(crate) own_deadlines: HashSet<(Db, Box<[u8]>)>,
