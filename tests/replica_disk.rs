@@ -120,6 +120,7 @@ fn a_replica_that_is_promoted_without_data_has_none_on_its_disk_nor_in_its_histo
     assert_eq!(client.run(&format!("REPLICAOF 127.0.0.1 {}", primary.port())), "+OK\r\n");
     eventually("the old data is gone", || replica.log().contains("Flushing old data"));
     kill(&mut primary);
+    eventually("a reload is refused", || client.run("DEBUG RELOAD").contains("has no data to save"));
     eventually("it is promoted", || client.run("REPLICAOF NO ONE") == "+OK\r\n");
     assert!(client.run("INFO replication").contains(&format!("master_replid2:{}", "0".repeat(40))));
     eventually("its log begins anew", || replica.log().contains("AOF rewrite finished successfully"));

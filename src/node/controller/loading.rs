@@ -23,7 +23,7 @@ use crate::node::aof::directory::Directory;
 use crate::node::aof::reader::{self, LogReader};
 use crate::node::controller::parts::ok;
 use crate::node::controller::pause::{FOR_GOOD, Holder};
-use crate::node::controller::rdb::{After, plan, refuse};
+use crate::node::controller::rdb::{After, NO_DATA_YET, plan, refuse};
 use crate::node::controller::{Controller, answer, answer_later, aof};
 use crate::node::log::last_words;
 use crate::node::snapshot_file::{Read, SnapshotReader};
@@ -185,6 +185,9 @@ impl Controller {
     fn refuse_reload(&self) -> Option<&'static str> {
         if self.is_loading() || self.loading.reloads {
             return Some("ERR Background save already in progress");
+        }
+        if self.replication_driver.replication.is_emptied() {
+            return Some(NO_DATA_YET);
         }
         self.slot_migrations.has_imports().then_some("ERR Slots are being imported: try again when they have arrived")
     }

@@ -29,6 +29,9 @@ use std::path::PathBuf;
 
 mod file;
 
+/// The refusal of a replica that has deleted its data for that of its primary.
+pub(super) const NO_DATA_YET: &str = "ERR This replica has no data to save: that of its master has not come yet";
+
 /// Numbers of snapshots for files have this bit, those for replicas have not.
 const FOR_FILE: u64 = 1 << 63;
 /// Seconds after which a save point tries again when a snapshot failed. Source: Redis 7.0 `CONFIG_BGSAVE_RETRY_DELAY`.
@@ -172,8 +175,7 @@ impl Controller {
             _ => return answer(from, number, command, outgoing, |_| Err(Error::Syntax)),
         };
         if self.replication_driver.replication.is_emptied() {
-            let error = Error::new("ERR This replica has no data to save: that of its master has not come yet");
-            return answer(from, number, command, outgoing, |_| Err(error));
+            return answer(from, number, command, outgoing, |_| Err(Error::new(NO_DATA_YET)));
         }
         let is_saving = self.rdb.facts().under_way;
         let busy = self.snapshot_is_made();
