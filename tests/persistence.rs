@@ -173,3 +173,21 @@ fn a_key_that_expires_before_a_reload_does_not_take_what_is_written_after_it_wit
     node.restart(&args(&["--data-cores", "3"]));
     assert_eq!(node.connect().run("HKEYS hash").strings(), ["new"]);
 }
+
+#[test]
+fn a_start_without_the_manifest_destroys_no_file_of_the_log() {
+    let mut node = Node::start(&args(&[]));
+    node.connect().run("SET precious 1");
+    kill(&mut node);
+    let folder = node.folder().join("appendonlydir");
+    let file = |name: &str| folder.join(format!("appendonly.aof.{name}"));
+    std::fs::remove_file(file("manifest")).expect("the manifest");
+    node.restart(&args(&[]));
+    assert!(node.log().contains("is kept as appendonly.aof.1.incr.aof.unlisted"));
+    kill(&mut node);
+    for name in ["1.base.rdb", "1.incr.aof"] {
+        std::fs::rename(file(&format!("{name}.unlisted")), file(name)).expect("what was kept");
+    }
+    node.restart(&args(&[]));
+    assert_eq!(node.connect().run("GET precious"), "$1\r\n1\r\n");
+}

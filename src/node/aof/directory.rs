@@ -63,6 +63,18 @@ impl Names {
         wrong(made, format_args!("Can't open or create append-only dir {}", self.folder))
     }
 
+    /// Frees a name for a new file at the node's start. What has it so far may be all that is left of a log without its manifest.
+    fn set_aside(&self, name: &str) -> Outcome<()> {
+        let (path, kept) = (self.path(name), format!("{name}.unlisted"));
+        if fs::metadata(&path).is_ok_and(|found| found.len() > 0) {
+            wrong(fs::rename(&path, self.path(&kept)), format_args!("Can't rename the append-only file {name}"))?;
+            log::warn!("No manifest lists the append-only file {name}: it is not loaded, and is kept as {kept}");
+        }
+        // An empty file is still there, and so is one that had both names.
+        let _ = fs::remove_file(path);
+        Ok(())
+    }
+
     /// Opens a file of changes. A new one is emptied: a crash may have left one of that name that no manifest knows any more.
     fn open_incr(&self, name: &str, is_new: bool) -> Outcome<File> {
         // What is written after a truncation by another hand goes to the end all the same.
@@ -138,8 +150,7 @@ impl Directory {
         let mut manifest = self.manifest.clone();
         let name = manifest.new_base(&self.names.file, named_so);
         let path = self.names.path(&name);
-        // What a start has left that ended before the manifest was written.
-        let _ = fs::remove_file(&path);
+        self.names.set_aside(&name)?;
         let there = fs::hard_link(snapshot, &path).or_else(|_| fs::copy(snapshot, &path).map(drop));
         // Whoever has put the snapshot there need not have synced it.
         let synced = there.and_then(|()| File::open(&path)?.sync_all());
@@ -197,6 +208,7 @@ impl Directory {
         let mut manifest = self.manifest.clone();
         if manifest.is_empty() {
             let name = manifest.new_base(&self.names.file, snapshot);
+            self.names.set_aside(&name)?;
             let written = File::create(self.names.path(&name)).and_then(|mut file| {
                 file.write_all(empty)?;
                 file.sync_all()
@@ -207,6 +219,9 @@ impl Directory {
         let last = manifest.incr.last().map(|part| part.name.clone());
         let (is_new, verb) = if last.is_some() { (false, "Opening") } else { (true, "Creating") };
         let name = last.unwrap_or_else(|| manifest.new_incr(&self.names.file));
+        if is_new {
+            self.names.set_aside(&name)?;
+        }
         let file = self.names.open_incr(&name, is_new)?;
         self.put(manifest)?;
         log::info!("{verb} AOF incr file {name} on server start");
