@@ -47,7 +47,7 @@ class Mishaps:
         if setup.settings.get("appendfsync") != "always":
             impossible.add("kill_primary")
         if self.scene.flushes == "all":
-            impossible |= {"leave", "pause"}
+            impossible |= {"leave", "pause", "pause_replica"}
         return {name: event for name, event in every.items() if name not in impossible and self.scene.runs(name)}
 
     # On the primary.
