@@ -268,15 +268,15 @@ class Node:
 
     def stop(self) -> None:
         """Asks the process to end, then makes it; removes its folder."""
-        if self.alive():
+        try:
             self.process.terminate()
-            try:
-                self.process.wait(timeout=10)
-            except subprocess.TimeoutExpired:
-                self.process.kill()
-                self.process.wait()
-        self.log.close()
-        shutil.rmtree(self.folder, ignore_errors=True)
+            self.process.wait(timeout=10)
+        except subprocess.TimeoutExpired:
+            pass
+        finally:  # also when the script is interrupted while it waits for a node that hangs
+            self.kill()
+            self.log.close()
+            shutil.rmtree(self.folder, ignore_errors=True)
 
 
 def make_certificate(folder: Path | str) -> tuple[str, str]:
