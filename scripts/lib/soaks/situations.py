@@ -16,7 +16,9 @@ from typing import Any
 from lib.cluster import fields, slot_of, wait_until
 from lib.node import Connection, Node, binary, free_port, make_certificate
 from lib.soaks import disks
-from lib.soaks.client import Client, Wrong
+from lib.soaks.administration import LIBRARY
+from lib.soaks.client import Client, Command, Wrong
+from lib.soaks.contents import contents, differences
 from lib.soaks.failing_disk import FailingDisk, Trouble
 from lib.soaks.scene import Scene, resident
 from lib.soaks.setups import Setup
@@ -76,6 +78,10 @@ class Situations:
     def _saved(self, node: Node) -> None:
         wait_until("BGSAVE ends", lambda: self._persistence(node)["rdb_bgsave_in_progress"] == "0", FEW_SECONDS)
 
+    def _wait_for_rewrite(self, node: Node) -> None:
+        states = ("aof_rewrite_scheduled", "aof_rewrite_in_progress")
+        wait_until("the rewrite ends", lambda: "1" not in map(self._persistence(node).get, states), FEW_SECONDS)
+
     # Snapshots and logs.
 
     def snapshot_moment(self) -> None:
@@ -116,7 +122,7 @@ class Situations:
             node.start()
             with self._client(node) as client:
                 client.pipeline([["SET", "a0", 1], ["CONFIG", "SET", "dir", str(node.folder / "new")], ["BGREWRITEAOF"]])
-                wait_until("the rewrite ends", lambda: self._persistence(node)["aof_rewrite_in_progress"] == "0", FEW_SECONDS)
+                self._wait_for_rewrite(node)
                 client.pipeline([["SET", "c1", 1], ["CONFIG", "REWRITE"]])
             self._restart(node)
             self._is(
@@ -243,6 +249,17 @@ class Situations:
                 began = [int(reply[0]) + int(reply[1]) / 1e6 for reply in replies if isinstance(reply, list)]
                 self._is("scripts that began after their right was taken", sum(each > told for each in began), 0)
 
+    def right_taken_in_transaction(self) -> None:
+        """A transaction that has begun ends, though its user loses a right, or is deleted."""
+        change = self.random.choice((("SETUSER", "user", "-set"), ("DELUSER", "user")))
+        with self._node() as node, self._client(node) as user:
+            user.pipeline([["ACL", "SETUSER", "user", "on", "nopass", "~*", "+@all"], ["AUTH", "user", ""]])
+            user.send([["MULTI"], ["SET", "a0", 1], ["EVAL", SLOW_SCRIPT, 0], ["SET", "c1", 1], ["EXEC"]])
+            time.sleep(0.01)
+            node.call("ACL", *change)
+            first, last = node.call("MGET", "a0", "c1")
+            self._is(f"the last key of a transaction beside ACL {change[0]}", last, first)
+
     def tls_only(self) -> None:
         """With `port 0`, no port takes plain text."""
         with TemporaryDirectory() as scratch, self._node() as node:
@@ -305,6 +322,33 @@ class Situations:
                 wait_until("the transfer begins", lambda: "RDB transfer started" in primary.log_tail(), FEW_SECONDS)
                 wrong = disks.end(primary, self.random.choice(("SIGTERM", "SHUTDOWN")))
             self._is("the end of a primary whose replica takes its data", wrong, [])
+
+    def replica_snapshot(self) -> None:
+        """What a replica has taken in a full synchronisation is on its disk, also if it loads more slowly than it saves."""
+        with self._node() as primary, self._node(key_load_delay="2000") as replica:
+            primary.call("DEBUG", "POPULATE", 100)
+            replica.call("REPLICAOF", "127.0.0.1", primary.port)
+            self._compare_after_crash(primary, replica, "a full synchronisation")
+
+    def replica_log(self) -> None:
+        """A replica's append-only file has the commands that name no key, too."""
+        library = LIBRARY.format(name="library", step=1)
+        changes: list[Command] = [["FLUSHALL"], ["FLUSHDB"], ["SWAPDB", 0, 1], ["FUNCTION", "LOAD", library]]
+        change = self.random.choice(changes)
+        with self._node() as primary, self._node(appendonly="yes", appendfsync="always") as replica:
+            primary.call("SET", "a0", 1)
+            replica.call("REPLICAOF", "127.0.0.1", primary.port)
+            self._wait_until_same(primary, replica)
+            self._wait_for_rewrite(replica)
+            primary.call(*change)
+            primary.call("SET", "c1", 1)
+            self._compare_after_crash(primary, replica, change[0])
+
+    def _compare_after_crash(self, primary: Node, replica: Node, after: str) -> None:
+        self._wait_until_same(primary, replica)
+        self._restart(replica)  # alone: its command line names no primary
+        differing = differences(contents(primary.port, 2), contents(replica.port, 2))
+        self._is(f"what differs on a replica after {after}, kill -9 and a start", differing, [])
 
     def snapshot_unreadable(self) -> None:
         """A replica keeps its data when its primary is of a version that it can't read."""
