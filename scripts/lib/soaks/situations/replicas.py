@@ -1,0 +1,154 @@
+"""Situations of a primary and its replica."""
+
+from __future__ import annotations
+
+import socket
+import time
+
+from lib.cluster import fields, wait_until
+from lib.node import Connection, Node
+from lib.soaks import disks
+from lib.soaks.administration import LIBRARY
+from lib.soaks.client import Command
+from lib.soaks.contents import contents, differences
+from lib.soaks.scene import resident
+from lib.soaks.situations.stage import FEW_SECONDS, KEYS, Stage
+from lib.soaks.starts import EagerReplica
+
+MOST_BYTES = 150 << 20  # of memory, for almost nothing
+
+
+class Replicas(Stage):
+    """Each public method is one."""
+
+    def replica_at_start(self) -> None:
+        """A primary that was restarted with its snapshot gives all data to a replica that asks in the first moment."""
+        with self._node() as primary, self._node(replicaof=f"127.0.0.1 {primary.port}") as replica:
+            wait_until("the replica's link is up", lambda: self._is_up(replica), FEW_SECONDS)
+            with self._client(primary) as client:
+                client.pipeline([["INCR", "a0"]] * 1000)
+            replica.kill()
+            for _ in range(4):
+                disks.end(primary, "SIGTERM")
+                self._write_at_first(primary)
+
+    def _write_at_first(self, primary: Node) -> None:
+        early = EagerReplica(self.scene, primary, 0)
+        early.start()
+        primary.start()
+        end = time.monotonic() + 0.4
+        with self._client(primary) as client:
+            while time.monotonic() < end and resident(primary) < MOST_BYTES:
+                client.ask("INCR", "c1")
+        self._is("150 MB are enough for two keys", resident(primary) < MOST_BYTES, True)
+        early.join()
+
+    def end_in_full_sync(self) -> None:
+        """A primary ends when it is told to, also while a replica takes its data."""
+        with self._node(rdb_key_save_delay="1000") as primary, self._client(primary) as client:
+            client.pipeline([["SET", f"key{n}", n] for n in range(300)])
+            with self._node(replicaof=f"127.0.0.1 {primary.port}"):
+                wait_until("the transfer begins", lambda: "RDB transfer started" in primary.log_tail(), FEW_SECONDS)
+                wrong = disks.end(primary, self.random.choice(("SIGTERM", "SHUTDOWN")))
+            self._is("the end of a primary whose replica takes its data", wrong, [])
+
+    def replica_snapshot(self) -> None:
+        """What a replica has taken in a full synchronisation is on its disk, also if it loads more slowly than it saves."""
+        with self._node() as primary, self._node(key_load_delay="2000") as replica:
+            primary.call("DEBUG", "POPULATE", 100)
+            replica.call("REPLICAOF", "127.0.0.1", primary.port)
+            self._compare_after_crash(primary, replica, "a full synchronisation")
+
+    def replica_log(self) -> None:
+        """A replica's append-only file has the commands that name no key, too."""
+        library = LIBRARY.format(name="library", step=1)
+        changes: list[Command] = [["FLUSHALL"], ["FLUSHDB"], ["SWAPDB", 0, 1], ["FUNCTION", "LOAD", library]]
+        change = self.random.choice(changes)
+        with self._node() as primary, self._node(appendonly="yes", appendfsync="always") as replica:
+            primary.call("SET", "a0", 1)
+            replica.call("REPLICAOF", "127.0.0.1", primary.port)
+            self._wait_until_same(primary, replica)
+            self._wait_for_rewrite(replica)
+            primary.call(*change)
+            primary.call("SET", "c1", 1)
+            self._compare_after_crash(primary, replica, change[0])
+
+    def _compare_after_crash(self, primary: Node, replica: Node, after: str) -> None:
+        self._wait_until_same(primary, replica)
+        self._restart(replica)  # alone: its command line names no primary
+        differing = differences(contents(primary.port, 2), contents(replica.port, 2))
+        self._is(f"what differs on a replica after {after}, kill -9 and a start", differing, [])
+
+    def snapshot_unreadable(self) -> None:
+        """A replica keeps its data when its primary is of a version that it can't read."""
+        snapshot = b"REDIS0099 and what is not known yet"
+        greeting = (b"+PONG", b"+OK", b"+OK", b"+FULLRESYNC %s 0" % (b"0" * 40), b"$%d" % len(snapshot), snapshot)
+        with self._node() as replica, socket.create_server(("127.0.0.1", 0)) as primary:
+            primary.settimeout(FEW_SECONDS)
+            replica.call("SET", "a0", 1)
+            replica.call("REPLICAOF", *primary.getsockname())
+            with primary.accept()[0] as link:
+                link.sendall(b"\r\n".join(greeting))
+                wait_until("the snapshot is refused", lambda: "RDB format version 99" in replica.log_tail(), FEW_SECONDS)
+            self._is("keys of a replica that has refused a snapshot", replica.call("KEYS", "*"), ["a0"])
+
+    def replica_reads(self) -> None:
+        """A replica that takes over its primary's data never lacks what both have."""
+        with self._node() as primary, self._node() as replica:
+            for node in (primary, replica):
+                with self._client(node) as client:
+                    client.pipeline([["SET", key, 1] for key in (*KEYS, *(f"key{n}" for n in range(3000)))])
+            for _ in range(3):
+                self._read_while_it_loads(primary, replica)
+
+    def _read_while_it_loads(self, primary: Node, replica: Node) -> None:
+        replica.call("SET", "astray", 1)
+        replica.call("REPLICAOF", "127.0.0.1", primary.port)
+        reader, end = Connection(replica.port), time.monotonic() + FEW_SECONDS
+        try:
+            while fields(replica.call("INFO", "replication")).get("master_link_status") != "up" and time.monotonic() < end:
+                for _ in range(50):
+                    self._read(reader)
+        finally:
+            reader.close()
+        replica.call("REPLICAOF", "NO", "ONE")
+
+    def _read(self, reader: Connection) -> None:
+        try:
+            self._is("MGET on a replica that takes over its primary's data", reader.call("MGET", *KEYS), ["1"] * len(KEYS))
+        except RuntimeError:
+            pass  # LOADING
+
+    def roles_switched(self) -> None:
+        """Two nodes change their roles by hand while scripts run: no write stays on one of them only."""
+        with self._node() as one, self._node() as other:
+            primary, replica = one, other
+            replica.call("REPLICAOF", "127.0.0.1", primary.port)
+            for _ in range(5):
+                self._wait_until_same(primary, replica)
+                self._switch(primary, replica)
+                primary, replica = replica, primary
+            self._wait_until_same(primary, replica)
+
+    def _wait_until_same(self, primary: Node, replica: Node) -> None:
+        wait_until("the replica's link is up", lambda: self._is_up(replica), 2 * FEW_SECONDS)
+        nodes = (primary, replica)
+        wait_until("both have the same", lambda: len({node.call("DEBUG", "DIGEST") for node in nodes}) == 1, FEW_SECONDS)
+
+    def _is_up(self, replica: Node) -> bool:
+        return fields(replica.call("INFO", "replication")).get("master_link_status") == "up"
+
+    def _switch(self, primary: Node, replica: Node) -> None:
+        script = "redis.call('incr', KEYS[1]) for i = 1, tonumber(ARGV[1]) do end redis.call('incr', KEYS[2])"
+        # If one ends between the two changes, a full synchronisation hides what the next leaves behind.
+        count = self.random.choice((20, 2, 2))
+        scripts = [["EVAL", script, 2, "a0", "c1", 20_000_000 // count]] * count
+        with self._client(primary) as client, self._client(primary) as another:
+            client.send(scripts)
+            another.send(scripts)
+            time.sleep(self.random.uniform(0, 0.05))
+            replica.call("REPLICAOF", "NO", "ONE")
+            primary.call("REPLICAOF", "127.0.0.1", replica.port)
+            for _ in scripts:
+                client.receive()
+                another.receive()

@@ -1,0 +1,63 @@
+"""What all situations need: nodes of their own, with cores drawn from the seed, and ways to look at them."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any
+
+from lib.cluster import fields, wait_until
+from lib.node import Node, binary, free_port
+from lib.soaks.client import Client, Wrong
+from lib.soaks.scene import Scene
+from lib.soaks.setups import Setup
+
+FEW_SECONDS = 10.0  # for what takes some milliseconds
+KEYS = ("a0", "b0", "c1")  # of three cores, where there are three
+
+
+class Stage:
+    """The base of each group of situations."""
+
+    def __init__(self, scene: Scene) -> None:
+        self.scene, self.random = scene, scene.random
+
+    @contextmanager
+    def _node(self, prefix: Sequence[str] = (), /, **settings: str) -> Iterator[Node]:
+        """A node with these settings beside the defaults, and `prefix` before its command line."""
+        ours = not self.scene.options.redis
+        cores = {"data-cores": str(self.random.choice(self.scene.options.cores)), "pin-cores": "no"} if ours else {}
+        every = {**cores, "enable-debug-command": "yes", "repl-diskless-sync-delay": "0"}
+        every |= {name.replace("_", "-"): value for name, value in settings.items()}
+        setup = Setup(binary() if ours else "redis-server", free_port(), every)
+        with Node([*prefix, *setup.command()], setup.port, name="single") as node:
+            try:
+                yield node
+            except OSError as error:
+                if node.alive() or node.process.returncode == -signal.SIGKILL:
+                    raise
+                log = [line for line in node.log_tail(200).splitlines() if "panicked" in line or " # " in line]
+                raise Wrong(f"the node has ended with {node.process.returncode}: {log[-3:]}") from error
+
+    def _client(self, node: Node) -> Client:
+        return Client(node.port, FEW_SECONDS)
+
+    def _restart(self, node: Node) -> None:
+        """After kill -9."""
+        node.kill()
+        node.start()
+
+    def _is(self, what: str, found: Any, right: Any) -> None:
+        if found != right:
+            raise Wrong(f"{what}: {found!r:.200}, and not {right!r:.200}")
+
+    def _persistence(self, node: Node) -> dict[str, str]:
+        return fields(node.call("INFO", "persistence"))
+
+    def _saved(self, node: Node) -> None:
+        wait_until("BGSAVE ends", lambda: self._persistence(node)["rdb_bgsave_in_progress"] == "0", FEW_SECONDS)
+
+    def _wait_for_rewrite(self, node: Node) -> None:
+        states = ("aof_rewrite_scheduled", "aof_rewrite_in_progress")
+        wait_until("the rewrite ends", lambda: "1" not in map(self._persistence(node).get, states), FEW_SECONDS)
