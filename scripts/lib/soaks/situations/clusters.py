@@ -3,24 +3,86 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 
-from lib.cluster import fields, slot_of
-from lib.soaks.situations.stage import Stage
+from lib.cluster import Cluster, fields, slot_of, wait_until
+from lib.node import Node
+from lib.soaks.situations.stage import FEW_SECONDS, Stage
+
+SLOT = slot_of("k")  # the first of two primaries owns it
+TWO_WRITES = "redis.call('set', KEYS[1], 1) for i = 1, 3e7 do end return redis.call('set', KEYS[2], 1)"
+REFUSE_REPLICAS = ("ACL", "SETUSER", "default", "-psync", "-sync")
 
 
 class Clusters(Stage):
     """Each public method is one."""
 
+    @contextmanager
+    def _pair(self, primaries: int) -> Iterator[tuple[Node, Node]]:
+        """A cluster of two nodes. If it has one primary, that is the first."""
+        with self._node(cluster_enabled="yes") as one, self._node(cluster_enabled="yes") as other:
+            for epoch, node in enumerate((one, other), 1):
+                node.call("CLUSTER", "SET-CONFIG-EPOCH", epoch)
+            Cluster([one, other], primaries)
+            yield one, other
+
+    @contextmanager
+    def _running_script(self, node: Node) -> Iterator[None]:
+        """The moment between a script's two writes to an empty node. Both must be done, or none."""
+        with self._client(node) as client:
+            client.send([["EVAL", TWO_WRITES, 2, "{k}1", "{k}2"]])
+            time.sleep(0.02)
+            yield
+            reply = client.receive()  # a refusal, if it came too late to begin
+            self._is(f"keys of a script that was told {reply}", node.call("DBSIZE"), 2 if reply == b"OK" else 0)
+
     def slot_lost_in_script(self) -> None:
         """A script that has begun ends, though its slot goes, or another one and with it the cluster."""
-        script = "redis.call('set', KEYS[1], 1) for i = 1, 3e7 do end return redis.call('set', KEYS[2], 1)"
-        with self._node(cluster_enabled="yes") as node, self._client(node) as client:
+        with self._node(cluster_enabled="yes") as node:
             node.serve_all_slots()
-            client.send([["EVAL", script, 2, "{k}1", "{k}2"]])
-            time.sleep(0.02)
-            node.call("CLUSTER", "DELSLOTS", self.random.choice((0, slot_of("k"))))
-            if (reply := client.receive()) != b"OK":  # it may have come too late to begin
-                self._is(f"keys of a script that was told {reply}", node.call("DBSIZE"), 0)
+            with self._running_script(node):
+                node.call("CLUSTER", "DELSLOTS", self.random.choice((0, SLOT)))
+
+    def slot_moved_in_script(self) -> None:
+        """A script that has begun makes its new keys, though its slot begins to move."""
+        with self._pair(primaries=2) as (source, target), self._running_script(source):
+            source.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.call("CLUSTER", "MYID"))
+
+    def role_lost_in_script(self) -> None:
+        """A script that has begun ends, though its node becomes a replica."""
+        with self._pair(primaries=1) as (primary, replica):
+            replica.call(*REFUSE_REPLICAS)  # or its data would replace what the script has left
+            with self._running_script(primary):
+                replica.call("CLUSTER", "FAILOVER", "TAKEOVER")
+
+    def wait_across_failover(self) -> None:
+        """WAIT does not confirm a write that a failover has lost, when its node is the primary again."""
+        with self._pair(primaries=1) as (one, other), self._client(one) as client:
+            client.pipeline([REFUSE_REPLICAS, ["CLIENT", "KILL", "TYPE", "replica"]])
+            self._is("a write on a primary whose replica is cut off", client.ask("SET", "lost", 1), b"OK")
+            client.send([["WAIT", 1, 0]])
+            wait_until("WAIT waits", lambda: fields(one.call("INFO", "clients"))["blocked_clients"] == "1", FEW_SECONDS)
+            self._take_over(other, one)
+            one.call("ACL", "SETUSER", "default", "+@all")
+            self._take_over(one, other)
+            one.call("SET", "later", "x" * 1000)  # takes the stream past the offset of the lost write
+            self._is("WAIT for a write that is lost", str(client.receive()).split()[0], "UNBLOCKED")
+
+    def _take_over(self, replica: Node, primary: Node) -> None:
+        replica.call("CLUSTER", "FAILOVER", "TAKEOVER")
+        wait_until("the former primary follows", lambda: self._is_up(primary), 2 * FEW_SECONDS)
+
+    def keys_of_moved_slot(self) -> None:
+        """Old keys of a slot that has moved away are not kept unseen after a start: they would come back with the slot."""
+        with self._pair(primaries=2) as (source, target), self._client(source) as client:
+            self._is("a key is saved", client.pipeline([["SET", "k", "old"], ["SAVE"], ["DEL", "k"]]), [b"OK", b"OK", 1])
+            for node in (target, source):
+                node.call("CLUSTER", "SETSLOT", SLOT, "NODE", target.call("CLUSTER", "MYID"))
+            source.call("CLUSTER", "SAVECONFIG")
+            self._restart(source)
+            is_open = f"[{SLOT}-<-" in source.call("CLUSTER", "NODES")  # which redis-cli --cluster check reports
+            self._is("a slot of another node is open for the keys kept of it", is_open, source.call("DBSIZE") > 0)
 
     def slots_of_keys(self) -> None:
         """A cluster node that has keys and no slots takes those of its keys."""

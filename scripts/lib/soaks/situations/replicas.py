@@ -135,9 +135,6 @@ class Replicas(Stage):
         nodes = (primary, replica)
         wait_until("both have the same", lambda: len({node.call("DEBUG", "DIGEST") for node in nodes}) == 1, FEW_SECONDS)
 
-    def _is_up(self, replica: Node) -> bool:
-        return fields(replica.call("INFO", "replication")).get("master_link_status") == "up"
-
     def _switch(self, primary: Node, replica: Node) -> None:
         script = "redis.call('incr', KEYS[1]) for i = 1, tonumber(ARGV[1]) do end redis.call('incr', KEYS[2])"
         # If one ends between the two changes, a full synchronisation hides what the next leaves behind.

@@ -61,3 +61,6 @@ class Stage:
     def _wait_for_rewrite(self, node: Node) -> None:
         states = ("aof_rewrite_scheduled", "aof_rewrite_in_progress")
         wait_until("the rewrite ends", lambda: "1" not in map(self._persistence(node).get, states), FEW_SECONDS)
+
+    def _is_up(self, replica: Node) -> bool:
+        return fields(replica.call("INFO", "replication")).get("master_link_status") == "up"
