@@ -149,19 +149,21 @@ fn a_slot_is_opened_when_the_replicas_of_its_owner_know_of_it() {
 }
 
 #[test]
-fn a_replica_of_redis_knows_each_slot_that_had_arrived_at_its_killed_primary() {
+fn a_replica_of_redis_knows_each_slot_whose_arrival_its_primary_has_answered() {
+    // The nodes inherit this. On one CPU, whom the bus core wakes may run before it goes on.
+    assert!(core_affinity::set_for_current(core_affinity::get_core_ids().expect("CPUs")[0]));
     let (target, source, replica) = (Node::start(&ARGS), Node::start(&ARGS), Node::redis(&ARGS[..2]));
     Node::form_cluster(&[&target, &source, &replica], 2);
     let (from, to, mut operator) = (id(&source), id(&target), target.connect());
     ok(&mut replica.connect(), &format!("CLUSTER REPLICATE {to}"));
     eventually("the primary knows its replica", || operator.run("CLUSTER NODES").contains(" slave "));
-    for step in [format!("IMPORTING {from}"), format!("NODE {to}")] {
-        (8192..8200).for_each(|slot| ok(&mut operator, &format!("CLUSTER SETSLOT {slot} {step}")));
+    for slot in 8192..8256 {
+        ok(&mut operator, &format!("CLUSTER SETSLOT {slot} IMPORTING {from}"));
+        ok(&mut operator, &format!("CLUSTER SETSLOT {slot} NODE {to}"));
+        target.freeze();
+        eventually("the replica knows it", || replica.connect().run("CLUSTER NODES").contains(&format!(" 0-{slot}\n")));
+        target.signal("CONT");
     }
-    // The bus core answers this when its links have had their turn.
-    operator.run("CLUSTER INFO");
-    drop(target);
-    eventually("the replica knows them all", || replica.connect().run("CLUSTER NODES").contains(" 0-8199\n"));
 }
 
 /// What `redis-cli --cluster fix` sends to give a node a slot.

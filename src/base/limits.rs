@@ -243,7 +243,7 @@ pub const MAX_ZSET_MEMBERS: usize = u32::MAX as usize;
 /// Elements one command chooses at random with repetition, where the client's output is not limited.
 pub const MAX_SAMPLES: u64 = 10_000_000;
 
-/// Bytes for a replica that are given to its socket at once; more is left to the connection's task.
+/// Bytes for another node that are given to its socket at once; more is left to the connection's task.
 pub const SENT_AT_ONCE: usize = 64 * 1024;
 
 /// Times at which the replication offset is known, for WAIT: a few seconds of a busy node.

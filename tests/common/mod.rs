@@ -11,6 +11,7 @@ pub mod secure;
 pub mod writer;
 
 use client::Client;
+use rustix::process::{Pid, Signal, kill_process};
 use secure::Certificates;
 use std::fs::{self, File};
 use std::net::{TcpListener, TcpStream, UdpSocket};
@@ -276,6 +277,11 @@ impl Node {
     pub fn signal(&self, name: &str) {
         let sent = Command::new("kill").args(["-s", name, &self.child.id().to_string()]).status();
         assert!(sent.is_ok_and(|status| status.success()), "kill -s {name}");
+    }
+
+    /// Sends SIGSTOP within microseconds, where `signal` has to start a program first.
+    pub fn freeze(&self) {
+        kill_process(Pid::from_child(&self.child), Signal::STOP).expect("it runs");
     }
 
     /// Returns whether every thread of the process stands still: a signal reaches them one after the other.

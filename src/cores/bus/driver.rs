@@ -34,8 +34,8 @@ use std::time::{Duration, Instant};
 pub struct Outgoing {
     /// Messages to other threads.
     pub messages: Vec<(ThreadId, Message)>,
-    /// What is to be done with links of the cluster bus.
-    pub links: Vec<LinkCommand>,
+    /// What is to be done with links of the cluster bus, each with the number of messages that come before it.
+    links: Vec<(usize, LinkCommand)>,
     /// What is to be done with connections of replication.
     pub streams: Vec<StreamCommand>,
     /// The links to data cores that are new, and what wakes them.
@@ -48,6 +48,11 @@ impl Outgoing {
     /// Adds a message to another thread.
     pub fn push(&mut self, message: (ThreadId, Message)) {
         self.messages.push(message);
+    }
+
+    /// Adds something to do with a link, behind the messages so far.
+    pub fn push_link(&mut self, command: LinkCommand) {
+        self.links.push((self.messages.len(), command));
     }
 
     /// Adds bytes for a connection of replication. A few leave by the same system call as those before them.
@@ -347,13 +352,33 @@ impl Bus {
             self.port.attach(link);
             self.wakers.push(waker);
         }
-        let me = self.me.clone();
-        for command in self.outgoing.links.drain(..) {
+        self.send_streams();
+        self.send_in_order();
+        self.set_alarm();
+        if let Some(time) = self.outgoing.sleep.take() {
+            std::thread::sleep(time);
+        }
+    }
+
+    /// Sends messages and packets in the order in which they were decided: no node hears of a change before the data cores
+    /// are told, and no reply overtakes the packets of its command, which a crash would then take with it.
+    fn send_in_order(&mut self) {
+        let (me, mut messages) = (self.me.clone(), std::mem::take(&mut self.outgoing.messages));
+        let (mut rest, mut sent) = (messages.drain(..), 0);
+        for (before, command) in std::mem::take(&mut self.outgoing.links) {
+            if before > sent {
+                self.send_messages(rest.by_ref().take(before - sent));
+                sent = before;
+            }
             self.links.carry_out(command, &me);
         }
         self.links.rest();
-        self.send_streams();
-        self.backlog.extend(self.outgoing.messages.drain(..));
+        self.send_messages(rest);
+        self.outgoing.messages = messages; // Empty, but its room serves again.
+    }
+
+    fn send_messages(&mut self, messages: impl Iterator<Item = (ThreadId, Message)>) {
+        self.backlog.extend(messages);
         self.port.push_all(&mut self.backlog);
         let wakers = &self.wakers;
         self.port.flush(|peer| {
@@ -361,10 +386,6 @@ impl Bus {
                 waker.ring();
             }
         });
-        self.set_alarm();
-        if let Some(time) = self.outgoing.sleep.take() {
-            std::thread::sleep(time);
-        }
     }
 
     /// Does what is to be done with connections of replication, also what follows from what leaves at once.

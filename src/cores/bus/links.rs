@@ -5,24 +5,25 @@
 //! [`Bus`](crate::cores::bus::driver), and what the control plane wants done with links comes as [`LinkCommand`]s.
 //!
 //! Invariants: after a link is closed by command nothing more is heard of it; every other end is told exactly once.
-//! What waits to be sent is bounded for each link, what was received by the longest packet.
+//! What waits to be sent is bounded for each link, what was received by the longest packet. A packet leaves at once, as long
+//! as its socket takes it.
 
 use crate::base::limits;
 use crate::cluster::wire::{Packet, codec};
 use crate::cluster::{LinkEnd, LinkId};
 use crate::cores::acceptor::ended_before_accepted;
 use crate::cores::bus::send_queue::SendQueue;
-use crate::cores::bus::socket::dial;
+use crate::cores::bus::socket::{SharedStream, dial};
 use crate::cores::bus::tls::{Tls, within};
 use crate::tls::{Error, Identity, Session};
 use futures_lite::future::{or, yield_now};
-use futures_lite::{AsyncReadExt, AsyncWriteExt};
 use glommio::net::{TcpListener, TcpStream};
 use glommio::timer::sleep;
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -74,6 +75,21 @@ pub(crate) trait Listener: Clone + 'static {
 pub(crate) struct Link {
     send_queue: SendQueue,
     tls: Tls,
+    /// The connection, while the link's task has it open.
+    stream: RefCell<Weak<SharedStream>>,
+}
+
+impl Link {
+    /// Sends a frame, and leaves to the link's task what has to wait.
+    fn send(&self, frame: Rc<[u8]>) {
+        let frame = self.tls.seal(frame);
+        let stream = self.stream.borrow().upgrade().filter(|_| self.send_queue.bytes() == 0);
+        match stream.map_or(0, |stream| stream.send_at_once(&frame)) {
+            0 => self.send_queue.push(frame),
+            taken if taken < frame.len() => self.send_queue.push(frame[taken..].into()),
+            _ => {}
+        }
+    }
 }
 
 /// All links there are.
@@ -131,8 +147,7 @@ impl Links {
 
     /// A new link, with the session that `begin` makes if links have TLS.
     fn add(&mut self, id: LinkId, begin: impl FnOnce(&Identity) -> Result<Session, Error>) -> Rc<Link> {
-        let link =
-            Rc::new(Link { send_queue: SendQueue::default(), tls: Tls::new(self.settings.tls.as_ref().map(begin)) });
+        let link = Rc::new(Link { tls: Tls::new(self.settings.tls.as_ref().map(begin)), ..Link::default() });
         self.links.insert(id, link.clone());
         link
     }
@@ -171,7 +186,7 @@ impl Links {
     fn send(&mut self, link: LinkId, packet: Arc<Packet>) {
         let Some(link) = self.links.get(&link).cloned() else { return };
         if link.send_queue.bytes() <= limits::MAX_LINK_OUTPUT {
-            link.send_queue.push(link.tls.seal(self.encode(packet)));
+            link.send(self.encode(packet));
         }
     }
 
@@ -253,16 +268,17 @@ async fn converse(mut stream: TcpStream, id: LinkId, ip: &str, link: &Link, list
         }
     };
     let local = stream.local_addr().map(|address| address.ip().to_canonical().to_string()).unwrap_or_default();
-    let (mut reading, mut writing) = futures_lite::io::split(stream);
+    let stream = Rc::new(SharedStream::new(stream));
+    link.stream.replace(Rc::downgrade(&stream));
     listener.opened(id, ip, &local);
     let read = async {
-        if let Err(error) = read(&mut reading, said, id, ip, link, listener).await {
+        if let Err(error) = read(&stream, said, id, ip, link, listener).await {
             report(ip, &error);
         }
     };
     let write = async {
         while let Some(frame) = link.send_queue.next().await {
-            if writing.write_all(&frame).await.is_err() {
+            if stream.write_all(&frame).await.is_err() {
                 break;
             }
             link.send_queue.sent(frame.len());
@@ -280,7 +296,7 @@ fn report(ip: &str, error: &io::Error) {
 
 /// `input` was received before.
 async fn read(
-    reading: &mut (impl AsyncReadExt + Unpin),
+    stream: &SharedStream,
     mut input: Vec<u8>,
     id: LinkId,
     ip: &str,
@@ -305,7 +321,7 @@ async fn read(
             input.shrink_to(limits::LINK_READ);
         }
         glommio::yield_if_needed().await;
-        let count = reading.read(&mut chunk).await?;
+        let count = stream.read(&mut chunk).await?;
         if count == 0 {
             return Ok(());
         }

@@ -10,7 +10,7 @@
 
 use crate::base::limits;
 use crate::cores::bus::send_queue::SendQueue;
-use crate::cores::bus::socket::{adopt, dial};
+use crate::cores::bus::socket::{adopt, dial, send_at_once};
 use crate::cores::bus::tls::Tls;
 use crate::replication::LinkId;
 use crate::tls::{Identity, Session};
@@ -102,14 +102,10 @@ impl AsRef<[u8]> for Frame {
 impl Stream {
     /// Sends this, or leaves it to the stream's task; how much of it has left already.
     fn send(&self, bytes: Vec<u8>) -> usize {
-        let (says, mut taken) = (bytes.len(), 0);
+        let says = bytes.len();
         let mut bytes = self.tls.seal(bytes);
-        if let Some(socket) =
-            self.socket.as_ref().filter(|_| self.send_queue.bytes() == 0 && bytes.len() <= limits::SENT_AT_ONCE)
-        {
-            // If it fails, so will the task.
-            taken = socket.send_with_flags(&bytes, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL).unwrap_or(0);
-        }
+        let socket = self.socket.as_ref().filter(|_| self.send_queue.bytes() == 0);
+        let taken = socket.map_or(0, |socket| send_at_once(socket, &bytes));
         let said = taken.min(says);
         if taken < bytes.len() {
             bytes.drain(..taken);

@@ -1,12 +1,16 @@
-//! Sockets of the bus core: how they are made, and given to glommio.
+//! Sockets of the bus core: how they are made, given to glommio, and written beside it.
 
 use super::nap;
-use futures_lite::AsyncWriteExt;
+use crate::base::limits;
+use futures_lite::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use glommio::net::TcpStream;
-use socket2::{Domain, Socket, TcpKeepalive, Type};
+use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
+use std::cell::RefCell;
+use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, IntoRawFd};
+use std::pin::Pin;
 use std::time::Duration;
 
 /// Gives a socket to glommio, as one of its types.
@@ -18,10 +22,53 @@ pub(crate) fn adopt<T: FromRawFd>(socket: impl IntoRawFd + AsFd) -> T {
 }
 
 /// Takes note of a socket that glommio has accepted.
-#[allow(unsafe_code)] // glommio shows its descriptors only as numbers.
 pub(super) fn note_accepted(stream: &TcpStream) {
-    // SAFETY: the stream owns this descriptor, and is borrowed for longer than it is used.
-    nap::watch(unsafe { BorrowedFd::borrow_raw(stream.as_raw_fd()) });
+    nap::watch(borrow_descriptor(stream));
+}
+
+#[allow(unsafe_code)] // glommio shows its descriptors only as numbers.
+fn borrow_descriptor(stream: &TcpStream) -> BorrowedFd<'_> {
+    // SAFETY: the stream owns this descriptor, and is borrowed for as long as the result lives.
+    unsafe { BorrowedFd::borrow_raw(stream.as_raw_fd()) }
+}
+
+/// Gives a socket what it takes without waiting; returns how much that is. If it fails, so will the task that gets the rest.
+pub(super) fn send_at_once(socket: impl AsFd, bytes: &[u8]) -> usize {
+    if bytes.len() > limits::SENT_AT_ONCE {
+        return 0;
+    }
+    SockRef::from(&socket).send_with_flags(bytes, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL).unwrap_or(0)
+}
+
+/// A connection that one task reads and writes, and over which others of this thread may send at once. A second descriptor
+/// for that would cost two thousand in a large cluster.
+pub(super) struct SharedStream(RefCell<TcpStream>);
+
+impl SharedStream {
+    pub fn new(stream: TcpStream) -> SharedStream {
+        SharedStream(RefCell::new(stream))
+    }
+
+    /// See [`send_at_once`].
+    pub fn send_at_once(&self, bytes: &[u8]) -> usize {
+        send_at_once(borrow_descriptor(&self.0.borrow()), bytes)
+    }
+
+    /// Reads what has come, when something has.
+    pub async fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
+        poll_fn(|context| Pin::new(&mut *self.0.borrow_mut()).poll_read(context, buffer)).await
+    }
+
+    /// Writes all, as there is room.
+    pub async fn write_all(&self, mut bytes: &[u8]) -> io::Result<()> {
+        while !bytes.is_empty() {
+            match poll_fn(|context| Pin::new(&mut *self.0.borrow_mut()).poll_write(context, bytes)).await? {
+                0 => return Err(io::ErrorKind::WriteZero.into()),
+                count => bytes = &bytes[count..],
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Finds the address of a host. A name is looked up beside this thread.

@@ -369,9 +369,9 @@ impl Controller {
                 self.finish_lost_slots(is_needed, outgoing);
                 self.tell_all(&Query::Adopt(None, Some(topology)), outgoing);
             }
-            Action::Connect { link, ip, port } => outgoing.links.push(LinkCommand::Connect { link, ip, port }),
-            Action::Send(link, packet) => outgoing.links.push(LinkCommand::Send(link, packet)),
-            Action::Close(link) => outgoing.links.push(LinkCommand::Close(link)),
+            Action::Connect { link, ip, port } => outgoing.push_link(LinkCommand::Connect { link, ip, port }),
+            Action::Send(link, packet) => outgoing.push_link(LinkCommand::Send(link, packet)),
+            Action::Close(link) => outgoing.push_link(LinkCommand::Close(link)),
             Action::DropSlots(slots) => self.drop_lost_slots(slots, outgoing),
             Action::PauseWrites(until) => self.pause_writes(Holder::Failover, until, outgoing),
             Action::HandedOver(number, moved) => self.handed_over(number, moved, outgoing),

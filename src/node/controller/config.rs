@@ -168,7 +168,9 @@ impl Controller {
         self.with_replication(outgoing, |part| part.configure(replication));
         self.reconfigure_log(outgoing);
         let links = link_settings(&self.config, &self.identity);
-        outgoing.links.extend(self.part.is_some().then_some(LinkCommand::Configure(links)));
+        if self.part.is_some() {
+            outgoing.push_link(LinkCommand::Configure(links));
+        }
         self.reconfigure_cluster(outgoing);
     }
 
