@@ -3,6 +3,7 @@
 mod common;
 
 use common::client::Client;
+use common::secure::Certificates;
 use common::{Node, eventually};
 use coreslot::cluster::wire::codec::{decode, encode, need};
 use coreslot::cluster::wire::{Body, GossipKind, Header, MessageFlags, Packet};
@@ -175,4 +176,25 @@ fn packets_are_read_as_redis_server_writes_them_and_the_other_way_round() {
     let body = Body::Publish { sharded: false, channel: b"news".into(), message: b"there".into() };
     mine.send(&Packet { body, ..from_me(bus_port, GossipKind::Ping) });
     assert_eq!(listener.reply().strings(), ["message", "news", "there"]);
+}
+
+#[test]
+fn packets_that_meet_a_full_socket_arrive_whole_and_in_order() {
+    let files = Certificates::make();
+    for tls in ["no", "yes"] {
+        let args = ["--cluster-enabled", "yes", "--tls-cluster", tls];
+        let (node, redis) = (Node::start_secure(&files, &args), Node::redis_secure(&files, &args));
+        Node::form_cluster(&[&node, &redis], 2);
+        let (mut publisher, mut hearer) = (node.connect(), subscriber(&redis, "SUBSCRIBE news"));
+        // 12 MB wait, more than a socket holds. The last hundred are sent while those leave.
+        let messages: Vec<String> = (0..300).map(|number| format!("{number:03}").repeat(20_000)).collect();
+        let mut publish = |message: &String| assert_eq!(publisher.call(&["PUBLISH", "news", message]).int(), 0);
+        redis.freeze();
+        messages[..200].iter().for_each(&mut publish);
+        redis.signal("CONT");
+        messages[200..].iter().for_each(&mut publish);
+        for (number, message) in messages.iter().enumerate() {
+            assert!(hearer.reply().strings()[2] == *message, "message {number}, tls-cluster {tls}");
+        }
+    }
 }
