@@ -6,10 +6,10 @@
 //!
 //! Invariants: after a link is closed by command nothing more is heard of it; every other end is told exactly once.
 //! What waits to be sent is bounded for each link, what was received by the longest packet. A packet leaves at once, as long
-//! as its socket takes it.
+//! as its socket takes it; a published message waits for the link's task, or for the next other packet.
 
 use crate::base::limits;
-use crate::cluster::wire::{Packet, codec};
+use crate::cluster::wire::{Body, Packet, codec};
 use crate::cluster::{LinkEnd, LinkId};
 use crate::cores::acceptor::ended_before_accepted;
 use crate::cores::bus::send_queue::SendQueue;
@@ -77,19 +77,6 @@ pub(crate) struct Link {
     tls: Tls,
     /// The connection, while the link's task has it open.
     stream: RefCell<Weak<SharedStream>>,
-}
-
-impl Link {
-    /// Sends a frame, and leaves to the link's task what has to wait.
-    fn send(&self, frame: Rc<[u8]>) {
-        let frame = self.tls.seal(frame);
-        let stream = self.stream.borrow().upgrade().filter(|_| self.send_queue.bytes() == 0);
-        match stream.map_or(0, |stream| stream.send_at_once(&frame)) {
-            0 => self.send_queue.push(frame),
-            taken if taken < frame.len() => self.send_queue.push(frame[taken..].into()),
-            _ => {}
-        }
-    }
 }
 
 /// All links there are.
@@ -185,8 +172,13 @@ impl Links {
     /// Has a packet sent. A link that is full beyond measure takes none: it is about to be closed for it.
     fn send(&mut self, link: LinkId, packet: Arc<Packet>) {
         let Some(link) = self.links.get(&link).cloned() else { return };
+        // In bursts, link by link, messages leave twice as fast. Nobody is promised that they outlive a crash.
+        let may_wait = matches!(packet.body, Body::Publish { .. });
         if link.send_queue.bytes() <= limits::MAX_LINK_OUTPUT {
-            link.send(self.encode(packet));
+            link.send_queue.push(link.tls.seal(self.encode(packet)));
+        }
+        if !may_wait && let Some(stream) = link.stream.borrow().upgrade() {
+            link.send_queue.flush(|frame| stream.send_at_once(frame));
         }
     }
 

@@ -15,13 +15,21 @@ struct Inner<F> {
     frames: VecDeque<F>,
     bytes: usize,
     closed: bool,
+    /// Whether the task has a frame that has not left whole.
+    is_writing: bool,
     /// The link's task, which waits for a frame or for the end.
     waker: Option<Waker>,
 }
 
 impl<F> Default for SendQueue<F> {
     fn default() -> Self {
-        SendQueue(RefCell::new(Inner { frames: VecDeque::new(), bytes: 0, closed: false, waker: None }))
+        SendQueue(RefCell::new(Inner {
+            frames: VecDeque::new(),
+            bytes: 0,
+            closed: false,
+            is_writing: false,
+            waker: None,
+        }))
     }
 }
 
@@ -54,7 +62,9 @@ impl<F: AsRef<[u8]>> SendQueue<F> {
 
     /// A frame of so many bytes has left.
     pub fn sent(&self, bytes: usize) {
-        self.0.borrow_mut().bytes -= bytes;
+        let mut inner = self.0.borrow_mut();
+        inner.bytes -= bytes;
+        inner.is_writing = false;
     }
 
     /// The next frame, when there is one; none when the link is ended.
@@ -65,6 +75,7 @@ impl<F: AsRef<[u8]>> SendQueue<F> {
                 return Poll::Ready(None);
             }
             let frame = inner.frames.pop_front();
+            inner.is_writing = frame.is_some();
             frame.map_or_else(|| inner.wait(context), |frame| Poll::Ready(Some(frame)))
         })
         .await
@@ -77,6 +88,22 @@ impl<F: AsRef<[u8]>> SendQueue<F> {
             if inner.closed { Poll::Ready(()) } else { inner.wait(context) }
         })
         .await;
+    }
+}
+
+impl SendQueue {
+    /// Gives frames to `send`, which returns how much it took, until it leaves a rest. Nothing overtakes the task's frame.
+    pub fn flush(&self, mut send: impl FnMut(&[u8]) -> usize) {
+        let mut inner = self.0.borrow_mut();
+        while !inner.is_writing
+            && let Some(frame) = inner.frames.pop_front()
+        {
+            let taken = send(&frame);
+            inner.bytes -= taken;
+            if taken < frame.len() {
+                return inner.frames.push_front(if taken == 0 { frame } else { frame[taken..].into() });
+            }
+        }
     }
 }
 
@@ -109,6 +136,25 @@ mod tests {
         assert_eq!(block_on(send_queue.next()).unwrap()[..], *b"three");
         assert_eq!(send_queue.bytes(), 5);
         assert!(block_on(poll_once(send_queue.next())).is_none());
+    }
+
+    #[test]
+    fn a_flush_leaves_the_rest_to_the_task_and_does_not_overtake_it() {
+        let send_queue: SendQueue = SendQueue::default();
+        ["one", "three", "six"].into_iter().for_each(|frame| send_queue.push(frame.as_bytes().into()));
+        let flush = || {
+            let mut wire = Vec::new();
+            send_queue.flush(|frame| {
+                wire.extend_from_slice(&frame[..3]);
+                3
+            });
+            wire
+        };
+        assert_eq!(flush(), b"onethr");
+        assert_eq!(block_on(send_queue.next()).unwrap()[..], *b"ee");
+        assert_eq!(flush(), b"");
+        send_queue.sent(2);
+        assert_eq!((flush(), send_queue.bytes()), (b"six".to_vec(), 0));
     }
 
     #[test]
