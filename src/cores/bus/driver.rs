@@ -362,6 +362,8 @@ impl Bus {
 
     /// Sends messages and packets in the order in which they were decided: no node hears of a change before the data cores
     /// are told, and no reply overtakes the packets of its command, which a crash would then take with it.
+    ///
+    /// Nothing waits for room, though: what meets a full socket or mesh queue leaves later, as do published messages.
     fn send_in_order(&mut self) {
         let (me, mut messages) = (self.me.clone(), std::mem::take(&mut self.outgoing.messages));
         let (mut rest, mut sent) = (messages.drain(..), 0);

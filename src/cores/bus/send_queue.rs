@@ -1,6 +1,6 @@
-//! What waits to be sent over one connection of the bus core: frames, taken by the connection's task.
+//! What waits to be sent over one connection of the bus core: frames, taken by the connection's task or by a flush.
 //!
-//! Both ends are on the bus core's thread. Invariant: `bytes` counts every frame until it has left whole.
+//! Both ends are on the bus core's thread. Invariant: `bytes` counts what waits, and the task's frame until it has left whole.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
