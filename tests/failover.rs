@@ -15,7 +15,7 @@ const CLUSTER: [&str; 6] =
 fn cluster() -> [Node; 4] {
     let nodes = [(); 4].map(|()| Node::start(&CLUSTER));
     Node::form_cluster(&nodes.each_ref(), 3);
-    let primary = nodes[0].connect().run("CLUSTER MYID").strings().remove(0);
+    let primary = nodes[0].id();
     assert_eq!(nodes[3].connect().run(&format!("CLUSTER REPLICATE {primary}")), "+OK\r\n");
     eventually("the replica has its primary's data", || is_in_sync(&nodes[3]));
     nodes
@@ -108,7 +108,7 @@ fn a_manual_failover_under_load_loses_and_doubles_no_write() {
     let writer = Writer::start(first.port());
     for (primary, replica) in [(&first, &last), (&last, &first), (&first, &last)] {
         writer.progress();
-        let known = format!(" slave {} ", primary.connect().run("CLUSTER MYID").strings()[0]);
+        let known = format!(" slave {} ", primary.id());
         eventually("the primary knows its replica", || primary.connect().run("CLUSTER NODES").contains(&known));
         assert_eq!(replica.connect().run("CLUSTER FAILOVER"), "+OK\r\n");
         eventually("the replica takes over", || role(replica) == "master");

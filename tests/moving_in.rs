@@ -37,7 +37,7 @@ fn a_cluster_of_redis_moves_in_and_out_again_while_a_client_writes() {
     let new: Vec<Node> = (0..4).map(|_| Node::start(&[&ARGS[..], &["--pin-cores", "no"]].concat())).collect();
     Node::form_cluster(&old.iter().collect::<Vec<_>>(), 2);
     for number in 0..2 {
-        let id = old[number].connect().run("CLUSTER MYID").strings().remove(0);
+        let id = old[number].id();
         let mut replica = old[number + 2].connect();
         assert_eq!(replica.run(&format!("CLUSTER REPLICATE {id}")), "+OK\r\n");
         eventually("the replica follows", || replica.run("INFO replication").contains("master_link_status:up"));

@@ -140,7 +140,7 @@ fn coreslot_goes_on_with_the_folder_of_a_newer_cluster_node() {
         let nodes: Option<Vec<Node>> = (0..3).map(|_| Node::newer(server, &CLUSTER)).collect();
         let Some(mut nodes) = nodes else { return };
         Node::form_cluster(&nodes.iter().collect::<Vec<_>>(), 2);
-        let primary = nodes[0].connect().run("CLUSTER MYID").strings().remove(0);
+        let primary = nodes[0].id();
         assert_eq!(nodes[2].connect().run(&format!("CLUSTER REPLICATE {primary}")), "+OK\r\n");
         eventually("the replica follows", || follows(&nodes[2], &nodes[0]));
         fill(&mut nodes[0].connect(), "b"); // slot 3300
@@ -172,7 +172,7 @@ fn slots_move_between_coreslot_and_newer_servers_of_one_cluster() {
     assert_eq!(node.connect().run(&copying), "+OK\r\n");
     for other in &others {
         for (from, to) in [(&node, other), (other, &node)] {
-            let [from_id, to_id] = [from, to].map(|node| node.connect().run("CLUSTER MYID").strings().remove(0));
+            let [from_id, to_id] = [from, to].map(Node::id);
             let address = format!("127.0.0.1:{}", node.port());
             let output = Command::new("redis-cli")
                 .args(["--cluster", "reshard", &address, "--cluster-from", &from_id, "--cluster-to", &to_id])
@@ -192,7 +192,7 @@ fn a_replica_follows_valkey_while_slots_come_and_go() {
     let Some((other, primary)) = start().zip(start()) else { return };
     let replica = Node::start(&[&CLUSTER[..], &["--data-cores", "2"]].concat());
     Node::form_cluster(&[&other, &primary, &replica], 2);
-    let [other_id, primary_id] = [&other, &primary].map(|node| node.connect().run("CLUSTER MYID").strings().remove(0));
+    let [other_id, primary_id] = [&other, &primary].map(Node::id);
     assert_eq!(replica.connect().run(&format!("CLUSTER REPLICATE {primary_id}")), "+OK\r\n");
     eventually("it follows", || follows(&replica, &primary));
     fill(&mut other.connect(), SLOT_0);

@@ -14,14 +14,10 @@ fn cluster<const N: usize>() -> [Node; N] {
     let nodes = [(); N].map(|()| Node::start(&[&CLUSTER[..], &["--data-cores", "2"]].concat()));
     Node::form_cluster(&nodes.each_ref(), 3);
     for replica in &nodes[3..] {
-        assert_eq!(replica.connect().run(&format!("CLUSTER REPLICATE {}", id(&nodes[2]))), OK);
+        assert_eq!(replica.connect().run(&format!("CLUSTER REPLICATE {}", nodes[2].id())), OK);
         eventually("it has the data", || nodes[2].connect().run("INFO replication").contains("state=online"));
     }
     nodes
-}
-
-fn id(node: &Node) -> String {
-    node.connect().run("CLUSTER MYID").strings().remove(0)
 }
 
 fn proxied(node: &Node) -> Client {
@@ -93,7 +89,7 @@ fn the_owner_knows_user_and_name_and_judges_by_its_own_rules() {
 fn commands_follow_a_slot_through_every_step_of_its_move() {
     let nodes = cluster::<3>();
     let (mut client, mut waiter, mut count) = (proxied(&nodes[0]), proxied(&nodes[0]), 0);
-    let (source, target, port) = (id(&nodes[2]), id(&nodes[1]), nodes[1].port());
+    let (source, target, port) = (nodes[2].id(), nodes[1].id(), nodes[1].port());
     let sha = client.run("SCRIPT LOAD return(redis.call('incr',KEYS[1]))").strings().remove(0);
     assert_eq!(nodes[1].connect().run("SCRIPT FLUSH"), OK);
     waiter.begin("BLPOP {a}jobs 0");

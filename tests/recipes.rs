@@ -35,7 +35,7 @@ fn start_primaries() -> [Node; 2] {
 fn start_primary_and_replica() -> [Node; 2] {
     let [primary, replica] = [Node::start(&ARGS), Node::start(&ARGS)];
     Node::form_cluster(&[&primary, &replica], 1);
-    let id = primary.connect().run("CLUSTER MYID").strings().remove(0);
+    let id = primary.id();
     assert_eq!(replica.connect().run(&format!("CLUSTER REPLICATE {id}")), "+OK\r\n");
     await_reply(&replica, "INFO replication", "master_link_status:up");
     await_reply(&primary, "CLUSTER NODES", "slave");

@@ -201,7 +201,7 @@ fn cluster_reset_leaves_a_replica_no_key_in_memory_or_on_its_disk() {
             let (primary, mut replica) = (start(&args), start(&args));
             Node::form_cluster(&[&primary, &replica], 1);
             let mut client = replica.connect();
-            let name = &primary.connect().run("CLUSTER MYID").strings()[0];
+            let name = &primary.id();
             assert_eq!(client.call(&["CLUSTER", "REPLICATE", name]), "+OK\r\n");
             beside_writes(&primary, || {
                 eventually("keys come", || client.run("DBSIZE") == ":100\r\n");

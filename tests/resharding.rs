@@ -12,10 +12,6 @@ use std::time::Duration;
 const ARGS: [&str; 8] =
     ["--cluster-enabled", "yes", "--data-cores", "3", "--pin-cores", "no", "--repl-diskless-sync-delay", "0"];
 
-fn id(node: &Node) -> String {
-    node.connect().run("CLUSTER MYID").strings().remove(0)
-}
-
 fn ok(client: &mut Client, line: &str) {
     assert_eq!(client.run(line), "+OK\r\n", "{line}");
 }
@@ -25,7 +21,7 @@ fn cluster() -> [Node; 3] {
     let nodes = [Node::start(&ARGS), Node::start(&ARGS), Node::start(&ARGS)];
     Node::form_cluster(&nodes.each_ref(), 2);
     let mut replica = nodes[2].connect();
-    ok(&mut replica, &format!("CLUSTER REPLICATE {}", id(&nodes[0])));
+    ok(&mut replica, &format!("CLUSTER REPLICATE {}", nodes[0].id()));
     eventually("the replica follows", || replica.run("INFO replication").contains("master_link_status:up"));
     nodes
 }
@@ -38,8 +34,8 @@ fn migrate_works_in_transactions_and_scripts() {
     for number in 1..=4 {
         ok(&mut from, &format!("SET {{b}}{number} value"));
     }
-    ok(&mut to, &format!("CLUSTER SETSLOT {slot} IMPORTING {}", id(&source)));
-    ok(&mut from, &format!("CLUSTER SETSLOT {slot} MIGRATING {}", id(&target)));
+    ok(&mut to, &format!("CLUSTER SETSLOT {slot} IMPORTING {}", source.id()));
+    ok(&mut from, &format!("CLUSTER SETSLOT {slot} MIGRATING {}", target.id()));
     let address = format!("MIGRATE 127.0.0.1 {}", target.port());
 
     ok(&mut from, &format!("{address} {{b}}1 0 5000"));
@@ -64,7 +60,7 @@ fn migrate_works_in_transactions_and_scripts() {
     assert_eq!(from.call(&several), "+OK\r\n");
 
     for client in [&mut to, &mut from] {
-        ok(client, &format!("CLUSTER SETSLOT {slot} NODE {}", id(&target)));
+        ok(client, &format!("CLUSTER SETSLOT {slot} NODE {}", target.id()));
     }
     assert!(from.run("GET {b}1").starts_with(b"-MOVED"));
     assert_eq!(to.run(&format!("CLUSTER COUNTKEYSINSLOT {slot}")).int(), 4);
@@ -140,7 +136,7 @@ fn a_slot_is_opened_when_the_replicas_of_its_owner_know_of_it() {
     eventually("the primary knows its replica", || client.run("CLUSTER NODES").contains(" slave "));
     replica.signal("STOP");
     eventually("the replica is stopped", || replica.stands_still());
-    operator.begin(&format!("CLUSTER SETSLOT 3300 MIGRATING {}", id(&target)));
+    operator.begin(&format!("CLUSTER SETSLOT 3300 MIGRATING {}", target.id()));
     std::thread::sleep(Duration::from_millis(200));
     assert_eq!(client.run("GET {b}new"), "$-1\r\n");
     replica.signal("CONT");
@@ -154,7 +150,7 @@ fn a_replica_of_redis_knows_each_slot_whose_arrival_its_primary_has_answered() {
     assert!(core_affinity::set_for_current(core_affinity::get_core_ids().expect("CPUs")[0]));
     let (target, source, replica) = (Node::start(&ARGS), Node::start(&ARGS), Node::redis(&ARGS[..2]));
     Node::form_cluster(&[&target, &source, &replica], 2);
-    let (from, to, mut operator) = (id(&source), id(&target), target.connect());
+    let (from, to, mut operator) = (source.id(), target.id(), target.connect());
     ok(&mut replica.connect(), &format!("CLUSTER REPLICATE {to}"));
     eventually("the primary knows its replica", || operator.run("CLUSTER NODES").contains(" slave "));
     for slot in 8192..8256 {
@@ -217,10 +213,10 @@ fn migrating_slots_are_remembered_after_a_kill() {
     let (mut source, target) = (Node::start(&args), Node::start(&args));
     Node::form_cluster(&[&source, &target], 2);
     for slot in [1, 2, 3] {
-        let mark = format!("[{slot}->-{}]", id(&target));
+        let mark = format!("[{slot}->-{}]", target.id());
         // The first of several makes a file, and the next is written into that.
         for slot in [100 + slot, slot] {
-            ok(&mut source.connect(), &format!("CLUSTER SETSLOT {slot} MIGRATING {}", id(&target)));
+            ok(&mut source.connect(), &format!("CLUSTER SETSLOT {slot} MIGRATING {}", target.id()));
         }
         source.signal("KILL");
         source.wait();
@@ -240,8 +236,8 @@ fn keys_of_a_lost_slot_are_deleted_on_replicas_too() {
     ok(&mut from, "SET {f}stays value");
     eventually("the replica has all", || copy.run("DBSIZE").int() == 1001);
     // The other node takes the slot though its keys are not there: its claim is newer.
-    ok(&mut to, &format!("CLUSTER SETSLOT {slot} IMPORTING {}", id(&source)));
-    ok(&mut to, &format!("CLUSTER SETSLOT {slot} NODE {}", id(&target)));
+    ok(&mut to, &format!("CLUSTER SETSLOT {slot} IMPORTING {}", source.id()));
+    ok(&mut to, &format!("CLUSTER SETSLOT {slot} NODE {}", target.id()));
     for client in [&mut from, &mut copy] {
         eventually("the keys are gone", || client.run("DBSIZE").int() == 1);
     }
@@ -270,9 +266,9 @@ fn resharding_goes_on_after_failovers_of_source_and_target() {
     Node::form_cluster(&nodes.each_ref(), 3);
     for (replica, primary) in [(3, 0), (4, 1)] {
         let mut client = nodes[replica].connect();
-        ok(&mut client, &format!("CLUSTER REPLICATE {}", id(&nodes[primary])));
+        ok(&mut client, &format!("CLUSTER REPLICATE {}", nodes[primary].id()));
         eventually("the replica follows", || client.run("INFO replication").contains("master_link_status:up"));
-        let known = format!(" slave {} ", id(&nodes[primary]));
+        let known = format!(" slave {} ", nodes[primary].id());
         eventually("its primary knows it", || nodes[primary].connect().run("CLUSTER NODES").contains(&known));
     }
     let [source, target, third, source_heir, target_heir] = &mut nodes;
@@ -280,8 +276,8 @@ fn resharding_goes_on_after_failovers_of_source_and_target() {
     for number in 0..10 {
         ok(&mut source.connect(), &format!("SET {{b}}{number} {number}"));
     }
-    ok(&mut target.connect(), &format!("CLUSTER SETSLOT {slot} IMPORTING {}", id(source)));
-    ok(&mut source.connect(), &format!("CLUSTER SETSLOT {slot} MIGRATING {}", id(target)));
+    ok(&mut target.connect(), &format!("CLUSTER SETSLOT {slot} IMPORTING {}", source.id()));
+    ok(&mut source.connect(), &format!("CLUSTER SETSLOT {slot} MIGRATING {}", target.id()));
     for number in 0..5 {
         ok(&mut source.connect(), &format!("MIGRATE 127.0.0.1 {} {{b}}{number} 0 5000", target.port()));
     }
@@ -308,7 +304,7 @@ fn resharding_goes_on_after_failovers_of_source_and_target() {
         ok(&mut heir, &format!("MIGRATE 127.0.0.1 {} {{b}}{number} 0 5000", target_heir.port()));
     }
     for node in [&*target_heir, source_heir, third] {
-        ok(&mut node.connect(), &format!("CLUSTER SETSLOT {slot} NODE {}", id(target_heir)));
+        ok(&mut node.connect(), &format!("CLUSTER SETSLOT {slot} NODE {}", target_heir.id()));
     }
     for number in 0..10 {
         assert_eq!(target_heir.connect().run(&format!("GET {{b}}{number}")).strings(), [number.to_string()]);

@@ -16,7 +16,7 @@ fn cluster(more: &[&str]) -> [Node; 4] {
     let args = [&CLUSTER[..], more].concat();
     let nodes = [(); 4].map(|()| Node::start(&args));
     Node::form_cluster(&nodes.each_ref(), 3);
-    let primary = nodes[0].connect().run("CLUSTER MYID").strings().remove(0);
+    let primary = nodes[0].id();
     assert_eq!(nodes[3].connect().run(&format!("CLUSTER REPLICATE {primary}")), "+OK\r\n");
     eventually("the replica has its primary's data", || is_in_sync(&nodes[3]));
     let known = format!("slave {primary} ");

@@ -16,10 +16,6 @@ fn args(cores: &'static str) -> Vec<&'static str> {
     vec!["--cluster-enabled", "yes", "--data-cores", cores, "--pin-cores", "no", "--save", ""]
 }
 
-fn id(node: &Node) -> String {
-    node.connect().run("CLUSTER MYID").strings().remove(0)
-}
-
 fn ok(client: &mut Client, line: &str) {
     assert_eq!(client.run(line), "+OK\r\n", "{line}");
 }
@@ -120,7 +116,7 @@ fn moves_under_writes(nodes: &[Node; 2]) {
     let counts: Vec<usize> = thread::scope(|scope| {
         let writers: Vec<_> = tags.iter().map(|tag| scope.spawn(|| write(nodes, tag, &stop))).collect();
         let ranges = format!("{} {} {} {}", slots[0], slots[0], slots[1] - 3, slots[1] + 3);
-        let target = id(target);
+        let target = target.id();
         ok(
             &mut from,
             &format!(
@@ -185,7 +181,7 @@ fn say(client: &mut Client, words: &str) {
 /// A connection by which slots 0 to 8191 of `source` come to `target`, with a key.
 fn bring(source: &Node, target: &Node) -> Client {
     let mut client = target.connect();
-    let establish = format!("ESTABLISH SOURCE {} NAME {} SLOTSRANGE 0 8191", id(source), "7".repeat(40));
+    let establish = format!("ESTABLISH SOURCE {} NAME {} SLOTSRANGE 0 8191", source.id(), "7".repeat(40));
     say(&mut client, &establish);
     assert_eq!(client.reply(), "+OK\r\n");
     say(&mut client, "ACK");
@@ -306,7 +302,7 @@ fn a_grant_that_comes_to_nothing_stops_writes_to_its_slots_alone_until_the_targe
     let ([source, target], listener) = with_a_false_target();
     let mut client = source.connect();
     ok(&mut client, "SET {b}key value");
-    ok(&mut client, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", id(&target)));
+    ok(&mut client, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", target.id()));
     let mut false_target = receive(&listener);
     let mut writer = source.connect();
     writer.begin("SET {b}key new");
@@ -325,7 +321,7 @@ fn a_grant_that_comes_to_nothing_stops_writes_to_its_slots_alone_until_the_targe
 fn the_pause_holds_writes_to_the_moving_slots_alone_and_outlasts_other_pauses() {
     let ([source, target], listener) = with_a_false_target();
     let mut client = source.connect();
-    ok(&mut client, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", id(&target)));
+    ok(&mut client, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", target.id()));
     let mut false_target = receive(&listener);
     let mut writers = ["SET {b}key new", "EVAL redis.call('set','{b}key','new') 1 {f}other"].map(|line| {
         let mut writer = source.connect();
@@ -348,7 +344,7 @@ fn a_target_does_not_reload_while_slots_come() {
     let name = "a".repeat(40);
     ok(
         &mut false_source,
-        &format!("CLUSTER SYNCSLOTS ESTABLISH SOURCE {} NAME {name} SLOTSRANGE 3300 3300", id(&source)),
+        &format!("CLUSTER SYNCSLOTS ESTABLISH SOURCE {} NAME {name} SLOTSRANGE 3300 3300", source.id()),
     );
     assert_eq!(client.run("DEBUG RELOAD"), "-ERR Slots are being imported: try again when they have arrived\r\n");
     drop(false_source);
@@ -361,7 +357,7 @@ fn values_of_many_megabytes_move_with_their_slots() {
     let mut client = source.connect();
     assert_eq!(client.run("SETRANGE {b}large 20000000 x"), ":20000001\r\n");
     assert_eq!(client.call(&["RPUSH", "{b}list", &"y".repeat(3_000_000), "z"]), ":2\r\n");
-    ok(&mut client, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", id(&target)));
+    ok(&mut client, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", target.id()));
     eventually("they have moved", || state(&source) == "success");
     let mut client = target.connect();
     assert_eq!(client.run("GETRANGE {b}large 20000000 -1").strings(), ["x"]);
@@ -374,7 +370,7 @@ fn a_move_that_is_cancelled_or_loses_its_connection_leaves_the_source_as_it_was(
     let mut client = source.connect();
     ok(&mut client, "SET {b}key value");
     assert!(client.run("CLUSTER CANCELSLOTMIGRATIONS").starts_with(b"-ERR"));
-    let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", id(&target));
+    let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", target.id());
     ok(&mut client, &order);
     assert!(client.run(&order).starts_with(b"-ERR"), "one at a time");
     let false_target = receive(&listener);
@@ -410,7 +406,7 @@ fn a_killed_source_has_its_slots_and_the_target_nothing() {
         client.send(&encode(&["SET", &format!("{{b}}{number}"), &value]));
     }
     (0..2000).for_each(|_| assert_eq!(client.reply(), "+OK\r\n"));
-    ok(&mut client, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 8000 NODE {}", id(&target)));
+    ok(&mut client, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 8000 NODE {}", target.id()));
     thread::sleep(Duration::from_millis(20));
     source.signal("KILL");
     source.wait();
@@ -426,12 +422,12 @@ fn a_killed_source_has_its_slots_and_the_target_nothing() {
 fn wrong_orders_are_refused() {
     let [source, target] = &pair(&args("1"));
     let mut client = source.connect();
-    let target = id(target);
+    let target = target.id();
     for (line, error) in [
         (format!("SLOTSRANGE 9000 9000 NODE {target}"), "not served"),
         (format!("SLOTSRANGE 5 4 NODE {target}"), "greater"),
         (format!("SLOTSRANGE 5 5 5 5 NODE {target}"), "multiple"),
-        (format!("SLOTSRANGE 5 5 NODE {}", id(source)), "itself"),
+        (format!("SLOTSRANGE 5 5 NODE {}", source.id()), "itself"),
         (format!("SLOTSRANGE 5 5 NODE {}", "0".repeat(40)), "Unknown node"),
         (format!("SLOTSRANGE 5 16384 NODE {target}"), "slot"),
         (format!("SLOTSRANGE 5 5 NODE {target} SLOTSRANGE 5 5 NODE {target}"), "already"),
@@ -485,7 +481,7 @@ fn a_script_gives_a_new_node_its_share_and_takes_it_back() {
     let told = rebalance(&nodes[1], &["--without", &address, "--at-once", "16384", "--rate", "10"]);
     assert!(told.matches("slots moved").count() >= 3, "no move has more than a second's keys: {told}");
     let told = nodes[0].connect().run("CLUSTER NODES").text();
-    let line = told.lines().find(|line| line.contains(&id(&nodes[2]))).expect("it is known");
+    let line = told.lines().find(|line| line.contains(&nodes[2].id())).expect("it is known");
     assert!(line.ends_with("connected"), "{line}");
 }
 
@@ -510,7 +506,7 @@ fn all_databases_of_a_slot_move_with_it_as_a_whole_and_by_hand() {
     assert_eq!(in_database(&source, 3).run("MOVE {b}0 2").int(), 0);
     assert!(source.connect().run("SELECT 4").contains("out of range"));
 
-    ok(&mut source.connect(), &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", id(&target)));
+    ok(&mut source.connect(), &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", target.id()));
     let mut client = in_database(&source, 3);
     for count in 0.. {
         if client.run(&format!("SET {{b}}new {count}")).contains("MOVED") {
@@ -519,7 +515,7 @@ fn all_databases_of_a_slot_move_with_it_as_a_whole_and_by_hand() {
         }
     }
 
-    let (from, to) = (id(&source), id(&target));
+    let (from, to) = (source.id(), target.id());
     ok(&mut target.connect(), &format!("CLUSTER SETSLOT 7365 IMPORTING {from}"));
     ok(&mut source.connect(), &format!("CLUSTER SETSLOT 7365 MIGRATING {to}"));
     assert!(client.run("MOVE {c}key 1").starts_with(b"-TRYAGAIN"), "it could come behind those that move");

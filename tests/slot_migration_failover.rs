@@ -20,18 +20,14 @@ const ARGS: [&str; 12] = [
     "2500",
 ];
 
-fn id(node: &Node) -> String {
-    node.connect().run("CLUSTER MYID").strings().remove(0)
-}
-
 /// Three primaries, and a replica of the one with this number.
 fn cluster(of: usize) -> [Node; 4] {
     let nodes = [(); 4].map(|()| Node::start(&ARGS));
     Node::form_cluster(&nodes.each_ref(), 3);
     let mut client = nodes[3].connect();
-    assert_eq!(client.run(&format!("CLUSTER REPLICATE {}", id(&nodes[of]))), "+OK\r\n");
+    assert_eq!(client.run(&format!("CLUSTER REPLICATE {}", nodes[of].id())), "+OK\r\n");
     eventually("the replica follows", || client.run("INFO replication").contains("master_link_status:up"));
-    let known = format!(" slave {} ", id(&nodes[of]));
+    let known = format!(" slave {} ", nodes[of].id());
     for node in &nodes[..3] {
         eventually("all know the replica", || node.connect().run("CLUSTER NODES").contains(&known));
     }
@@ -55,7 +51,7 @@ fn the_successor_of_a_target_deletes_what_had_come() {
     let [source, mut target, _third, heir] = cluster(1);
     assert_eq!(source.connect().run("SET {b}key value"), "+OK\r\n");
     let mut sender = target.connect();
-    let establish = format!("ESTABLISH SOURCE {} NAME {} SLOTSRANGE 3300 3300", id(&source), "7".repeat(40));
+    let establish = format!("ESTABLISH SOURCE {} NAME {} SLOTSRANGE 3300 3300", source.id(), "7".repeat(40));
     say(&mut sender, &establish);
     assert_eq!(sender.reply(), "+OK\r\n");
     say(&mut sender, "ACK");
@@ -73,7 +69,7 @@ fn the_successor_of_a_target_has_the_slots_that_had_arrived() {
     for number in 0..1000 {
         assert_eq!(client.run(&format!("SET {{b}}{number} {number}")), "+OK\r\n");
     }
-    assert_eq!(client.run(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3000 4000 NODE {}", id(&target))), "+OK\r\n");
+    assert_eq!(client.run(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3000 4000 NODE {}", target.id())), "+OK\r\n");
     eventually("the source has let go of them", || client.run("GET {b}1").starts_with(b"-MOVED"));
     kill_and_wait_for(&mut target, &heir);
     assert_eq!(heir.connect().run("DBSIZE").int(), 1000);
@@ -90,7 +86,7 @@ fn the_successor_of_a_source_has_its_slots_and_the_target_nothing() {
     }
     (0..3000).for_each(|_| assert_eq!(client.reply(), "+OK\r\n"));
     eventually("the replica has all", || heir.connect().run("DBSIZE").int() == 3000);
-    assert_eq!(client.run(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 5000 NODE {}", id(&target))), "+OK\r\n");
+    assert_eq!(client.run(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 5000 NODE {}", target.id())), "+OK\r\n");
     kill_and_wait_for(&mut source, &heir);
     let keys = |node: &Node| node.connect().run("DBSIZE").int();
     eventually("they are in one place", || [[3000, 0], [0, 3000]].contains(&[keys(&heir), keys(&target)]));

@@ -30,17 +30,13 @@ fn redis_cli(files: &Certificates, words: &[&str]) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-fn id(node: &Node) -> String {
-    node.connect().run("CLUSTER MYID").strings().remove(0)
-}
-
 fn is_in_sync(node: &Node) -> bool {
     node.connect().run("INFO replication").contains("master_link_status:up")
 }
 
 /// Makes `replica` one of `primary`, and waits until it has the data.
 fn replicate(replica: &Node, primary: &Node) {
-    let command = format!("CLUSTER REPLICATE {}", id(primary));
+    let command = format!("CLUSTER REPLICATE {}", primary.id());
     eventually("the primary is known", || replica.connect().run(&command) == "+OK\r\n");
     eventually("the replica has its primary's data", || is_in_sync(replica));
 }
@@ -102,7 +98,7 @@ fn keys_migrate_over_tls_to_redis_and_back() {
         assert_eq!(ours.connect().run(&format!("SET {{06S}}{number} {number}{long}")), "+OK\r\n");
     }
     for (from, to) in [(&ours, &redis), (&redis, &ours)] {
-        let (address, source, target) = (format!("127.0.0.1:{}", from.tls_port()), id(from), id(to));
+        let (address, source, target) = (format!("127.0.0.1:{}", from.tls_port()), from.id(), to.id());
         let ends = ["--cluster-from", &source, "--cluster-to", &target, "--cluster-slots", "3", "--cluster-yes"];
         redis_cli(&files, &[&["--cluster", "reshard", &address][..], &ends].concat());
         assert_eq!(from.connect().run("DBSIZE"), ":0\r\n");
@@ -159,7 +155,7 @@ fn a_running_cluster_turns_to_tls() {
         assert_eq!(node.connect().run("CONFIG SET tls-cluster yes tls-replication yes"), "+OK\r\n");
     }
     // Links that are open stay as they are.
-    assert_eq!(nodes[0].connect().run(&format!("DEBUG CLUSTERLINK KILL ALL {}", id(&nodes[1]))), "+OK\r\n");
+    assert_eq!(nodes[0].connect().run(&format!("DEBUG CLUSTERLINK KILL ALL {}", nodes[1].id())), "+OK\r\n");
     let port = nodes[0].port();
     let line = format!("127.0.0.1:{}@{} master", nodes[0].tls_port(), port + 10000);
     eventually("they are connected again, and known by other ports", || {

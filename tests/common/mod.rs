@@ -255,6 +255,11 @@ impl Node {
         Client::connect(self.port())
     }
 
+    /// Its name in the cluster.
+    pub fn id(&self) -> String {
+        self.connect().run("CLUSTER MYID").strings().remove(0)
+    }
+
     /// Resident memory in bytes.
     pub fn resident_bytes(&self) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.child.id())).expect("the node still runs");
