@@ -2,7 +2,7 @@
 
 mod common;
 
-use common::client::Client;
+use common::client::{self, Client};
 use common::secure::Certificates;
 use common::{Node, eventually};
 use coreslot::cluster::wire::codec::{decode, encode, need};
@@ -147,7 +147,7 @@ fn packets_are_read_as_redis_server_writes_them_and_the_other_way_round() {
     mine.send(&from_me(bus_port, GossipKind::Meet));
     let pong = mine.receive();
     let Body::Gossip { kind: GossipKind::Pong, entries, hostname } = &pong.body else { panic!("{pong:?}") };
-    let id = redis.connect().run("CLUSTER MYID").text();
+    let id = redis.id();
     assert!(id.contains(pong.header.sender.as_str()), "{id}");
     assert_eq!((pong.header.port, pong.header.bus_port), (redis.port(), redis.port() + 10000));
     assert_eq!((pong.header.slots[0], pong.header.slots[1023], pong.header.slots[1024]), (0xff, 0xff, 0));
@@ -182,17 +182,29 @@ fn packets_are_read_as_redis_server_writes_them_and_the_other_way_round() {
 fn packets_that_meet_a_full_socket_arrive_whole_and_in_order() {
     let files = Certificates::make();
     for tls in ["no", "yes"] {
-        let args = ["--cluster-enabled", "yes", "--tls-cluster", tls];
+        // However slow the machine is, the link to the frozen node is not given up.
+        let args = ["--cluster-enabled", "yes", "--tls-cluster", tls, "--cluster-node-timeout", "60000"];
         let (node, redis) = (Node::start_secure(&files, &args), Node::redis_secure(&files, &args));
-        Node::form_cluster(&[&node, &redis], 2);
+        let source = Node::start_secure(&files, &args);
+        Node::form_cluster(&[&node, &source, &redis], 2);
+        let [from, to] = [&source, &node].map(Node::id);
+        assert_eq!(redis.connect().run(&format!("CLUSTER REPLICATE {to}")), "+OK\r\n");
+        eventually("the primary knows its replica", || node.connect().run("CLUSTER NODES").contains(" slave "));
         let (mut publisher, mut hearer) = (node.connect(), subscriber(&redis, "SUBSCRIBE news"));
         // 12 MB wait, more than a socket holds. The last hundred are sent while those leave.
         let messages: Vec<String> = (0..300).map(|number| format!("{number:03}").repeat(20_000)).collect();
-        let mut publish = |message: &String| assert_eq!(publisher.call(&["PUBLISH", "news", message]).int(), 0);
+        let mut publish = |number: usize| {
+            // A message waits for the link's task; the packet that tells the replica of a new slot is flushed beside it.
+            let slot = (8192 + number).to_string();
+            assert_eq!(publisher.call(&["CLUSTER", "SETSLOT", &slot, "IMPORTING", &from]), "+OK\r\n");
+            publisher.send(&client::encode(&["PUBLISH", "news", &messages[number]]));
+            publisher.begin(&format!("CLUSTER SETSLOT {slot} NODE {to}"));
+            assert_eq!([publisher.reply(), publisher.reply()], [":0\r\n", "+OK\r\n"]);
+        };
         redis.freeze();
-        messages[..200].iter().for_each(&mut publish);
+        (0..200).for_each(&mut publish);
         redis.signal("CONT");
-        messages[200..].iter().for_each(&mut publish);
+        (200..300).for_each(&mut publish);
         for (number, message) in messages.iter().enumerate() {
             assert!(hearer.reply().strings()[2] == *message, "message {number}, tls-cluster {tls}");
         }
