@@ -208,10 +208,10 @@ class Everything(Client):
 
     kind = "everything"
 
-    def __init__(self, seed: int, ports: list[int]) -> None:
+    def __init__(self, seed: int, ports: list[int], for_redis: bool) -> None:
         super().__init__()
-        self.random, self.ports = random.Random(f"{self.kind} {seed}"), ports
-        self.mix = Mix(self.random, databases=1, tags=range(30))
+        self.random, self.ports, self.for_redis = random.Random(f"{self.kind} {seed}"), ports, for_redis
+        self.mix = Mix(self.random, databases=1, tags=range(30), for_redis=for_redis)
         self.told: Counter[str] = Counter()
 
     def choose_port(self) -> int:
@@ -243,7 +243,7 @@ class HotKeys(Everything):
     def choose_port(self) -> int:
         """Chooses a hash tag, and returns who has its keys."""
         tag, port = self.random.choice(HOT_TAGS), super().choose_port()
-        self.mix = Mix(self.random, databases=1, keys=8, tags=[tag])
+        self.mix = Mix(self.random, databases=1, keys=8, tags=[tag], for_redis=self.for_redis)
         with soak_client.Client(port) as connection, suppress(OSError):
             if (told := str(connection.ask("EXISTS", f"{{{tag}}}"))).startswith("MOVED"):
                 return int(told.rpartition(":")[2])

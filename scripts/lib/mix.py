@@ -25,17 +25,22 @@ RECORD = "redis.call('del', KEYS[1]) return redis.call('hset', KEYS[1], unpack(A
 WIDE = """local n = 0
 for i = 1, 20 do n = n + redis.call('exists', 'str:' .. i) end
 redis.call('set', KEYS[1], n) return n"""
+# PFADD of redis-server 7.0 may change a damaged HyperLogLog, then fail, and tell no replica. PFCOUNT of two keys fails first.
+ADD_IF_INTACT = "redis.call('pfcount', KEYS[1], KEYS[1]) return redis.call('pfadd', KEYS[1], unpack(ARGV))"
 
 
 class Mix:
     """Draws commands. `databases` is how many of them it moves keys between; `tags`: the hash tags that keys have, those
-    of a command or a transaction the same one, as a cluster wants it. `flushes`: see `Administration`."""
+    of a command or a transaction the same one, as a cluster wants it. `flushes`: see `Administration`. `for_redis`:
+    redis-server may be the primary."""
 
     def __init__(
-        self, random: Random, databases: int = 3, keys: int = 30, tags: Sequence[int] = (), flushes: str = "nothing"
+        self, random: Random, databases: int = 3, keys: int = 30, tags: Sequence[int] = (), flushes: str = "nothing",
+        for_redis: bool = False,
     ) -> None:
         self.random, self.databases, self.keys, self.tags, self.tag = random, databases, keys, tags, ""
         self.administration = Administration(random, databases, flushes)
+        self.pfadd = ("EVAL", ADD_IF_INTACT, 1) if for_redis else ("PFADD",)
         self.makers = [getattr(self, name) for name in dir(self) if name.startswith("make_")]
 
     def command(self) -> list[str]:
@@ -108,7 +113,7 @@ class Mix:
         )
 
     def make_sketch(self) -> list[str]:
-        return self.one(("PFADD", self.key("hll"), *self.members()), ("PFCOUNT", self.key("hll")), ("PFMERGE", self.key("hll"), *self.some("hll")))
+        return self.one((*self.pfadd, self.key("hll"), *self.members()), ("PFCOUNT", self.key("hll")), ("PFMERGE", self.key("hll"), *self.some("hll")))
 
     def make_list(self) -> list[str]:
         key, r = self.key("list"), self.random

@@ -83,7 +83,7 @@ class Mixer(Worker):
 
     def __init__(self, scene: Scene, node: Node, number: int) -> None:
         super().__init__(scene, node, number)
-        self.mix = Mix(self.random, scene.databases, tags=scene.tags, flushes=scene.flushes)
+        self.mix = Mix(self.random, scene.databases, tags=scene.tags, flushes=scene.flushes, for_redis=scene.options.redis)
 
     def work(self) -> None:
         """One pipeline."""

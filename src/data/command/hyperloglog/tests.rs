@@ -21,3 +21,16 @@ fn pfadd_that_changes_nothing_marks_its_key_as_used() {
     assert_eq!(run(&mut bench, "PFADD counted one"), b":0\r\n");
     assert_eq!(run(&mut bench, "OBJECT IDLETIME counted"), b":0\r\n");
 }
+
+/// Replicas hear nothing of a command that fails.
+#[test]
+fn pfadd_that_fails_at_a_later_element_adds_none() {
+    let mut bench = Bench::new(&[HANDLERS, string::HANDLERS]);
+    run(&mut bench, "PFADD damaged");
+    // The damage shows when the value outgrows 3000 bytes, and is to become dense.
+    run(&mut bench, "SETRANGE damaged 2990 x");
+    let before = run(&mut bench, "GET damaged");
+    assert_eq!(run(&mut bench, "PFADD damaged a b c d e f"), b"-INVALIDOBJ Corrupted HLL object detected\r\n");
+    assert_eq!(run(&mut bench, "GET damaged"), before);
+    assert_eq!(run(&mut bench, "PFADD damaged a"), b":1\r\n");
+}
