@@ -11,10 +11,6 @@ fn text(path: &Path) -> &str {
     path.to_str().expect("a path")
 }
 
-fn name(node: &Node) -> String {
-    node.connect().run("CLUSTER MYID").strings().concat()
-}
-
 fn set_dir(node: &Node, folder: &Path) {
     assert_eq!(node.connect().call(&["CONFIG", "SET", "dir", text(folder)]), "+OK\r\n");
 }
@@ -27,11 +23,11 @@ fn assert_slots(node: &Node, count: usize) {
 fn config_set_dir_takes_nodes_conf_along_and_back() {
     let unprotected = ["--enable-protected-configs", "yes"];
     let mut node = Node::start_cluster(&unprotected);
-    let (before, new) = (name(&node), tempfile::tempdir().expect("a folder"));
+    let (before, new) = (node.id(), tempfile::tempdir().expect("a folder"));
     set_dir(&node, new.path());
     node.terminate();
     node.restart(&[CLUSTER, unprotected, ["--dir", text(new.path())]].concat());
-    assert_eq!(name(&node), before);
+    assert_eq!(node.id(), before);
     assert_slots(&node, 16384);
 
     set_dir(&node, node.folder());
@@ -39,7 +35,7 @@ fn config_set_dir_takes_nodes_conf_along_and_back() {
     node.signal("KILL");
     node.wait();
     node.restart(&CLUSTER);
-    assert_eq!(name(&node), before);
+    assert_eq!(node.id(), before);
     assert_slots(&node, 16383);
 }
 
@@ -50,7 +46,7 @@ fn config_set_dir_spares_the_nodes_conf_of_a_node_that_runs() {
     eventually("the log says so", || node.log().contains("stays in the former 'dir'"));
     assert_eq!(node.connect().run("CLUSTER SAVECONFIG"), "+OK\r\n");
     let theirs = std::fs::read_to_string(other.folder().join("nodes.conf")).expect("nodes.conf");
-    assert!(theirs.starts_with(&name(&other)), "{theirs}");
+    assert!(theirs.starts_with(&other.id()), "{theirs}");
 }
 
 #[test]
