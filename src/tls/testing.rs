@@ -1,5 +1,5 @@
 //! Certificates for tests, made anew each time: an authority, what it has signed, and a stranger that it has not.
-//! `tests/common` includes this file, too.
+//! `tests/server/common` includes this file, too.
 
 use openssl::asn1::Asn1Time;
 use openssl::bn::{BigNum, MsbOption};

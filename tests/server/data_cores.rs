@@ -1,0 +1,174 @@
+//! Slots go from core to core while a node serves, and what it leaves on a disk or a replica keeps the order of pipelines.
+
+use crate::common::client::{Client, encode};
+use crate::common::{Node, eventually};
+use coreslot::slot::Slot;
+use coreslot::slot::owner::OwnerMap;
+use std::sync::mpsc;
+use std::thread::JoinHandle;
+
+const COUNTERS: usize = 50;
+
+/// Returns a figure that INFO tells of each core.
+fn of_cores(client: &mut Client, name: &str) -> Vec<u64> {
+    let info = client.run("INFO coreslot").text();
+    info.split([':', ',']).filter_map(|field| field.strip_prefix(name)?.strip_prefix('=')?.parse().ok()).collect()
+}
+
+fn resize(client: &mut Client, cores: usize) {
+    assert_eq!(client.run(&format!("CONFIG SET data-cores {cores}")), "+OK\r\n");
+    let done = format!("data_cores:{cores}\r\ncore_slots_to_move:0\r\n");
+    eventually("the slots have moved", || client.run("INFO coreslot").contains(&done));
+}
+
+/// Counts up all counters of this name in pipelines, until the sender is dropped or the node is gone. Returns how often.
+fn count_up(node: &Node, name: &'static str) -> (mpsc::Sender<()>, JoinHandle<i64>) {
+    let (mut client, (going, goes)) = (node.connect(), mpsc::channel());
+    let bytes: Vec<u8> = (0..COUNTERS).flat_map(|key| encode(&["INCR", &format!("{name}:{key}")])).collect();
+    let thread = std::thread::spawn(move || {
+        let mut rounds = 0;
+        while goes.try_recv() == Err(mpsc::TryRecvError::Empty) && client.try_send(&bytes).is_ok() {
+            for _ in 0..COUNTERS {
+                let Ok(reply) = client.try_reply() else { return rounds };
+                assert_eq!(reply.int(), rounds + 1);
+            }
+            rounds += 1;
+        }
+        rounds
+    });
+    (going, thread)
+}
+
+fn counters(client: &mut Client, name: &str) -> Vec<i64> {
+    (0..COUNTERS).map(|key| client.run(&format!("INCRBY {name}:{key} 0")).int()).collect()
+}
+
+#[test]
+fn config_set_data_cores_moves_slots_on_a_primary_and_its_replica_under_writes() {
+    let args = [
+        "--data-cores",
+        "1",
+        "--appendonly",
+        "yes",
+        "--enable-debug-command",
+        "yes",
+        "--repl-diskless-sync-delay",
+        "0",
+    ];
+    let (mut primary, replica) = (Node::start(&args), Node::start(&args));
+    let (mut first, mut second, mut worker) = (primary.connect(), replica.connect(), primary.connect());
+    second.run(&format!("REPLICAOF 127.0.0.1 {}", primary.port()));
+    eventually("the replica follows", || second.run("INFO replication").contains("master_link_status:up"));
+    first.call(&["EVAL", "for i=1,6000 do redis.call('set',i,i) end", "0"]);
+    worker.begin("BLPOP a b c d 0");
+    let mut writers = Vec::new();
+    for (cores, name) in [(3, "one"), (2, "two"), (4, "three"), (1, "four")] {
+        writers.push(count_up(&primary, name));
+        for client in [&mut first, &mut second] {
+            resize(client, cores);
+            let keys = of_cores(client, "keys");
+            assert!(keys[..cores].iter().all(|keys| *keys > 5500 / cores as u64), "{keys:?}");
+            assert!(keys[cores..].iter().all(|keys| *keys == 0), "{keys:?}");
+        }
+    }
+    for (going, thread) in writers {
+        drop(going);
+        assert!(thread.join().unwrap() > 0);
+    }
+    first.run("RPUSH c job");
+    assert_eq!(worker.reply().strings(), ["c", "job"]);
+    assert_eq!(first.run("WAIT 1 0").int(), 1);
+    let digest = first.run("DEBUG DIGEST").text();
+    assert_eq!(second.run("DEBUG DIGEST").text(), digest);
+    assert!(primary.terminate().success());
+    primary.restart(&args);
+    eventually("its log has the same", || primary.connect().run("DEBUG DIGEST").text() == digest);
+}
+
+#[test]
+fn a_new_data_core_gets_its_port_or_is_refused() {
+    let node = Node::start_cluster(&["--data-cores", "1", "--save", ""]);
+    let (mut client, port) = (node.connect(), node.core_port(1));
+    let other = std::net::TcpListener::bind(("127.0.0.1", port)).unwrap();
+    let refusal = client.run("CONFIG SET data-cores 2");
+    assert!(refusal.contains("CONFIG SET failed") && refusal.contains(&port.to_string()), "{refusal:?}");
+    assert_eq!(client.run("CONFIG GET data-cores").strings(), ["data-cores", "1"]);
+    drop(other);
+    resize(&mut client, 2);
+    assert!(client.run("CLUSTER SLOTS").contains(&format!(":{port}\r\n")));
+    assert_eq!(Client::connect(port).run("SET a 1"), "+OK\r\n");
+}
+
+#[test]
+fn hot_slots_of_one_core_are_spread() {
+    let node = Node::start(&["--data-cores", "2", "--save", ""]);
+    let (mut client, owners) = (node.connect(), OwnerMap::new(2, false));
+    let keys = (0..).map(|key| format!("{key}")).filter(|key| owners.of(Slot::of_key(key.as_bytes())).0 == 0);
+    let bytes = keys.take(4).flat_map(|key| encode(&["INCR", &key])).collect::<Vec<u8>>().repeat(2000);
+    eventually("each core has two", || {
+        client.send(&bytes);
+        (0..8000).for_each(|_| _ = client.reply().int());
+        of_cores(&mut client, "keys") == [2, 2]
+    });
+}
+
+#[test]
+fn a_killed_node_and_its_replica_have_no_command_of_a_pipeline_without_those_before_it() {
+    for _ in 0..3 {
+        let args = ["--data-cores", "3", "--appendonly", "yes", "--repl-diskless-sync-delay", "0"];
+        let mut node = Node::start(&args);
+        let redis = Node::redis(&["--replicaof", "127.0.0.1", &node.port().to_string()]);
+        let mut replica = redis.connect();
+        eventually("the replica follows", || replica.run("INFO replication").contains("master_link_status:up"));
+        let names = ["one", "two", "three"];
+        let writers = names.map(|name| count_up(&node, name));
+        eventually("they count", || replica.run("STRLEN three:0").int() > 1);
+        node.signal("KILL");
+        node.wait();
+        let answered = writers.map(|(_going, thread)| thread.join().unwrap());
+        eventually("the replica has read all", || replica.run("INFO replication").contains("master_link_status:down"));
+        replica.run("REPLICAOF NO ONE");
+        node.restart(&args);
+        eventually("it has loaded", || node.connect().run("PING") == "+PONG\r\n");
+        for (name, answered) in names.into_iter().zip(answered) {
+            let (own, copied) = (counters(&mut node.connect(), name), counters(&mut replica, name));
+            assert!(own[COUNTERS - 1] >= answered, "{answered} were answered: {own:?}");
+            assert!(own.iter().rev().is_sorted() && copied.iter().rev().is_sorted(), "{own:?} {copied:?}");
+        }
+    }
+}
+
+#[test]
+fn connections_move_to_the_core_of_their_keys_and_are_listed_once_meanwhile() {
+    let node = Node::start(&["--data-cores", "2", "--appendonly", "yes"]);
+    let mut admin = node.connect();
+    let mut clients: Vec<Client> = (0..4).map(|_| node.connect()).collect();
+    let ids: Vec<i64> = clients.iter_mut().map(|client| client.run("CLIENT ID").int()).collect();
+    clients.iter_mut().for_each(|client| assert_eq!(client.run("SELECT 3"), "+OK\r\n"));
+    let owners = OwnerMap::new(2, false);
+    let elsewhere = |id: &i64| {
+        let mut keys = (0..).map(|number| format!("{id}:{number}"));
+        keys.find(|key| i64::from(owners.of(Slot::of_key(key.as_bytes())).0) != id % 2).unwrap()
+    };
+    let (keys, mut counted) = (ids.iter().map(elsewhere).collect::<Vec<_>>(), 0);
+    let mut count_up = |admin: &mut Client| {
+        clients.iter_mut().zip(&keys).for_each(|(client, key)| client.send(&encode(&["INCR", key]).repeat(50)));
+        assert_eq!(admin.run("CLIENT LIST").text().matches(" db=3 ").count(), 4);
+        for _ in 0..50 {
+            counted += 1;
+            clients.iter_mut().for_each(|client| assert_eq!(client.reply().int(), counted));
+        }
+    };
+    eventually("all have moved", || {
+        count_up(&mut admin);
+        admin.run("INFO coreslot").contains("core_clients_moved:4\r\n")
+    });
+    let hops = of_cores(&mut admin, "hops");
+    count_up(&mut admin);
+    assert_eq!(of_cores(&mut admin, "hops"), hops);
+    clients[0].begin("BLPOP nothing 0");
+    eventually("it is found by its id", || admin.run(&format!("CLIENT UNBLOCK {}", ids[0])).int() == 1);
+    assert_eq!(admin.run(&format!("CLIENT TRACKING ON REDIRECT {}", ids[1])), "+OK\r\n");
+    assert_eq!(admin.run(&format!("CLIENT KILL ID {}", ids[2])).int(), 1);
+    assert!(clients[2].try_reply().is_err());
+}

@@ -1,0 +1,148 @@
+//! What the first clients of a node meet: its role, its place in the replication stream and its slots are settled before any
+//! of them gets an answer.
+
+use crate::common::client::encode;
+use crate::common::{Node, eventually};
+
+const SAVES: [&str; 4] = ["--save", "1000 1", "--repl-diskless-sync-delay", "0"];
+
+fn start(cores: &str, more: &[&str]) -> Node {
+    Node::start(&[&SAVES[..], &["--data-cores", cores, "--pin-cores", "no"], more].concat())
+}
+
+fn start_again(node: &mut Node, more: &[&str]) {
+    node.restart(&[&SAVES[..], &["--pin-cores", "no"], more].concat());
+}
+
+/// A field of INFO.
+fn info(node: &Node, field: &str) -> String {
+    let text = node.connect().run("INFO").text();
+    let mut lines = text.lines().filter_map(|line| line.split_once(':'));
+    lines.find(|(name, _)| *name == field).map(|(_, value)| value.to_owned()).unwrap_or_default()
+}
+
+fn is_up(replica: &Node) -> bool {
+    info(replica, "master_link_status") == "up"
+}
+
+#[test]
+fn the_first_writes_after_a_restart_reach_the_replicas() {
+    for cores in ["1", "3"] {
+        let mut primary = start(cores, &[]);
+        let port = primary.port().to_string();
+        let replica = start(cores, &["--replicaof", "127.0.0.1", &port]);
+        eventually("the replica has its primary", || is_up(&replica));
+        primary.connect().run("SET before 1");
+        assert!(primary.terminate().success());
+        start_again(&mut primary, &["--data-cores", cores]);
+        let mut client = primary.connect();
+        for number in 0..20 {
+            assert_eq!(client.run(&format!("SET first:{number} 1")), "+OK\r\n");
+        }
+        eventually("the replica is back", || is_up(&replica) && info(&primary, "connected_slaves") == "1");
+        assert_eq!(client.run("WAIT 1 10000"), ":1\r\n");
+        assert_eq!(replica.connect().run("DBSIZE"), ":21\r\n");
+        assert_eq!(info(&primary, "sync_partial_ok"), "1", "it goes on in the stream");
+    }
+}
+
+#[test]
+fn a_replica_that_asks_first_after_a_restart_is_served_and_so_are_the_others() {
+    let mut primary = start("2", &[]);
+    let port = primary.port().to_string();
+    let mut replica = start("1", &["--replicaof", "127.0.0.1", &port]);
+    eventually("the replica has its primary", || is_up(&replica));
+    primary.connect().run("SET before 1");
+    replica.signal("KILL");
+    replica.wait();
+    assert!(primary.terminate().success());
+    start_again(&mut primary, &["--data-cores", "2"]);
+    let mut new = primary.connect();
+    new.send(&encode(&["REPLCONF", "capa", "eof", "capa", "psync2"]));
+    new.send(&encode(&["PSYNC", "?", "-1"]));
+    assert_eq!(new.reply(), "+OK\r\n");
+    eventually("the synchronisation has begun", || {
+        let reply = new.reply().text();
+        assert!(reply.starts_with("+FULLRESYNC") || reply.trim().is_empty(), "{reply}");
+        let offset = reply.split_whitespace().nth(2).map(|offset| offset.parse::<u64>());
+        offset.is_some_and(|offset| offset.is_ok_and(|offset| offset > 0))
+    });
+    let mut client = primary.connect();
+    assert_eq!(client.run("SET after 1"), "+OK\r\n");
+    assert_eq!(client.run("DBSIZE"), ":2\r\n");
+}
+
+#[test]
+fn a_replica_is_one_from_its_first_answer_on() {
+    let primary = start("2", &[]);
+    let port = primary.port().to_string();
+    let follows = ["--replicaof", "127.0.0.1", port.as_str()];
+    let read_only = "-READONLY You can't write against a read only replica.\r\n";
+    for log in ["no", "yes"] {
+        let mut replica = start("2", &[&follows[..], &["--appendonly", log]].concat());
+        assert_eq!(replica.connect().run("SET bad 1"), read_only, "at its first start");
+        eventually("the replica has its primary", || is_up(&replica));
+        primary.connect().run("SET good 1");
+        eventually("its log has a base", || {
+            ["aof_rewrite_scheduled", "aof_rewrite_in_progress"].iter().all(|field| info(&replica, field) == "0")
+        });
+        assert!(replica.terminate().success());
+        start_again(&mut replica, &[&follows[..], &["--data-cores", "2", "--appendonly", log]].concat());
+        let mut client = replica.connect();
+        assert_eq!(client.run("SET bad 1"), read_only, "at its second start");
+        assert_eq!(client.run("ROLE").strings()[0], "slave");
+        assert_eq!(client.run("EXISTS bad"), ":0\r\n");
+    }
+}
+
+#[test]
+fn a_cluster_node_takes_the_slots_of_the_keys_that_it_finds() {
+    let mut node = start("3", &[]);
+    for key in ["a", "b", "c"] {
+        node.connect().run(&format!("SET {key} 1"));
+    }
+    assert!(node.terminate().success());
+    start_again(&mut node, &["--data-cores", "3", "--cluster-enabled", "yes", "--cluster-require-full-coverage", "no"]);
+    let mut client = node.connect();
+    assert!(client.run("CLUSTER INFO").contains("cluster_slots_assigned:3\r\n"));
+    let slot = client.run("CLUSTER KEYSLOT a").int();
+    assert!(node.log().contains(&format!("I have keys for unassigned slot {slot}. Taking responsibility for it.")));
+    eventually("it serves them", || client.run("GET a").strings() == ["1"]);
+}
+
+#[test]
+fn a_cluster_node_says_that_it_has_keys_of_a_slot_that_has_moved() {
+    let args = [&SAVES[..], &["--cluster-enabled", "yes", "--data-cores", "2", "--pin-cores", "no"]].concat();
+    let mut nodes = [Node::start(&args), Node::start(&args)];
+    Node::form_cluster(&nodes.each_ref(), 2);
+    let [source, target] = &mut nodes;
+    let (mut from, mut to) = (source.connect(), target.connect());
+    let target_id = to.run("CLUSTER MYID").strings().remove(0);
+    let slot = from.run("CLUSTER KEYSLOT b").int();
+    for line in ["SET b old", "SAVE", "DEL b"] {
+        assert!(!from.run(line).starts_with(b"-"), "{line}");
+    }
+    for client in [&mut to, &mut from] {
+        assert_eq!(client.run(&format!("CLUSTER SETSLOT {slot} NODE {target_id}")), "+OK\r\n");
+    }
+    source.signal("KILL");
+    source.wait();
+    source.restart(&args);
+    let mut from = source.connect();
+    let open = format!("[{slot}-<-{target_id}]");
+    assert!(from.run("CLUSTER NODES").contains(&open), "the slot is open");
+    assert!(source.log().contains("the slot is assigned to another node. Setting it to importing state."));
+    eventually("the other node's keys are not served", || from.run("GET b").starts_with(b"-MOVED"));
+}
+
+#[test]
+fn a_replica_says_that_it_is_one_while_it_loads() {
+    let (primary, mut node) = (start("1", &[]), start("1", &[]));
+    node.connect().call(&["EVAL", "for i=1,50000 do redis.call('set',i,redis.sha1hex(i)..redis.sha1hex(-i)) end", "0"]);
+    assert!(node.terminate().success());
+    let slowly = ["--key-load-delay", "200", "--loading-process-events-interval-bytes", "1024"];
+    node.launch_again(&[&slowly[..], &["--replicaof", "127.0.0.1", &primary.port().to_string()]].concat());
+    eventually("it listens", || std::net::TcpStream::connect(("127.0.0.1", node.port())).is_ok());
+    assert_eq!(node.connect().run("ROLE").strings()[0], "slave");
+    assert_eq!(["role", "master_link_status", "loading"].map(|field| info(&node, field)), ["slave", "down", "1"]);
+}

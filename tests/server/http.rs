@@ -1,0 +1,220 @@
+//! The HTTP endpoint: metrics, the status page, health, and who may see them.
+
+use crate::common::{Node, eventually};
+use std::collections::BTreeSet;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::process::{Command, Stdio};
+
+/// Starts a node and has it listen for HTTP on a port of its own, which is returned.
+fn start(args: &[&str]) -> (Node, u16) {
+    let node = Node::start(args);
+    let port = node.spare_port(0);
+    (node, port)
+}
+
+/// Returns the answer to a request, head and all.
+fn request(port: u16, text: &str) -> String {
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("the endpoint listens");
+    stream.write_all(text.as_bytes()).expect("a request");
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).expect("an answer in UTF-8");
+    answer
+}
+
+fn get(port: u16, path: &str) -> String {
+    request(port, &format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n"))
+}
+
+/// The value of a metric, with its labels if it has any.
+fn metric(page: &str, name: &str) -> f64 {
+    let line = page.lines().find(|line| line.rsplit_once(' ').is_some_and(|(known, _)| known == name));
+    let (_, value) = line.unwrap_or_else(|| panic!("no {name} in {page}")).rsplit_once(' ').expect("a value");
+    value.parse().expect("a number")
+}
+
+#[test]
+fn metrics_tell_what_info_tells_under_the_names_that_dashboards_know() {
+    let (node, port) = start(&["--data-cores", "2"]);
+    let mut client = node.connect();
+    assert_eq!(client.run(&format!("CONFIG SET http-port {port} maxmemory 100mb")), "+OK\r\n");
+    client.run("SET a 1");
+    client.run("GET a");
+    client.run("GET b");
+    client.run("SELECT 3");
+    client.run("SET c 1 EX 100");
+    client.call(&["NO\"SUCH\\COMMAND"]);
+    let page = get(port, "/metrics");
+    assert!(page.starts_with("HTTP/1.1 200 OK\r\nContent-Type: text/plain; version=0.0.4"), "{page}");
+    let figures = [
+        ("redis_up", 1.0),
+        ("redis_memory_max_bytes", 104_857_600.0),
+        ("redis_db_keys{db=\"db0\"}", 1.0),
+        ("redis_db_keys_expiring{db=\"db3\"}", 1.0),
+        ("redis_keyspace_hits_total", 1.0),
+        ("redis_keyspace_misses_total", 1.0),
+        ("redis_commands_total{cmd=\"set\"}", 2.0),
+        ("redis_commands_total{cmd=\"config|set\"}", 1.0),
+        ("redis_errors_total{err=\"ERR\"}", 1.0),
+        ("redis_latency_percentiles_usec_count{cmd=\"get\"}", 2.0),
+        ("coreslot_data_cores", 2.0),
+    ];
+    for (name, value) in figures {
+        assert_eq!(metric(&page, name), value, "{name}");
+    }
+    let keys = |core| metric(&page, &format!("coreslot_core_keys{{core=\"{core}\"}}"));
+    assert_eq!(keys(0) + keys(1), 2.0);
+    assert!(metric(&page, "coreslot_core_cpu_usec_total{core=\"0\"}") > 0.0);
+    // A cluster's own.
+    assert!(!page.contains("redis_cluster_state"));
+    check_by_promtool(page.split_once("\r\n\r\n").expect("a body").1);
+}
+
+/// Has Prometheus's own tool read the page, where it is installed. It also has opinions on names, which are redis_exporter's.
+fn check_by_promtool(page: &str) {
+    let tool = Command::new("promtool").args(["check", "metrics"]).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn();
+    let Ok(mut tool) = tool else {
+        eprintln!("not checked by promtool, which is not installed (Debian's package prometheus has it)");
+        return;
+    };
+    tool.stdin.take().expect("its input").write_all(page.as_bytes()).expect("it reads");
+    let result = tool.wait_with_output().expect("it ends");
+    let said = String::from_utf8_lossy(&result.stderr).into_owned();
+    assert!(matches!(result.status.code(), Some(0 | 3)), "{said}");
+}
+
+#[test]
+fn a_cluster_node_and_a_replica_tell_of_their_fellows() {
+    let (node, port) = start(&["--cluster-enabled", "yes"]);
+    let mut client = node.connect();
+    client.run("CLUSTER ADDSLOTSRANGE 0 16383");
+    client.run(&format!("CONFIG SET http-port {port}"));
+    eventually("the cluster is ok", || metric(&get(port, "/metrics"), "redis_cluster_state") == 1.0);
+    assert_eq!(metric(&get(port, "/metrics"), "redis_cluster_slots_assigned"), 16384.0);
+    assert!(get(port, "/nodes").contains("myself,master - 0 0 0 connected 0-16383"));
+    client.run("SET key value");
+    let mut pages = get(port, "/metrics");
+
+    let (primary, port) = start(&[]);
+    let replica = Node::start(&["--replicaof", &format!("127.0.0.1 {}", primary.port())]);
+    primary.connect().run(&format!("CONFIG SET http-port {port}"));
+    let online = format!(
+        "redis_connected_slave_lag_seconds{{slave_ip=\"127.0.0.1\",slave_port=\"{}\",slave_state=\"online\"}}",
+        replica.port()
+    );
+    eventually("the replica is online", || get(port, "/metrics").contains(&online));
+    let port = replica.spare_port(0);
+    replica.connect().run(&format!("CONFIG SET http-port {port}"));
+    let up = format!("redis_master_link_up{{master_host=\"127.0.0.1\",master_port=\"{}\"}}", primary.port());
+    eventually("it has loaded what came", || metric(&get(port, "/metrics"), &up) == 1.0);
+    pages += &get(port, "/metrics");
+    pages += &get(primary.spare_port(0), "/metrics");
+    let dashboard = include_str!("../../tuning/grafana.json");
+    let words = dashboard.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
+    let names: BTreeSet<&str> =
+        words.filter(|word| word.starts_with("redis_") || word.starts_with("coreslot_")).collect();
+    assert!(names.len() > 20);
+    for name in names.into_iter().filter(|name| !["coreslot_version", "redis_errors_total"].contains(name)) {
+        assert!(pages.contains(&format!("\n# TYPE {name} ")), "no node tells {name}, which the dashboard shows");
+    }
+}
+
+#[test]
+fn who_asks_over_http_has_the_rights_of_the_user_that_he_names() {
+    let (node, port) = start(&[]);
+    let mut client = node.connect();
+    client.run(&format!("CONFIG SET http-port {port}"));
+    client.run("ACL SETUSER watcher on >secret +info +auth");
+    client.run("ACL SETUSER writer on >secret +set +auth ~*");
+    client.run("CONFIG SET requirepass pass:word");
+    let status = |path: &str, user: &str| {
+        let answer = request(port, &format!("GET {path} HTTP/1.1\r\nAuthorization: Basic {user}\r\n\r\n"));
+        answer.split(' ').nth(1).expect("a status").to_owned()
+    };
+    let refused = get(port, "/");
+    assert!(
+        refused.starts_with("HTTP/1.1 401 ") && refused.contains("\r\nWWW-Authenticate: Basic realm="),
+        "{refused}"
+    );
+    assert!(get(port, "/metrics").starts_with("HTTP/1.1 401 "));
+    // Whoever balances load needs no password to see that the node lives.
+    assert!(get(port, "/healthz").ends_with("\r\n\r\nok\n"));
+    let [default, watcher, writer, wrong] =
+        ["OnBhc3M6d29yZA==", "d2F0Y2hlcjpzZWNyZXQ=", "d3JpdGVyOnNlY3JldA==", "d2F0Y2hlcjp3cm9uZw=="];
+    assert_eq!([status("/", default), status("/metrics", default), status("/slowlog", default)], ["200"; 3]);
+    assert_eq!([status("/metrics", watcher), status("/slowlog", watcher)], ["200", "403"]);
+    assert_eq!([status("/metrics", writer), status("/metrics", wrong), status("/info", "x")], ["403", "401", "401"]);
+    client.run("ACL SETUSER watcher off");
+    assert_eq!(status("/metrics", watcher), "401");
+}
+
+#[test]
+fn text_of_users_stays_text() {
+    let (node, port) = start(&[]);
+    let mut client = node.connect();
+    client.run(&format!("CONFIG SET http-port {port} slowlog-log-slower-than 0"));
+    client.call(&["CLIENT", "SETNAME", "<b>\"x\"</b>"]);
+    client.call(&["SET", "<script>alert(1)</script>", "two\nlines\ttab \u{e9}"]);
+    let slow = get(port, "/slowlog");
+    assert!(slow.contains("Content-Type: text/plain") && slow.contains("X-Content-Type-Options: nosniff"), "{slow}");
+    let line = "\t<b>\"x\"</b>\t\"SET\" \"<script>alert(1)</script>\" \"two\\nlines\\ttab \\xc3\\xa9\"\n";
+    assert!(slow.contains(line), "{slow}");
+}
+
+#[test]
+fn the_endpoint_moves_by_config_set_and_stays_where_it_is_if_it_can_not() {
+    let (node, port) = start(&["--data-cores", "1"]);
+    let mut client = node.connect();
+    let listens = |port: u16| TcpStream::connect(("127.0.0.1", port)).is_ok();
+    client.run(&format!("CONFIG SET http-port {port}"));
+    assert!(get(port, "/").contains("<title>coreslot</title>"));
+    let other = node.spare_port(1);
+    assert_eq!(client.run(&format!("CONFIG SET http-port {other}")), "+OK\r\n");
+    assert!(get(other, "/page.js").contains("200 OK") && !listens(port));
+    // That one is the node's own.
+    let taken = client.run(&format!("CONFIG SET http-port {}", node.port()));
+    assert!(taken.contains("-ERR CONFIG SET failed (possibly related to argument 'http-port')"), "{taken:?}");
+    assert!(get(other, "/healthz").contains("200 OK"));
+    assert_eq!(client.run("CONFIG GET http-port").strings(), ["http-port".to_owned(), other.to_string()]);
+    client.run("CONFIG SET http-port 0");
+    assert!(!listens(other));
+}
+
+#[test]
+fn what_is_no_request_for_a_page_is_refused() {
+    let (node, port) = start(&[]);
+    node.connect().run(&format!("CONFIG SET http-port {port}"));
+    assert!(request(port, "POST / HTTP/1.1\r\nContent-Length: 1\r\n\r\nx").starts_with("HTTP/1.1 405 "));
+    assert!(request(port, "*1\r\n$4\r\nPING\r\n").starts_with("HTTP/1.1 400 "));
+    assert!(request(port, &format!("GET /{} HTTP/1.1\r\n", "x".repeat(9000))).starts_with("HTTP/1.1 431 "));
+    assert!(get(port, "/etc/passwd").starts_with("HTTP/1.1 404 "));
+    let head = request(port, "HEAD /metrics HTTP/1.1\r\n\r\n");
+    assert!(head.starts_with("HTTP/1.1 200 ") && head.ends_with("\r\n\r\n"), "{head}");
+}
+
+#[test]
+fn a_browser_shows_the_cluster_and_the_words_of_users_as_text() {
+    let node = Node::start_cluster(&["--data-cores", "2", "--slowlog-log-slower-than", "0"]);
+    let (port, mut client) = (node.spare_port(0), node.connect());
+    assert_eq!(client.run(&format!("CONFIG SET http-port {port}")), "+OK\r\n");
+    client.call(&["CLIENT", "SETNAME", "<u>name</u>"]);
+    client.call(&["SET", "<img/src=key>", "1"]);
+    client.run("CONFIG SET slowlog-log-slower-than -1");
+    let browser = Command::new("chromium")
+        .args([
+            "--headless",
+            "--no-sandbox",
+            "--disable-background-networking",
+            "--virtual-time-budget=3000",
+            "--dump-dom",
+        ])
+        .arg(format!("--user-data-dir={}", node.folder().join("browser").display()))
+        .arg(format!("http://127.0.0.1:{port}/"))
+        .output();
+    let Ok(output) = browser else { return eprintln!("skipped: no chromium: apt-get install chromium") };
+    let page = String::from_utf8_lossy(&output.stdout);
+    for shown in ["&lt;u&gt;name&lt;/u&gt;", "&lt;img/src=key&gt;", &format!(":{}", node.port())] {
+        assert!(page.contains(shown), "no {shown} in {page}");
+    }
+    assert!(!page.contains("<img") && !page.contains("<u>"), "{page}");
+}

@@ -1,0 +1,217 @@
+//! Long strings leave from where they lie; messages to many subscribers wait beside a turn's output. Neither
+//! changes what a client gets, or in which order. Nor does it that long arguments are received into memory of their own.
+
+use crate::common::client::{Client, encode};
+use crate::common::secure::Certificates;
+use crate::common::{Node, eventually};
+
+const KEYS: [&str; 4] = ["a", "b", "c", "d"];
+
+fn make_value(seed: u8) -> Vec<u8> {
+    (0..3_000_000_u32).map(|at| (at ^ at >> 8) as u8 ^ seed).collect()
+}
+
+fn make_bulk(value: &[u8]) -> Vec<u8> {
+    [format!("${}\r\n", value.len()).as_bytes(), value, b"\r\n"].concat()
+}
+
+/// Asks for each key in one pipeline, changes it right behind that.
+fn get_and_change(client: &mut Client) {
+    for (seed, key) in (0..).zip(KEYS) {
+        assert_eq!(client.call(&[b"SET", key.as_bytes(), &make_value(seed)]), "+OK\r\n");
+    }
+    let commands =
+        KEYS.map(|key| [encode(&["GET", key]), encode(&["SETRANGE", key, "0", "new"]), encode(&["GET", key])]);
+    client.send(&commands.concat().concat());
+    for seed in 0..KEYS.len() as u8 {
+        let mut value = make_value(seed);
+        assert!(*client.reply() == make_bulk(&value), "key {seed} before its change");
+        if seed == 0 {
+            // Its reply is made in a later turn, while the long ones are still leaving.
+            client.begin("PING");
+        }
+        assert_eq!(client.reply(), ":3000000\r\n");
+        value[..3].copy_from_slice(b"new");
+        assert!(*client.reply() == make_bulk(&value), "key {seed} after its change");
+    }
+    assert_eq!(client.reply(), "+PONG\r\n");
+}
+
+#[test]
+fn get_of_a_long_string_answers_the_value_of_its_moment_in_its_place() {
+    let files = Certificates::make();
+    for cores in ["1", "3"] {
+        let node = Node::start_secure(&files, &["--data-cores", cores]);
+        get_and_change(&mut node.connect());
+        get_and_change(&mut files.connect(node.tls_port()));
+    }
+}
+
+#[test]
+fn strings_of_all_lengths_arrive_in_order_whether_the_socket_takes_them_at_once_or_not() {
+    let lengths = [100, 16_383, 16_384, 20_000, 65_535, 65_536, 262_145, 1_048_576, 1_400_000];
+    let values: Vec<Vec<u8>> = (0..).zip(lengths).map(|(seed, length)| make_value(seed)[..length].to_vec()).collect();
+    let check = |mut client: Client| {
+        for (key, value) in values.iter().enumerate() {
+            assert_eq!(client.call(&[b"SET", key.to_string().as_bytes(), value]), "+OK\r\n");
+            assert!(*client.run(&format!("GET {key}")) == make_bulk(value), "key {key} alone");
+        }
+        // Far more than the socket holds, in two pipelines of which the second finds it full.
+        let keys = || (0..300).map(|turn| turn * turn % 11 % values.len()).chain([2; 500]);
+        let pipeline: Vec<u8> = keys().flat_map(|key| encode(&["GET", &key.to_string()])).collect();
+        client.send(&pipeline);
+        for (turn, key) in keys().chain(keys()).enumerate() {
+            assert!(*client.reply() == make_bulk(&values[key]), "key {key} in turn {turn}");
+            if turn == 0 {
+                client.send(&pipeline);
+            }
+        }
+    };
+    let files = Certificates::make();
+    for cores in ["1", "3"] {
+        let node = Node::start_secure(&files, &["--data-cores", cores]);
+        check(node.connect());
+        check(files.connect(node.tls_port()));
+    }
+}
+
+#[test]
+fn long_strings_wait_with_other_replies_for_the_disk() {
+    let node = Node::start(&["--data-cores", "2", "--appendonly", "yes"]);
+    for (name, value) in [("appendfsync", "always"), ("appendfsync", "everysec"), ("ack-policy", "disk")] {
+        assert_eq!(node.connect().call(&["CONFIG", "SET", name, value]), "+OK\r\n");
+        get_and_change(&mut node.connect());
+    }
+}
+
+#[test]
+fn long_strings_are_whole_in_scripts_and_transactions_and_before_a_goodbye() {
+    let node = Node::start(&["--data-cores", "2"]);
+    let (mut client, value) = (node.connect(), make_value(0));
+    client.call(&[b"SET", &b"a"[..], &value]);
+    assert_eq!(client.run("EVAL return(#redis.call('get','a')) 1 a"), ":3000000\r\n");
+    let lines = ["CLIENT REPLY SKIP", "GET a", "MULTI", "GET a", "EXEC", "GET a", "QUIT"];
+    lines.iter().for_each(|line| client.begin(line));
+    let expected = [&b"+OK\r\n+QUEUED\r\n*1\r\n"[..], &make_bulk(&value), &make_bulk(&value), b"+OK\r\n"].concat();
+    assert!(*client.read_to_end() == expected);
+}
+
+#[test]
+fn long_strings_that_are_not_read_count_for_the_output_limit() {
+    let node = Node::start(&["--data-cores", "2", "--client-output-buffer-limit", "normal 20mb 0 0"]);
+    let mut client = node.connect();
+    client.call(&[b"SET", &b"a"[..], &make_value(0)]);
+    client.send(&encode(&["GET", "a"]).repeat(20));
+    let is_closed = || node.connect().run("INFO stats").contains("client_output_buffer_limit_disconnections:1");
+    eventually("the client is closed", is_closed);
+}
+
+#[test]
+fn subscribers_get_the_messages_of_a_pipeline_in_order_whatever_their_protocol() {
+    let node = Node::start(&["--data-cores", "1"]);
+    let mut clients = ["2", "3", "2", "3"].map(|protocol| {
+        let mut client = node.connect();
+        client.call(&["HELLO", protocol]);
+        client.run("SUBSCRIBE news");
+        client.run("PSUBSCRIBE n?ws.too");
+        (client, if protocol == "2" { b'*' } else { b'>' })
+    });
+    let text = |number: usize| format!("{number:0>1000}");
+    let channel = |number: usize| if number % 50 == 49 { "news.too" } else { "news" };
+    let pipeline: Vec<u8> = (0..600).flat_map(|number| encode(&["PUBLISH", channel(number), &text(number)])).collect();
+    let mut publisher = node.connect();
+    publisher.send(&pipeline);
+    for number in 0..600 {
+        assert_eq!(publisher.reply(), ":4\r\n");
+        for (client, kind) in &mut clients {
+            let message = client.reply();
+            assert!(message[0] == *kind && message.ends_with(&make_bulk(text(number).as_bytes())), "{number}");
+        }
+    }
+}
+
+#[test]
+fn long_arguments_are_whole_wherever_they_stand_and_whatever_their_commands_wait_for() {
+    let [one, other] = [1, 2].map(make_value);
+    let commands: [&[&[u8]]; 16] = [
+        &[b"SET", b"a", &one, b"EX", b"1000"],
+        &[b"APPEND", b"a", &other],
+        &[b"MSET", b"b", &one, b"c", &other, b"d", b""],
+        &[b"SET", &other, &one],
+        &[b"GET", &other],
+        &[b"MULTI"],
+        &[b"SET", b"e", &other],
+        &[b"EXEC"],
+        &[b"CLIENT", b"PAUSE", b"200", b"WRITE"],
+        &[b"SET", b"b", &other, b"GET"],
+        &[b"RPUSH", b"list", b"", &one, b""],
+        &[b"EVAL", b"return redis.call('set', KEYS[1], ARGV[1])", b"1", b"f", &one],
+        &[b"SET", b"g", &one, b"NONSENSE"],
+        &[b"LRANGE", b"list", b"0", b"-1"],
+        &[b"MGET", b"a", b"b", b"c", b"d", b"e", b"f", b"g"],
+        &[b"ECHO", &one],
+    ];
+    let broken = [b"*3\r\n$4\r\nECHO\r\n", &make_bulk(&one)[..], b"x\r\n"].concat();
+    let replies_of = |node: Node| {
+        let mut client = node.connect();
+        client.send(&commands.map(encode).concat());
+        let replies = commands.map(|_| client.reply().to_vec());
+        client.send(&broken);
+        (replies, client.reply().to_vec())
+    };
+    let expected = replies_of(Node::redis(&[]));
+    for cores in ["1", "3"] {
+        assert!(replies_of(Node::start(&["--data-cores", cores])) == expected, "{cores} cores");
+    }
+}
+
+#[test]
+fn commands_that_lie_across_receives_are_executed_in_order_and_none_after_a_goodbye() {
+    let value = make_value(0);
+    let lengths = || (0..400).map(|turn| 500 + turn * 397 % 30_000);
+    let append = |length: usize| encode(&[b"APPEND", &b"a"[..], &value[..length]]);
+    let pipeline = [lengths().flat_map(append).collect(), encode(&["QUIT"]), append(5000)].concat();
+    for cores in ["1", "3"] {
+        let node = Node::start(&["--data-cores", cores]);
+        let (mut client, mut expected) = (node.connect(), Vec::new());
+        client.send(&pipeline);
+        for length in lengths() {
+            expected.extend_from_slice(&value[..length]);
+            assert_eq!(client.reply(), format!(":{}\r\n", expected.len()).as_str());
+        }
+        assert!(*node.connect().run("GET a") == make_bulk(&expected), "{cores} cores");
+    }
+}
+
+#[test]
+fn long_arguments_of_many_clients_are_whole_and_those_that_leave_midway_leave_nothing() {
+    let node = Node::start(&["--data-cores", "2"]);
+    let mut clients: Vec<(Client, Vec<u8>)> = (0..12)
+        .map(|seed| (node.connect(), encode(&[b"SET", &[seed][..], &make_value(seed), b"EX", b"1000"])))
+        .collect();
+    let mut admin = node.connect();
+    const HEAD: &str = "*5\r\n$3\r\nSET\r\n$1\r\nk\r\n$3000000\r\n";
+    // Each piece has been taken before the next is sent, so all clients wait in the midst of their values.
+    for piece in [0..100_000, 100_000..100_001, 100_001..2_000_000] {
+        clients.iter_mut().for_each(|(client, command)| client.send(&command[piece.clone()]));
+        let has_all = |line: &&str| line.contains(&format!("qbuf={} ", piece.end - HEAD.len()));
+        eventually("the pieces are taken", || admin.run("CLIENT LIST").text().lines().filter(has_all).count() == 12);
+    }
+    clients.truncate(8);
+    for (seed, (client, command)) in (0..).zip(&mut clients) {
+        client.send(&[&command[2_000_000..], &encode(&[b"GET", &[seed][..]])].concat());
+        assert_eq!(client.reply(), "+OK\r\n");
+        assert!(*client.reply() == make_bulk(&make_value(seed)), "client {seed}");
+        client.send(&command[..200_000]);
+    }
+    eventually("four have left", || admin.run("INFO clients").contains("connected_clients:9\r"));
+    assert_eq!([admin.run("CLIENT KILL TYPE normal").int(), admin.run("DBSIZE").int()], [8, 8]);
+    assert!(clients.iter_mut().all(|(client, _)| client.try_call(&["PING"]).is_err()));
+}
+
+#[test]
+fn a_long_argument_counts_for_the_input_limit() {
+    let node = Node::start(&["--client-query-buffer-limit", "2mb"]);
+    assert!(node.connect().try_call(&[b"SET", &b"a"[..], &make_value(0)]).is_err());
+    assert!(node.connect().run("INFO stats").contains("client_query_buffer_limit_disconnections:1"));
+}

@@ -1,0 +1,162 @@
+//! Snapshots of newer versions of Redis and Valkey are read as those wrote them. `scripts/check/record-samples` made the samples.
+
+use crate::common::client::encode;
+use crate::common::{Node, eventually};
+use std::fs;
+use std::path::{Path, PathBuf};
+use tempfile::TempDir;
+
+fn sample(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/formats").join(name)
+}
+
+/// A folder with the sample as its snapshot.
+fn folder_with(name: &str) -> TempDir {
+    let folder = tempfile::tempdir().expect("a folder");
+    fs::copy(sample(&format!("{name}.rdb")), folder.path().join("dump.rdb")).expect("the sample");
+    folder
+}
+
+/// Asks what was asked when the sample was made, and compares the replies.
+fn check_answers(node: &Node, name: &str) {
+    let answers = fs::read_to_string(sample(&format!("{name}.txt"))).expect("the answers");
+    let lines: Vec<&str> = answers.lines().collect();
+    let mut client = node.connect();
+    for pair in lines.chunks_exact(2) {
+        let reply = client.run(pair[0]).text().replace("\r\n", " ");
+        assert_eq!(format!("< {}", reply.trim_end()), pair[1], "{name}: {}", pair[0]);
+    }
+}
+
+/// Starts a node with the sample as its snapshot, in a folder that is to outlive it.
+fn loads(name: &str, args: &[&str]) -> (Node, TempDir) {
+    let folder = folder_with(name);
+    let dir = folder.path().to_str().expect("a name");
+    let node = Node::start(&[&["--dir", dir, "--save", "", "--enable-debug-command", "yes"], args].concat());
+    check_answers(&node, name);
+    (node, folder)
+}
+
+#[test]
+fn snapshots_of_redis_8_and_valkey_9_are_read_with_every_type() {
+    for name in
+        ["redis-8.0-types", "redis-8.8-types", "redis-8.8-released", "valkey-9.1-types", "valkey-9.1-to-older-types"]
+    {
+        loads(name, &["--data-cores", "2"]);
+    }
+}
+
+#[test]
+fn snapshots_of_cluster_nodes_are_read_with_their_records_of_slots() {
+    for name in ["redis-8.0-slots", "valkey-9.1-slots"] {
+        loads(name, &[]);
+    }
+}
+
+#[test]
+fn deadlines_of_fields_are_read_and_written_for_whom_they_are() {
+    for (name, version) in [("redis-8.0-expiring-fields", "0"), ("valkey-9.1-expiring-fields", "80")] {
+        for args in [&["--rdb-version", version][..], &["--rdb-version", version, "--aof-use-rdb-preamble", "no"]] {
+            let (node, _folder) = loads(name, args);
+            let mut client = node.connect();
+            let digest = client.run("DEBUG DIGEST");
+            for reload in ["SAVE", "DEBUG RELOAD", "DEBUG LOADAOF"] {
+                if reload == "DEBUG LOADAOF" {
+                    client.run("CONFIG SET appendonly yes");
+                    eventually("the log is there", || {
+                        client.run("INFO persistence").contains("aof_rewrite_in_progress:0")
+                    });
+                }
+                assert_eq!(client.run(reload), "+OK\r\n", "{reload}");
+                assert_eq!(client.run("DEBUG DIGEST"), digest, "{reload}");
+                check_answers(&node, name);
+            }
+        }
+    }
+}
+
+#[test]
+fn fields_expire_and_replicas_and_the_log_hear_of_it() {
+    let args = ["--appendonly", "yes", "--notify-keyspace-events", "KEA", "--data-cores", "2"];
+    let mut node = Node::start(&args);
+    let replica = Node::start(&["--replicaof", "127.0.0.1", &node.port().to_string()]);
+    let (mut client, mut follower) = (node.connect(), replica.connect());
+    eventually("the replica follows", || follower.run("INFO replication").contains("master_link_status:up"));
+    client.run("HSET h a 1 b 2");
+    client.run("HSET gone a 1");
+    let mut listener = node.connect();
+    listener.run("PSUBSCRIBE __keyspace@0__:*");
+    assert_eq!(client.run("HPEXPIRE h 50 FIELDS 1 a").text(), "*1\r\n:1\r\n");
+    assert_eq!(client.run("HSETEX gone PX 50 FIELDS 1 a 1").int(), 1);
+    eventually("the fields are gone", || client.run("HLEN h").int() == 1 && client.run("EXISTS gone").int() == 0);
+    eventually("on the replica, too", || follower.run("HLEN h").int() == 1 && follower.run("EXISTS gone").int() == 0);
+    let mut events: Vec<String> = (0..6).map(|_| listener.reply().strings().concat()).collect();
+    events.sort();
+    let expected = ["gone:del", "gone:hexpire", "gone:hexpired", "gone:hset", "h:hexpire", "h:hexpired"];
+    for (key, event) in expected.iter().filter_map(|event| event.split_once(':')) {
+        assert!(events.iter().any(|told| told.ends_with(&format!("__:{key}{event}"))), "{key} {event}: {events:?}");
+    }
+    client.run("HEXPIRE h 1000 FIELDS 1 b");
+    let deadline = client.run("HPEXPIRETIME h FIELDS 1 b");
+    node.signal("KILL");
+    node.wait();
+    node.restart(&args);
+    assert_eq!(node.connect().run("HPEXPIRETIME h FIELDS 1 b"), deadline);
+    assert_eq!(follower.run("HPEXPIRETIME h FIELDS 1 b"), deadline);
+}
+
+#[test]
+fn an_append_only_file_begins_with_a_snapshot_of_redis_8_or_valkey_9() {
+    for name in ["redis-8.0-types", "valkey-9.1-types"] {
+        let folder = tempfile::tempdir().expect("a folder");
+        let log = folder.path().join("appendonlydir");
+        fs::create_dir(&log).expect("its folder");
+        let files = ["appendonly.aof.1.base.rdb", "appendonly.aof.1.incr.aof"];
+        let manifest = format!("file {} seq 1 type b\nfile {} seq 1 type i\n", files[0], files[1]);
+        fs::write(log.join("appendonly.aof.manifest"), manifest).expect("the manifest");
+        fs::copy(sample(&format!("{name}.rdb")), log.join(files[0])).expect("the sample");
+        fs::write(log.join(files[1]), "*3\r\n$3\r\nSET\r\n$5\r\nlater\r\n$1\r\n1\r\n").expect("the commands");
+        let dir = folder.path().to_str().expect("a name");
+        let node = Node::start(&["--dir", dir, "--appendonly", "yes", "--enable-debug-command", "yes"]);
+        assert_eq!(node.connect().run("GETDEL later").strings(), ["1"]);
+        check_answers(&node, name);
+    }
+}
+
+#[test]
+fn loading_refuses_or_skips_keys_of_unknown_types() {
+    let folder = folder_with("redis-8.0-vector-set");
+    let dir = folder.path().to_str().expect("a name");
+    let (status, log) = Node::refused(&["--dir", dir]);
+    assert!(!status.success() && log.contains("Key 'points' in DB 0 is a vector set"), "{log}");
+    let file = fs::read(folder.path().join("dump.rdb")).expect("the snapshot");
+    assert_eq!(file, fs::read(sample("redis-8.0-vector-set.rdb")).expect("the sample"));
+    let (node, _folder) = loads("redis-8.0-vector-set", &["--rdb-skip-unsupported-keys", "yes"]);
+    assert_eq!(node.connect().run("DBSIZE").int(), 3);
+    eventually("the log counts them", || node.log().contains("1 keys were left out"));
+}
+
+#[test]
+fn arrays_are_refused_by_their_keys_or_skipped() {
+    let folder = folder_with("redis-8.8-array");
+    let (_, log) = Node::refused(&["--dir", folder.path().to_str().expect("a name")]);
+    assert!(log.contains("Key 'row' in DB 0 is an array"), "{log}");
+    loads("redis-8.8-array", &["--rdb-skip-unsupported-keys", "yes"]);
+}
+
+#[test]
+fn commands_are_read_as_redis_8_8_logs_them() {
+    // The second XADD is one that came again.
+    let logged = "xadd t idmp p i 5-0 a b;xadd t idmp p i * a b;xadd t idmpauto p 6-0 a b;xcfgset t idmp-duration 50;\
+        XIDMPRECORD t p i 5-0;arset row 0 x;hset h a b;HPEXPIREAT h 4000000000000 fields 1 a nx;set a 1;TRIMSLOTS RANGES 1 15495 15495";
+    let folder = tempfile::tempdir().expect("a folder");
+    let bytes: Vec<u8> = logged.split(';').flat_map(|line| encode(&line.split(' ').collect::<Vec<_>>())).collect();
+    fs::write(folder.path().join("appendonly.aof"), bytes).expect("a file");
+    let args = ["--dir", folder.path().to_str().expect("a name"), "--appendonly", "yes", "--data-cores", "2"];
+    let (_, log) = Node::refused(&args);
+    assert!(log.contains("Key 'row' is an array"), "{log}");
+    let node = Node::start(&[&args[..], &["--rdb-skip-unsupported-keys", "yes"]].concat());
+    let replies = ["XLEN t", "HPEXPIRETIME h FIELDS 1 a", "DBSIZE"].map(|line| node.connect().run(line).text());
+    assert_eq!(replies, [":2\r\n", "*1\r\n:4000000000000\r\n", ":2\r\n"]);
+    assert!(node.log().contains("1 commands on keys") && !node.log().contains("CRITICAL"), "{}", node.log());
+}

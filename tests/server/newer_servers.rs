@@ -1,0 +1,207 @@
+//! Redis 8 and Valkey 9 beside this package's program: as its primary, as its replica, in one cluster with it, and replaced by
+//! it. `scripts/check/newer-servers` fetches them; without them the tests pass.
+
+use crate::common::client::Client;
+use crate::common::{Node, eventually};
+use std::process::Command;
+
+const SERVERS: [&str; 2] = ["redis-server", "valkey-server"];
+const SOON: [&str; 2] = ["--repl-diskless-sync-delay", "0"];
+const CLUSTER: [&str; 6] =
+    ["--cluster-enabled", "yes", "--cluster-node-timeout", "3000", "--repl-diskless-sync-delay", "0"];
+
+/// Keys of all types. `%` is the hash tag.
+const KEYS: [&str; 14] = [
+    "SET {%}string 12.5",
+    "SET {%}volatile 1 PXAT 4000000000000",
+    "RPUSH {%}list a 1 b",
+    "SADD {%}set a b 1",
+    "ZADD {%}zset 0.1 a 7 b inf c",
+    "HSET {%}hash a 1 b 2",
+    "HSET {%}fields a 1 b 2 c 3",
+    "HPEXPIREAT {%}fields 4000000000000 FIELDS 1 a",
+    "HEXPIRE {%}fields 5000 FIELDS 1 b",
+    "HPEXPIRE {%}fields 1 FIELDS 1 c",
+    "PFADD {%}sketch a b c",
+    "XADD {%}stream 1-1 a 1",
+    "XGROUP CREATE {%}stream group 0",
+    "XREADGROUP GROUP group alice COUNT 1 STREAMS {%}stream >",
+];
+/// A hash tag of slot 0, the first that is moved away.
+const SLOT_0: &str = "3560";
+const NAMES: [&str; 9] = ["string", "volatile", "list", "set", "zset", "hash", "fields", "sketch", "stream"];
+
+fn fill(client: &mut Client, tag: &str) {
+    for line in KEYS {
+        let reply = client.run(&line.replace('%', tag));
+        assert!(!reply.starts_with(b"-"), "{line}: {reply:?}");
+    }
+}
+
+/// Compares all values of two nodes.
+fn assert_same(expected: &Node, found: &Node) {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/compare");
+    let address = |node: &Node| format!("127.0.0.1:{}", node.port());
+    let output = Command::new(script).args([address(expected), address(found)]).output().expect("python3");
+    let told = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && !told.starts_with("0 keys"), "{output:?}");
+}
+
+fn info(node: &Node, name: &str) -> String {
+    let info = node.connect().run("INFO").text();
+    let value = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+    value.unwrap_or_else(|| panic!("{name}: {info}")).trim().to_owned()
+}
+
+fn follows(replica: &Node, primary: &Node) -> bool {
+    info(replica, "master_link_status") == "up"
+        && info(replica, "slave_repl_offset") == info(primary, "master_repl_offset")
+}
+
+/// The replica gets what there is, then what is written, also over a link that breaks on either side.
+fn replicates(primary: &Node, replica: &Node) {
+    let mut client = primary.connect();
+    fill(&mut client, "before");
+    assert_eq!(replica.connect().run(&format!("REPLICAOF 127.0.0.1 {}", primary.port())), "+OK\r\n");
+    eventually("the replica follows", || follows(replica, primary));
+    assert_same(primary, replica);
+    let full = info(primary, "sync_full");
+    for (number, (node, kind)) in [(primary, "replica"), (replica, "master")].into_iter().enumerate() {
+        fill(&mut client, &format!("after{number}"));
+        assert_eq!(node.connect().run(&format!("CLIENT KILL TYPE {kind}")), ":1\r\n");
+        fill(&mut client, &format!("later{number}"));
+        eventually("it goes on", || info(primary, "sync_partial_ok") == (number + 1).to_string());
+        eventually("the replica follows again", || follows(replica, primary));
+    }
+    assert_eq!(info(primary, "sync_full"), full);
+    assert_same(primary, replica);
+}
+
+/// Their own ways to send a snapshot beside the stream, which are off by default.
+const REDIS_CHANNEL: [&str; 2] = ["--repl-rdb-channel", "yes"];
+const VALKEY_CHANNEL: [&str; 2] = ["--dual-channel-replication-enabled", "yes"];
+
+fn coreslot_replicates(server: &str, channel: [&str; 2]) {
+    let Some(primary) = Node::newer(server, &[SOON, channel].concat()) else { return };
+    replicates(&primary, &Node::start(&["--data-cores", "3"]));
+}
+
+fn replicates_coreslot(server: &str, channel: [&str; 2]) {
+    let Some(replica) = Node::newer(server, &channel) else { return };
+    replicates(&Node::start(&[&SOON[..], &["--data-cores", "3"]].concat()), &replica);
+}
+
+#[test]
+fn coreslot_replicates_redis_8() {
+    coreslot_replicates("redis-server", REDIS_CHANNEL);
+}
+
+#[test]
+fn coreslot_replicates_valkey_9() {
+    coreslot_replicates("valkey-server", VALKEY_CHANNEL);
+}
+
+#[test]
+fn redis_8_replicates_coreslot() {
+    replicates_coreslot("redis-server", REDIS_CHANNEL);
+}
+
+#[test]
+fn valkey_9_replicates_coreslot_with_deadlines_of_fields() {
+    replicates_coreslot("valkey-server", VALKEY_CHANNEL);
+}
+
+#[test]
+fn migrate_moves_keys_of_all_types_to_newer_servers_and_back() {
+    for server in SERVERS {
+        let Some(other) = Node::newer(server, &[]) else { return };
+        let (node, copy) = (Node::start(&[]), Node::start(&[]));
+        fill(&mut node.connect(), "a");
+        eventually("a field has expired", || node.connect().run("HLEN {a}fields").int() == 2);
+        let keys = NAMES.map(|name| format!("{{a}}{name}")).join(" ");
+        let migrate = |from: &Node, to: &Node, how: &str| {
+            let line = format!("MIGRATE 127.0.0.1 {}  0 5000{how} KEYS {keys}", to.port());
+            assert_eq!(from.connect().run(&line), "+OK\r\n", "{server}");
+        };
+        migrate(&node, &copy, " COPY");
+        migrate(&node, &other, "");
+        assert_eq!(node.connect().run("DBSIZE"), ":0\r\n");
+        assert_same(&copy, &other);
+        migrate(&other, &node, "");
+        assert_same(&copy, &node);
+    }
+}
+
+#[test]
+fn coreslot_goes_on_with_the_folder_of_a_newer_cluster_node() {
+    for server in SERVERS {
+        let nodes: Option<Vec<Node>> = (0..3).map(|_| Node::newer(server, &CLUSTER)).collect();
+        let Some(mut nodes) = nodes else { return };
+        Node::form_cluster(&nodes.iter().collect::<Vec<_>>(), 2);
+        let primary = nodes[0].id();
+        assert_eq!(nodes[2].connect().run(&format!("CLUSTER REPLICATE {primary}")), "+OK\r\n");
+        eventually("the replica follows", || follows(&nodes[2], &nodes[0]));
+        fill(&mut nodes[0].connect(), "b"); // slot 3300
+        // The replica's snapshot may still be at its end.
+        eventually("the snapshot is saved", || nodes[0].connect().run("SAVE") == "+OK\r\n");
+        nodes[0].signal("KILL");
+        nodes[0].wait();
+        nodes[0].restart(&CLUSTER);
+        let mut client = nodes[0].connect();
+        assert_eq!(client.run("CLUSTER MYID").strings(), [primary]);
+        eventually("the cluster is whole again", || {
+            let nodes = client.run("CLUSTER NODES");
+            client.run("CLUSTER INFO").contains("cluster_state:ok") && !nodes.contains("disconnected")
+        });
+        eventually("the replica follows it", || follows(&nodes[2], &nodes[0]));
+        assert_same(&nodes[2], &nodes[0]);
+    }
+}
+
+#[test]
+fn slots_move_between_coreslot_and_newer_servers_of_one_cluster() {
+    let others: Option<Vec<Node>> = SERVERS.into_iter().map(|server| Node::newer(server, &CLUSTER)).collect();
+    let Some(others) = others else { return };
+    let (node, copy) = (Node::start(&[&CLUSTER[..], &["--data-cores", "2"]].concat()), Node::start(&[]));
+    Node::form_cluster(&[&node, &others[0], &others[1]], 3);
+    fill(&mut node.connect(), SLOT_0);
+    let keys = NAMES.map(|name| format!("{{{SLOT_0}}}{name}")).join(" ");
+    let copying = format!("MIGRATE 127.0.0.1 {}  0 5000 COPY KEYS {keys}", copy.port());
+    assert_eq!(node.connect().run(&copying), "+OK\r\n");
+    for other in &others {
+        for (from, to) in [(&node, other), (other, &node)] {
+            let [from_id, to_id] = [from, to].map(Node::id);
+            let address = format!("127.0.0.1:{}", node.port());
+            let output = Command::new("redis-cli")
+                .args(["--cluster", "reshard", &address, "--cluster-from", &from_id, "--cluster-to", &to_id])
+                .args(["--cluster-slots", "1", "--cluster-yes"])
+                .output()
+                .expect("redis-cli");
+            assert!(output.status.success(), "{output:?}");
+            assert_eq!(from.connect().run("DBSIZE"), ":0\r\n");
+            assert_same(&copy, to);
+        }
+    }
+}
+
+#[test]
+fn a_replica_follows_valkey_while_slots_come_and_go() {
+    let start = || Node::newer("valkey-server", &CLUSTER);
+    let Some((other, primary)) = start().zip(start()) else { return };
+    let replica = Node::start(&[&CLUSTER[..], &["--data-cores", "2"]].concat());
+    Node::form_cluster(&[&other, &primary, &replica], 2);
+    let [other_id, primary_id] = [&other, &primary].map(Node::id);
+    assert_eq!(replica.connect().run(&format!("CLUSTER REPLICATE {primary_id}")), "+OK\r\n");
+    eventually("it follows", || follows(&replica, &primary));
+    fill(&mut other.connect(), SLOT_0);
+    for state in [&format!("IMPORTING {other_id}"), "STABLE"] {
+        assert_eq!(primary.connect().run(&format!("CLUSTER SETSLOT 1 {state}")), "+OK\r\n");
+    }
+    for (from, to, keys) in [(&other, primary_id, NAMES.len()), (&primary, other_id, 0)] {
+        let mut client = from.connect();
+        assert_eq!(client.run(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 0 NODE {to}")), "+OK\r\n");
+        eventually("the slot has gone", || client.run("DBSIZE").int() == 0);
+        eventually("the replica has its primary's keys", || replica.connect().run("DBSIZE").int() == keys as i64);
+    }
+    assert_eq!(info(&replica, "unexpected_error_replies"), "0");
+}

@@ -1,0 +1,144 @@
+//! The commands of docs/operation.md, as they stand there. `scripts/check/package` tries those that install.
+
+use crate::common::writer::{Counting, Writer};
+use crate::common::{Node, eventually};
+use std::os::unix::fs::MetadataExt;
+use std::process::Command;
+
+const ARGS: [&str; 8] =
+    ["--cluster-enabled", "yes", "--data-cores", "2", "--pin-cores", "no", "--repl-diskless-sync-delay", "0"];
+
+/// Runs a block of commands of the section with this title; `HOST` and `PORT` are those of `node`.
+fn follow(title: &str, block: usize, node: &Node, words: &[(&str, &str)]) {
+    let section = include_str!("../../docs/operation.md").split("\n## ").find(|section| section.starts_with(title));
+    let mut blocks = section.expect(title).split("\n\n").filter(|block| block.starts_with("    "));
+    let mut script = blocks.nth(block).expect("commands").to_owned();
+    for (word, value) in [("HOST", "127.0.0.1"), ("PORT", &node.port().to_string())].iter().chain(words) {
+        script = script.replace(word, value);
+    }
+    let output = Command::new("timeout").args(["200", "bash", "-ec", &script]).output().expect("bash");
+    assert!(output.status.success(), "{script}\n{output:?}");
+}
+
+fn address(node: &Node) -> String {
+    format!("127.0.0.1:{}", node.port())
+}
+
+fn start_primaries() -> [Node; 2] {
+    let nodes = [Node::start(&ARGS), Node::start(&ARGS)];
+    Node::form_cluster(&nodes.each_ref(), 2);
+    nodes
+}
+
+fn start_primary_and_replica() -> [Node; 2] {
+    let [primary, replica] = [Node::start(&ARGS), Node::start(&ARGS)];
+    Node::form_cluster(&[&primary, &replica], 1);
+    let id = primary.id();
+    assert_eq!(replica.connect().run(&format!("CLUSTER REPLICATE {id}")), "+OK\r\n");
+    await_reply(&replica, "INFO replication", "master_link_status:up");
+    await_reply(&primary, "CLUSTER NODES", "slave");
+    [primary, replica]
+}
+
+fn await_reply(node: &Node, command: &str, part: &str) {
+    let mut client = node.connect();
+    eventually(part, || client.run(command).contains(part));
+}
+
+#[test]
+fn a_running_cluster_gets_a_password() {
+    let [primary, replica] = start_primary_and_replica();
+    follow("Passwords", 1, &primary, &[]);
+    assert!(replica.connect().run("DBSIZE").starts_with(b"-NOAUTH"));
+    let mut client = primary.connect();
+    assert_eq!(client.run("AUTH SECRET"), "+OK\r\n");
+    assert_eq!(client.run("CLIENT KILL TYPE replica").int(), 1);
+    client.run("SET a 1");
+    assert_eq!(client.run("WAIT 1 20000").int(), 1);
+}
+
+#[test]
+fn the_append_only_file_is_turned_on_for_good() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let mut node = Node::start_with_file(file.path().to_str().expect("a name"), &[]);
+    node.connect().run("SET a 1");
+    follow("Persistence", 0, &node, &[]);
+    assert!(std::fs::read_to_string(file.path()).expect("the file").contains("appendonly yes"));
+    assert_eq!(file.path().metadata().expect("the file").mode() & 0o777, 0o600, "as secret as it was");
+    await_reply(&node, "INFO persistence", "aof_rewrite_in_progress:0\r\naof_rewrite_scheduled:0");
+    node.signal("KILL");
+    node.wait();
+    node.restart(&["--appendonly", "yes"]);
+    assert_eq!(node.connect().run("GET a"), "$1\r\n1\r\n");
+}
+
+#[test]
+fn a_backup_becomes_a_cluster_again() {
+    const KEYS: usize = 80_000;
+    let old = start_primaries();
+    // So many leave few slots without keys: redis-cli hands these out one by one.
+    for node in &old {
+        let fill = format!("for i = 1, {KEYS} do redis.pcall('set', 'key:' .. i, i) end");
+        node.connect().call(&["EVAL", &fill, "0"]);
+    }
+    let backup = tempfile::tempdir().expect("a folder");
+    follow("Backup", 0, &old[0], &[("FOLDER", backup.path().to_str().expect("a name"))]);
+    drop(old);
+
+    let mut new = Vec::new();
+    let files = backup.path().read_dir().expect("the backup").map(|file| file.expect("a file").path());
+    for file in files.filter(|file| file.extension().is_some_and(|end| end == "rdb")) {
+        let mut node = Node::start(&[]);
+        node.terminate();
+        std::fs::copy(file, node.folder().join("dump.rdb")).expect("a copy");
+        node.restart(&ARGS);
+        new.push(node);
+    }
+    follow("Backup", 1, &new[0], &[("NEW", &address(&new[1]))]);
+    let assigned = |node: &Node| node.connect().run("CLUSTER SLOTS").text().lines().next().map(str::to_owned);
+    eventually("they list each other", || assigned(&new[0]) == assigned(&new[1]));
+    follow("Backup", 2, &new[0], &[]);
+    new.iter().for_each(|node| await_reply(node, "CLUSTER INFO", "cluster_state:ok"));
+    assert_eq!(new.iter().map(|node| node.connect().run("DBSIZE").int()).sum::<i64>(), KEYS as i64);
+    let mut reader = Writer::new(&new[0]);
+    (1..100).for_each(|number| assert_eq!(reader.count(&format!("key:{number}")), number + 1));
+}
+
+#[test]
+fn all_nodes_are_started_anew_while_a_client_writes() {
+    let [mut primary, mut replica] = start_primary_and_replica();
+    let renew = |node: &mut Node| {
+        assert!(node.terminate().success());
+        node.restart(&ARGS);
+        follow("A new version", 0, node, &[("REPLICA", &address(node))]);
+    };
+    let counting = Counting::start(&primary);
+    renew(&mut replica);
+    follow("A new version", 1, &primary, &[("REPLICA", &address(&replica)), ("PRIMARY", &address(&primary))]);
+    counting.finish(&replica);
+    let counting = Counting::start(&replica);
+    renew(&mut primary);
+    counting.finish(&primary);
+}
+
+#[test]
+fn cores_and_nodes_come_and_go_while_a_client_writes() {
+    let (old, new) = (start_primaries(), Node::start(&ARGS));
+    let counting = Counting::start(&old[0]);
+    follow("More cores", 0, &old[0], &[]);
+    follow("More nodes", 0, &old[0], &[("NEW", &address(&new))]);
+    assert!(new.connect().run("DBSIZE").int() > 100);
+    await_reply(&old[0], "INFO coreslot", "data_cores:4\r\ncore_slots_to_move:0");
+    counting.finish(&new);
+    follow("More nodes", 1, &old[0], &[("OLD", &address(&old[1]))]);
+    await_reply(&new, "CLUSTER INFO", "cluster_known_nodes:2");
+    eventually("all keys are left", || old[0].connect().run("DBSIZE").int() + new.connect().run("DBSIZE").int() == 500);
+}
+
+#[test]
+fn a_single_redis_moves_in() {
+    let (old, new) = (Node::redis(&["--repl-diskless-sync-delay", "0"]), Node::start(&[]));
+    old.connect().run("SET a 1");
+    (0..2).for_each(|block| follow("Moving in", block, &old, &[("NEW", &address(&new))]));
+    assert_eq!(new.connect().run("INCR a").int(), 2);
+}

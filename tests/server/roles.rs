@@ -1,0 +1,149 @@
+//! How nodes change their roles: who waits is told, and no data is lost that clients were told is written.
+
+use crate::common::{Node, eventually};
+use std::time::{Duration, Instant};
+
+const CLUSTER: [&str; 8] =
+    ["--cluster-enabled", "yes", "--data-cores", "2", "--pin-cores", "no", "--repl-diskless-sync-delay", "0"];
+
+/// On a busy machine a node may take longer to start again than its replica usually waits.
+const PATIENT: [&str; 2] = ["--cluster-fast-failure-detection", "no"];
+
+/// Three primaries, and a replica of the first, which owns the slot of `bar`.
+fn cluster(more: &[&str]) -> [Node; 4] {
+    let args = [&CLUSTER[..], more].concat();
+    let nodes = [(); 4].map(|()| Node::start(&args));
+    Node::form_cluster(&nodes.each_ref(), 3);
+    let primary = nodes[0].id();
+    assert_eq!(nodes[3].connect().run(&format!("CLUSTER REPLICATE {primary}")), "+OK\r\n");
+    eventually("the replica has its primary's data", || is_in_sync(&nodes[3]));
+    let known = format!("slave {primary} ");
+    for node in &nodes {
+        eventually("all know the replica", || node.connect().run("CLUSTER NODES").contains(&known));
+    }
+    nodes
+}
+
+fn is_in_sync(node: &Node) -> bool {
+    node.connect().run("INFO replication").contains("master_link_status:up")
+}
+
+fn role(node: &Node) -> String {
+    node.connect().run("ROLE").strings().remove(0)
+}
+
+const UNBLOCKED: &str =
+    "-UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)\r\n";
+
+#[test]
+fn wait_ends_when_its_primary_becomes_a_replica() {
+    let other = Node::start(&[]);
+    for cores in ["1", "3"] {
+        let node = Node::start(&["--data-cores", cores, "--pin-cores", "no"]);
+        let mut waiting = node.connect();
+        assert_eq!(waiting.run("SET a 1"), "+OK\r\n");
+        waiting.begin("WAIT 5 0");
+        let mut client = node.connect();
+        eventually("it waits", || client.run("INFO clients").contains("blocked_clients:1"));
+        assert_eq!(client.run(&format!("REPLICAOF 127.0.0.1 {}", other.port())), "+OK\r\n");
+        assert_eq!(waiting.read_to_end(), UNBLOCKED);
+        assert!(client.run("INFO clients").contains("blocked_clients:0"));
+    }
+}
+
+#[test]
+fn wait_ends_when_its_cluster_primary_is_replaced() {
+    let [primary, _second, _third, replica] = cluster(&[]);
+    let mut waiting = primary.connect();
+    assert_eq!(waiting.run("SET bar 1"), "+OK\r\n");
+    waiting.begin("WAIT 5 0");
+    eventually("it waits", || primary.connect().run("INFO clients").contains("blocked_clients:1"));
+    assert_eq!(replica.connect().run("CLUSTER FAILOVER TAKEOVER"), "+OK\r\n");
+    assert_eq!(waiting.read_to_end(), UNBLOCKED);
+}
+
+/// Kills the first primary and starts it again at once.
+fn crash(nodes: &mut [Node; 4], more: &[&str]) {
+    let [primary, .., replica] = nodes;
+    let mut client = replica.connect();
+    let offset =
+        |text: String| text.lines().find_map(|line| line.strip_prefix("master_repl_offset:").map(str::to_owned));
+    eventually("the replica has all", || {
+        offset(client.run("INFO replication").text()) == offset(primary.connect().run("INFO replication").text())
+    });
+    primary.signal("KILL");
+    primary.wait();
+    primary.restart(&[&CLUSTER[..], more].concat());
+}
+
+#[test]
+fn a_primary_that_starts_with_less_data_than_its_replica_hands_over_to_it() {
+    for saves in [&[][..], &["--save", "1000 1"]] {
+        let mut nodes = cluster(saves);
+        let mut client = nodes[0].connect();
+        assert_eq!(client.run("SET bar old"), "+OK\r\n");
+        if !saves.is_empty() {
+            assert_eq!(client.run("SAVE"), "+OK\r\n");
+        }
+        assert_eq!(client.run("SET bar new"), "+OK\r\n");
+        crash(&mut nodes, saves);
+        let [primary, .., replica] = &nodes;
+        eventually("the replica serves", || replica.connect().run("GET bar").strings() == ["new"]);
+        eventually("its primary follows it", || role(primary) == "slave" && is_in_sync(primary));
+        let mut follower = primary.connect();
+        follower.run("READONLY");
+        assert_eq!(follower.run("GET bar").strings(), ["new"]);
+    }
+}
+
+#[test]
+fn a_primary_that_starts_as_a_replica_has_the_keys_that_outlived_their_deadline_in_its_snapshot() {
+    let saves = ["--save", "1000 1"];
+    let mut nodes = cluster(&saves);
+    let mut client = nodes[0].connect();
+    assert_eq!(client.run("SET bar session PX 3000"), "+OK\r\n");
+    assert_eq!(client.run("SAVE"), "+OK\r\n");
+    assert_eq!(client.run("PERSIST bar"), ":1\r\n");
+    std::thread::sleep(Duration::from_secs(3));
+    crash(&mut nodes, &saves);
+    eventually("it follows its successor", || role(&nodes[0]) == "slave" && is_in_sync(&nodes[0]));
+    let mut follower = nodes[0].connect();
+    follower.run("READONLY");
+    eventually("it has the key", || follower.run("GET bar") == "$7\r\nsession\r\n");
+}
+
+#[test]
+fn a_primary_that_starts_with_all_its_data_stays_one() {
+    let log = [&PATIENT[..], &["--appendonly", "yes"]].concat();
+    let mut nodes = cluster(&log);
+    assert_eq!(nodes[0].connect().run("SET bar new"), "+OK\r\n");
+    crash(&mut nodes, &log);
+    let [primary, .., replica] = &nodes;
+    eventually("it serves", || primary.connect().run("GET bar").strings() == ["new"]);
+    eventually("the replica is back", || role(replica) == "slave" && is_in_sync(replica));
+}
+
+#[test]
+fn a_primary_that_ends_cleanly_stays_one_when_it_starts_again_at_once() {
+    let saves = [&PATIENT[..], &["--save", "1000 1"]].concat();
+    let mut nodes = cluster(&saves);
+    assert_eq!(nodes[0].connect().run("SET bar new"), "+OK\r\n");
+    let [primary, .., replica] = &mut nodes;
+    assert!(primary.terminate().success());
+    primary.restart(&[&CLUSTER[..], &saves].concat());
+    eventually("it serves", || primary.connect().run("GET bar").strings() == ["new"]);
+    eventually("the replica is back", || role(replica) == "slave" && is_in_sync(replica));
+    assert!(primary.connect().run("INFO stats").contains("sync_partial_ok:1\r\n"));
+}
+
+#[test]
+fn a_cluster_node_writes_at_once_after_a_short_stop() {
+    let node = Node::start_cluster(&["--data-cores", "2", "--pin-cores", "no", "--enable-debug-command", "yes"]);
+    let (mut sleeper, mut client) = (node.connect(), node.connect());
+    let began = Instant::now();
+    sleeper.begin("DEBUG SLEEP 1.6");
+    std::thread::sleep(Duration::from_millis(100));
+    assert_eq!(client.run("SET a 1"), "+OK\r\n");
+    let took = began.elapsed();
+    assert!(took >= Duration::from_millis(1500) && took < Duration::from_millis(2800), "{took:?}");
+}

@@ -1,0 +1,191 @@
+//! Several data cores are one server: all of them work, whatever the node serves, and who acts because of something that he
+//! has seen finds it done.
+
+use crate::common::client::{Client, encode};
+use crate::common::{Node, eventually};
+use coreslot::base::ids::CoreId;
+use coreslot::slot::Slot;
+use coreslot::slot::owner::OwnerMap;
+
+const CORES: usize = 3;
+
+/// Returns what INFO says of each core: so many keys, and slots.
+fn shares(client: &mut Client) -> Vec<(usize, usize)> {
+    let info = client.run("INFO coreslot").text();
+    let figure = |line: &str, name: &str| {
+        let (_, rest) = line.split_once(name).unwrap_or_else(|| panic!("no {name} in {line}"));
+        rest.split(',').next().and_then(|figure| figure.parse().ok()).unwrap_or_else(|| panic!("{line}"))
+    };
+    let lines = info.lines().filter(|line| line.starts_with("core") && line.contains(":clients="));
+    lines.map(|line| (figure(line, ",keys="), figure(line, ",slots="))).collect()
+}
+
+/// Returns whether no figure is above 1.2 times another.
+fn are_even(figures: impl Iterator<Item = usize> + Clone) -> bool {
+    let (least, most) = (figures.clone().min().unwrap_or(0), figures.max().unwrap_or(0));
+    most * 10 <= least * 12 && least > 0
+}
+
+#[test]
+fn slots_of_a_node_are_spread_evenly_over_its_cores() {
+    let nodes: Vec<Node> =
+        (0..3).map(|_| Node::start(&["--cluster-enabled", "yes", "--data-cores", "3", "--save", ""])).collect();
+    Node::form_cluster(&nodes.iter().collect::<Vec<_>>(), 3);
+    let sets: Vec<u8> = (0..6000).flat_map(|key| encode(&["SET", &format!("key:{key}"), "1"])).collect();
+    for node in &nodes {
+        let mut client = node.connect();
+        client.send(&sets);
+        // Those of other nodes are told to be there.
+        (0..6000).for_each(|_| _ = client.reply());
+        let shares = shares(&mut client);
+        assert_eq!(shares.len(), CORES);
+        assert!(are_even(shares.iter().map(|(keys, _)| *keys)), "keys and slots: {shares:?}");
+        assert!(are_even(shares.iter().map(|(_, slots)| *slots)), "keys and slots: {shares:?}");
+    }
+}
+
+/// A key of that core.
+fn key_of(core: u8, name: &str) -> String {
+    let owners = OwnerMap::new(CORES, true);
+    let mut keys = (0..).map(|number| format!("{name}:{number}"));
+    keys.find(|key| owners.of(Slot::of_key(key.as_bytes())) == CoreId(core)).expect("every core has some")
+}
+
+#[test]
+fn blpop_wakes_after_the_writes_that_came_before_the_push() {
+    let node = Node::start_cluster(&["--data-cores", "3", "--save", ""]);
+    let on = |core| Client::connect(node.core_port(core));
+    let (mut somebody, mut worker, mut producer) = (on(0), on(1), on(2));
+    let long = key_of(0, "long");
+    let elements: Vec<String> = (0..100_000).map(|element| element.to_string()).collect();
+    for part in elements.chunks(10_000) {
+        let words = ["RPUSH", &long].into_iter().chain(part.iter().map(String::as_str));
+        somebody.call(&words.collect::<Vec<_>>());
+    }
+    for round in 0..5 {
+        let (job, queue) = (key_of(0, &format!("job:{round}")), key_of(1, "queue"));
+        worker.begin(&format!("BLPOP {queue} 0"));
+        // The job's core is busy for a while.
+        somebody.begin(&format!("SORT {long} ALPHA LIMIT 0 1"));
+        std::thread::sleep(std::time::Duration::from_millis(10));
+        producer.send(&[encode(&["SET", &job, "data"]), encode(&["RPUSH", &queue, &job])].concat());
+        assert_eq!(worker.reply().strings(), [queue, job.clone()]);
+        assert_eq!(worker.run(&format!("GET {job}")).strings(), ["data"], "round {round}");
+        (0..2).for_each(|_| _ = producer.reply());
+        somebody.reply();
+    }
+}
+
+#[test]
+fn acl_setuser_does_not_reorder_commands_under_way() {
+    const JOBS: usize = 1000;
+    let node = Node::start(&["--data-cores", "3", "--save", "", "--appendonly", "yes"]);
+    let (mut producer, mut administrator) = (node.connect(), node.connect());
+    let workers: Vec<_> = (0..3)
+        .map(|_| {
+            let mut worker = node.connect();
+            std::thread::spawn(move || {
+                let mut found = 0;
+                loop {
+                    let told = worker.run("BLPOP queue 1").strings();
+                    let Some(job) = told.get(1) else { return found };
+                    assert_eq!(worker.run(&format!("GET {job}")).strings(), ["data"], "{job}");
+                    found += 1;
+                }
+            })
+        })
+        .collect();
+    for job in 0..JOBS {
+        let name = format!("job:{job}");
+        producer.send(&[encode(&["SET", &name, "data"]), encode(&["RPUSH", "queue", &name])].concat());
+        administrator.run("ACL SETUSER somebody on");
+        (0..2).for_each(|_| _ = producer.reply());
+    }
+    let found: usize = workers.into_iter().map(|worker| worker.join().expect("a worker finds every job")).sum();
+    assert_eq!(found, JOBS);
+}
+
+#[test]
+fn a_transaction_that_changes_another_user_keeps_the_rights_that_it_began_with() {
+    for cores in ["1", "3"] {
+        let node = Node::start(&["--data-cores", cores, "--busy-reply-threshold", "60000"]);
+        let (mut client, mut administrator, mut listener) = (node.connect(), node.connect(), node.connect());
+        administrator.run("ACL SETUSER worker on >secret ~* &* +@all");
+        listener.run("SUBSCRIBE news");
+        let work = "EVAL for\ti=1,30000000\tdo\tend 0";
+        for line in
+            ["AUTH worker secret", "MULTI", "INCR a", "PUBLISH news begun", work, "ACL SETUSER other on", "INCR b"]
+        {
+            client.run(line);
+        }
+        client.begin("EXEC");
+        listener.reply();
+        assert_eq!(administrator.run("ACL SETUSER worker -incr"), "+OK\r\n");
+        assert_eq!(client.reply(), "*5\r\n:1\r\n:1\r\n$-1\r\n+OK\r\n:1\r\n", "{cores} cores");
+        assert!(client.run("INCR b").contains("NOPERM"));
+    }
+}
+
+#[test]
+fn a_transaction_that_changes_its_own_user_goes_on_with_the_new_rights_as_in_redis() {
+    let changes = ["AUTH reader secret", "ACL SETUSER default -incr", "ACL SETUSER reader -get"];
+    let replies_of = |node: Node| {
+        changes.map(|change| {
+            let mut client = node.connect();
+            client.run("ACL SETUSER default +@all");
+            client.run("ACL SETUSER reader on >secret ~* +@all -incr");
+            ["MULTI", "INCR a", change, "INCR a"].iter().for_each(|line| _ = client.run(line));
+            client.run("EXEC")
+        })
+    };
+    let expected = replies_of(Node::redis(&[]));
+    assert_eq!(expected.each_ref().map(|reply| reply.contains("NOPERM")), [true, true, false]);
+    assert_eq!(replies_of(Node::start(&["--data-cores", "3"])), expected);
+}
+
+#[test]
+fn replies_that_have_waited_for_the_log_do_not_wait_for_a_tick_too() {
+    // A core that slept over a request would do so for a second each time, hundreds of times.
+    let node = Node::start(&["--data-cores", "2", "--appendonly", "yes", "--hz", "1"]);
+    let mut load = std::process::Command::new("timeout");
+    load.args("30 redis-benchmark -q -t set -r 1000 -c 8 -P 4 -n 40000 -p".split(' ')).arg(node.port().to_string());
+    let output = load.output().expect("timeout");
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
+fn what_a_client_has_sent_behind_its_busy_script_is_done_after_that() {
+    let node = Node::start_cluster(&["--data-cores", "3", "--busy-reply-threshold", "50"]);
+    let (mut client, mut other) = (node.connect(), node.connect());
+    for (key, tag) in [("a", ""), ("b", ""), ("c", ""), ("a", "{a}"), ("b", "{b}"), ("c", "{c}")] {
+        let script = format!("EVAL 'while ARGV[1] do end' 1 {key}");
+        client.send(format!("{script}\r\n").as_bytes());
+        assert_eq!(client.reply(), "$-1\r\n");
+        let behind: String = (0..9).map(|number| format!("INCR {tag}{key}{number}\r\n")).collect();
+        client.send(format!("{script} forever\r\n{behind}").as_bytes());
+        eventually("it is busy", || other.run("PING").starts_with(b"-BUSY"));
+        assert_eq!(other.run("SCRIPT KILL"), "+OK\r\n");
+        assert!(client.reply().contains("killed"));
+        (0..9).for_each(|_| assert_eq!(client.reply(), ":1\r\n"));
+    }
+}
+
+#[test]
+fn script_kill_waits_until_a_script_is_busy_or_over() {
+    let slow = "local n = 0 for i = 1, 3e7 do n = n + i end return 'whole'";
+    for (cores, key) in [("1", "a"), ("3", "a"), ("3", "b"), ("3", "c")] {
+        let node = Node::start_cluster(&["--data-cores", cores, "--busy-reply-threshold", "600000"]);
+        let (mut client, mut other) = (node.connect(), node.connect());
+        client.send(&encode(&["EVAL", slow, "1", key]));
+        for _ in 0..20 {
+            assert_eq!(other.run("SCRIPT KILL"), "-NOTBUSY No scripts in execution right now.\r\n");
+            std::thread::sleep(std::time::Duration::from_millis(1));
+        }
+        assert_eq!(client.reply(), "$5\r\nwhole\r\n");
+
+        assert_eq!(other.run("CONFIG SET busy-reply-threshold 300"), "+OK\r\n");
+        client.send(&encode(&["EVAL", "while true do end", "1", key]));
+        eventually("it is killed", || other.run("SCRIPT KILL") == "+OK\r\n");
+        assert!(client.reply().contains("killed") && node.log().contains("Slow script detected"));
+    }
+}

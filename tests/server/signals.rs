@@ -1,0 +1,93 @@
+//! Signals that must not end a node, as a terminal that closes sends SIGHUP, and the one that reloads files.
+
+use crate::common::secure::Certificates;
+use crate::common::{Node, eventually};
+use std::fs;
+use std::process::{Child, Command, Stdio};
+
+/// Those that redis-server 7.0.15 ignores.
+const HARMLESS: [&str; 3] = ["HUP", "PIPE", "ALRM"];
+
+#[test]
+fn a_node_outlives_the_signals_that_redis_server_ignores() {
+    for mut node in [Node::redis(&[]), Node::start(&["--data-cores", "2"])] {
+        let mut client = node.connect();
+        assert_eq!(client.run("SET a 1"), "+OK\r\n");
+        for _ in 0..20 {
+            HARMLESS.iter().for_each(|signal| node.signal(signal));
+            assert_eq!(client.run("GET a"), "$1\r\n1\r\n");
+        }
+        assert!(node.is_alive());
+        assert!(node.terminate().success());
+    }
+}
+
+#[test]
+fn sigusr1_reads_users_and_certificates_again_and_keeps_them_if_it_can_not() {
+    let files = Certificates::make();
+    let users = files.path("users.acl");
+    fs::write(&users, "user default on nopass ~* &* +@all\n").unwrap();
+    let node = Node::start_secure(&files, &["--aclfile", &users]);
+    let reload = |expected: &str| {
+        let before = node.log().matches(expected).count();
+        node.signal("USR1");
+        eventually(expected, || node.log().matches(expected).count() > before);
+    };
+    fs::write(&users, "user default on nopass ~* &* +@all\nuser alice on >secret ~* +get\n").unwrap();
+    reload("SIGUSR1: the users were read again");
+    let mut client = node.connect();
+    eventually("alice is known", || client.run("AUTH alice secret") == "+OK\r\n");
+    fs::write(&users, "user default on nonsense\n").unwrap();
+    reload("SIGUSR1: the users stay as they were: ");
+    assert_eq!(client.run("GET key"), "$-1\r\n");
+
+    for kind in ["crt", "key"] {
+        fs::copy(files.path(&format!("stranger.{kind}")), files.path(&format!("node.{kind}"))).unwrap();
+    }
+    assert!(files.greet(node.tls_port(), Some("client")).is_ok());
+    reload("SIGUSR1: the certificates were read again");
+    assert!(files.greet(node.tls_port(), Some("client")).is_err(), "the stranger is shown now");
+    fs::write(files.path("node.crt"), "nonsense").unwrap();
+    reload("SIGUSR1: the certificates stay as they were: ");
+}
+
+#[test]
+fn a_node_in_the_background_outlives_a_hangup() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("pid");
+    let node = Node::start_in_background(&["--pidfile", path.to_str().unwrap()]);
+    let pid = fs::read_to_string(&path).unwrap().trim().to_owned();
+    let send = |signal: &str| Command::new("kill").args(["-s", signal, &pid]).status().unwrap().success();
+    let mut client = node.connect();
+    let outlives = HARMLESS.iter().all(|signal| send(signal) && client.try_call(&["PING"]).is_ok());
+    let ended = send("TERM");
+    assert!(outlives && ended);
+    eventually("it takes its file with it", || !path.exists());
+}
+
+#[test]
+fn a_hangup_is_harmless_before_the_configuration_is_read() {
+    let program = std::env::var("CORESLOT").unwrap_or_else(|_| env!("CARGO_BIN_EXE_coreslot").to_string());
+    // It waits for a configuration that never comes.
+    let mut process = Waiting(Command::new(program).arg("-").stdin(Stdio::piped()).spawn().unwrap());
+    eventually("it has handlers", || {
+        let status = fs::read_to_string(format!("/proc/{}/status", process.0.id())).unwrap();
+        let bits = |name: &str| {
+            let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
+            u64::from_str_radix(line.trim(), 16).unwrap_or(0)
+        };
+        let harmless = bits("SigIgn:") | bits("SigCgt:");
+        [libc::SIGHUP, libc::SIGPIPE, libc::SIGALRM].iter().all(|signal| harmless & 1 << (signal - 1) != 0)
+    });
+    assert!(process.0.try_wait().unwrap().is_none());
+}
+
+/// A child that ends with this value.
+struct Waiting(Child);
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}

@@ -1,0 +1,539 @@
+//! Slots that move as a whole between real nodes: under writes of all types, cancelled, with a broken connection, and with
+//! either end killed in the midst of it.
+
+use crate::common::client::{Client, Raw, encode};
+use crate::common::{Node, eventually};
+use std::collections::HashMap;
+use std::io::ErrorKind;
+use std::net::TcpListener;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+fn args(cores: &'static str) -> Vec<&'static str> {
+    vec!["--cluster-enabled", "yes", "--data-cores", cores, "--pin-cores", "no", "--save", ""]
+}
+
+fn ok(client: &mut Client, line: &str) {
+    assert_eq!(client.run(line), "+OK\r\n", "{line}");
+}
+
+fn pair(args: &[&str]) -> [Node; 2] {
+    let nodes = [Node::start(args), Node::start(args)];
+    Node::form_cluster(&nodes.each_ref(), 2);
+    nodes
+}
+
+/// The field of the latest move that a node tells of.
+fn migration(node: &Node, field: &str) -> String {
+    let told = node.connect().run("CLUSTER GETSLOTMIGRATIONS").strings();
+    let place = told.iter().position(|word| word == field);
+    place.map_or(String::new(), |place| told[place + 1].clone())
+}
+
+fn state(node: &Node) -> String {
+    migration(node, "state")
+}
+
+/// A client that goes where it is sent.
+struct Traveller<'n> {
+    nodes: &'n [Node],
+    clients: HashMap<u16, Client>,
+    port: u16,
+}
+
+impl<'n> Traveller<'n> {
+    fn new(nodes: &'n [Node]) -> Self {
+        Traveller { nodes, clients: HashMap::new(), port: nodes[0].port() }
+    }
+
+    fn call(&mut self, words: &[&str]) -> Raw {
+        loop {
+            let client = self.clients.entry(self.port).or_insert_with(|| Client::connect(self.port));
+            let reply = client.call(words);
+            assert!(!reply.starts_with(b"-ASK") && !reply.starts_with(b"-TRYAGAIN"), "{reply:?}");
+            let Some(address) = reply.text().strip_prefix("-MOVED ").map(str::to_owned) else { return reply };
+            self.port = address.trim_end().rsplit(':').next().unwrap().parse().unwrap();
+            assert!(self.nodes.iter().any(|node| node.port() == self.port));
+        }
+    }
+}
+
+/// Writes to keys of one tag until it is to stop; how many times.
+fn write(nodes: &[Node], tag: &str, stop: &AtomicBool) -> usize {
+    let (mut client, mut count) = (Traveller::new(nodes), 0);
+    let key = |name: &str| format!("{{{tag}}}{name}");
+    while !stop.load(Ordering::Relaxed) || count < 20 {
+        count += 1;
+        let number = count.to_string();
+        assert_eq!(client.call(&["INCR", &key("count")]).int(), count as i64);
+        assert_eq!(client.call(&["RPUSH", &key("list"), &number]).int(), count as i64);
+        assert_eq!(client.call(&["SADD", &key("set"), &number]).int(), 1);
+        assert_eq!(client.call(&["HSET", &key("hash"), &number, &number]).int(), 1);
+        assert_eq!(client.call(&["ZADD", &key("zset"), &number, &number]).int(), 1);
+        client.call(&["XADD", &key("stream"), &format!("{count}-1"), "f", &number]);
+        let script = "redis.call('SET', KEYS[1], ARGV[1]) return redis.call('DEL', KEYS[2])";
+        client.call(&["EVAL", script, "2", &key("last"), &key("gone"), &number]);
+        client.call(&["MSET", &key("gone"), &number, &key("kept"), &number]);
+        client.call(&["SET", &key("dies"), &number, "EX", "1000"]);
+        assert_eq!(client.call(&["APPEND", &key("text"), "x"]).int(), count as i64);
+    }
+    count
+}
+
+fn check(node: &Node, tag: &str, count: usize) {
+    let mut client = node.connect();
+    let mut run = |command: &str, name: &str| client.run(&format!("{command} {{{tag}}}{name}"));
+    let text = count.to_string();
+    for (command, name) in [
+        ("LLEN", "list"),
+        ("SCARD", "set"),
+        ("HLEN", "hash"),
+        ("ZCARD", "zset"),
+        ("XLEN", "stream"),
+        ("STRLEN", "text"),
+    ] {
+        assert_eq!(run(command, name).int(), count as i64, "{command} {name}");
+    }
+    for name in ["count", "last", "kept", "gone", "dies"] {
+        assert_eq!(run("GET", name).strings().join(" "), text, "{name}");
+    }
+    assert!((1..=1_000_000).contains(&run("PTTL", "dies").int()));
+}
+
+fn moves_under_writes(nodes: &[Node; 2]) {
+    let [source, target] = nodes;
+    let mut from = source.connect();
+    let tags = ["b", "f", "j"];
+    for (number, tag) in (0..3000).zip(tags.iter().cycle()) {
+        ok(&mut from, &format!("SET {{{tag}}}{number} {number}"));
+    }
+    ok(&mut from, "SET {c}stays here");
+    let slots: Vec<i64> = tags.iter().map(|tag| from.run(&format!("CLUSTER KEYSLOT {tag}")).int()).collect();
+    let stop = AtomicBool::new(false);
+    let counts: Vec<usize> = thread::scope(|scope| {
+        let writers: Vec<_> = tags.iter().map(|tag| scope.spawn(|| write(nodes, tag, &stop))).collect();
+        let ranges = format!("{} {} {} {}", slots[0], slots[0], slots[1] - 3, slots[1] + 3);
+        let target = target.id();
+        ok(
+            &mut from,
+            &format!(
+                "CLUSTER MIGRATESLOTS SLOTSRANGE {ranges} NODE {target} SLOTSRANGE {0} {0} NODE {target}",
+                slots[2]
+            ),
+        );
+        eventually("both moves are over", || {
+            let told = source.connect().run("CLUSTER GETSLOTMIGRATIONS").strings();
+            assert!(!told.contains(&"failed".to_owned()), "{told:?}");
+            told.iter().filter(|word| *word == "success").count() == 2
+        });
+        stop.store(true, Ordering::Relaxed);
+        writers.into_iter().map(|writer| writer.join().expect("a writer")).collect()
+    });
+    for (tag, count) in tags.iter().zip(counts) {
+        check(target, tag, count);
+    }
+    let mut to = target.connect();
+    assert_eq!(to.run("DBSIZE").int(), 3000 + 3 * 11);
+    assert_eq!(to.run("GET {f}1").strings(), ["1"]);
+    eventually("the source has deleted its copy", || from.run("DBSIZE").int() == 1);
+    assert_eq!(state(target), "success");
+    assert!(!target.connect().run("CLUSTER NODES").contains("["));
+}
+
+#[test]
+fn slots_move_whole_under_writes_of_all_types() {
+    moves_under_writes(&pair(&args("1")));
+}
+
+#[test]
+fn slots_move_whole_between_nodes_of_several_cores() {
+    moves_under_writes(&pair(&args("3")));
+}
+
+/// Without Valkey 9 the test passes: `scripts/check/newer-servers` fetches it.
+fn with_valkey(is_source: bool) {
+    let Some(valkey) = Node::newer("valkey-server", &["--cluster-enabled", "yes", "--save", ""]) else { return };
+    let own = Node::start(&args("2"));
+    let nodes = if is_source { [valkey, own] } else { [own, valkey] };
+    Node::form_cluster(&nodes.each_ref(), 2);
+    moves_under_writes(&nodes);
+}
+
+#[test]
+fn slots_move_whole_to_valkey() {
+    with_valkey(false);
+}
+
+#[test]
+fn slots_move_whole_from_valkey() {
+    with_valkey(true);
+}
+
+/// Says something that nodes say to each other while slots move.
+fn say(client: &mut Client, words: &str) {
+    let words: Vec<&str> = ["CLUSTER", "SYNCSLOTS"].into_iter().chain(words.split(' ')).collect();
+    client.send(&encode(&words));
+}
+
+/// A connection by which slots 0 to 8191 of `source` come to `target`, with a key.
+fn bring(source: &Node, target: &Node) -> Client {
+    let mut client = target.connect();
+    let establish = format!("ESTABLISH SOURCE {} NAME {} SLOTSRANGE 0 8191", source.id(), "7".repeat(40));
+    say(&mut client, &establish);
+    assert_eq!(client.reply(), "+OK\r\n");
+    say(&mut client, "ACK");
+    client.send(&encode(&["SET", "{b}key", "value", "PXAT", "1"]));
+    client.send(&encode(&["RPUSH", "{f}list", "a", "b"]));
+    say(&mut client, "SNAPSHOT-EOF");
+    await_word(&mut client, "REQUEST-PAUSE");
+    client
+}
+
+/// Reads what a node says until it is `word`.
+fn await_word(client: &mut Client, word: &str) {
+    loop {
+        let said = client.reply();
+        if said.contains(word) {
+            return;
+        }
+        assert!(said.contains("ACK"), "{said:?}");
+    }
+}
+
+#[test]
+fn nobody_sees_keys_before_their_slots_have_arrived() {
+    let [source, target] = &pair(&args("3"));
+    let mut client = target.connect();
+    ok(&mut client, "SET a own");
+    let sender = bring(source, target);
+    assert_eq!(client.run("DBSIZE").int(), 1);
+    assert_eq!(client.run("KEYS *").strings(), ["a"]);
+    assert_eq!(client.run("SCAN 0 COUNT 1000").strings(), ["0", "a"]);
+    assert_eq!(client.run("RANDOMKEY").strings(), ["a"]);
+    assert!(client.run("INFO keyspace").contains("keys=1,"));
+    assert!(client.run("GET {b}key").starts_with(b"-MOVED"));
+    assert!(!client.run("CLUSTER NODES").contains("["));
+    drop(sender);
+    eventually("it is told that it failed", || state(target) == "failed");
+    assert_eq!(client.run("DBSIZE").int(), 1);
+    assert_eq!(source.connect().run("GET {b}key"), "$-1\r\n");
+
+    // The slots may come again, and stay this time.
+    let mut sender = bring(source, target);
+    say(&mut sender, "PAUSED");
+    await_word(&mut sender, "REQUEST-FAILOVER");
+    say(&mut sender, "FAILOVER-GRANTED");
+    eventually("it has the slots", || client.run("LRANGE {f}list 0 -1").strings() == ["a", "b"]);
+    assert_eq!(client.run("GET {b}key"), "$-1\r\n", "its time is over");
+    eventually("the other node gives way", || source.connect().run("GET {b}key").starts_with(b"-MOVED"));
+}
+
+#[test]
+fn what_came_of_slots_is_gone_after_a_kill_of_the_target() {
+    for more in [&["--appendonly", "yes"][..], &["--dbfilename", "kept.rdb"]] {
+        let args = [&args("3")[..], more].concat();
+        let [source, mut target] = pair(&args);
+        let own = target.connect().run("SET a own");
+        assert_eq!(own, "+OK\r\n");
+        let sender = bring(&source, &target);
+        if more[0] == "--dbfilename" {
+            ok(&mut target.connect(), "SAVE");
+        }
+        target.signal("KILL");
+        target.wait();
+        drop(sender);
+        target.restart(&args);
+        let mut client = target.connect();
+        eventually("only its own is there", || client.run("KEYS *").strings() == ["a"] && state(&target) == "failed");
+        assert!(!client.run("CLUSTER NODES").contains("["));
+        assert_eq!(client.run("CLUSTER COUNTKEYSINSLOT 3300").int(), 0);
+        // Nothing comes back later, either.
+        target.signal("KILL");
+        target.wait();
+        target.restart(&args);
+        eventually("its data is there", || target.connect().run("DBSIZE").int() == 1);
+        assert!(!target.connect().run("CLUSTER NODES").contains("["));
+    }
+}
+
+#[test]
+fn flushing_the_target_ends_the_move() {
+    let [source, target] = &pair(&args("1"));
+    let mut sender = bring(source, target);
+    ok(&mut target.connect(), "FLUSHALL");
+    say(&mut sender, "PAUSED");
+    eventually("it fails", || state(target) == "failed");
+    assert!(target.connect().run("GET {b}key").starts_with(b"-MOVED"));
+}
+
+/// Accepts a connection of a source, and answers until it has paused its writes.
+fn receive(listener: &TcpListener) -> Client {
+    let mut client = Client::over(listener.accept().expect("the source").0);
+    await_words(&mut client, &["ESTABLISH"]);
+    client.send(b"+OK\r\n");
+    await_words(&mut client, &["SNAPSHOT-EOF"]);
+    say(&mut client, "REQUEST-PAUSE");
+    await_words(&mut client, &["PAUSED"]);
+    client
+}
+
+/// Reads commands until one has this word.
+fn await_words(client: &mut Client, words: &[&str]) {
+    while !words.iter().any(|word| client.reply().contains(word)) {}
+}
+
+/// Two nodes, the second of which announces a port of this test for its own.
+fn with_a_false_target() -> ([Node; 2], TcpListener) {
+    let source = Node::start(&[&args("3")[..], &["--enable-debug-command", "yes"]].concat());
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let port = listener.local_addr().expect("an address").port().to_string();
+    let target = Node::start(&[&args("3")[..], &["--cluster-announce-port", &port]].concat());
+    let nodes = [source, target];
+    Node::form_cluster(&nodes.each_ref(), 2);
+    eventually("the source knows the port", || nodes[0].connect().run("CLUSTER NODES").contains(&format!(":{port}@")));
+    (nodes, listener)
+}
+
+#[test]
+fn a_grant_that_comes_to_nothing_stops_writes_to_its_slots_alone_until_the_target_has_answered() {
+    let ([source, target], listener) = with_a_false_target();
+    let mut client = source.connect();
+    ok(&mut client, "SET {b}key value");
+    ok(&mut client, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", target.id()));
+    let mut false_target = receive(&listener);
+    let mut writer = source.connect();
+    writer.begin("SET {b}key new");
+    say(&mut false_target, "REQUEST-FAILOVER");
+    await_words(&mut false_target, &["FAILOVER-GRANTED"]);
+    drop(false_target);
+    assert!(writer.reply().starts_with(b"-CLUSTERDOWN"));
+    assert_eq!(client.run("GET {b}key").strings(), ["value"]);
+    ok(&mut client, "SET {f}other value");
+    assert!(client.run("CLUSTER CANCELSLOTMIGRATIONS").starts_with(b"-ERR the slots are changing hands"));
+    eventually("it serves again", || client.run("SET {b}key new") == "+OK\r\n");
+    assert_eq!(state(&source), "failed");
+}
+
+#[test]
+fn the_pause_holds_writes_to_the_moving_slots_alone_and_outlasts_other_pauses() {
+    let ([source, target], listener) = with_a_false_target();
+    let mut client = source.connect();
+    ok(&mut client, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", target.id()));
+    let mut false_target = receive(&listener);
+    let mut writers = ["SET {b}key new", "EVAL redis.call('set','{b}key','new') 1 {f}other"].map(|line| {
+        let mut writer = source.connect();
+        writer.begin(line);
+        writer
+    });
+    ok(&mut client, "SET {f}other value");
+    assert_eq!(state(&source), "failover-paused");
+    say(&mut false_target, "REQUEST-FAILOVER");
+    await_words(&mut false_target, &["FAILOVER-GRANTED"]);
+    ok(&mut client, "DEBUG RELOAD");
+    writers.iter_mut().for_each(|writer| assert!(writer.reply().starts_with(b"-")));
+    assert_eq!(client.run("EXISTS {b}key"), ":0\r\n");
+}
+
+#[test]
+fn a_target_does_not_reload_while_slots_come() {
+    let [source, target] = pair(&[&args("1")[..], &["--enable-debug-command", "yes"]].concat());
+    let (mut false_source, mut client) = (target.connect(), target.connect());
+    let name = "a".repeat(40);
+    ok(
+        &mut false_source,
+        &format!("CLUSTER SYNCSLOTS ESTABLISH SOURCE {} NAME {name} SLOTSRANGE 3300 3300", source.id()),
+    );
+    assert_eq!(client.run("DEBUG RELOAD"), "-ERR Slots are being imported: try again when they have arrived\r\n");
+    drop(false_source);
+    eventually("it reloads when they come no more", || client.run("DEBUG RELOAD") == "+OK\r\n");
+}
+
+#[test]
+fn values_of_many_megabytes_move_with_their_slots() {
+    let [source, target] = pair(&args("2"));
+    let mut client = source.connect();
+    assert_eq!(client.run("SETRANGE {b}large 20000000 x"), ":20000001\r\n");
+    assert_eq!(client.call(&["RPUSH", "{b}list", &"y".repeat(3_000_000), "z"]), ":2\r\n");
+    ok(&mut client, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", target.id()));
+    eventually("they have moved", || state(&source) == "success");
+    let mut client = target.connect();
+    assert_eq!(client.run("GETRANGE {b}large 20000000 -1").strings(), ["x"]);
+    assert_eq!(client.run("LINDEX {b}list 0").strings(), ["y".repeat(3_000_000)]);
+}
+
+#[test]
+fn a_move_that_is_cancelled_or_loses_its_connection_leaves_the_source_as_it_was() {
+    let ([source, target], listener) = with_a_false_target();
+    let mut client = source.connect();
+    ok(&mut client, "SET {b}key value");
+    assert!(client.run("CLUSTER CANCELSLOTMIGRATIONS").starts_with(b"-ERR"));
+    let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", target.id());
+    ok(&mut client, &order);
+    assert!(client.run(&order).starts_with(b"-ERR"), "one at a time");
+    let false_target = receive(&listener);
+    drop(false_target);
+    eventually("it has failed", || state(&source) == "failed");
+    ok(&mut client, "SET {b}key new");
+
+    ok(&mut client, &order);
+    let mut false_target = receive(&listener);
+    ok(&mut client, "CLUSTER CANCELSLOTMIGRATIONS");
+    assert_eq!(state(&source), "cancelled");
+    // A word that shows that the source is there may have come before.
+    let end = (0..3).find_map(|_| false_target.try_reply().err());
+    assert_eq!(end.map(|error| error.kind()), Some(ErrorKind::UnexpectedEof));
+    ok(&mut client, "SET {b}key newer");
+
+    // A target that falls silent is given up.
+    ok(&mut client, &order);
+    let _false_target = receive(&listener);
+    let mut writer = source.connect();
+    writer.begin("SET {b}key newest");
+    assert_eq!(writer.reply(), "+OK\r\n");
+    assert!(migration(&source, "message").contains("in time"));
+}
+
+#[test]
+fn a_killed_source_has_its_slots_and_the_target_nothing() {
+    let args = [&args("3")[..], &["--appendonly", "yes"]].concat();
+    let [mut source, target] = pair(&args);
+    let mut client = source.connect();
+    let value = "x".repeat(1000);
+    for number in 0..2000 {
+        client.send(&encode(&["SET", &format!("{{b}}{number}"), &value]));
+    }
+    (0..2000).for_each(|_| assert_eq!(client.reply(), "+OK\r\n"));
+    ok(&mut client, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 8000 NODE {}", target.id()));
+    thread::sleep(Duration::from_millis(20));
+    source.signal("KILL");
+    source.wait();
+    source.restart(&args);
+    let keys = |node: &Node| node.connect().run("DBSIZE").int();
+    eventually("they are in one place", || {
+        let (here, there) = (keys(&source), keys(&target));
+        (here, there) == (2000, 0) && state(&target) == "failed" || (here, there) == (0, 2000)
+    });
+}
+
+#[test]
+fn wrong_orders_are_refused() {
+    let [source, target] = &pair(&args("1"));
+    let mut client = source.connect();
+    let target = target.id();
+    for (line, error) in [
+        (format!("SLOTSRANGE 9000 9000 NODE {target}"), "not served"),
+        (format!("SLOTSRANGE 5 4 NODE {target}"), "greater"),
+        (format!("SLOTSRANGE 5 5 5 5 NODE {target}"), "multiple"),
+        (format!("SLOTSRANGE 5 5 NODE {}", source.id()), "itself"),
+        (format!("SLOTSRANGE 5 5 NODE {}", "0".repeat(40)), "Unknown node"),
+        (format!("SLOTSRANGE 5 16384 NODE {target}"), "slot"),
+        (format!("SLOTSRANGE 5 5 NODE {target} SLOTSRANGE 5 5 NODE {target}"), "already"),
+        (format!("SLOTS 5 5 NODE {target}"), "syntax"),
+    ] {
+        let reply = client.run(&format!("CLUSTER MIGRATESLOTS {line}"));
+        assert!(reply.starts_with(b"-ERR") && reply.contains(error), "{line}: {reply:?}");
+    }
+    let as_valkey_cli = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE\0", "9000", "9000", "NODE", &target];
+    assert!(client.call(&as_valkey_cli).contains("not served"));
+    assert!(client.run("CLUSTER SYNCSLOTS ACK").starts_with(b"-ERR"));
+    assert!(client.run("CLUSTER SYNCSLOTS ESTABLISH").starts_with(b"-ERR"));
+    assert_eq!(source.connect().run("CLUSTER GETSLOTMIGRATIONS"), "*0\r\n");
+}
+
+#[test]
+fn a_target_asks_for_slots_in_the_words_of_redis() {
+    let [source, target] = &pair(&args("1"));
+    ok(&mut source.connect(), "SET {b}key value");
+    let mut client = target.connect();
+    let task = client.run("CLUSTER MIGRATION IMPORT 3000 3500 4000 4000").strings().remove(0);
+    let status = |client: &mut Client| client.run(&format!("CLUSTER MIGRATION STATUS ID {task}"));
+    eventually("it is done", || status(&mut client).contains("completed"));
+    assert!(status(&mut client).contains("3000-3500 4000-4000"));
+    assert_eq!(client.run("GET {b}key"), "$5\r\nvalue\r\n");
+    assert_eq!(client.run("CLUSTER MIGRATION CANCEL ALL"), ":0\r\n");
+    assert!(client.run("CLUSTER MIGRATION IMPORT 3000 3000").starts_with(b"-ERR"), "they are here");
+    assert!(source.connect().run("CLUSTER MIGRATION STATUS").contains("write_pause_ms"));
+}
+
+/// Runs `scripts/rebalance` on the cluster of this node; what it prints.
+fn rebalance(node: &Node, options: &[&str]) -> String {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/rebalance");
+    let address = format!("127.0.0.1:{}", node.port());
+    let done = std::process::Command::new(script).arg(address).args(options).output().expect("python3 is there");
+    assert!(done.status.success(), "{done:?}");
+    String::from_utf8_lossy(&done.stdout).into_owned()
+}
+
+#[test]
+fn a_script_gives_a_new_node_its_share_and_takes_it_back() {
+    let nodes = [(); 3].map(|()| Node::start(&args("1")));
+    Node::form_cluster(&nodes.each_ref(), 2);
+    assert!(rebalance(&nodes[0], &["--dry-run"]).contains("2731 slots"));
+    assert_eq!(rebalance(&nodes[0], &["--at-once", "3000"]).matches("slots moved").count(), 2);
+    assert!(rebalance(&nodes[0], &[]).contains("nothing is to be moved"));
+    let address = format!("127.0.0.1:{}", nodes[2].port());
+    let mut leaving = nodes[2].connect();
+    let keys = (0..).filter(|number| leaving.run(&format!("SET key:{number} value")).starts_with(b"+OK"));
+    assert_eq!(keys.take(30).count(), 30);
+    let told = rebalance(&nodes[1], &["--without", &address, "--at-once", "16384", "--rate", "10"]);
+    assert!(told.matches("slots moved").count() >= 3, "no move has more than a second's keys: {told}");
+    let told = nodes[0].connect().run("CLUSTER NODES").text();
+    let line = told.lines().find(|line| line.contains(&nodes[2].id())).expect("it is known");
+    assert!(line.ends_with("connected"), "{line}");
+}
+
+/// A client of `node` in this database.
+fn in_database(node: &Node, db: u8) -> Client {
+    let mut client = node.connect();
+    ok(&mut client, &format!("SELECT {db}"));
+    client
+}
+
+#[test]
+fn all_databases_of_a_slot_move_with_it_as_a_whole_and_by_hand() {
+    let args = [&args("2")[..], &["--cluster-databases", "4", "--appendonly", "yes"]].concat();
+    let [source, mut target] = pair(&args);
+    for db in 0..4 {
+        // Slots 3300 and 7365.
+        let mut client = in_database(&source, db);
+        (0..500).for_each(|key| ok(&mut client, &format!("SET {{b}}{key} {db}")));
+        ok(&mut client, &format!("SET {{c}}key {db}"));
+        assert_eq!(client.run("CLUSTER COUNTKEYSINSLOT 3300").int(), 500);
+    }
+    assert_eq!(in_database(&source, 3).run("MOVE {b}0 2").int(), 0);
+    assert!(source.connect().run("SELECT 4").contains("out of range"));
+
+    ok(&mut source.connect(), &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", target.id()));
+    let mut client = in_database(&source, 3);
+    for count in 0.. {
+        if client.run(&format!("SET {{b}}new {count}")).contains("MOVED") {
+            assert_eq!(in_database(&target, 3).run("GET {b}new").strings(), [(count - 1).to_string()]);
+            break;
+        }
+    }
+
+    let (from, to) = (source.id(), target.id());
+    ok(&mut target.connect(), &format!("CLUSTER SETSLOT 7365 IMPORTING {from}"));
+    ok(&mut source.connect(), &format!("CLUSTER SETSLOT 7365 MIGRATING {to}"));
+    assert!(client.run("MOVE {c}key 1").starts_with(b"-TRYAGAIN"), "it could come behind those that move");
+    for db in 0..4 {
+        let migrate = format!("MIGRATE 127.0.0.1 {} {{c}}key {db} 5000", target.port());
+        ok(&mut in_database(&source, db), &migrate);
+        assert!(in_database(&source, db).run("GET {c}key").starts_with(b"-ASK"));
+    }
+    for node in [&target, &source] {
+        ok(&mut node.connect(), &format!("CLUSTER SETSLOT 7365 NODE {to}"));
+    }
+
+    target.signal("KILL");
+    target.wait();
+    target.restart(&args);
+    for db in 0..4 {
+        let mut client = in_database(&target, db);
+        eventually("it serves", || client.run("GET {c}key").strings() == [db.to_string()]);
+        assert_eq!(client.run("GET {b}499").strings(), [db.to_string()]);
+        assert_eq!(client.run("DBSIZE").int(), if db == 3 { 502 } else { 501 });
+        eventually("nothing is left", || in_database(&source, db).run("DBSIZE").int() == 0);
+    }
+}

@@ -1,0 +1,323 @@
+//! Snapshots and rewrites of the append-only log: what they show, what may come between, and where their files are.
+
+use crate::common::client::{Client, encode};
+use crate::common::{Node, eventually};
+
+fn start(args: &[&str]) -> Node {
+    let own = ["--enable-debug-command", "yes", "--enable-protected-configs", "yes", "--pin-cores", "no"];
+    Node::start(&[&own[..], args].concat())
+}
+
+fn kill(node: &mut Node) {
+    node.signal("KILL");
+    node.wait();
+}
+
+/// A field of INFO persistence.
+fn info(client: &mut Client, field: &str) -> String {
+    let text = client.run("INFO persistence").text();
+    let mut lines = text.lines().filter_map(|line| line.split_once(':'));
+    lines.find(|(name, _)| *name == field).map(|(_, value)| value.to_owned()).unwrap_or_default()
+}
+
+#[test]
+fn a_snapshot_shows_its_moment_whatever_is_flushed_or_swapped_meanwhile() {
+    let mut node = start(&["--data-cores", "2", "--rdb-key-save-delay", "2000"]);
+    let mut client = node.connect();
+    client.run("DEBUG POPULATE 200 key");
+    client.run("SELECT 1");
+    client.run("SET one 1");
+    assert_eq!(client.run("BGSAVE"), "+Background saving started\r\n");
+    for line in ["SELECT 9", "FLUSHDB", "SWAPDB 0 1", "SELECT 1", "FLUSHDB", "SET new 1", "SWAPDB 10 11"] {
+        assert!(!client.run(line).starts_with(b"-"), "{line}");
+    }
+    assert_eq!(info(&mut client, "rdb_bgsave_in_progress"), "1");
+    eventually("it is saved", || info(&mut client, "rdb_saves") == "1");
+    kill(&mut node);
+    node.restart(&[]);
+    let mut client = node.connect();
+    assert_eq!(client.run("DBSIZE"), ":200\r\n");
+    client.run("SELECT 1");
+    assert_eq!(client.run("GET one"), "$1\r\n1\r\n");
+    assert_eq!(client.run("DBSIZE"), ":1\r\n");
+}
+
+#[test]
+fn a_rewrite_ends_though_a_database_is_flushed_all_the_time() {
+    let node = start(&["--data-cores", "2", "--appendonly", "yes", "--rdb-key-save-delay", "2000"]);
+    let mut client = node.connect();
+    client.run("DEBUG POPULATE 200 key");
+    let rewrites = info(&mut client, "aof_rewrites").parse::<u32>().expect("a number");
+    assert!(client.run("BGREWRITEAOF").contains("started"));
+    client.run("SELECT 9");
+    eventually("it is rewritten", || {
+        client.run("FLUSHDB");
+        info(&mut client, "aof_rewrite_in_progress") == "0"
+    });
+    assert_eq!(info(&mut client, "aof_rewrites"), (rewrites + 1).to_string());
+}
+
+#[test]
+fn what_is_deleted_after_the_reply_to_bgsave_is_in_the_snapshot() {
+    let mut node = start(&["--data-cores", "3"]);
+    let mut client = node.connect();
+    client.run("DEBUG POPULATE 50 key");
+    // One store is busy: the moment, which is the same for all, has to wait.
+    let mut other = node.connect();
+    other.call(&["SET", "busy", "0"]);
+    other.send(&encode(&["EVAL", "for i = 1, 3e7 do end redis.call('SET', KEYS[1], 1)", "1", "busy"]));
+    assert_eq!(client.run("BGSAVE"), "+Background saving started\r\n");
+    (0..50).for_each(|number| assert_eq!(client.run(&format!("DEL key:{number}")), ":1\r\n"));
+    eventually("it is saved", || info(&mut client, "rdb_saves") == "1");
+    kill(&mut node);
+    node.restart(&[]);
+    assert_eq!(node.connect().run("DBSIZE"), ":51\r\n");
+}
+
+#[test]
+fn a_transaction_that_begins_a_snapshot_does_not_wait_for_it() {
+    let node = start(&["--data-cores", "2"]);
+    let mut client = node.connect();
+    for (line, reply) in [("MULTI", "+OK"), ("BGSAVE", "+QUEUED"), ("EXEC", "*1\r\n+Background saving started")] {
+        assert_eq!(client.run(line), format!("{reply}\r\n").as_str());
+    }
+    eventually("it is saved", || info(&mut client, "rdb_saves") == "1");
+}
+
+#[test]
+fn flushall_ends_a_snapshot_and_saves_what_is_left_where_there_are_save_points() {
+    for (points, saves) in [("", "0"), ("3600 1", "1")] {
+        let node = start(&["--data-cores", "2", "--rdb-key-save-delay", "5000", "--save", points]);
+        let mut client = node.connect();
+        client.run("DEBUG POPULATE 200 key");
+        assert_eq!(client.run("BGSAVE"), "+Background saving started\r\n");
+        assert_eq!(client.run("FLUSHALL"), "+OK\r\n");
+        assert_eq!(info(&mut client, "rdb_bgsave_in_progress"), "0");
+        assert_eq!(info(&mut client, "rdb_saves"), saves);
+        assert_eq!(info(&mut client, "rdb_last_bgsave_status"), "ok");
+    }
+}
+
+#[test]
+fn a_snapshot_over_the_network_has_a_checksum() {
+    let node = start(&["--data-cores", "2", "--repl-diskless-sync-delay", "0"]);
+    node.connect().run("DEBUG POPULATE 100 key");
+    let copy = node.folder().join("copy.rdb");
+    let port = node.port().to_string();
+    let fetch = std::process::Command::new("redis-cli").args(["-p", &port, "--rdb"]).arg(&copy).output();
+    assert!(fetch.expect("redis-cli").status.success());
+    let bytes = std::fs::read(&copy).expect("the copy");
+    assert_ne!(bytes[bytes.len() - 8..], [0; 8]);
+    let checked = std::process::Command::new("redis-check-rdb").arg(&copy).output().expect("redis-check-rdb");
+    let checked = String::from_utf8_lossy(&checked.stdout).into_owned();
+    assert!(checked.contains("Checksum OK") && checked.contains("100 keys read"), "{checked}");
+}
+
+#[test]
+fn config_set_dir_moves_the_append_only_file() {
+    let mut node = start(&["--data-cores", "2", "--appendonly", "yes"]);
+    let (mut client, new) = (node.connect(), tempfile::tempdir().expect("a folder"));
+    let path = new.path().to_str().expect("a path").to_owned();
+    client.run("DEBUG POPULATE 100 key");
+    assert_eq!(client.call(&["CONFIG", "SET", "dir", &path]), "+OK\r\n");
+    client.run("SET during 1");
+    eventually("it is there", || new.path().join("appendonlydir/appendonly.aof.manifest").exists());
+    client.run("SET after 1");
+    kill(&mut node);
+    node.restart(&["--appendonly", "yes", "--dir", &path]);
+    assert_eq!(node.connect().run("DBSIZE"), ":102\r\n");
+}
+
+#[test]
+fn config_set_dir_moves_the_append_only_file_at_once_from_where_rewrites_fail() {
+    let mut node = start(&["--appendonly", "yes", "--auto-aof-rewrite-min-size", "1kb"]);
+    let (mut client, new) = (node.connect(), tempfile::tempdir().expect("a folder"));
+    let path = new.path().to_str().expect("a path").to_owned();
+    std::fs::create_dir(node.folder().join("appendonlydir/temp-appendonly.aof.manifest")).expect("a folder in the way");
+    client.call(&["SET", "long", &"x".repeat(2000)]);
+    eventually("rewrites are given up", || node.log().contains("will retry in 1 minutes"));
+    assert_eq!(client.call(&["CONFIG", "SET", "dir", &path]), "+OK\r\n");
+    eventually("it is there", || new.path().join("appendonlydir/appendonly.aof.manifest").exists());
+    kill(&mut node);
+    node.restart(&["--appendonly", "yes", "--dir", &path]);
+    assert_eq!(node.connect().run("STRLEN long"), ":2000\r\n");
+}
+
+#[test]
+fn config_set_appendonly_is_refused_where_it_cannot_write() {
+    let node = start(&[]);
+    std::fs::write(node.folder().join("appendonlydir"), "no folder").expect("a file in the way");
+    let mut client = node.connect();
+    let refused = client.run("CONFIG SET appendonly yes");
+    assert!(refused.contains("'appendonly') - Unable to turn on AOF. Check server logs."), "{refused:?}");
+    assert_eq!(client.run("CONFIG GET appendonly").strings(), ["appendonly", "no"]);
+    assert_eq!(info(&mut client, "aof_enabled"), "0");
+    assert_eq!(client.run("SET k v"), "+OK\r\n");
+}
+
+#[test]
+fn config_set_appendonly_off_and_on_during_a_rewrite_loses_nothing() {
+    let args = ["--data-cores", "2", "--appendonly", "yes", "--appendfsync", "always"];
+    let mut node = start(&args);
+    let mut client = node.connect();
+    client.run("RPUSH list 1");
+    client.run("DEBUG POPULATE 20 key");
+    // Plays the slow disk.
+    client.run("DEBUG AOF-FLUSH-SLEEP 300000");
+    assert!(client.run("BGREWRITEAOF").contains("started"));
+    // The writer is busy with this while the base is written.
+    let mut other = node.connect();
+    other.begin("RPUSH list 2");
+    eventually("the base is written", || node.log().contains("rewrite terminated with success"));
+    assert_eq!(client.run("CONFIG SET appendonly no"), "+OK\r\n");
+    client.run("RPUSH list 3");
+    // The new log is not to be whole before the node ends.
+    client.run("CONFIG SET rdb-key-save-delay 200000");
+    assert_eq!(client.run("CONFIG SET appendonly yes"), "+OK\r\n");
+    let created = || node.log().matches("Creating AOF incr file").count();
+    eventually("the new log begins", || created() == 3);
+    client.run("DEBUG AOF-FLUSH-SLEEP 0");
+    client.run("RPUSH list 4");
+    kill(&mut node);
+    node.restart(&args);
+    let list = node.connect().run("LRANGE list 0 -1").strings();
+    let whole = ["1", "2", "3", "4"];
+    assert!(list.len() > 1 && list == whole[..list.len()], "{list:?}");
+}
+
+#[test]
+fn debug_loadaof_waits_until_the_base_of_a_rewrite_is_in_its_place() {
+    for is_on in ["yes", "no"] {
+        let node = start(&["--appendonly", is_on, "--rdb-key-save-delay", "500", "--key-load-delay", "500"]);
+        let mut client = node.connect();
+        client.run("DEBUG POPULATE 200 key");
+        for count in 1..=5 {
+            assert_eq!(client.run("INCR count").int(), count);
+            assert!(client.run("BGREWRITEAOF").contains("rewriting"));
+            eventually("it is rewritten", || info(&mut client, "aof_rewrites") == count.to_string());
+            assert_eq!(client.run("DEBUG LOADAOF"), "+OK\r\n");
+            assert_eq!(client.run("DBSIZE"), ":201\r\n", "appendonly {is_on}");
+        }
+    }
+}
+
+#[test]
+fn debug_loadaof_reads_a_log_that_has_not_moved_yet_where_it_is() {
+    let node = start(&["--appendonly", "yes"]);
+    let (mut client, new) = (node.connect(), tempfile::tempdir().expect("a folder"));
+    client.run("SET k v");
+    assert_eq!(client.call(&["CONFIG", "SET", "dir", new.path().to_str().expect("a path")]), "+OK\r\n");
+    assert_eq!(client.run("DEBUG LOADAOF"), "+OK\r\n");
+    assert_eq!(client.run("GET k"), "$1\r\nv\r\n");
+}
+
+#[test]
+fn debug_loadaof_keeps_writes_that_come_meanwhile() {
+    let node = start(&["--data-cores", "3", "--appendonly", "yes"]);
+    let port = node.port();
+    let writer = move |number: usize| {
+        std::thread::spawn(move || {
+            let mut client = Client::connect(port);
+            let lines = (0..400).map(|turn| format!("SADD set:{} {number}:{turn}", turn % 7));
+            lines.filter(|line| !client.run(line).starts_with(b"-")).count() as i64
+        })
+    };
+    let writers: Vec<_> = (0..4).map(writer).collect();
+    let mut client = node.connect();
+    while writers.iter().any(|writer| !writer.is_finished()) {
+        assert_eq!(client.run("DEBUG LOADAOF"), "+OK\r\n");
+    }
+    let acknowledged: i64 = writers.into_iter().map(|writer| writer.join().expect("it ends")).sum();
+    let there: i64 = (0..7).map(|set| client.run(&format!("SCARD set:{set}")).int()).sum();
+    assert_eq!(there, acknowledged);
+}
+
+#[test]
+fn a_save_that_meets_a_full_synchronisation_is_not_empty() {
+    for cores in ["1", "3"] {
+        let primary = start(&["--repl-diskless-sync-delay", "0"]);
+        let mut writer = primary.connect();
+        writer.run("DEBUG POPULATE 300 key");
+        let replica = start(&["--data-cores", cores, "--replicaof", "127.0.0.1", &primary.port().to_string()]);
+        let (mut client, file) = (replica.connect(), replica.folder().join("dump.rdb"));
+        for round in 0..40 {
+            eventually("it follows", || client.run("INFO replication").contains("master_link_status:up"));
+            for line in ["DEBUG CHANGE-REPL-ID", "CLIENT KILL TYPE replica", &format!("SET round {round}")] {
+                writer.run(line);
+            }
+            let began = std::time::Instant::now();
+            while !client.run("GET round").contains(&format!("\n{round}\r")) {
+                client.run("SAVE");
+                let bytes = file.metadata().expect("a snapshot").len();
+                assert!(bytes > 3000, "{bytes} bytes in round {round}");
+                assert!(began.elapsed().as_secs() < 30, "it does not follow");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_replica_that_reloads_keeps_what_its_primary_sends_meanwhile() {
+    for (cores, command) in
+        [("1", "DEBUG RELOAD"), ("3", "DEBUG RELOAD"), ("1", "DEBUG LOADAOF"), ("3", "DEBUG LOADAOF")]
+    {
+        let primary = start(&["--repl-diskless-sync-delay", "0"]);
+        let port = primary.port();
+        let replica =
+            start(&["--data-cores", cores, "--appendonly", "yes", "--replicaof", "127.0.0.1", &port.to_string()]);
+        let mut client = replica.connect();
+        eventually("it follows", || client.run("INFO replication").contains("master_link_status:up"));
+        eventually("it has a log", || {
+            ["aof_rewrite_scheduled", "aof_rewrite_in_progress"].map(|field| info(&mut client, field)) == ["0"; 2]
+        });
+        let writer = std::thread::spawn(move || {
+            let mut client = Client::connect(port);
+            (0..1500).for_each(|turn| _ = client.run(&format!("INCR counter:{}", turn % 7)));
+        });
+        while !writer.is_finished() {
+            assert_eq!(client.run(command), "+OK\r\n");
+        }
+        writer.join().expect("it ends");
+        let digest = primary.connect().run("DEBUG DIGEST");
+        eventually(&format!("it has all after {command}"), || client.run("DEBUG DIGEST") == digest);
+    }
+}
+
+#[test]
+fn debug_loadaof_serves_no_waiting_client_with_what_was_popped_long_ago() {
+    for cores in ["1", "3"] {
+        let node = start(&["--data-cores", cores, "--appendonly", "yes"]);
+        let (mut waiting, mut client) = (node.connect(), node.connect());
+        for _ in 0..200 {
+            client.call(&["RPUSH", "jobs", &"done".repeat(1000)]);
+            client.run("SET other 1");
+        }
+        client.run("LPOP jobs 200");
+        waiting.begin("BLPOP jobs 0");
+        eventually("it waits", || client.run("INFO clients").contains("blocked_clients:1"));
+        assert_eq!(client.run("DEBUG LOADAOF"), "+OK\r\n");
+        client.run("RPUSH jobs new");
+        assert!(waiting.reply().strings() == ["jobs", "new"], "{cores} cores");
+    }
+}
+
+#[test]
+fn subscribers_hear_of_a_transaction_or_script_when_it_is_in_the_log() {
+    let node = start(&["--data-cores", "3", "--appendonly", "yes", "--appendfsync", "always"]);
+    let (mut listener, mut client) = (node.connect(), node.connect());
+    assert!(listener.run("SUBSCRIBE news").contains("subscribe"));
+    client.run("DEBUG AOF-FLUSH-SLEEP 200000");
+    let log = node.folder().join("appendonlydir/appendonly.aof.1.incr.aof");
+    let has = |key: &str| std::fs::read_to_string(&log).expect("the log").contains(key);
+    for line in ["MULTI", "SET first:1 1", "SET other 1", "PUBLISH news x"] {
+        client.run(line);
+    }
+    client.begin("EXEC");
+    assert!(listener.reply().contains("news") && has("first:1"));
+    assert!(client.reply().ends_with(b"+OK\r\n+OK\r\n:1\r\n"));
+    let script =
+        "redis.call('SET', KEYS[1], 1) redis.call('SET', KEYS[2], 1) return redis.call('PUBLISH', 'news', 'x')";
+    client.send(&encode(&["EVAL", script, "2", "second:1", "another"]));
+    assert!(listener.reply().contains("news") && has("second:1"));
+    assert_eq!(client.reply(), ":1\r\n");
+}

@@ -1,0 +1,139 @@
+//! `coreslot check DIR` tells whole data from damaged ones, and `coreslot top` shows a cluster at work.
+
+use crate::common::{Node, eventually};
+use std::fs;
+use std::net::TcpListener;
+use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
+use std::process::Command;
+
+/// Runs a tool. Returns whether it succeeded, and what it printed.
+fn run(words: &[&str]) -> (bool, String) {
+    let program = std::env::var("CORESLOT").unwrap_or_else(|_| env!("CARGO_BIN_EXE_coreslot").to_string());
+    let output = Command::new(program).args(words).env_remove("REDISCLI_AUTH").output().expect("it runs");
+    let (said, complained) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    (output.status.success(), said.into_owned() + &complained)
+}
+
+/// Returns whether a folder is said to be whole, and all that is said.
+fn check(folder: &Path) -> (bool, String) {
+    run(&["check", folder.to_str().expect("a path in UTF-8")])
+}
+
+#[test]
+fn top_shows_every_node_of_a_cluster_and_why_one_does_not_answer() {
+    let mut nodes: Vec<Node> = (0..2).map(|_| Node::start(&["--cluster-enabled", "yes"])).collect();
+    Node::form_cluster(&nodes.iter().collect::<Vec<_>>(), 2);
+    let addresses: Vec<String> = nodes.iter().map(|node| format!("127.0.0.1:{}", node.port())).collect();
+    let line = |text: &str, address: &str| {
+        let line = text.lines().find(|line| line.starts_with(address)).unwrap_or_else(|| panic!("{address} in {text}"));
+        line.split_whitespace().map(str::to_owned).collect::<Vec<_>>()
+    };
+    let (fine, text) = run(&["top", &addresses[0]]);
+    assert!(fine && text.starts_with("coreslot top: 2 nodes, "), "{text}");
+    for address in &addresses {
+        let cells = line(&text, address);
+        assert!(cells[1] == "primary" && cells.contains(&"8192".to_owned()), "{cells:?}");
+    }
+    nodes[1].terminate();
+    let (fine, text) = run(&["top", &addresses[0]]);
+    assert!(fine && text.contains(", 1 silent") && text.contains("refused"), "{text}");
+    nodes[0].connect().run("CONFIG SET requirepass secret");
+    let (fine, text) = run(&["top", &addresses[0]]);
+    assert!(!fine && text.contains("NOAUTH"), "{text}");
+}
+
+#[test]
+fn top_ends_with_its_terminal() {
+    let mute = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = mute.local_addr().unwrap().to_string();
+    // Under nohup the signal would be ignored from the start.
+    let mut top = Command::new("env")
+        .args(["--default-signal=HUP", env!("CARGO_BIN_EXE_coreslot"), "top", &address])
+        .spawn()
+        .unwrap();
+    let _waits = mute.accept().unwrap();
+    assert!(Command::new("sh").args(["-c", &format!("kill -HUP {}", top.id())]).status().unwrap().success());
+    assert_eq!(top.wait().unwrap().signal(), Some(libc::SIGHUP));
+}
+
+/// Changes a file of the folder.
+fn edit(folder: &Path, name: &str, change: impl FnOnce(&mut Vec<u8>)) {
+    let mut bytes = fs::read(folder.join(name)).expect("the file");
+    change(&mut bytes);
+    fs::write(folder.join(name), bytes).expect("the file");
+}
+
+#[test]
+fn a_folder_is_told_with_all_that_it_holds_and_damage_with_its_place() {
+    let mut node = Node::start(&["--cluster-enabled", "yes", "--appendonly", "yes"]);
+    let mut client = node.connect();
+    assert_eq!(client.run("CLUSTER ADDSLOTSRANGE 0 16383"), "+OK\r\n");
+    eventually("the node serves", || client.run("SET a 1") == "+OK\r\n");
+    client.run("SET b 1 EX 1000");
+    client.run("SAVE");
+    client.run("BGREWRITEAOF");
+    eventually("the log is rewritten", || client.run("INFO persistence").contains("aof_rewrite_in_progress:0"));
+    client.run("SET c 1");
+    client.run("SET d 1");
+    assert!(node.terminate().success());
+    let folder = node.folder();
+    let (whole, text) = check(folder);
+    let snapshot = "by version 7.0.15: 2 keys, db0: 2, 1 of them with a deadline\n";
+    assert!(whole && text.matches(snapshot).count() == 2 && text.ends_with("All of it is whole.\n"), "{text}");
+    assert!(text.contains("a primary with 16384 slots, in a cluster of 1\n"), "{text}");
+    let incr = text.lines().find(|line| line.contains(".incr.aof")).expect("the changes").to_owned();
+    assert!(incr.ends_with(" commands and transactions"), "{incr}");
+
+    let log = incr.split_whitespace().next().expect("a name").to_owned();
+    edit(folder, &log, |bytes| bytes.truncate(bytes.len() - 3));
+    let (whole, text) = check(folder);
+    assert!(whole && text.contains("as after a crash: a start cuts these "), "{text}");
+    let (manifest, next) = ("appendonlydir/appendonly.aof.manifest", folder.join("appendonlydir/next.aof"));
+    edit(folder, manifest, |bytes| bytes.extend(b"file next.aof seq 9 type i\n"));
+    for (behind, is_whole) in [("*1\r\n$4\r\nPING\r\n", false), ("", true)] {
+        fs::write(&next, behind).expect("a file behind the torn one");
+        assert_eq!(check(folder).0, is_whole, "{behind:?}");
+    }
+    edit(folder, &log, |bytes| bytes[0] = b'!');
+    let (whole, text) = check(folder);
+    assert!(!whole && text.contains("DAMAGED: what follows byte 0 is no command"), "{text}");
+
+    edit(folder, "dump.rdb", |bytes| bytes.truncate(40));
+    let (_, text) = check(folder);
+    assert!(text.contains("DAMAGED: it ends too early, at byte "), "{text}");
+    edit(folder, "nodes.conf", |bytes| *bytes = b"nonsense\n".to_vec());
+    assert_eq!(check(folder).1.matches("DAMAGED: ").count(), 3, "{text}");
+}
+
+#[test]
+fn the_folder_of_redis_server_is_read_as_well() {
+    let node = Node::redis(&["--appendonly", "yes"]);
+    let mut client = node.connect();
+    client.run("SELECT 3");
+    client.run("RPUSH list a b c");
+    client.run("SAVE");
+    let (whole, text) = check(node.folder());
+    assert!(whole && text.contains(": 1 keys, db3: 1, 0 of them with a deadline\n"), "{text}");
+    let empty = tempfile::tempdir().expect("a folder");
+    let (whole, text) = check(empty.path());
+    assert!(whole && text.contains("it starts empty"), "{text}");
+    assert!(!check(Path::new("/no/such/folder")).0);
+}
+
+#[test]
+fn every_script_in_python_starts_and_tells_what_it_takes() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let files = ["scripts", "scripts/measure", "tuning"].map(|folder| fs::read_dir(root.join(folder)).expect(folder));
+    let is_python = |path: &std::path::PathBuf| {
+        !path.is_symlink() && fs::read(path).is_ok_and(|text| text.starts_with(b"#!/usr/bin/env python3"))
+    };
+    let scripts: Vec<_> =
+        files.into_iter().flatten().map(|file| file.expect("a file").path()).filter(is_python).collect();
+    assert!(scripts.len() > 10, "{scripts:?}");
+    for script in scripts {
+        let output = Command::new(&script).arg("--help").output().expect("python3");
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() && output.stdout.starts_with(b"usage:"), "{}: {said}", script.display());
+    }
+}

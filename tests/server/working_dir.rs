@@ -1,0 +1,70 @@
+//! A node's files stay together when its folder is renamed, or another one is set.
+
+use crate::common::{Node, eventually};
+use std::path::Path;
+
+const CLUSTER: [&str; 2] = ["--cluster-enabled", "yes"];
+
+fn text(path: &Path) -> &str {
+    path.to_str().expect("a path")
+}
+
+fn set_dir(node: &Node, folder: &Path) {
+    assert_eq!(node.connect().call(&["CONFIG", "SET", "dir", text(folder)]), "+OK\r\n");
+}
+
+fn assert_slots(node: &Node, count: usize) {
+    assert!(node.connect().run("CLUSTER INFO").contains(&format!("cluster_slots_assigned:{count}\r")));
+}
+
+#[test]
+fn config_set_dir_takes_nodes_conf_along_and_back() {
+    let unprotected = ["--enable-protected-configs", "yes"];
+    let mut node = Node::start_cluster(&unprotected);
+    let (before, new) = (node.id(), tempfile::tempdir().expect("a folder"));
+    set_dir(&node, new.path());
+    node.terminate();
+    node.restart(&[CLUSTER, unprotected, ["--dir", text(new.path())]].concat());
+    assert_eq!(node.id(), before);
+    assert_slots(&node, 16384);
+
+    set_dir(&node, node.folder());
+    assert_eq!(node.connect().run("CLUSTER DELSLOTS 0"), "+OK\r\n");
+    node.signal("KILL");
+    node.wait();
+    node.restart(&CLUSTER);
+    assert_eq!(node.id(), before);
+    assert_slots(&node, 16383);
+}
+
+#[test]
+fn config_set_dir_spares_the_nodes_conf_of_a_node_that_runs() {
+    let (node, other) = (Node::start_cluster(&["--enable-protected-configs", "yes"]), Node::start_cluster(&[]));
+    set_dir(&node, other.folder());
+    eventually("the log says so", || node.log().contains("stays in the former 'dir'"));
+    assert_eq!(node.connect().run("CLUSTER SAVECONFIG"), "+OK\r\n");
+    let theirs = std::fs::read_to_string(other.folder().join("nodes.conf")).expect("nodes.conf");
+    assert!(theirs.starts_with(&other.id()), "{theirs}");
+}
+
+#[test]
+fn a_renamed_folder_goes_on_getting_all_files() {
+    let parent = tempfile::tempdir().expect("a folder");
+    let (old, new) = (parent.path().join("old"), parent.path().join("new"));
+    std::fs::create_dir(&old).expect("a folder");
+    let mut node = Node::start_cluster(&["--appendonly", "yes", "--dir", text(&old)]);
+    let mut client = node.connect();
+    client.run("SET before 1");
+    std::fs::rename(&old, &new).expect("a new name");
+    assert_eq!(client.run("SAVE"), "+OK\r\n");
+    client.run("BGREWRITEAOF");
+    eventually("the log is rewritten", || node.log().contains("rewrite finished successfully"));
+    client.run("SET after 1");
+    assert_eq!(client.run("CLUSTER DELSLOTS 0"), "+OK\r\n");
+    assert!(client.run("CONFIG GET dir").contains("/new\r"));
+    node.terminate();
+    assert!(!old.exists());
+    node.restart(&[CLUSTER, ["--appendonly", "yes"], ["--dir", text(&new)]].concat());
+    assert_eq!(node.connect().run("DBSIZE"), ":2\r\n");
+    assert_slots(&node, 16383);
+}
