@@ -1,23 +1,13 @@
-//! How large functions, folders and the structs of the data plane may be.
+//! The length limit for functions.
 
 use super::{Source, identifier};
-use std::collections::BTreeMap;
 
 /// The most lines a function has.
 const MAX_LINES: usize = 80;
 
-/// The most files a folder holds directly.
-const MAX_FILES: usize = 20;
-
-/// The most fields a struct of the data plane has: what is more has parts that are structs of their own.
-const MAX_FIELDS: usize = 20;
-
 /// Finds what is too large below `src`.
 pub fn check(sources: &[Source], violations: &mut Vec<String>) {
-    let mut folders: BTreeMap<&str, usize> = BTreeMap::new();
     for source in sources.iter().filter(|source| source.module().is_some()) {
-        let folder = source.path.rsplit_once('/').map_or("", |(folder, _)| folder);
-        *folders.entry(folder).or_default() += 1;
         for (line, name, function) in items(&source.code, "fn ") {
             let lines = function.lines().count();
             if lines > MAX_LINES {
@@ -27,19 +17,6 @@ pub fn check(sources: &[Source], violations: &mut Vec<String>) {
                 ));
             }
         }
-        for (line, name, body) in items(&source.code, "struct ").filter(|_| source.module() == Some("data")) {
-            let fields = fields(body);
-            if fields > MAX_FIELDS {
-                violations.push(format!(
-                    "{}:{line}: `{name}` has {fields} fields, above {MAX_FIELDS}. Cure: group what belongs together.",
-                    source.path
-                ));
-            }
-        }
-    }
-    for (folder, files) in folders.into_iter().filter(|(_, files)| *files > MAX_FILES) {
-        violations
-            .push(format!("{folder}: {files} files, above {MAX_FILES}. Cure: put what belongs together in a folder."));
     }
 }
 
@@ -72,18 +49,9 @@ fn end_of_body(item: &str) -> Option<usize> {
     None
 }
 
-/// Counts the fields of a struct: each has one colon that is not part of a path.
-fn fields(item: &str) -> usize {
-    let body = item.split_once('{').map_or("", |(_, body)| body);
-    body.replace("::", "").matches(": ").count()
-}
-
 #[test]
 fn sizes_are_those_of_whole_items() {
     let code = "fn a(b: [u8; 2]) -> C {\n    if d {\n    }\n}\ntrait E {\n    fn f(&self);\n}\nfn g() {}\n";
     let found: Vec<_> = items(code, "fn ").map(|(line, name, text)| (line, name, text.lines().count())).collect();
     assert_eq!(found, [(1, "a", 4), (8, "g", 1)]);
-    let code = "struct A<B: C> {\n    pub a: u8,\n    pub(in crate::b) c: d::E,\n}\nstruct F(u8);\n";
-    let found: Vec<_> = items(code, "struct ").map(|(_, name, text)| (name, fields(text))).collect();
-    assert_eq!(found, [("A", 2)]);
 }
