@@ -29,6 +29,18 @@ apt_install() (
   { apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq "${missing[@]}"; } >&2
 )
 
+# pip_install DIRECTORY PACKAGE...: installs into a private directory, unless it already holds exactly these packages.
+pip_install() {
+  [[ $(cat "$1/installed" 2>/dev/null) != "${*:2}" ]] || return 0
+  rm -rf "$1"
+  PIP_ROOT_USER_ACTION=ignore python3 -m pip install --quiet --no-compile --target "$@" >&2 && echo "${*:2}" >"$1/installed"
+}
+
+# Prints the Debian mirror in apt's sources. Fails on other distributions.
+debian_mirror() {
+  { grep -shE '^(deb|URIs:) ' /etc/apt/sources.list{,.d/debian.sources} || true; } | grep -m1 -oE '[a-z+]+://[^ ]*/debian(/|\.list)?( |$)'
+}
+
 # What cargo needs beside itself to build the node.
 install_compilers() {
   command -v cargo >/dev/null || die "cargo is needed: install Rust's toolchain by rustup"

@@ -56,7 +56,7 @@ fn a_cluster_of_redis_moves_in_and_out_again_while_a_client_writes() {
 #[test]
 fn clusters_of_redis_8_and_valkey_9_move_in_and_out_again() {
     for server in ["redis-server", "valkey-server"] {
-        let Some(old) = Node::newer(server, &ARGS) else { return };
+        let old = Node::newer(server, &ARGS);
         let new = Node::start(&[&ARGS[..], &["--data-cores", "2"]].concat());
         Node::form_cluster(&[&old], 1);
         let mut client = old.connect();

@@ -1,5 +1,5 @@
 //! Redis 8 and Valkey 9 beside this package's program: as its primary, as its replica, in one cluster with it, and replaced by
-//! it. `scripts/check/newer-servers` fetches them; without them the tests pass.
+//! it. `scripts/check/newer-servers` installs them.
 
 use crate::common::client::Client;
 use crate::common::{Node, eventually};
@@ -82,12 +82,12 @@ const REDIS_CHANNEL: [&str; 2] = ["--repl-rdb-channel", "yes"];
 const VALKEY_CHANNEL: [&str; 2] = ["--dual-channel-replication-enabled", "yes"];
 
 fn coreslot_replicates(server: &str, channel: [&str; 2]) {
-    let Some(primary) = Node::newer(server, &[SOON, channel].concat()) else { return };
+    let primary = Node::newer(server, &[SOON, channel].concat());
     replicates(&primary, &Node::start(&["--data-cores", "3"]));
 }
 
 fn replicates_coreslot(server: &str, channel: [&str; 2]) {
-    let Some(replica) = Node::newer(server, &channel) else { return };
+    let replica = Node::newer(server, &channel);
     replicates(&Node::start(&[&SOON[..], &["--data-cores", "3"]].concat()), &replica);
 }
 
@@ -114,7 +114,7 @@ fn valkey_9_replicates_coreslot_with_deadlines_of_fields() {
 #[test]
 fn migrate_moves_keys_of_all_types_to_newer_servers_and_back() {
     for server in SERVERS {
-        let Some(other) = Node::newer(server, &[]) else { return };
+        let other = Node::newer(server, &[]);
         let (node, copy) = (Node::start(&[]), Node::start(&[]));
         fill(&mut node.connect(), "a");
         eventually("a field has expired", || node.connect().run("HLEN {a}fields").int() == 2);
@@ -135,8 +135,7 @@ fn migrate_moves_keys_of_all_types_to_newer_servers_and_back() {
 #[test]
 fn coreslot_goes_on_with_the_folder_of_a_newer_cluster_node() {
     for server in SERVERS {
-        let nodes: Option<Vec<Node>> = (0..3).map(|_| Node::newer(server, &CLUSTER)).collect();
-        let Some(mut nodes) = nodes else { return };
+        let mut nodes: Vec<Node> = (0..3).map(|_| Node::newer(server, &CLUSTER)).collect();
         Node::form_cluster(&nodes.iter().collect::<Vec<_>>(), 2);
         let primary = nodes[0].id();
         assert_eq!(nodes[2].connect().run(&format!("CLUSTER REPLICATE {primary}")), "+OK\r\n");
@@ -160,8 +159,7 @@ fn coreslot_goes_on_with_the_folder_of_a_newer_cluster_node() {
 
 #[test]
 fn slots_move_between_coreslot_and_newer_servers_of_one_cluster() {
-    let others: Option<Vec<Node>> = SERVERS.into_iter().map(|server| Node::newer(server, &CLUSTER)).collect();
-    let Some(others) = others else { return };
+    let others: Vec<Node> = SERVERS.into_iter().map(|server| Node::newer(server, &CLUSTER)).collect();
     let (node, copy) = (Node::start(&[&CLUSTER[..], &["--data-cores", "2"]].concat()), Node::start(&[]));
     Node::form_cluster(&[&node, &others[0], &others[1]], 3);
     fill(&mut node.connect(), SLOT_0);
@@ -187,7 +185,7 @@ fn slots_move_between_coreslot_and_newer_servers_of_one_cluster() {
 #[test]
 fn a_replica_follows_valkey_while_slots_come_and_go() {
     let start = || Node::newer("valkey-server", &CLUSTER);
-    let Some((other, primary)) = start().zip(start()) else { return };
+    let (other, primary) = (start(), start());
     let replica = Node::start(&[&CLUSTER[..], &["--data-cores", "2"]].concat());
     Node::form_cluster(&[&other, &primary, &replica], 2);
     let [other_id, primary_id] = [&other, &primary].map(Node::id);

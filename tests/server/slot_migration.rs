@@ -151,9 +151,8 @@ fn slots_move_whole_between_nodes_of_several_cores() {
     moves_under_writes(&pair(&args("3")));
 }
 
-/// Without Valkey 9 the test passes: `scripts/check/newer-servers` fetches it.
 fn with_valkey(is_source: bool) {
-    let Some(valkey) = Node::newer("valkey-server", &["--cluster-enabled", "yes", "--save", ""]) else { return };
+    let valkey = Node::newer("valkey-server", &["--cluster-enabled", "yes", "--save", ""]);
     let own = Node::start(&args("2"));
     let nodes = if is_source { [valkey, own] } else { [own, valkey] };
     Node::form_cluster(&nodes.each_ref(), 2);

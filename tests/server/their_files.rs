@@ -42,12 +42,20 @@ fn a_node_starts_with_the_newer_lines_of_stock_files() {
 
 #[test]
 fn a_node_starts_with_each_stock_file() {
+    starts_with_stock_files(&[]);
+}
+
+#[test]
+#[ignore = "Debian unstable changes daily: run by `scripts/test unstable`"]
+fn a_node_starts_with_the_stock_files_of_debian_unstable() {
+    starts_with_stock_files(&["--unstable"]);
+}
+
+fn starts_with_stock_files(options: &[&str]) {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/check/stock-files");
-    let output = Command::new(script).output().expect("bash");
+    let output = Command::new(script).args(options).output().expect("bash");
     let files = String::from_utf8_lossy(&output.stdout);
-    if files.is_empty() {
-        return eprintln!("skipped: no packages to be had: {}", String::from_utf8_lossy(&output.stderr));
-    }
+    assert!(output.status.success() && !files.is_empty(), "{}", String::from_utf8_lossy(&output.stderr));
     for file in files.lines() {
         eprintln!("{file}");
         starts_with_stock_lines(&String::from_utf8_lossy(&fs::read(file).expect("a file of root's or ours")));

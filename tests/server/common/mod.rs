@@ -47,15 +47,12 @@ impl Node {
         Node::spawn("redis-server", Ports::reserve(), args).ready()
     }
 
-    /// Starts `redis-server` or `valkey-server` of Debian's unstable suite, if `scripts/check/newer-servers` has fetched them.
-    pub fn newer(program: &str, args: &[&str]) -> Option<Node> {
+    /// Starts `redis-server` (8.8) or `valkey-server` (9.1). Panics unless `scripts/check/newer-servers` has installed it.
+    pub fn newer(program: &str, args: &[&str]) -> Node {
         let target = std::path::Path::new(env!("CARGO_BIN_EXE_coreslot")).ancestors().nth(2).expect("target");
         let program = target.join("newer-servers/bin").join(program);
-        if !program.exists() {
-            eprintln!("skipped: no {}: run scripts/check/newer-servers", program.display());
-            return None;
-        }
-        Some(Node::spawn(program.to_str().expect("a name"), Ports::reserve(), args).ready())
+        assert!(program.exists(), "{} is missing: run scripts/check/newer-servers to install it", program.display());
+        Node::spawn(program.to_str().expect("a name"), Ports::reserve(), args).ready()
     }
 
     /// Starts this package's program as a cluster of one that serves every slot, with core ports.
