@@ -41,22 +41,29 @@ pub struct Exec<'t> {
     pub woken: Option<&'t [u8]>,
     /// The command's first key if routing has hashed it already.
     pub routed: Option<&'t Key<'t>>,
+    /// The keys that the command was routed and authorised for.
+    #[cfg(debug_assertions)]
+    pub declared: super::declared_keys::DeclaredKeys<'t>,
 }
 
 impl<'t> Exec<'t> {
     /// `bytes` as a key; free of cost for the key the command was routed by.
     #[inline(always)]
     pub fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
-        match self.routed {
+        let key = match self.routed {
             Some(key) if key.bytes.as_ptr() == bytes.as_ptr() && key.bytes.len() == bytes.len() => {
                 Key { bytes, slot: key.slot, hash: key.hash }
             }
             _ => self.other_key(bytes),
-        }
+        };
+        debug_assert!(self.stores.holds(key.slot), "routed to a core that does not hold slot {:?}", key.slot);
+        key
     }
 
     #[inline(never)]
     fn other_key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
+        #[cfg(debug_assertions)]
+        self.declared.assert_contains(bytes);
         self.hasher.key(bytes)
     }
 

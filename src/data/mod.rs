@@ -2,6 +2,8 @@
 
 pub mod acl;
 pub mod command;
+#[cfg(debug_assertions)]
+pub mod declared_keys;
 pub mod exec;
 pub mod key;
 pub mod load;

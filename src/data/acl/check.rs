@@ -85,11 +85,7 @@ impl Selector {
             return Err(Denied::Command);
         }
         if !self.allows_all_keys() && spec.has_keys() {
-            let found = found.get_or_insert_with(|| {
-                let mut found = KeyUses::new();
-                keys::key_positions(spec, args, &mut found);
-                found
-            });
+            let found = found.get_or_insert_with(|| keys::key_positions(spec, args));
             if let Some(key) = found.iter().find(|key| !self.allows_key(args[key.position], key.access)) {
                 return Err(Denied::Key(key.position));
             }
@@ -121,7 +117,7 @@ pub fn sort_refusal(user: &User, spec: &Spec, args: &[&[u8]]) -> Result<(), Erro
     if !matches!(spec.full_name(), "sort" | "sort_ro") {
         return Ok(());
     }
-    let Some(option) = keys::sort_reach(args) else { return Ok(()) };
+    let Some(option) = keys::sort_reach(spec, args) else { return Ok(()) };
     if user.reads_all_keys(spec, args) {
         return Ok(());
     }

@@ -76,6 +76,11 @@ impl Bench {
             may_block: false,
             woken: None,
             routed: None,
+            #[cfg(debug_assertions)]
+            declared: crate::data::declared_keys::DeclaredKeys::new(
+                super::spec::lookup(args).expect("a table row"),
+                args,
+            ),
         };
         if let Err(error) = handler(&mut exec, args) {
             exec.reply.truncate(0);

@@ -448,7 +448,8 @@ impl Plane {
             settings: &self.settings,
             hasher: self.options.hasher,
         };
-        let call = Call { db, now, proto, key, bump, may_block, woken: None, deletes_expired };
+        let call =
+            Call { command: request.command, db, now, proto, key, bump, may_block, woken: None, deletes_expired };
         let start = out.len();
         if let Err(error) = surroundings.run(handler, request.args, call, out) {
             request.outcome.set(Outcome::Failed);

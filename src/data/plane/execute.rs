@@ -13,6 +13,9 @@ use bumpalo::Bump;
 
 /// What one call of a handler has of its own.
 pub(crate) struct Call<'c> {
+    /// The command whose handler runs.
+    #[cfg_attr(not(debug_assertions), expect(dead_code, reason = "only assertions read it"))]
+    pub command: Option<&'c Command>,
     /// The selected database.
     pub db: Db,
     /// The time by which it goes: Unix time in milliseconds.
@@ -60,6 +63,11 @@ impl Surroundings<'_> {
             may_block: call.may_block,
             woken: call.woken,
             routed: call.key,
+            #[cfg(debug_assertions)]
+            declared: crate::data::declared_keys::DeclaredKeys::new(
+                call.command.expect("a handler has a command").spec,
+                args,
+            ),
         };
         let result = if call.deletes_expired && exec.stores.keeps_expired() {
             run_deleting_expired(handler, &mut exec, args)

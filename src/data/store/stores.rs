@@ -61,6 +61,11 @@ impl Stores {
         self.here[core.index()].as_deref().expect(ELSEWHERE)
     }
 
+    /// Returns whether the store that owns `slot` is here.
+    pub fn holds(&self, slot: Slot) -> bool {
+        self.here[self.owners.of(slot).index()].is_some()
+    }
+
     /// Brings the entries of `keys` nearer, whose stores are here.
     pub fn prefetch(&self, db: Db, keys: &[Key<'_>]) {
         if self.lent == 0 {

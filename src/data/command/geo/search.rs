@@ -8,6 +8,7 @@ use crate::base::bytes::to_lower;
 use crate::base::double;
 use crate::base::number::parse_i64;
 use crate::data::command::collection::{missed, read};
+use crate::data::command::spec::options::georadius_destination;
 use crate::data::command::zset::{current, replicate_result, store_result};
 use crate::data::exec::Exec;
 use crate::data::types::listpack::Entry;
@@ -143,6 +144,9 @@ impl<'a> Asked<'a> {
             }
         };
         asked.parse_options(options, form, zset)?;
+        if matches!(form, Form::Radius { stores: true, .. }) {
+            asked.store = georadius_destination(args, args.len() - options.len()).map(|index| args[index]);
+        }
         if let Some(polygon) = &asked.polygon {
             if asked.from_member || asked.from_place || asked.shape.is_some() {
                 return Err(Error::Syntax);
@@ -188,8 +192,7 @@ impl<'a> Asked<'a> {
                     self.count = Some(count.ok_or(Error::new("ERR COUNT must be > 0"))?);
                     rest
                 }
-                (name @ (b"store" | b"storedist"), [key, rest @ ..]) if names_destination => {
-                    self.store = Some(key);
+                (name @ (b"store" | b"storedist"), [_, rest @ ..]) if names_destination => {
                     self.store_distances = name == b"storedist";
                     rest
                 }

@@ -32,13 +32,13 @@ pub const HANDLERS: &[(&str, Handler)] = &[("sort", sort), ("sort_ro", sort_ro)]
 
 /// `SORT key [BY pattern] [LIMIT start count] [GET pattern ...] [ASC | DESC] [ALPHA] [STORE destination]`
 pub fn sort(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let options = Options::parse(&args[2..], true, exec.settings.cluster_enabled && !exec.is_applying())?;
+    let options = Options::parse(args, true, exec.settings.cluster_enabled && !exec.is_applying())?;
     run(exec, args[1], options)
 }
 
 /// `SORT_RO key`, and as SORT but for STORE
 pub fn sort_ro(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let options = Options::parse(&args[2..], false, exec.settings.cluster_enabled)?;
+    let options = Options::parse(args, false, exec.settings.cluster_enabled)?;
     run(exec, args[1], options)
 }
 

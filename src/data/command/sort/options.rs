@@ -1,7 +1,7 @@
 //! What SORT is asked for.
 
-use crate::base::bytes::to_lower;
 use crate::base::number::parse_i64;
+use crate::data::command::spec::options::{Parsed, SortOption};
 use crate::resp::Error;
 use std::ops::Range;
 
@@ -34,7 +34,7 @@ pub struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    /// Reads what follows the key. In a cluster patterns are refused: they might lead to other nodes.
+    /// Parses a whole command. In a cluster patterns are refused: they might lead to other nodes.
     pub fn parse(args: &[&'a [u8]], may_store: bool, cluster: bool) -> Result<Options<'a>, Error> {
         let mut options = Options {
             by: By::Element,
@@ -45,46 +45,24 @@ impl<'a> Options<'a> {
             start: 0,
             count: -1,
         };
-        let mut rest = args;
-        while let [word, after @ ..] = rest {
-            rest = match (to_lower(word).as_slice(), after) {
-                (b"asc", after) => {
-                    options.descending = false;
-                    after
+        for parsed in SortOption::scan(args) {
+            let Parsed { option, values, .. } = parsed?;
+            match option {
+                SortOption::Asc => options.descending = false,
+                SortOption::Desc => options.descending = true,
+                SortOption::Alpha => options.alpha = true,
+                SortOption::Limit => {
+                    options.start = parse_i64(values[0]).ok_or(Error::NotAnInteger)?;
+                    options.count = parse_i64(values[1]).ok_or(Error::NotAnInteger)?;
                 }
-                (b"desc", after) => {
-                    options.descending = true;
-                    after
-                }
-                (b"alpha", after) => {
-                    options.alpha = true;
-                    after
-                }
-                (b"limit", [start, count, after @ ..]) => {
-                    options.start = parse_i64(start).ok_or(Error::NotAnInteger)?;
-                    options.count = parse_i64(count).ok_or(Error::NotAnInteger)?;
-                    after
-                }
-                (b"store", [key, after @ ..]) if may_store => {
-                    options.store = Some(key);
-                    after
-                }
-                (b"by", [pattern, after @ ..]) => {
-                    options.by = if pattern.contains(&b'*') { By::Pattern(pattern) } else { By::Nothing };
-                    if cluster && options.by != By::Nothing {
-                        return Err(Error::new("ERR BY option of SORT denied in Cluster mode."));
-                    }
-                    after
-                }
-                (b"get", [_, ..]) if cluster => {
-                    return Err(Error::new("ERR GET option of SORT denied in Cluster mode."));
-                }
-                (b"get", [pattern, after @ ..]) => {
-                    options.get.push(pattern);
-                    after
-                }
-                _ => return Err(Error::Syntax),
-            };
+                SortOption::Store if may_store => options.store = Some(values[0]),
+                SortOption::Store => return Err(Error::Syntax),
+                SortOption::By if !values[0].contains(&b'*') => options.by = By::Nothing,
+                SortOption::By if cluster => return Err(Error::new("ERR BY option of SORT denied in Cluster mode.")),
+                SortOption::By => options.by = By::Pattern(values[0]),
+                SortOption::Get if cluster => return Err(Error::new("ERR GET option of SORT denied in Cluster mode.")),
+                SortOption::Get => options.get.push(values[0]),
+            }
         }
         Ok(options)
     }

@@ -6,7 +6,7 @@ use super::doc::{ARG_FLAG_NAMES, Arg};
 use super::keys::key_positions;
 use super::{Begin, Find, KeySpec, Spec, access, acl, commands, find_full, flag, lookup};
 use crate::base::glob;
-use crate::data::command::spec::{KeyUse, KeyUses};
+use crate::data::command::spec::KeyUse;
 use crate::resp::{Error, Reply};
 
 /// Answers COMMAND or the subcommand in `args[1]`, which [`resolve`](super::resolve) has let through.
@@ -323,8 +323,7 @@ fn keys(
     if !spec.arity_fits(command.len()) {
         return Err(Error::new("ERR Invalid number of arguments specified for command"));
     }
-    let mut found = KeyUses::new();
-    key_positions(spec, command, &mut found);
+    let found = key_positions(spec, command);
     if found.is_empty() && !spec.is(flag::NO_MANDATORY_KEYS) {
         return Err(Error::new("ERR Invalid arguments specified for command"));
     }

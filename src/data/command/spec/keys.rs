@@ -1,15 +1,13 @@
 //! Which arguments of a command are keys, and what it does with them.
 //!
-//! Two answers exist, as in Redis. [`key_positions`] goes by the key specs and knows what is done with each key: it is
-//! what ACL rules and COMMAND GETKEYS need. [`routing_positions`] goes by the table's fixed range or the command's own
-//! function: it is what a cluster routes by, counts shard channels as keys, and is cheaper. They differ only for
-//! malformed commands. Neither refuses anything: where arguments are malformed no key is found, and the command itself
-//! says what is wrong.
+//! [`key_positions`] is the only definition: routing, ACL, COMMAND GETKEYS and the proxy all use it. It follows the row's key
+//! specs, or the row's own function where options decide. It rejects nothing: a malformed command may have no keys, and its
+//! handler reports the error without touching any.
 
 use super::Spec;
-use super::flags::access::{ACCESS, DELETE, NOT_KEY, OW, RO, RW, UPDATE, VARIABLE_FLAGS};
+use super::flags::access::{ACCESS, DELETE, OW, RO, RW, UPDATE};
+use super::options::{MigrateOption, SortOption, XreadOption, georadius_destination};
 use super::row::{Begin, Find, KeySpec, KeyUse, KeyUses};
-use crate::base::bytes::to_lower;
 use crate::base::number::parse_i64;
 
 /// The first key of a command by which it can be routed.
@@ -19,141 +17,42 @@ pub fn first_key(spec: &Spec, args: &[&[u8]]) -> Option<usize> {
         let first = spec.range.first as usize;
         return (first != 0 && first < args.len()).then_some(first);
     }
+    key_positions(spec, args).first().map(|key| key.position)
+}
+
+/// Returns the keys of a command with their access flags. Shard channels are included, flagged `NOT_KEY`.
+pub fn key_positions(spec: &Spec, args: &[&[u8]]) -> KeyUses {
     let mut found = KeyUses::new();
-    routing_positions(spec, args, &mut found);
-    found.first().map(|key| key.position)
-}
-
-/// Adds the keys of a command to `out`, as COMMAND GETKEYSANDFLAGS tells them.
-pub fn key_positions(spec: &Spec, args: &[&[u8]], out: &mut KeyUses) {
     if !spec.arity_fits(args.len()) {
-        return;
+        return found;
     }
-    let specs = spec.key_specs();
-    let start = out.len();
-    let reliable = specs.iter().all(|keys| keys.access & VARIABLE_FLAGS == 0);
-    if reliable && by_specs(specs, args, out).is_some() {
-        return;
-    }
-    out.truncate(start);
     if let Some(get_keys) = spec.get_keys() {
-        get_keys(args, out);
+        get_keys(args, &mut found);
+        return found;
     }
-}
-
-/// Adds the keys of a command to `out`, as a cluster routes by them. They come without their access bits.
-pub fn routing_positions(spec: &Spec, args: &[&[u8]], out: &mut KeyUses) {
-    match spec.get_keys() {
-        _ if !spec.arity_fits(args.len()) => {}
-        Some(get_keys) => get_keys(args, out),
-        None => out.extend(fixed_positions(spec, args.len()).map(|position| KeyUse { position, access: 0 })),
+    for keys in spec.key_specs() {
+        let Some(positions) = positions(keys, args) else { return KeyUses::new() };
+        found.extend(positions.map(|position| KeyUse { position, access: keys.access }));
     }
+    found
 }
 
-/// The keys of a command with `argc` arguments, where they are all in the table's fixed range.
-#[inline]
-pub fn fixed_positions(spec: &Spec, argc: usize) -> impl Iterator<Item = usize> + use<> {
-    let range = spec.range;
-    let first = range.first as usize;
-    let end = if range.last < 0 {
-        (argc + 1).saturating_sub(range.last.unsigned_abs().into())
-    } else {
-        range.last as usize + 1
-    };
-    let none = first == 0 || end > argc;
-    (if none { 0..0 } else { first..end }).step_by((range.step as usize).max(1))
-}
-
-/// Goes by the key specs. `None`: they do not fit these arguments, or cannot tell everything.
-fn by_specs(specs: &[KeySpec], args: &[&[u8]], out: &mut KeyUses) -> Option<()> {
-    for spec in specs.iter().filter(|spec| spec.access & NOT_KEY == 0) {
-        let begin = match spec.begin {
-            Begin::Index(index) => index as usize,
-            Begin::Keyword(keyword, start) => match keyword_end(args, keyword, start) {
-                Some(begin) => begin,
-                None => continue,
-            },
-            Begin::Unknown => return None,
-        };
-        let (first, last, step) = bounds(spec, begin, args)?;
-        if first > last || last >= args.len() {
-            return None;
-        }
-        out.extend((first..=last).step_by(step.into()).map(|position| KeyUse { position, access: spec.access }));
-        if spec.access & super::access::INCOMPLETE != 0 {
-            return None;
-        }
-    }
-    Some(())
-}
-
-/// The argument after `keyword`, looked for from `start` on. A keyword that is the last argument does not count.
-fn keyword_end(args: &[&[u8]], keyword: &str, start: i8) -> Option<usize> {
-    let is_keyword = |&index: &usize| args[index].eq_ignore_ascii_case(keyword.as_bytes());
-    let found = if start > 0 {
-        (start as usize..args.len().saturating_sub(1)).find(is_keyword)
-    } else {
-        let from = args.len().checked_sub(start.unsigned_abs().into())?;
-        (2..=from).rev().find(is_keyword)
-    };
-    found.map(|index| index + 1)
-}
-
-/// The first and the last key of `spec` and the step between keys; may lie beyond the arguments.
-fn bounds(spec: &KeySpec, begin: usize, args: &[&[u8]]) -> Option<(usize, usize, u8)> {
-    match spec.find {
-        Find::Range { last, step, .. } if last >= 0 => Some((begin, begin + last as usize, step)),
-        Find::Range { last, step, limit } => {
-            let from_end = usize::from(last.unsigned_abs());
-            let end = if limit > 1 { begin + args.len().checked_sub(begin)? / usize::from(limit) } else { args.len() };
-            Some((begin, end.checked_sub(from_end)?, step))
-        }
+/// Returns the arguments that one key spec selects, or `None` if it does not fit `args`.
+fn positions(spec: &KeySpec, args: &[&[u8]]) -> Option<impl Iterator<Item = usize>> {
+    let Begin::Index(begin) = spec.begin else { return None };
+    let begin = begin as usize;
+    let (first, end, step) = match spec.find {
+        Find::Range { last, step, .. } if last >= 0 => (begin, begin + last as usize + 1, step),
+        Find::Range { last, step, .. } => (begin, (args.len() + 1).checked_sub(last.unsigned_abs().into())?, step),
         Find::Counted { count, first, step } => {
-            let digits = args.get(begin + count as usize).filter(|arg| matches!(arg.first(), Some(b'1'..=b'9')))?;
-            let keys: usize = std::str::from_utf8(digits).ok()?.parse().ok()?;
+            let count =
+                usize::try_from(leading_integer(args.get(begin + count as usize)?)).ok().filter(|count| *count > 0)?;
             let first = begin + first as usize;
-            let last = (keys - 1).checked_mul(step.into())?.checked_add(first)?;
-            Some((first, last, step))
+            (first, count.checked_mul(step.into())?.checked_add(first)?, step)
         }
-        Find::Unknown => None,
-    }
-}
-
-/// Keys after their number, which is argument 1: ZUNION, LMPOP.
-pub(super) fn counted_at_1(args: &[&[u8]], out: &mut KeyUses) {
-    counted(args, 1, out);
-}
-
-/// Keys with a value each after their number, which is argument 1: MSETEX.
-pub(super) fn counted_pairs_at_1(args: &[&[u8]], out: &mut KeyUses) {
-    let number = args.get(1).map_or(0, |number| leading_integer(number));
-    let number = usize::try_from(number).unwrap_or_default();
-    if number <= args.len().saturating_sub(2) / 2 {
-        out.extend((0..number).map(|pair| KeyUse { position: 2 + 2 * pair, access: 0 }));
-    }
-}
-
-/// Keys after their number, which is argument 2: EVAL, BLMPOP.
-pub(super) fn counted_at_2(args: &[&[u8]], out: &mut KeyUses) {
-    counted(args, 2, out);
-}
-
-/// A destination, then the number of keys and the keys: ZUNIONSTORE. The destination comes last.
-pub(super) fn destination_then_counted(args: &[&[u8]], out: &mut KeyUses) {
-    let start = out.len();
-    counted(args, 2, out);
-    if out.len() > start {
-        out.push(KeyUse { position: 1, access: 0 });
-    }
-}
-
-fn counted(args: &[&[u8]], count: usize, out: &mut KeyUses) {
-    let first = count + 1;
-    let number = args.get(count).map_or(0, |number| leading_integer(number));
-    let fits = |&keys: &usize| keys <= args.len().saturating_sub(first);
-    if let Some(keys) = usize::try_from(number).ok().filter(fits) {
-        out.extend((first..first + keys).map(|position| KeyUse { position, access: 0 }));
-    }
+        Find::Unknown => return None,
+    };
+    (end <= args.len()).then(|| (first..end).step_by(step.into()))
 }
 
 /// The integer `text` starts with, or 0: C's `atoi`, by which Redis counts keys here.
@@ -179,113 +78,56 @@ pub(super) fn sort_ro(_: &[&[u8]], out: &mut KeyUses) {
 /// SORT: as [`sort_ro`], and the last STORE.
 pub(super) fn sort(args: &[&[u8]], out: &mut KeyUses) {
     sort_ro(args, out);
-    let store = sort_options(args).filter(|&at| args[at].eq_ignore_ascii_case(b"store") && at + 1 < args.len());
-    let store = store.last().map(|at| at + 1);
-    out.extend(store.map(|position| KeyUse { position, access: OW | UPDATE }));
+    let store = SortOption::scan(args).flatten().filter(|parsed| parsed.option == SortOption::Store).last();
+    out.extend(store.map(|store| KeyUse { position: store.index, access: OW | UPDATE }));
 }
 
 /// Returns whether SORT's BY or GET name keys by a pattern.
 pub fn has_sort_pattern(args: &[&[u8]]) -> bool {
-    let is_pattern = |at: usize| args.get(at + 1).is_some_and(|pattern| pattern.contains(&b'*'));
-    sort_options(args).any(|at| takes_pattern(args[at]) && is_pattern(at))
+    let mut options = SortOption::scan(args).flatten();
+    options.any(|parsed| matches!(parsed.option, SortOption::By | SortOption::Get) && parsed.values[0].contains(&b'*'))
 }
 
-/// Returns which of SORT's options reaches keys that are no arguments: `BY` with a pattern, or `GET`. Not one behind an option
-/// that is wrong: the command fails for that one then.
-pub fn sort_reach(args: &[&[u8]]) -> Option<&'static str> {
-    let stores = args[0].eq_ignore_ascii_case(b"sort");
-    let mut rest = args.get(2..)?;
-    while let [word, after @ ..] = rest {
-        rest = match (to_lower(word).as_slice(), after) {
-            (b"asc" | b"desc" | b"alpha", after) => after,
-            (b"limit", [start, count, after @ ..]) => {
-                parse_i64(start).and(parse_i64(count))?;
-                after
-            }
-            (b"store", [_, after @ ..]) if stores => after,
-            (b"by", [pattern, ..]) if pattern.contains(&b'*') => return Some("BY"),
-            (b"by", [_, after @ ..]) => after,
-            (b"get", [_, ..]) => return Some("GET"),
-            _ => return None,
-        };
+/// Returns the first option of SORT that needs permission to read all keys: `BY` with a pattern, or `GET`. Options after an
+/// invalid one are ignored, because the command fails there.
+pub fn sort_reach(spec: &Spec, args: &[&[u8]]) -> Option<&'static str> {
+    for parsed in SortOption::scan(args) {
+        let parsed = parsed.ok()?;
+        match parsed.option {
+            SortOption::Limit if parsed.values.iter().any(|value| parse_i64(value).is_none()) => return None,
+            SortOption::Store if spec.name() == "sort_ro" => return None,
+            SortOption::By if parsed.values[0].contains(&b'*') => return Some("BY"),
+            SortOption::Get => return Some("GET"),
+            _ => {}
+        }
     }
     None
 }
 
-/// Returns where the words of SORT's options are.
-fn sort_options(args: &[&[u8]]) -> impl Iterator<Item = usize> {
-    let next = |at: &usize| {
-        let taken = match args[*at] {
-            word if word.eq_ignore_ascii_case(b"limit") => 2,
-            word if takes_pattern(word) => 1,
-            _ => 0,
-        };
-        Some(at + 1 + taken).filter(|&at| at < args.len())
-    };
-    std::iter::successors(Some(2).filter(|&at| at < args.len()), next)
-}
-
-fn takes_pattern(word: &[u8]) -> bool {
-    word.eq_ignore_ascii_case(b"get") || word.eq_ignore_ascii_case(b"by")
-}
-
 /// MIGRATE: argument 3, or all that follows KEYS if that argument is empty.
 pub(super) fn migrate(args: &[&[u8]], out: &mut KeyUses) {
-    let keys = |range: std::ops::Range<usize>| range.map(|position| KeyUse { position, access: RW | ACCESS | DELETE });
-    let mut at = 6;
-    while let Some(arg) = args.get(at) {
-        let is = |word: &[u8]| arg.eq_ignore_ascii_case(word);
-        if is(b"keys") {
-            // A key and KEYS at once is an error that the command will report.
-            if args[3].is_empty() {
-                out.extend(keys(at + 1..args.len()));
-            }
-            return;
-        }
-        at += if is(b"auth") {
-            2
-        } else if is(b"auth2") {
-            3
-        } else {
-            1
-        };
-    }
-    out.extend(keys(3..4));
+    let keys = match MigrateOption::scan(args).flatten().find(|parsed| parsed.option == MigrateOption::Keys) {
+        None => 3..4,
+        Some(keys) if args[3].is_empty() => keys.index..args.len(),
+        // A key and KEYS at once is an error that the command will report.
+        Some(_) => return,
+    };
+    out.extend(keys.map(|position| KeyUse { position, access: RW | ACCESS | DELETE }));
 }
 
 /// GEORADIUS and GEORADIUSBYMEMBER: the source, and the last STORE or STOREDIST.
-pub(super) fn georadius(args: &[&[u8]], out: &mut KeyUses) {
-    let mut store = None;
-    let mut at = 5;
-    while at + 1 < args.len() {
-        if args[at].eq_ignore_ascii_case(b"store") || args[at].eq_ignore_ascii_case(b"storedist") {
-            store = Some(at + 1);
-            at += 1;
-        }
-        at += 1;
-    }
-    out.extend([Some(1), store].into_iter().flatten().map(|position| KeyUse { position, access: 0 }));
+pub(super) fn georadius<const FIRST_OPTION: usize>(args: &[&[u8]], out: &mut KeyUses) {
+    out.push(KeyUse { position: 1, access: RO | ACCESS });
+    out.extend(georadius_destination(args, FIRST_OPTION).map(|position| KeyUse { position, access: OW | UPDATE }));
 }
 
-/// XREAD and XREADGROUP: the first half of what follows STREAMS, which only options may precede.
+/// XREAD and XREADGROUP: the first half of what follows STREAMS.
 pub(super) fn xread(args: &[&[u8]], out: &mut KeyUses) {
-    let mut at = 1;
-    while let Some(arg) = args.get(at) {
-        let is = |word: &[u8]| arg.eq_ignore_ascii_case(word);
-        at += if is(b"block") || is(b"count") {
-            2
-        } else if is(b"group") {
-            3
-        } else if is(b"noack") {
-            1
-        } else if is(b"streams") {
-            break;
-        } else {
-            return;
-        };
+    let streams = XreadOption::scan(args).map_while(Result::ok).find(|parsed| parsed.option == XreadOption::Streams);
+    if let Some(streams) = streams.filter(|streams| streams.values.len().is_multiple_of(2)) {
+        let keys = streams.index..streams.index + streams.values.len() / 2;
+        out.extend(keys.map(|position| KeyUse { position, access: RO | ACCESS }));
     }
-    let Some(rest) = args.len().checked_sub(at + 1).filter(|rest| rest % 2 == 0) else { return };
-    out.extend((at + 1..at + 1 + rest / 2).map(|position| KeyUse { position, access: 0 }));
 }
 
 /// SET: with GET it reads too.
@@ -313,7 +155,7 @@ pub(super) fn bitfield(args: &[&[u8]], out: &mut KeyUses) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::access::{INSERT, NOT_KEY};
+    use super::super::access::{INCOMPLETE, INSERT, NOT_KEY, VARIABLE_FLAGS};
     use super::super::{all, lookup};
     use super::*;
     use proptest::prelude::*;
@@ -322,19 +164,17 @@ mod tests {
         line.split(' ').map(|word| if word == "_" { b"" } else { word.as_bytes() }).collect()
     }
 
-    fn found(find: fn(&Spec, &[&[u8]], &mut KeyUses), line: &str) -> Vec<(usize, u16)> {
-        let mut out = KeyUses::new();
-        find(lookup(&words(line)).expect(line), &words(line), &mut out);
+    fn found(line: &str) -> Vec<(usize, u16)> {
+        let out = key_positions(lookup(&words(line)).expect(line), &words(line));
         out.iter().map(|key| (key.position, key.access)).collect()
     }
 
     fn positions(line: &str) -> Vec<usize> {
-        found(key_positions, line).iter().map(|key| key.0).collect()
+        found(line).iter().map(|key| key.0).collect()
     }
 
-    /// Compares with what redis-server 7.0.15 answers to COMMAND GETKEYS.
     #[test]
-    fn keys_are_those_that_redis_tells() {
+    fn keys_are_those_that_the_handler_uses() {
         let cases: &[(&str, &[usize])] = &[
             ("GET a", &[1]),
             ("MGET a b c", &[1, 2, 3]),
@@ -364,11 +204,16 @@ mod tests {
             ("MIGRATE h 1 _ 0 10 AUTH keys KEYS a", &[9]),
             ("MIGRATE h 1 _ 0 10 AUTH2 u keys KEYS a", &[10]),
             ("XREAD COUNT 2 STREAMS a b 0 0", &[4, 5]),
-            ("XREAD STREAMS a b 1", &[2]),
+            ("XREAD STREAMS a b 1", &[]),
+            ("XREADGROUP GROUP g c CLAIM 5 STREAMS a >", &[7]),
+            ("XREADGROUP COUNT 1 GROUP streams c STREAMS a >", &[7]),
+            ("SORT a STORE by STORE e", &[1, 5]),
+            ("SORT a STORE store ALPHA", &[1, 3]),
+            ("PFMERGE d", &[1]),
             ("XREADGROUP GROUP STREAMS c STREAMS a >", &[5]),
             ("GEORADIUS k 1 2 3 m STORE d", &[1, 7]),
-            ("GEORADIUS k 1 2 3 m STOREDIST e STORE d", &[1, 9, 7]),
-            ("SPUBLISH a b", &[]),
+            ("GEORADIUS k 1 2 3 m STOREDIST e STORE d", &[1, 9]),
+            ("GEORADIUSBYMEMBER k a 3 m STORE d STORE e", &[1, 8]),
             ("PING", &[]),
         ];
         for (line, expected) in cases {
@@ -378,19 +223,31 @@ mod tests {
 
     #[test]
     fn what_is_done_with_a_key_can_depend_on_options() {
-        assert_eq!(found(key_positions, "SET a b"), [(1, OW | UPDATE)]);
-        assert_eq!(found(key_positions, "SET a b EX 10 get"), [(1, RW | ACCESS | UPDATE)]);
-        assert_eq!(found(key_positions, "BITFIELD a GET u8 0"), [(1, RO | ACCESS)]);
-        assert_eq!(found(key_positions, "BITFIELD a GET u8 0 SET u8 0 1"), [(1, RW | ACCESS | UPDATE)]);
-        assert_eq!(found(key_positions, "RENAMENX a b"), [(1, RW | ACCESS | DELETE), (2, OW | INSERT)]);
+        assert_eq!(found("SET a b"), [(1, OW | UPDATE)]);
+        assert_eq!(found("SET a b EX 10 get"), [(1, RW | ACCESS | UPDATE)]);
+        assert_eq!(found("BITFIELD a GET u8 0"), [(1, RO | ACCESS)]);
+        assert_eq!(found("BITFIELD a GET u8 0 SET u8 0 1"), [(1, RW | ACCESS | UPDATE)]);
+        assert_eq!(found("RENAMENX a b"), [(1, RW | ACCESS | DELETE), (2, OW | INSERT)]);
     }
 
     #[test]
     fn routing_takes_shard_channels_for_keys() {
-        assert_eq!(found(routing_positions, "SPUBLISH a b"), [(1, 0)]);
-        assert_eq!(found(routing_positions, "SSUBSCRIBE a b"), [(1, 0), (2, 0)]);
-        assert_eq!(lookup(&[b"spublish"]).map(|spec| spec.key_specs()[0].access), Some(NOT_KEY));
-        assert_eq!(found(routing_positions, "PUBLISH a b"), []);
+        assert_eq!(found("SPUBLISH a b"), [(1, NOT_KEY)]);
+        assert_eq!(found("SSUBSCRIBE a b"), [(1, NOT_KEY), (2, NOT_KEY)]);
+        assert_eq!(found("PUBLISH a b"), []);
+    }
+
+    #[test]
+    fn rows_whose_keys_depend_on_options_have_a_function() {
+        for spec in all().iter().filter(|spec| spec.get_keys().is_none()) {
+            for keys in spec.key_specs() {
+                let is_positional = matches!(
+                    (&keys.begin, &keys.find),
+                    (Begin::Index(_), Find::Range { limit: 0, .. } | Find::Counted { .. })
+                );
+                assert!(is_positional && keys.access & (INCOMPLETE | VARIABLE_FLAGS) == 0, "{spec:?}");
+            }
+        }
     }
 
     #[test]
@@ -406,7 +263,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_key_found_is_an_argument(
+        fn shortcuts_agree_with_the_definition(
             id in 0..all().len(),
             rest in proptest::collection::vec(
                 proptest::sample::select(&["a", "", "0", "1", "3", "-1", "keys", "store", "streams", "by", "get", "auth"]),
@@ -415,13 +272,11 @@ mod tests {
         ) {
             let spec = &all()[id];
             let args: Vec<&[u8]> = spec.full_name().split('|').chain(rest).map(str::as_bytes).collect();
-            for find in [key_positions, routing_positions] {
-                let mut out = KeyUses::new();
-                find(spec, &args, &mut out);
-                prop_assert!(out.iter().all(|key| (1..args.len()).contains(&key.position)), "{:?}", out);
-            }
-            if let Some(first) = first_key(spec, &args) {
-                prop_assert!((1..args.len()).contains(&first));
+            let keys = spec.key_indexes(&args);
+            prop_assert!(keys.iter().all(|key| (1..args.len()).contains(key)), "{:?}", keys);
+            prop_assert!(spec.keys_in(&args).into_iter().eq(keys.iter().map(|key| args[*key])));
+            if spec.arity_fits(args.len()) {
+                prop_assert_eq!(first_key(spec, &args), keys.first().copied());
             }
         }
     }

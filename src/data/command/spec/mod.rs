@@ -12,6 +12,7 @@ mod flags;
 mod groups;
 pub mod introspect;
 pub mod keys;
+pub mod options;
 mod row;
 mod table;
 
@@ -83,9 +84,7 @@ impl Spec {
 
     /// Returns the indexes of all its keys in `args`.
     pub fn key_indexes(&self, args: &[&[u8]]) -> SmallVec<[usize; FEW_KEYS]> {
-        let mut uses = KeyUses::new();
-        keys::routing_positions(self, args, &mut uses);
-        uses.iter().map(|key| key.position).collect()
+        keys::key_positions(self, args).iter().map(|key| key.position).collect()
     }
 
     /// Returns these keys.

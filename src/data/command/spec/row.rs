@@ -16,7 +16,7 @@ pub type KeyUses = SmallVec<[KeyUse; FEW_KEYS]>;
 pub struct KeyUse {
     /// Which argument; the command's name is 0.
     pub position: usize,
-    /// What is done with it: [`access`](super::access) bits. 0 where that is not known.
+    /// What is done with it: [`access`](super::access) bits.
     pub access: u16,
 }
 

@@ -3,9 +3,9 @@
 use super::{
     Claimed, Done, args, edit, replicate_claim, replicate_group, write_array, write_contents, write_entry, write_id,
 };
-use crate::base::bytes::to_lower;
 use crate::base::notify::Class;
 use crate::base::number::parse_i64;
+use crate::data::command::spec::options::{Parsed, XreadOption};
 use crate::data::command::{collection, timeout};
 use crate::data::exec::{Block, Exec, TimeoutReply};
 use crate::data::types::stream::{ConsumerNumber, Group, Id, Pending, Stream, View};
@@ -42,56 +42,29 @@ struct Options<'a> {
 impl<'a> Options<'a> {
     fn parse(args: &[&'a [u8]], of_group: bool, now: u64) -> Result<Options<'a>, Error> {
         let mut options = Options { block: None, count: 0, group: None, no_ack: false, claim: None, first_key: 0 };
-        let mut place = 1;
-        while place < args.len() {
-            let more = args.len() - place - 1;
-            match to_lower(args[place]).as_slice() {
-                b"block" if more > 0 => {
-                    place += 1;
-                    options.block = Some(timeout::in_milliseconds(args[place], now)?);
+        for parsed in XreadOption::scan(args) {
+            let Parsed { option, index, values } = parsed?;
+            let number = || parse_i64(values[0]).map(|number| number.max(0)).ok_or(Error::NotAnInteger);
+            match option {
+                XreadOption::Group | XreadOption::Claim | XreadOption::NoAck if !of_group => {
+                    let name = String::from_utf8_lossy(args[index - 1]).to_uppercase();
+                    return Err(Error::new(format!(
+                        "ERR The {name} option is only supported by XREADGROUP. You called XREAD instead."
+                    )));
                 }
-                b"count" if more > 0 => {
-                    place += 1;
-                    options.count = parse_i64(args[place]).ok_or(Error::NotAnInteger)?.max(0) as usize;
+                XreadOption::Group => options.group = Some((values[0], values[1])),
+                XreadOption::Claim => options.claim = Some(number()? as u64),
+                XreadOption::NoAck => options.no_ack = true,
+                XreadOption::Block => options.block = Some(timeout::in_milliseconds(values[0], now)?),
+                XreadOption::Count => options.count = number()? as usize,
+                XreadOption::Streams if values.is_empty() => return Err(Error::Syntax),
+                XreadOption::Streams if values.len().is_multiple_of(2) => options.first_key = index,
+                XreadOption::Streams => {
+                    return Err(Error::new(
+                        "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.",
+                    ));
                 }
-                b"streams" if more > 0 => {
-                    if !more.is_multiple_of(2) {
-                        return Err(Error::new(
-                            "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.",
-                        ));
-                    }
-                    options.first_key = place + 1;
-                    break;
-                }
-                b"group" if more >= 2 => {
-                    if !of_group {
-                        return Err(Error::new(
-                            "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.",
-                        ));
-                    }
-                    options.group = Some((args[place + 1], args[place + 2]));
-                    place += 2;
-                }
-                b"claim" if more > 0 => {
-                    if !of_group {
-                        return Err(Error::new(
-                            "ERR The CLAIM option is only supported by XREADGROUP. You called XREAD instead.",
-                        ));
-                    }
-                    place += 1;
-                    options.claim = Some(parse_i64(args[place]).ok_or(Error::NotAnInteger)?.max(0) as u64);
-                }
-                b"noack" => {
-                    if !of_group {
-                        return Err(Error::new(
-                            "ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.",
-                        ));
-                    }
-                    options.no_ack = true;
-                }
-                _ => return Err(Error::Syntax),
             }
-            place += 1;
         }
         if options.first_key == 0 {
             return Err(Error::Syntax);

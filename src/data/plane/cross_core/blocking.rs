@@ -200,6 +200,7 @@ impl Plane {
         let args = bump.alloc_slice_fill_iter(waiter.args.iter().map(|arg| &**arg));
         let mut out = Vec::new();
         let call = Call {
+            command: Some(command),
             db: waiter.db,
             now: self.now.unix_ms,
             proto: waiter.proto,

@@ -444,6 +444,7 @@ impl Plane {
         let mut outcome = Outcome::Done;
         let key = HopBatch::key(entry, args);
         let call = Call {
+            command: Some(command),
             db: entry.db,
             now: self.now.unix_ms,
             proto: entry.proto,

@@ -152,6 +152,7 @@ impl Plane {
         reply.clear();
         let (key, bump) = (request.key, request.bump);
         let call = execute::Call {
+            command: request.command,
             db,
             now: 0,
             proto: Proto::Resp2,

@@ -125,7 +125,17 @@ impl Plane {
         }
         let mut reply = self.scripts.engine.as_deref().map_or_else(Vec::new, Engine::buffer);
         let (key, bump, deletes_expired) = (request.key.as_ref(), request.bump, self.deletes_expired(command));
-        let call = Call { db, now, proto, key, bump, may_block: false, woken: None, deletes_expired };
+        let call = Call {
+            command: request.command,
+            db,
+            now,
+            proto,
+            key,
+            bump,
+            may_block: false,
+            woken: None,
+            deletes_expired,
+        };
         let result = self.run_handler(handler, request.args, call, &mut reply);
         if let Err(error) = &result {
             self.stats.errors.replied(error.to_string().as_bytes());

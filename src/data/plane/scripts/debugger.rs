@@ -187,12 +187,14 @@ impl Plane {
         let bump = Bump::new();
         // By its own name, whatever `rename-command` says.
         let spec = self.registry.find_by_full_name(args[0]).filter(|spec| self.registry.runs(spec));
-        let Some(Run::Keyed(handler)) = spec.map(|spec| &self.registry.by_id(spec.id() as u16).run) else {
+        let command = spec.map(|spec| self.registry.by_id(spec.id() as u16));
+        let Some(Run::Keyed(handler)) = command.map(|command| &command.run) else {
             return Vec::new();
         };
         let mut reply = Vec::new();
         let now = self.now.unix_ms;
         let call = Call {
+            command,
             db,
             now,
             proto: Proto::Resp2,

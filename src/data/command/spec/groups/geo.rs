@@ -14,12 +14,12 @@ pub(crate) const ROWS: &[Row] = &[
     row("georadius", -6, WRITE | DENYOOM)
         .acl(acl::GEO)
         .keys(&[at(1, RO | ACCESS), after("STORE", 6, 0, OW | UPDATE), after("STOREDIST", 6, 0, OW | UPDATE)])
-        .get_keys(keys::georadius),
+        .get_keys(keys::georadius::<6>),
     row("georadius_ro", -6, READONLY).acl(acl::GEO).keys(&[at(1, RO | ACCESS)]),
     row("georadiusbymember", -5, WRITE | DENYOOM)
         .acl(acl::GEO)
         .keys(&[at(1, RO | ACCESS), after("STORE", 5, 0, OW | UPDATE), after("STOREDIST", 5, 0, OW | UPDATE)])
-        .get_keys(keys::georadius),
+        .get_keys(keys::georadius::<5>),
     row("georadiusbymember_ro", -5, READONLY).acl(acl::GEO).keys(&[at(1, RO | ACCESS)]),
     row("geosearch", -7, READONLY).acl(acl::GEO).keys(&[at(1, RO | ACCESS)]),
     row("geosearchstore", -8, WRITE | DENYOOM).acl(acl::GEO).keys(&[at(1, OW | UPDATE), at(2, RO | ACCESS)]),

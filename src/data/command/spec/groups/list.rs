@@ -3,17 +3,13 @@
 use crate::data::command::spec::flags::access::{ACCESS, DELETE, INSERT, RO, RW, UPDATE};
 use crate::data::command::spec::flags::acl;
 use crate::data::command::spec::flags::flag::{BLOCKING, DENYOOM, FAST, NOSCRIPT, READONLY, WRITE};
-use crate::data::command::spec::keys;
 use crate::data::command::spec::row::{Row, at, counted, range, row};
 
 pub(crate) const ROWS: &[Row] = &[
     row("blmove", 6, WRITE | DENYOOM | NOSCRIPT | BLOCKING)
         .acl(acl::LIST)
         .keys(&[at(1, RW | ACCESS | DELETE), at(2, RW | INSERT)]),
-    row("blmpop", -5, WRITE | BLOCKING)
-        .acl(acl::LIST)
-        .keys(&[counted(2, RW | ACCESS | DELETE)])
-        .get_keys(keys::counted_at_2),
+    row("blmpop", -5, WRITE | BLOCKING).acl(acl::LIST).keys(&[counted(2, RW | ACCESS | DELETE)]),
     row("blpop", -3, WRITE | NOSCRIPT | BLOCKING).acl(acl::LIST).keys(&[range(1, -2, 1, RW | ACCESS | DELETE)]),
     row("brpop", -3, WRITE | NOSCRIPT | BLOCKING).acl(acl::LIST).keys(&[range(1, -2, 1, RW | ACCESS | DELETE)]),
     row("brpoplpush", 4, WRITE | DENYOOM | NOSCRIPT | BLOCKING)
@@ -23,7 +19,7 @@ pub(crate) const ROWS: &[Row] = &[
     row("linsert", 5, WRITE | DENYOOM).acl(acl::LIST).keys(&[at(1, RW | INSERT)]),
     row("llen", 2, READONLY | FAST).acl(acl::LIST).keys(&[at(1, RO)]),
     row("lmove", 5, WRITE | DENYOOM).acl(acl::LIST).keys(&[at(1, RW | ACCESS | DELETE), at(2, RW | INSERT)]),
-    row("lmpop", -4, WRITE).acl(acl::LIST).keys(&[counted(1, RW | ACCESS | DELETE)]).get_keys(keys::counted_at_1),
+    row("lmpop", -4, WRITE).acl(acl::LIST).keys(&[counted(1, RW | ACCESS | DELETE)]),
     row("lpop", -2, WRITE | FAST).acl(acl::LIST).keys(&[at(1, RW | ACCESS | DELETE)]),
     row("lpos", -3, READONLY).acl(acl::LIST).keys(&[at(1, RO | ACCESS)]),
     row("lpush", -3, WRITE | DENYOOM | FAST).acl(acl::LIST).keys(&[at(1, RW | INSERT)]),

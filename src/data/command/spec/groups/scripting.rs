@@ -5,38 +5,31 @@ use crate::data::command::spec::flags::acl;
 use crate::data::command::spec::flags::flag::{
     ALLOW_BUSY, DENYOOM, LOADING, MAY_REPLICATE, NO_MANDATORY_KEYS, NOSCRIPT, READONLY, SKIP_MONITOR, STALE, WRITE,
 };
-use crate::data::command::spec::keys;
 use crate::data::command::spec::row::{Row, container, counted, row};
 
 pub(crate) const ROWS: &[Row] = &[
     row("eval", -3, NOSCRIPT | STALE | SKIP_MONITOR | MAY_REPLICATE | NO_MANDATORY_KEYS)
         .acl(acl::SCRIPTING)
         .keys(&[counted(2, RW | ACCESS | UPDATE)
-            .note("We cannot tell how the keys will be used so we assume the worst, RW and UPDATE")])
-        .get_keys(keys::counted_at_2),
+            .note("We cannot tell how the keys will be used so we assume the worst, RW and UPDATE")]),
     row("eval_ro", -3, READONLY | NOSCRIPT | STALE | SKIP_MONITOR | NO_MANDATORY_KEYS)
         .acl(acl::SCRIPTING)
         .keys(&[counted(2, RO | ACCESS)
-            .note("We cannot tell how the keys will be used so we assume the worst, RO and ACCESS")])
-        .get_keys(keys::counted_at_2),
+            .note("We cannot tell how the keys will be used so we assume the worst, RO and ACCESS")]),
     row("evalsha", -3, NOSCRIPT | STALE | SKIP_MONITOR | MAY_REPLICATE | NO_MANDATORY_KEYS)
         .acl(acl::SCRIPTING)
-        .keys(&[counted(2, RW | ACCESS | UPDATE)])
-        .get_keys(keys::counted_at_2),
+        .keys(&[counted(2, RW | ACCESS | UPDATE)]),
     row("evalsha_ro", -3, READONLY | NOSCRIPT | STALE | SKIP_MONITOR | NO_MANDATORY_KEYS)
         .acl(acl::SCRIPTING)
-        .keys(&[counted(2, RO | ACCESS)])
-        .get_keys(keys::counted_at_2),
+        .keys(&[counted(2, RO | ACCESS)]),
     row("fcall", -3, NOSCRIPT | STALE | SKIP_MONITOR | MAY_REPLICATE | NO_MANDATORY_KEYS)
         .acl(acl::SCRIPTING)
         .keys(&[counted(2, RW | ACCESS | UPDATE)
-            .note("We cannot tell how the keys will be used so we assume the worst, RW and UPDATE")])
-        .get_keys(keys::counted_at_2),
+            .note("We cannot tell how the keys will be used so we assume the worst, RW and UPDATE")]),
     row("fcall_ro", -3, READONLY | NOSCRIPT | STALE | SKIP_MONITOR | NO_MANDATORY_KEYS)
         .acl(acl::SCRIPTING)
         .keys(&[counted(2, RO | ACCESS)
-            .note("We cannot tell how the keys will be used so we assume the worst, RO and ACCESS")])
-        .get_keys(keys::counted_at_2),
+            .note("We cannot tell how the keys will be used so we assume the worst, RO and ACCESS")]),
     container("function").subcommands(&[
         row("function|delete", 3, WRITE | NOSCRIPT)
             .acl(acl::SCRIPTING)

@@ -3,7 +3,6 @@
 use crate::data::command::spec::flags::access::{ACCESS, DELETE, INSERT, OW, RO, RW, UPDATE};
 use crate::data::command::spec::flags::acl;
 use crate::data::command::spec::flags::flag::{DENYOOM, FAST, READONLY, WRITE};
-use crate::data::command::spec::keys;
 use crate::data::command::spec::row::{Row, at, counted, from, row};
 
 pub(crate) const ROWS: &[Row] = &[
@@ -12,7 +11,7 @@ pub(crate) const ROWS: &[Row] = &[
     row("sdiff", -2, READONLY).acl(acl::SET).keys(&[from(1, RO | ACCESS)]).tips(&["nondeterministic_output_order"]),
     row("sdiffstore", -3, WRITE | DENYOOM).acl(acl::SET).keys(&[at(1, OW | UPDATE), from(2, RO | ACCESS)]),
     row("sinter", -2, READONLY).acl(acl::SET).keys(&[from(1, RO | ACCESS)]).tips(&["nondeterministic_output_order"]),
-    row("sintercard", -3, READONLY).acl(acl::SET).keys(&[counted(1, RO | ACCESS)]).get_keys(keys::counted_at_1),
+    row("sintercard", -3, READONLY).acl(acl::SET).keys(&[counted(1, RO | ACCESS)]),
     row("sinterstore", -3, WRITE | DENYOOM).acl(acl::SET).keys(&[at(1, RW | UPDATE), from(2, RO | ACCESS)]),
     row("sismember", 3, READONLY | FAST).acl(acl::SET).keys(&[at(1, RO)]),
     row("smembers", 2, READONLY).acl(acl::SET).keys(&[at(1, RO | ACCESS)]).tips(&["nondeterministic_output_order"]),

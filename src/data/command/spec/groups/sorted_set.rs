@@ -3,14 +3,10 @@
 use crate::data::command::spec::flags::access::{ACCESS, DELETE, OW, RO, RW, UPDATE};
 use crate::data::command::spec::flags::acl;
 use crate::data::command::spec::flags::flag::{BLOCKING, DENYOOM, FAST, NOSCRIPT, READONLY, WRITE};
-use crate::data::command::spec::keys;
 use crate::data::command::spec::row::{Row, at, counted, range, row};
 
 pub(crate) const ROWS: &[Row] = &[
-    row("bzmpop", -5, WRITE | BLOCKING)
-        .acl(acl::SORTEDSET)
-        .keys(&[counted(2, RW | ACCESS | DELETE)])
-        .get_keys(keys::counted_at_2),
+    row("bzmpop", -5, WRITE | BLOCKING).acl(acl::SORTEDSET).keys(&[counted(2, RW | ACCESS | DELETE)]),
     row("bzpopmax", -3, WRITE | NOSCRIPT | BLOCKING | FAST).acl(acl::SORTEDSET).keys(&[range(
         1,
         -2,
@@ -26,20 +22,14 @@ pub(crate) const ROWS: &[Row] = &[
     row("zadd", -4, WRITE | DENYOOM | FAST).acl(acl::SORTEDSET).keys(&[at(1, RW | UPDATE)]),
     row("zcard", 2, READONLY | FAST).acl(acl::SORTEDSET).keys(&[at(1, RO)]),
     row("zcount", 4, READONLY | FAST).acl(acl::SORTEDSET).keys(&[at(1, RO | ACCESS)]),
-    row("zdiff", -3, READONLY).acl(acl::SORTEDSET).keys(&[counted(1, RO | ACCESS)]).get_keys(keys::counted_at_1),
-    row("zdiffstore", -4, WRITE | DENYOOM)
-        .acl(acl::SORTEDSET)
-        .keys(&[at(1, OW | UPDATE), counted(2, RO | ACCESS)])
-        .get_keys(keys::destination_then_counted),
+    row("zdiff", -3, READONLY).acl(acl::SORTEDSET).keys(&[counted(1, RO | ACCESS)]),
+    row("zdiffstore", -4, WRITE | DENYOOM).acl(acl::SORTEDSET).keys(&[at(1, OW | UPDATE), counted(2, RO | ACCESS)]),
     row("zincrby", 4, WRITE | DENYOOM | FAST).acl(acl::SORTEDSET).keys(&[at(1, RW | ACCESS | UPDATE)]),
-    row("zinter", -3, READONLY).acl(acl::SORTEDSET).keys(&[counted(1, RO | ACCESS)]).get_keys(keys::counted_at_1),
-    row("zintercard", -3, READONLY).acl(acl::SORTEDSET).keys(&[counted(1, RO | ACCESS)]).get_keys(keys::counted_at_1),
-    row("zinterstore", -4, WRITE | DENYOOM)
-        .acl(acl::SORTEDSET)
-        .keys(&[at(1, OW | UPDATE), counted(2, RO | ACCESS)])
-        .get_keys(keys::destination_then_counted),
+    row("zinter", -3, READONLY).acl(acl::SORTEDSET).keys(&[counted(1, RO | ACCESS)]),
+    row("zintercard", -3, READONLY).acl(acl::SORTEDSET).keys(&[counted(1, RO | ACCESS)]),
+    row("zinterstore", -4, WRITE | DENYOOM).acl(acl::SORTEDSET).keys(&[at(1, OW | UPDATE), counted(2, RO | ACCESS)]),
     row("zlexcount", 4, READONLY | FAST).acl(acl::SORTEDSET).keys(&[at(1, RO | ACCESS)]),
-    row("zmpop", -4, WRITE).acl(acl::SORTEDSET).keys(&[counted(1, RW | ACCESS | DELETE)]).get_keys(keys::counted_at_1),
+    row("zmpop", -4, WRITE).acl(acl::SORTEDSET).keys(&[counted(1, RW | ACCESS | DELETE)]),
     row("zmscore", -3, READONLY | FAST).acl(acl::SORTEDSET).keys(&[at(1, RO | ACCESS)]),
     row("zpopmax", -2, WRITE | FAST).acl(acl::SORTEDSET).keys(&[at(1, RW | ACCESS | DELETE)]),
     row("zpopmin", -2, WRITE | FAST).acl(acl::SORTEDSET).keys(&[at(1, RW | ACCESS | DELETE)]),
@@ -59,9 +49,6 @@ pub(crate) const ROWS: &[Row] = &[
     row("zrevrank", -3, READONLY | FAST).acl(acl::SORTEDSET).keys(&[at(1, RO | ACCESS)]),
     row("zscan", -3, READONLY).acl(acl::SORTEDSET).keys(&[at(1, RO | ACCESS)]).tips(&["nondeterministic_output"]),
     row("zscore", 3, READONLY | FAST).acl(acl::SORTEDSET).keys(&[at(1, RO | ACCESS)]),
-    row("zunion", -3, READONLY).acl(acl::SORTEDSET).keys(&[counted(1, RO | ACCESS)]).get_keys(keys::counted_at_1),
-    row("zunionstore", -4, WRITE | DENYOOM)
-        .acl(acl::SORTEDSET)
-        .keys(&[at(1, OW | UPDATE), counted(2, RO | ACCESS)])
-        .get_keys(keys::destination_then_counted),
+    row("zunion", -3, READONLY).acl(acl::SORTEDSET).keys(&[counted(1, RO | ACCESS)]),
+    row("zunionstore", -4, WRITE | DENYOOM).acl(acl::SORTEDSET).keys(&[at(1, OW | UPDATE), counted(2, RO | ACCESS)]),
 ];

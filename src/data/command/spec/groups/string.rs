@@ -36,7 +36,6 @@ pub(crate) const ROWS: &[Row] = &[
     row("msetex", -4, WRITE | DENYOOM)
         .acl(acl::STRING)
         .keys(&[counted(1, OW | UPDATE).every(2)])
-        .get_keys(keys::counted_pairs_at_1)
         .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"]),
     row("msetnx", -3, WRITE | DENYOOM)
         .acl(acl::STRING)

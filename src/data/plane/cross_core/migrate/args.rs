@@ -1,6 +1,7 @@
 //! The arguments of MIGRATE.
 
 use crate::base::number::parse_i64;
+use crate::data::command::spec::options::{MigrateOption, Parsed};
 use crate::resp::Error;
 
 /// What MIGRATE waits for at most, in ms, if it is told no sensible time.
@@ -22,7 +23,7 @@ pub(super) struct MigrateArgs {
 
 impl MigrateArgs {
     pub fn parse(args: &[&[u8]]) -> Result<MigrateArgs, Error> {
-        let [_, host, port, key, db, timeout, rest @ ..] = args else { return Err(Error::Arity("migrate".into())) };
+        let [_, host, port, key, db, timeout, ..] = args else { return Err(Error::Arity("migrate".into())) };
         let port = std::str::from_utf8(port).ok().and_then(|port| port.parse().ok()).unwrap_or(0);
         let mut wanted = MigrateArgs {
             target: (String::from_utf8_lossy(host).into_owned(), port),
@@ -33,7 +34,7 @@ impl MigrateArgs {
             auth: Vec::new(),
             keys: vec![key.to_vec()],
         };
-        wanted.read_options(rest, key)?;
+        wanted.read_options(args, key)?;
         if let Ok(timeout @ 1..) = u64::try_from(parse_i64(timeout).ok_or(Error::NotAnInteger)?) {
             wanted.timeout_ms = timeout;
         }
@@ -41,37 +42,22 @@ impl MigrateArgs {
         Ok(wanted)
     }
 
-    fn read_options(&mut self, mut rest: &[&[u8]], key: &[u8]) -> Result<(), Error> {
-        loop {
-            rest = match rest {
-                [] => return Ok(()),
-                [word, rest @ ..] if word.eq_ignore_ascii_case(b"copy") => {
-                    self.copy = true;
-                    rest
+    fn read_options(&mut self, args: &[&[u8]], key: &[u8]) -> Result<(), Error> {
+        for parsed in MigrateOption::scan(args) {
+            let Parsed { option, values, .. } = parsed?;
+            let values = values.iter().map(|value| value.to_vec());
+            match option {
+                MigrateOption::Copy => self.copy = true,
+                MigrateOption::Replace => self.replace = true,
+                MigrateOption::Auth | MigrateOption::Auth2 => self.auth = values.collect(),
+                MigrateOption::Keys if key.is_empty() => self.keys = values.collect(),
+                MigrateOption::Keys => {
+                    return Err(Error::new(
+                        "ERR When using MIGRATE KEYS option, the key argument must be set to the empty string",
+                    ));
                 }
-                [word, rest @ ..] if word.eq_ignore_ascii_case(b"replace") => {
-                    self.replace = true;
-                    rest
-                }
-                [word, password, rest @ ..] if word.eq_ignore_ascii_case(b"auth") => {
-                    self.auth = vec![password.to_vec()];
-                    rest
-                }
-                [word, user, password, rest @ ..] if word.eq_ignore_ascii_case(b"auth2") => {
-                    self.auth = vec![user.to_vec(), password.to_vec()];
-                    rest
-                }
-                [word, keys @ ..] if word.eq_ignore_ascii_case(b"keys") => {
-                    if !key.is_empty() {
-                        return Err(Error::new(
-                            "ERR When using MIGRATE KEYS option, the key argument must be set to the empty string",
-                        ));
-                    }
-                    self.keys = keys.iter().map(|key| key.to_vec()).collect();
-                    return Ok(());
-                }
-                _ => return Err(Error::Syntax),
-            };
+            }
         }
+        Ok(())
     }
 }

@@ -1,0 +1,77 @@
+//! Option grammars of the commands whose keys are found by parsing their options.
+//!
+//! The handler and key extraction both read options through [`scan`]. An option that is missing here is a syntax error to the
+//! handler, so the two cannot disagree about which argument is a key.
+
+use crate::resp::Error;
+
+/// A command's options: the keyword, its meaning, and the number of values after it.
+type Grammar<T> = &'static [(&'static str, T, usize)];
+
+/// The value count of an option that takes all remaining arguments.
+const REST: usize = usize::MAX;
+
+/// One option of a command.
+pub struct Parsed<'s, 'a, T> {
+    /// Which option it is.
+    pub option: T,
+    /// The argument index of its first value.
+    pub index: usize,
+    /// Its values.
+    pub values: &'s [&'a [u8]],
+}
+
+/// Splits `args[next..]` into options. An unknown or truncated option yields a syntax error and is skipped.
+pub fn scan<'s, 'a, T: Copy>(
+    grammar: Grammar<T>,
+    args: &'s [&'a [u8]],
+    mut next: usize,
+) -> impl Iterator<Item = Result<Parsed<'s, 'a, T>, Error>> {
+    std::iter::from_fn(move || {
+        let (keyword, rest) = args.get(next..)?.split_first()?;
+        let index = next + 1;
+        let row = grammar.iter().find(|(name, ..)| keyword.eq_ignore_ascii_case(name.as_bytes()));
+        let parsed = row.and_then(|&(_, option, count)| {
+            Some(Parsed { option, index, values: if count == REST { rest } else { rest.get(..count)? } })
+        });
+        next = index + parsed.as_ref().map_or(0, |parsed| parsed.values.len());
+        Some(parsed.ok_or(Error::Syntax))
+    })
+}
+
+/// Declares an enum of options, whose `scan` reads them from the given argument index on.
+macro_rules! grammar {
+    ($(#[$doc:meta])* $name:ident from $first:literal { $($option:ident: $values:expr),* }) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[allow(missing_docs, reason = "each variant is the keyword of its option")]
+        pub enum $name { $($option),* }
+
+        impl $name {
+            /// Splits the options off a whole command.
+            pub fn scan<'s, 'a>(args: &'s [&'a [u8]]) -> impl Iterator<Item = Result<Parsed<'s, 'a, $name>, Error>> {
+                scan(&[$((stringify!($option), $name::$option, $values)),*], args, $first)
+            }
+        }
+    };
+}
+
+grammar! {
+    /// An option of XREAD and XREADGROUP.
+    XreadOption from 1 { Group: 2, Count: 1, Block: 1, Claim: 1, NoAck: 0, Streams: REST }
+}
+
+grammar! {
+    /// An option of SORT and SORT_RO.
+    SortOption from 2 { Asc: 0, Desc: 0, Alpha: 0, Limit: 2, Store: 1, By: 1, Get: 1 }
+}
+
+grammar! {
+    /// An option of MIGRATE.
+    MigrateOption from 6 { Copy: 0, Replace: 0, Auth: 1, Auth2: 2, Keys: REST }
+}
+
+/// Returns the index of the destination of GEORADIUS or GEORADIUSBYMEMBER, whose options start at `first`. The last one wins.
+pub fn georadius_destination(args: &[&[u8]], first: usize) -> Option<usize> {
+    scan(&[("store", (), 1), ("storedist", (), 1)], args, first).flatten().last().map(|store| store.index)
+}
