@@ -175,6 +175,9 @@ pub struct Block {
     pub again: Option<Vec<Box<[u8]>>>,
     /// Whether it is to run again also when a key is gone (XREADGROUP fails then).
     pub on_deletion: bool,
+    /// Unix time in milliseconds at which to run again even if no key has changed: CLAIM waits for pending entries to become
+    /// idle. `u64::MAX` while there is no such entry.
+    pub retry_at: Option<u64>,
 }
 
 /// What a client gets that waited in vain.

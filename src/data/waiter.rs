@@ -15,6 +15,15 @@ pub struct WaiterId {
     pub number: u32,
 }
 
+/// The permission check that a blocked command has passed. It is repeated if users change before the command runs again.
+#[derive(Clone, Copy)]
+pub struct Grant {
+    /// The user's unique number (`User::born`).
+    pub user: u64,
+    /// The version of the user table that was checked.
+    pub users_number: u64,
+}
+
 /// A command that waits.
 #[derive(Clone)]
 pub struct Waiter {
@@ -38,6 +47,10 @@ pub struct Waiter {
     pub cores: Vec<CoreId>,
     /// Whether it is run again also when a key is no longer there.
     pub on_deletion: bool,
+    /// Whether the passing of time can unblock it: see [`Block::retry_at`](crate::data::exec::Block::retry_at).
+    pub is_timed: bool,
+    /// Who was allowed to run it.
+    pub grant: Grant,
 }
 
 impl Waiter {

@@ -192,6 +192,7 @@ impl Plane {
             self.cron.more_to_free = self.stores.home_mut().reclaim(limits::RECLAIM_PER_TURN);
         }
         self.propagate_removed();
+        self.cron.more_to_expire |= self.serve_timers();
         if self.memory.maxmemory.look {
             let before = self.stores.home().stats.evicted;
             self.make_room(self.core());

@@ -279,10 +279,15 @@ impl Plane {
             return Ok(());
         }
         let Err(denied) = user.check(command.spec, args) else { return Ok(()) };
-        let name = user.name.clone();
+        self.log_denial(at, denied, args, command);
+        Err(denied)
+    }
+
+    /// Counts a denied command, and adds it to ACL LOG.
+    pub(crate) fn log_denial(&mut self, at: ClientSlot, denied: Denied, args: &[&[u8]], command: &Command) {
+        let name = self.clients[at].session.acting_user().name.clone();
         let (reason, object) = self.count_denial(denied, args, command);
         self.record_denial(self.denial(at, reason, object, &name));
-        Err(denied)
     }
 
     fn count_denial<'a>(&mut self, denied: Denied, args: &[&'a [u8]], command: &Command) -> (Reason, &'a [u8]) {

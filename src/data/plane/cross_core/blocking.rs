@@ -21,7 +21,10 @@
 //! Invariants: a client waits for at most one command, and runs no other meanwhile; each waiting command has one
 //! client that lives, or a `Cancel` is on its way to it.
 
+mod permissions;
+
 use crate::base::ids::{ClientId, ClientRef, ClientSlot, CoreId, Db};
+use crate::base::limits;
 use crate::data::command::spec::flag;
 use crate::data::exec::Block;
 use crate::data::key::Key;
@@ -33,7 +36,7 @@ use crate::data::plane::message::hop::{Deferred, HopCommand, SlowCommand};
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::plane::request::{Command, Flow, Request, Run, command_keys};
 use crate::data::route::SlotAccess;
-use crate::data::waiter::{Waiter, WaiterId};
+use crate::data::waiter::{Grant, Waiter, WaiterId};
 use crate::resp::{Error, Reply};
 use crate::slot::Slot;
 use bumpalo::Bump;
@@ -68,7 +71,7 @@ impl Plane {
     // ---- The owner's side: queues and ready keys.
 
     /// Puts a command of another core into the queues of its keys.
-    pub(crate) fn queue_hop(&mut self, from: ThreadId, entry: &HopCommand, args: &[&[u8]], block: Block) {
+    pub(crate) fn queue_hop(&mut self, from: ThreadId, entry: &HopCommand, args: &[&[u8]], block: Block, grant: Grant) {
         let id = WaiterId { home: CoreId(from.0 as u8), client: entry.client, number: entry.number };
         self.enqueue(Waiter {
             id,
@@ -81,6 +84,8 @@ impl Plane {
             cores: vec![self.core()],
             keys: block.keys,
             on_deletion: block.on_deletion,
+            is_timed: block.retry_at.is_some(),
+            grant,
         });
     }
 
@@ -93,6 +98,25 @@ impl Plane {
                 store.add_waiter(&waiter, |key| owners.of(key.slot) == *core);
             }
         }
+    }
+
+    /// Takes a command out of the queues of its keys; their stores are here.
+    fn dequeue(&mut self, waiter: &Waiter) {
+        for core in &waiter.cores {
+            if let Some(store) = self.stores.at(*core) {
+                store.remove_waiter(&waiter.id);
+            }
+        }
+    }
+
+    /// Runs again the commands whose retry time has come, unless writes are paused. Returns whether there were any.
+    pub(crate) fn serve_timers(&mut self) -> bool {
+        let may_write = !self.is_paused() && !self.input.pauses.halted && !self.replication.state.replica;
+        let fired = may_write && self.stores.home_mut().fire_timers(self.now.unix_ms, limits::EXPIRE_PER_TURN);
+        if fired {
+            self.serve_ready(&Bump::new());
+        }
+        fired
     }
 
     /// Runs again what waits for keys of this core that are ready.
@@ -194,10 +218,14 @@ impl Plane {
     }
 
     /// Runs a waiting command again, for the sake of `key`; answers it unless it goes on waiting.
-    fn run_again(&mut self, waiter: &Waiter, key: &Key<'_>, bump: &Bump) {
+    fn run_again(&mut self, waiter: &Arc<Waiter>, key: &Key<'_>, bump: &Bump) {
         let command = self.registry.by_id(waiter.command);
         let Run::Keyed(handler) = &command.run else { return };
         let args = bump.alloc_slice_fill_iter(waiter.args.iter().map(|arg| &**arg));
+        if let Err(denied) = permissions::recheck(&self.access, waiter.grant, command.spec, args) {
+            self.dequeue(waiter);
+            return self.notify_home(&waiter.id, Notice::Revoked(waiter.clone(), denied));
+        }
         let mut out = Vec::new();
         let call = Call {
             command: Some(command),
@@ -214,16 +242,15 @@ impl Plane {
         if let Err(error) = &result {
             self.stats.errors.replied(error.to_string().as_bytes());
         }
-        let goes_on = self.effects.block.take().is_some();
+        let block = self.effects.block.take();
         self.propagate_effects(waiter.db, args, Some(Origin { core: waiter.id.home, client: waiter.id.client }));
-        if goes_on {
+        if let Some(block) = block {
+            if let Some(time) = block.retry_at {
+                self.stores.of(key.slot).set_timer(waiter.db, key, time);
+            }
             return;
         }
-        for core in &waiter.cores {
-            if let Some(store) = self.stores.at(*core) {
-                store.remove_waiter(&waiter.id);
-            }
-        }
+        self.dequeue(waiter);
         self.note_cost(self.registry.by_id(waiter.command), args, self.now.mono_ns, out.len());
         let now = (self.options.clock)();
         let elapsed = now.saturating_sub(self.now.mono_ns);
@@ -235,7 +262,10 @@ impl Plane {
     }
 
     fn reply_to(&mut self, id: &WaiterId, reply: Vec<u8>, slow: Option<SlowCommand>) {
-        let notice = Notice::Answered { client: id.client, number: id.number, reply, slow };
+        self.notify_home(id, Notice::Answered { client: id.client, number: id.number, reply, slow });
+    }
+
+    fn notify_home(&mut self, id: &WaiterId, notice: Notice) {
         if id.home == self.core() { self.told(notice) } else { self.send(id.home.into(), Message::Tell(notice)) }
     }
 
@@ -278,6 +308,8 @@ impl Plane {
             keys: block.keys,
             cores,
             on_deletion: block.on_deletion,
+            is_timed: block.retry_at.is_some(),
+            grant: self.grant(at),
         });
         self.wait(at, waiting);
         Flow::Blocked

@@ -97,6 +97,7 @@ impl Plane {
         // What a script will do is not known.
         alone.flags = flag::MAY_REPLICATE;
         alone.push(command, args);
+        alone.grants.extend(self.grant_to_block(&command));
         for mut batch in [self.cross_core.hops[core.index()].take(), Some(alone)].into_iter().flatten() {
             self.stats.counters.hops += batch.commands.len() as u64;
             self.cross_core.away.sent(&mut batch);
@@ -145,8 +146,10 @@ impl Plane {
         if entry.slot_access.no_touch {
             self.send_alone(core, entry, request.args, None);
         } else {
+            let grant = self.grant_to_block(&entry);
             let batch = self.cross_core.batch_for(core, self.access.users_number);
             batch.flags |= command.spec.flags();
+            batch.grants.extend(grant);
             batch.push(entry, request.args);
         }
         if command.spec.is(flag::BLOCKING) { Flow::Blocked } else { Flow::Done }
@@ -346,7 +349,7 @@ impl Plane {
             if let Some(block) = self.effects.block.take() {
                 let (deadline, timeout_reply) = (block.deadline, block.timeout_reply);
                 deferred.push(Deferred { index: ends.len() - 1, deadline, timeout_reply });
-                self.queue_hop(from, entry, args, block);
+                self.queue_hop(from, entry, args, block, batch.grants[&entry.client]);
             }
             if !held.is_empty() && self.holds_ready(held) {
                 self.serve_held(held, bump);
@@ -513,6 +516,7 @@ impl Plane {
             match self.admit_again(at, &request, command) {
                 Ok(()) => {
                     allowed.push(*entry, args);
+                    allowed.grants.extend(self.grant_to_block(entry));
                     if matches!(command.run, Run::Script) {
                         allowed.run_as = self.run_as(at);
                     }

@@ -350,6 +350,7 @@ impl Plane {
                 self.scripts.only_named.insert(&name);
             }
             Notice::Answered { client, number, reply, slow } => self.answer_waiting(client, number, &reply, slow),
+            Notice::Revoked(waiter, denied) => self.reject_revoked(&waiter, denied),
             Notice::Cancel(id, reply) => self.cancelled(&id, reply),
             Notice::MaxmemoryState(made) => self.room_made(made),
             Notice::LetGo(question) => self.let_go(question),

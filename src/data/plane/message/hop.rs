@@ -7,10 +7,12 @@ use crate::data::acl::User;
 use crate::data::exec::TimeoutReply;
 use crate::data::key::Key;
 use crate::data::route::SlotAccess;
+use crate::data::waiter::Grant;
 use crate::resp::Proto;
 use crate::resp::parse::Span;
 use crate::slot::Slot;
 use bumpalo::Bump;
+use hashbrown::HashMap;
 use std::sync::Arc;
 
 /// One command of a batch.
@@ -59,6 +61,8 @@ pub struct HopBatch {
     pub slow: Vec<(usize, u64)>,
     /// Whose rights a script has that is sent alone, if not all.
     pub run_as: Option<Box<RunAs>>,
+    /// For each client whose command may block: the permission check that it has passed.
+    pub grants: HashMap<ClientRef, Grant>,
     /// The commands that wait for a key, whose replies come later.
     pub deferred: Vec<Deferred>,
     /// The commands whose replies are only the heads of long strings, and those strings.
@@ -135,6 +139,7 @@ impl HopBatch {
         self.attachments.clear();
         self.slow.clear();
         self.run_as = None;
+        self.grants.clear();
         (self.is_rest, self.has_begun) = (false, false);
         (self.flags, self.in_round, self.share, self.stamp) = (0, false, None, None);
     }

@@ -12,6 +12,7 @@ pub mod stats;
 use crate::base::ids::{BorrowId, ClientId, ClientRef, CoreId, Db, QueryId};
 use crate::contract::ack_policy::{AckPolicy, Shortfall};
 use crate::contract::log::{LogBatch, LogEnd};
+use crate::data::acl::Denied;
 use crate::data::origin::Origin;
 use crate::data::plane::message::hop::{HopBatch, SlowCommand};
 use crate::data::plane::message::push::{Invalidation, Line};
@@ -19,7 +20,7 @@ use crate::data::plane::message::query::{Answer, Query};
 use crate::data::plane::message::replication::{ApplyBatch, ReplicaHandoff, SnapshotPart};
 use crate::data::plane::message::script::{Change, LateBorrow, News};
 use crate::data::store::{Prefixes, Store};
-use crate::data::waiter::WaiterId;
+use crate::data::waiter::{Waiter, WaiterId};
 use crate::mesh::{Cut, Link};
 use crate::resp::Error;
 use crate::slot::Slot;
@@ -342,6 +343,8 @@ pub enum Notice {
         /// The command, if it was slow.
         slow: Option<SlowCommand>,
     },
+    /// A blocked command that its user may no longer run. It has left the queues, and is owed the error.
+    Revoked(Arc<Waiter>, Denied),
     /// A command that is to wait no longer, and the reply it then gets; none: its client has one, or is gone.
     Cancel(WaiterId, Option<Vec<u8>>),
 }

@@ -12,7 +12,7 @@ use crate::data::store::Store;
 use crate::data::waiter::{Waiter, WaiterId};
 use hashbrown::hash_table::Entry;
 use hashbrown::{HashMap, HashTable};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// The waiting commands of a store. Consulted only while there are any.
@@ -24,6 +24,8 @@ pub struct Waits {
     multi_core: usize,
     ready: VecDeque<Ready>,
     moment: u64,
+    /// The keys that have a timer, the earliest first.
+    timers: BTreeSet<(u64, Db, Box<[u8]>)>,
 }
 
 /// A key that those who wait for it are to look at.
@@ -45,6 +47,8 @@ struct Awaited {
     /// How many of them need the stores of several cores.
     multi_core: usize,
     state: State,
+    /// Unix time in milliseconds at which the key becomes ready without a write.
+    timer: Option<u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -105,7 +109,10 @@ impl Waits {
         awaited.on_deletion -= usize::from(waiter.on_deletion);
         awaited.multi_core -= usize::from(waiter.is_multi_core());
         if awaited.queue.is_empty() {
-            entry.remove();
+            let (Awaited { timer, db, key, .. }, _) = entry.remove();
+            if let Some(time) = timer {
+                self.timers.remove(&(time, db, key));
+            }
         } else if awaited.state == State::StalledKey(place) {
             // Those behind it had to wait for its turn.
             awaited.state = State::Ready;
@@ -117,7 +124,16 @@ impl Waits {
 impl Awaited {
     fn new(db: Db, key: &Key<'_>) -> Awaited {
         let (hash, key) = (key.hash, key.bytes.into());
-        Awaited { db, hash, key, queue: BTreeMap::new(), on_deletion: 0, multi_core: 0, state: State::Quiet }
+        Awaited {
+            db,
+            hash,
+            key,
+            queue: BTreeMap::new(),
+            on_deletion: 0,
+            multi_core: 0,
+            state: State::Quiet,
+            timer: None,
+        }
     }
 
     fn is(&self, db: Db, key: &Key<'_>) -> bool {
@@ -142,6 +158,37 @@ impl Store {
         if !self.waits.is_empty() {
             self.waits.mark(db, key);
         }
+    }
+
+    /// Makes `key` ready at `time`, unless it has an earlier timer.
+    pub fn set_timer(&mut self, db: Db, key: &Key<'_>, time: u64) {
+        let Some(awaited) = self.waits.find(db, key).filter(|awaited| awaited.timer.is_none_or(|old| time < old))
+        else {
+            return;
+        };
+        if let Some(old) = awaited.timer.replace(time) {
+            self.waits.timers.remove(&(old, db, key.bytes.into()));
+        }
+        self.waits.timers.insert((time, db, key.bytes.into()));
+    }
+
+    /// Makes `key` ready if it has a timer, which a write may have outdated.
+    pub fn mark_ready_if_timed(&mut self, db: Db, key: &Key<'_>) {
+        if !self.waits.timers.is_empty() && self.waits.find(db, key).is_some_and(|awaited| awaited.timer.is_some()) {
+            self.waits.mark(db, key);
+        }
+    }
+
+    /// Makes up to `budget` keys ready whose timers have expired. Returns whether there were any.
+    pub fn fire_timers(&mut self, now: u64, budget: usize) -> bool {
+        let due = self.waits.timers.iter().take(budget).take_while(|(time, ..)| *time <= now).count();
+        for _ in 0..due {
+            let (_, db, bytes) = self.waits.timers.pop_first().expect("it was counted");
+            let key = self.hasher.key(&bytes);
+            self.waits.find(db, &key).expect("a timer is removed with its queue").timer = None;
+            self.waits.mark(db, &key);
+        }
+        due > 0
     }
 
     /// Returns whether a key with waiting commands is ready.
@@ -180,6 +227,10 @@ impl Store {
             let key = self.hasher.key(bytes);
             if here(&key) {
                 self.waits.enqueue(waiter.place, waiter, &key);
+                if waiter.is_timed {
+                    // Its next run, on the next tick, sets the exact time for this key.
+                    self.set_timer(waiter.db, &key, 0);
+                }
             }
         }
     }
