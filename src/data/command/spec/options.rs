@@ -61,6 +61,11 @@ grammar! {
     XreadOption from 1 { Group: 2, Count: 1, Block: 1, Claim: 1, NoAck: 0, Streams: REST }
 }
 
+/// Returns whether an XREAD or XREADGROUP has the BLOCK option.
+pub fn xread_blocks(args: &[&[u8]]) -> bool {
+    XreadOption::scan(args).map_while(Result::ok).any(|parsed| parsed.option == XreadOption::Block)
+}
+
 grammar! {
     /// An option of SORT and SORT_RO.
     SortOption from 2 { Asc: 0, Desc: 0, Alpha: 0, Limit: 2, Store: 1, By: 1, Get: 1 }

@@ -3,7 +3,6 @@
 use super::Done;
 use super::args::{self, NewId};
 use super::references::Deleted;
-use super::trim::replicate_trim;
 use crate::base::notify::Class;
 use crate::data::command::collection::edit_or_create;
 use crate::data::exec::Exec;
@@ -43,9 +42,9 @@ pub fn xadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         };
         stream.push(id, pairs, limits);
         let trimmed = options.trim.map(|trim| Deleted::by_trim(stream, trim, options.references));
-        (Ok((id, trimmed, stream.len(), stream.first_id())), true)
+        (Ok((id, trimmed, stream.len())), true)
     })?;
-    let (id, trimmed, length, first) = added?;
+    let (id, trimmed, length) = added?;
     super::write_id(&mut exec.reply, id);
     exec.notify(Class::STREAM, "xadd", &key);
     exec.changed(1);
@@ -64,9 +63,17 @@ pub fn xadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         trimmed.replicate(exec, &key, length);
         return Ok(());
     }
-    let mut command = SmallVec::<[_; 16]>::from_slice(args);
-    command[place] = id.as_bytes();
-    replicate_trim(exec, &command, options.trim, length, first);
+    let mut digits = itoa::Buffer::new();
+    let mut command = SmallVec::<[&[u8]; 16]>::new();
+    if options.trim.is_some_and(|trim| trim.about) {
+        // Another node may split the stream into nodes differently, so an approximate trim replicates as an exact one.
+        command.extend([args[0], key.bytes, b"MAXLEN", b"=", digits.format(length).as_bytes()]);
+    } else {
+        command.extend_from_slice(&args[..place]);
+    }
+    command.push(id.as_bytes());
+    command.extend_from_slice(pairs);
+    exec.replicate_as(&command);
     Ok(())
 }
 

@@ -67,8 +67,6 @@ pub struct Trim {
     pub about: bool,
     /// At most so many at once; 0: any number.
     pub limit: u64,
-    /// Which argument says how much.
-    pub place: usize,
 }
 
 /// The options of XADD, up to its id, and of XTRIM.
@@ -124,7 +122,7 @@ pub fn options(args: &[&[u8]], adds: bool, node_entries: usize) -> Result<Option
                 } else {
                     Keep::From(id(args[place], 0)?)
                 };
-                options.trim = Some(Trim { keep, about: signed && sign == b"~", limit: 0, place });
+                options.trim = Some(Trim { keep, about: signed && sign == b"~", limit: 0 });
             }
             b"limit" if more > 0 => {
                 place += 1;
@@ -205,6 +203,6 @@ mod tests {
         let args: Vec<&[u8]> = vec![b"xadd", b"k", b"maxlen", b"~", b"10", b"limit", b"5", b"7-*", b"a", b"b"];
         let options = options(&args, true, 100).unwrap();
         assert_eq!(options.id, Some((NewId::InMillisecond(7), 7)));
-        assert_eq!(options.trim, Some(Trim { keep: Keep::Length(10), about: true, limit: 5, place: 4 }));
+        assert_eq!(options.trim, Some(Trim { keep: Keep::Length(10), about: true, limit: 5 }));
     }
 }

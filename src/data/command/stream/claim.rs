@@ -1,13 +1,14 @@
 //! XCLAIM and XAUTOCLAIM: giving to one consumer what another has had for too long.
 
 use super::pending::group_of;
-use super::{Claimed, Done, args, edit, no_group, replicate_claim, replicate_group, write_entries, write_id};
-use crate::base::notify::Class;
+use super::{
+    Claimed, Done, args, consumer_created, edit, no_group, pending_changed, replicate_group, write_entries, write_id,
+};
 use crate::base::number::parse_i64;
 use crate::data::exec::Exec;
+use crate::data::key::Key;
 use crate::data::types::stream::{Id, Pending, Stream};
 use crate::resp::{Error, Reply};
-use std::cell::Cell;
 
 /// How to claim.
 struct Claim<'a> {
@@ -17,8 +18,6 @@ struct Claim<'a> {
     retries: Option<u64>,
     force: bool,
     just_id: bool,
-    /// Whether the consumer has come into being for this.
-    created: Cell<bool>,
 }
 
 /// What came of one id.
@@ -46,8 +45,7 @@ impl Claim<'_> {
         if old.is_none() && !self.force || self.min_idle > 0 && idle < self.min_idle {
             return Result1::Left;
         }
-        let (consumer, created) = group.consumer_named(self.consumer, now);
-        self.created.set(self.created.get() || created);
+        let (consumer, _) = group.consumer_named(self.consumer, now);
         let before = old.map_or(0, |old| old.count);
         let count = self.retries.unwrap_or(if self.just_id { before } else { Pending::once_more(before) });
         // What XCLAIM makes by FORCE counts as given once, as in Redis.
@@ -76,15 +74,7 @@ pub fn xclaim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let min_idle = number(args[4], "ERR Invalid min-idle-time argument for XCLAIM")?.max(0) as u64;
     let count = args[5..].iter().take_while(|text| args::id(text, 0).is_ok()).count();
     let ids: Vec<Id> = args[5..5 + count].iter().filter_map(|text| args::id(text, 0).ok()).collect();
-    let mut claim = Claim {
-        consumer: args[3],
-        min_idle,
-        delivered: now,
-        retries: None,
-        force: false,
-        just_id: false,
-        created: Cell::new(false),
-    };
+    let mut claim = Claim { consumer: args[3], min_idle, delivered: now, retries: None, force: false, just_id: false };
     let (mut time, mut last_id) = (None, None);
     let mut words = args[5 + count..].iter();
     while let Some(word) = words.next() {
@@ -108,24 +98,28 @@ pub fn xclaim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     // On a replica, which has no time of its own, every time is right.
     let in_time = |time: &i64| *time >= 0 && (now == 0 || *time as u64 <= now);
     claim.delivered = time.filter(in_time).map_or(now, |time| time as u64);
+    ensure_consumer(exec, &key, args)?;
     let (claimed, written, moved) = claim_all(exec, args, &claim, &ids, last_id)?;
-    announce(exec, &claim, args[1]);
     exec.reply.array(written.1);
     exec.reply.raw(&written.0);
-    let tells_last = moved.filter(|_| claimed.is_empty());
-    claimed.iter().for_each(|claimed| replicate_claim(exec, args[1], args[2], claimed));
-    if let Some((last, read)) = tells_last {
+    pending_changed(exec, &key, args[2], &claimed);
+    if let Some((last, read)) = moved {
         replicate_group(exec, args[1], args[2], last, read);
     }
     Ok(())
 }
 
-/// Announces the consumer, if it is new.
-fn announce(exec: &mut Exec<'_>, claim: &Claim<'_>, key: &[u8]) {
-    if claim.created.get() {
-        let key = exec.key(key);
-        exec.notify(Class::STREAM, "xgroup-createconsumer", &key);
+/// Creates the claiming consumer if its group exists, even if it will get no entry.
+fn ensure_consumer(exec: &mut Exec<'_>, key: &Key<'_>, args: &[&[u8]]) -> Done {
+    let now = exec.now;
+    let created = edit(exec, key, |stream, _| {
+        let created = stream.groups.get_mut(args[2]).is_some_and(|group| group.consumer_named(args[3], now).1);
+        (created, created)
+    })?;
+    if created == Some(true) {
+        consumer_created(exec, key, args[2], args[3]);
     }
+    Ok(())
 }
 
 fn next<'a>(words: &mut std::slice::Iter<'_, &'a [u8]>) -> &'a [u8] {
@@ -189,9 +183,8 @@ pub fn xautoclaim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         if word.eq_ignore_ascii_case(b"count") && words.len() > 0 {
             let most = i64::MAX / 16;
             count = match parse_i64(next(&mut words)) {
-                None => return Err(Error::NotAnInteger),
                 Some(count) if (1..=most).contains(&count) => count as usize,
-                Some(_) => return Err(Error::new("ERR COUNT must be > 0")),
+                _ => return Err(Error::new("ERR COUNT must be > 0")),
             };
         } else if word.eq_ignore_ascii_case(b"justid") {
             just_id = true;
@@ -200,15 +193,8 @@ pub fn xautoclaim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         }
     }
     let (key, now, proto) = (exec.key(args[1]), exec.now, exec.reply.proto());
-    let claim = Claim {
-        consumer: args[3],
-        min_idle,
-        delivered: now,
-        retries: None,
-        force: false,
-        just_id,
-        created: Cell::new(false),
-    };
+    let claim = Claim { consumer: args[3], min_idle, delivered: now, retries: None, force: false, just_id };
+    ensure_consumer(exec, &key, args)?;
     let all = edit(exec, &key, |stream, _| {
         let group = match group_of(stream, args) {
             Ok(group) => group,
@@ -239,13 +225,12 @@ pub fn xautoclaim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         (Ok((claimed, gone, bytes, taken, cursor)), changed)
     })?;
     let (claimed, gone, bytes, taken, cursor) = all.unwrap_or_else(|| Err(no_group(args[1], args[2])))?;
-    announce(exec, &claim, args[1]);
     exec.reply.array(3);
     write_id(&mut exec.reply, cursor);
     exec.reply.array(taken);
     exec.reply.raw(&bytes);
     exec.reply.array(gone.len());
     gone.iter().for_each(|id| write_id(&mut exec.reply, *id));
-    claimed.iter().for_each(|claimed| replicate_claim(exec, args[1], args[2], claimed));
+    pending_changed(exec, &key, args[2], &claimed);
     Ok(())
 }

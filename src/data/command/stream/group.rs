@@ -56,7 +56,7 @@ pub fn create(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         if stream.groups.contains_key(args[3]) {
             return (false, false);
         }
-        let group = Group::new(id.unwrap_or(stream.last_id), read);
+        let group = Group::new(id.unwrap_or(stream.last_id), read.map(|read| read.min(stream.entries_added)));
         stream.groups.insert(args[3].to_vec(), group);
         (true, true)
     })?;
@@ -81,7 +81,7 @@ pub fn set_id(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         match id_or_last(args[4]) {
             Ok(id) => {
                 group.last_id = id.unwrap_or(last);
-                group.entries_read = read;
+                group.entries_read = read.map(|read| read.min(stream.entries_added));
                 (Ok(()), true)
             }
             Err(error) => (Err(error), false),

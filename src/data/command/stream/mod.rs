@@ -15,6 +15,7 @@ pub mod trim;
 #[cfg(test)]
 mod tests;
 
+use crate::base::notify::Class;
 use crate::data::exec::{Exec, Handler};
 use crate::data::key::Key;
 use crate::data::types::stream::{Group, Id, Stream, View};
@@ -103,6 +104,22 @@ fn write_array(reply: &mut Reply<'_>, stream: &Stream, range: (Id, Id), count: u
 /// There is no such key, or no such group of it.
 fn no_group(key: &[u8], group: &[u8]) -> Error {
     Error::Bytes([b"NOGROUP No such key '", key, b"' or consumer group '", group, b"'"].concat())
+}
+
+/// Announces and replicates a consumer that a command has created implicitly.
+fn consumer_created(exec: &mut Exec<'_>, key: &Key<'_>, group: &[u8], consumer: &[u8]) {
+    exec.notify(Class::STREAM, "xgroup-createconsumer", key);
+    exec.changed(1);
+    exec.replicate_as(&[b"XGROUP", b"CREATECONSUMER", key.bytes, group, consumer]);
+}
+
+/// Replicates changed pending entries, and wakes the readers that wait for an entry to become idle.
+fn pending_changed(exec: &mut Exec<'_>, key: &Key<'_>, group: &[u8], claims: &[Claimed]) {
+    claims.iter().for_each(|claim| replicate_claim(exec, key.bytes, group, claim));
+    // While a key's queue is being served, the readers after this one run anyway.
+    if !claims.is_empty() && exec.woken.is_none() {
+        exec.stores.of(key.slot).mark_ready_if_timed(exec.db, key);
+    }
 }
 
 /// Replicates that `id` is now pending as the group says.

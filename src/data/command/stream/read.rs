@@ -1,9 +1,9 @@
 //! XREAD and XREADGROUP: what is new in streams, now or once there is something.
 
 use super::{
-    Claimed, Done, args, edit, replicate_claim, replicate_group, write_array, write_contents, write_entry, write_id,
+    Claimed, Done, args, consumer_created, edit, pending_changed, replicate_group, write_array, write_contents,
+    write_entry, write_id,
 };
-use crate::base::notify::Class;
 use crate::base::number::parse_i64;
 use crate::data::command::spec::options::{Parsed, XreadOption};
 use crate::data::command::{collection, timeout};
@@ -44,7 +44,7 @@ impl<'a> Options<'a> {
         let mut options = Options { block: None, count: 0, group: None, no_ack: false, claim: None, first_key: 0 };
         for parsed in XreadOption::scan(args) {
             let Parsed { option, index, values } = parsed?;
-            let number = || parse_i64(values[0]).map(|number| number.max(0)).ok_or(Error::NotAnInteger);
+            let number = || parse_i64(values[0]).ok_or(Error::NotAnInteger);
             match option {
                 XreadOption::Group | XreadOption::Claim | XreadOption::NoAck if !of_group => {
                     let name = String::from_utf8_lossy(args[index - 1]).to_uppercase();
@@ -53,10 +53,14 @@ impl<'a> Options<'a> {
                     )));
                 }
                 XreadOption::Group => options.group = Some((values[0], values[1])),
-                XreadOption::Claim => options.claim = Some(number()? as u64),
+                XreadOption::Claim => {
+                    let idle = u64::try_from(number()?)
+                        .map_err(|_| Error::new("ERR min-idle-time must be a positive integer"));
+                    options.claim = Some(idle?);
+                }
                 XreadOption::NoAck => options.no_ack = true,
                 XreadOption::Block => options.block = Some(timeout::in_milliseconds(values[0], now)?),
-                XreadOption::Count => options.count = number()? as usize,
+                XreadOption::Count => options.count = number()?.max(0) as usize,
                 XreadOption::Streams if values.is_empty() => return Err(Error::Syntax),
                 XreadOption::Streams if values.len().is_multiple_of(2) => options.first_key = index,
                 XreadOption::Streams => {
@@ -98,9 +102,15 @@ fn read(exec: &mut Exec<'_>, args: &[&[u8]], of_group: bool) -> Done {
         starts.push(if exec.looks_at(key) { start(exec, &options, key, id)? } else { From::New });
     }
     let (mut served, position) = (0, exec.reply.position());
+    let mut retry_at = options.claim.map(|_| u64::MAX);
     for (key, start) in keys.iter().zip(&starts) {
-        if exec.looks_at(key) && serve(exec, &options, key, *start)? {
-            served += 1;
+        match options.group {
+            _ if !exec.looks_at(key) => {}
+            None => served += usize::from(serve(exec, &options, key, *start)?),
+            Some(names) => match serve_group(exec, &options, key, names, *start)? {
+                GroupRead::Served(_) => served += 1,
+                GroupRead::Empty { claimable_at } => retry_at = retry_at.map(|time| time.min(claimable_at)),
+            },
         }
     }
     if served > 0 {
@@ -112,16 +122,16 @@ fn read(exec: &mut Exec<'_>, args: &[&[u8]], of_group: bool) -> Done {
     }
     match options.block {
         Some(deadline) if exec.may_block => {
-            // `$` means the last entry of now, not of when it runs again.
+            // `$` and `+` mean the last entry of now, not of when it runs again.
             let mut again: Vec<Box<[u8]>> = args.iter().map(|arg| Box::from(*arg)).collect();
             let first_id = options.first_key + keys.len();
             for (place, start) in starts.iter().enumerate() {
-                if let (From::After(id), b"$") = (start, ids[place]) {
+                if let (From::After(id), b"$" | b"+") = (start, ids[place]) {
                     again[first_id + place] = id.to_string().into_bytes().into();
                 }
             }
             let block = Block::on(keys, deadline, TimeoutReply::NullArray);
-            exec.block(Block { again: Some(again), on_deletion: of_group, ..block });
+            exec.block(Block { again: Some(again), on_deletion: of_group, retry_at, ..block });
         }
         _ => exec.reply.null_array(),
     }
@@ -179,82 +189,100 @@ fn start(exec: &mut Exec<'_>, options: &Options<'_>, bytes: &[u8], id: &[u8]) ->
     }
 }
 
-/// Replies what there is to tell of one stream. Returns whether there is anything.
+/// Writes the name of a stream, which its entries follow.
+fn write_header(reply: &mut Reply<'_>, key: &[u8]) {
+    if reply.proto() == Proto::Resp2 {
+        reply.array(2);
+    }
+    reply.bulk(key);
+}
+
+/// Replies XREAD's entries of one stream. Returns whether there are any.
 fn serve(exec: &mut Exec<'_>, options: &Options<'_>, bytes: &[u8], start: From) -> Result<bool, Error> {
     let key = exec.key(bytes);
-    let header = |reply: &mut Reply<'_>| {
-        if reply.proto() == Proto::Resp2 {
-            reply.array(2);
-        }
-        reply.bulk(bytes);
+    let stream = match collection::read::<Stream>(exec.stores, exec.db, &key, exec.now) {
+        Err(Error::WrongType) if exec.woken.is_some() => None,
+        stream => stream?,
     };
-    let Some((group, consumer)) = options.group else {
-        let stream = match collection::read::<Stream>(exec.stores, exec.db, &key, exec.now) {
-            Err(Error::WrongType) if exec.woken.is_some() => None,
-            stream => stream?,
-        };
-        let From::After(id) = start else { return Ok(false) };
-        let (Some(stream), Some(first)) = (stream, id.next()) else { return Ok(false) };
-        if stream.last_entry_id().is_none_or(|last| last <= id) {
-            return Ok(false);
-        }
-        header(&mut exec.reply);
-        write_array(&mut exec.reply, stream, (first, Id::MAX), options.count, false);
-        return Ok(true);
-    };
-    let (now, no_ack) = (exec.now, options.no_ack);
+    let From::After(id) = start else { return Ok(false) };
+    let (Some(stream), Some(first)) = (stream, id.next()) else { return Ok(false) };
+    if stream.last_entry_id().is_none_or(|last| last <= id) {
+        return Ok(false);
+    }
+    write_header(&mut exec.reply, bytes);
+    write_array(&mut exec.reply, stream, (first, Id::MAX), options.count, false);
+    Ok(true)
+}
+
+/// What XREADGROUP found in one stream.
+enum GroupRead {
+    Served(Given),
+    /// Nothing. CLAIM will find an entry at this time; `u64::MAX`: never.
+    Empty {
+        claimable_at: u64,
+    },
+}
+
+/// Replies XREADGROUP's entries of one stream.
+fn serve_group(
+    exec: &mut Exec<'_>,
+    options: &Options<'_>,
+    bytes: &[u8],
+    (name, consumer): (&[u8], &[u8]),
+    start: From,
+) -> Result<GroupRead, Error> {
+    let (key, now) = (exec.key(bytes), exec.now);
     let read = edit(exec, &key, |stream, reply| {
-        let something = match (start, stream.groups.get(group)) {
-            (From::After(_), Some(_)) => true,
-            (From::New, Some(group)) => {
-                let is_there = |&(_, id): &(u64, Id)| stream.has(id);
-                stream.last_entry_id().is_some_and(|last| last > group.last_id)
-                    || options.claim.is_some_and(|least| idle(group, least, now).any(|entry| is_there(&entry)))
-            }
-            (_, None) => false,
-        };
-        if !something {
-            return (None, false);
-        }
-        header(reply);
         // The group is changed while the entries are read.
         let mut groups = std::mem::take(&mut stream.groups);
-        let given = groups.get_mut(group).map(|group| match start {
-            From::New => give(stream, group, consumer, options, now, reply),
-            From::After(id) => history(stream, group, consumer, id, options.count, now, reply),
+        let read = groups.get_mut(name).map(|group| {
+            let (consumer, created) = group.consumer_named(consumer, now);
+            let claimable_at =
+                options.claim.and_then(|idle| claimable(stream, group, idle).next()).map_or(u64::MAX, |(time, _)| time);
+            if start == From::New
+                && claimable_at > now
+                && stream.last_entry_id().is_none_or(|last| last <= group.last_id)
+            {
+                return (GroupRead::Empty { claimable_at }, created);
+            }
+            write_header(reply, bytes);
+            let given = match start {
+                From::New => give(stream, group, consumer, options, now, reply),
+                From::After(id) => history(stream, group, consumer, id, options.count, now, reply),
+            };
+            (GroupRead::Served(given), created)
         });
         stream.groups = groups;
-        (given, true)
+        let changed = matches!(read, Some((GroupRead::Served(_), _) | (_, true)));
+        (read, changed)
     })?;
-    let Some(given) = read.flatten() else { return Ok(false) };
-    if given.created {
-        exec.notify(Class::STREAM, "xgroup-createconsumer", &key);
-        if no_ack {
-            exec.changed(1);
-            exec.replicate_as(&[b"XGROUP", b"CREATECONSUMER", bytes, group, consumer]);
+    let (read, created) = read.flatten().ok_or_else(|| super::no_group(bytes, name))?;
+    if created {
+        consumer_created(exec, &key, name, consumer);
+    }
+    if let GroupRead::Served(given) = &read {
+        pending_changed(exec, &key, name, &given.claimed);
+        if let Some((last, read)) = given.moved {
+            replicate_group(exec, bytes, name, last, read);
         }
     }
-    given.claimed.iter().for_each(|claimed| replicate_claim(exec, bytes, group, claimed));
-    if let Some((last, read)) = given.moved {
-        replicate_group(exec, bytes, group, last, read);
-    }
-    Ok(true)
+    Ok(read)
 }
 
 /// What a consumer was given.
 #[derive(Default)]
 struct Given {
-    /// Whether the consumer is new.
-    created: bool,
     claimed: Vec<Claimed>,
     /// How far the group has come, if nothing else tells it.
     moved: Option<(Id, Option<u64>)>,
 }
 
-/// Returns the pending entries that nobody has touched for `least` milliseconds, each behind the time it was last given.
-fn idle(group: &Group, least: u64, now: u64) -> impl Iterator<Item = (u64, Id)> {
-    let entries = group.pending().iter();
-    entries.filter(move |(_, it)| now.saturating_sub(it.delivered) >= least).map(|(id, it)| (it.delivered, *id))
+/// Returns the pending entries that are still in the stream, in the order and with the time at which they reach `min_idle`.
+fn claimable(stream: &Stream, group: &mut Group, min_idle: u64) -> impl Iterator<Item = (u64, Id)> {
+    group
+        .by_delivery()
+        .filter(|(_, id)| stream.has(*id))
+        .map(move |(delivered, id)| (delivered.saturating_add(min_idle), id))
 }
 
 /// Replies an entry as CLAIM wants it: with how long ago, and how often, it was given before.
@@ -274,65 +302,51 @@ fn give_idle(
     now: u64,
     (given, reply): (&mut Given, &mut Reply<'_>),
 ) -> usize {
-    let mut entries: Vec<(u64, Id)> = idle(group, least, now).collect();
-    entries.sort_unstable();
-    let mut written = 0;
-    for (delivered, id) in entries {
-        if written == most {
-            break;
-        }
-        let count = group.pending().get(&id).map_or(0, |pending| pending.count);
-        let mut found = false;
+    let entries: Vec<_> = claimable(stream, group, least).take_while(|(time, _)| *time <= now).take(most).collect();
+    for &(_, id) in &entries {
+        let Pending { delivered, count, .. } = group.pending()[&id];
         stream.each(id, id, false, |view| {
             write_given(reply, &view, now.saturating_sub(delivered), count);
-            found = true;
             ControlFlow::Break(())
         });
-        if found {
-            group.give(id, Pending { consumer, delivered: now, count: Pending::once_more(count) });
-            written += 1;
-        }
+        group.give(id, Pending { consumer, delivered: now, count: Pending::once_more(count) });
         given.claimed.extend(Claimed::of(group, id));
-        if !found {
-            // It was deleted from the stream: nobody can have it any more.
-            group.acknowledge(id);
-        }
     }
-    written
+    entries.len()
 }
 
 /// Gives what nobody has had yet, behind what CLAIM asks for.
 fn give(
     stream: &Stream,
     group: &mut Group,
-    consumer: &[u8],
+    consumer: ConsumerNumber,
     options: &Options<'_>,
     now: u64,
     reply: &mut Reply<'_>,
 ) -> Given {
-    let (number, created) = group.consumer_named(consumer, now);
-    let mut given = Given { created, ..Given::default() };
+    let mut given = Given::default();
     let most = if options.count == 0 { usize::MAX } else { options.count };
     let position = reply.position();
     let old =
-        options.claim.map_or(0, |least| give_idle(stream, group, number, (least, most), now, (&mut given, reply)));
-    let from = group.last_id.next().filter(|_| old < most).unwrap_or(Id::MAX);
+        options.claim.map_or(0, |least| give_idle(stream, group, consumer, (least, most), now, (&mut given, reply)));
     let mut ids = SmallVec::<[Id; 8]>::new();
-    stream.each(from, Id::MAX, false, |view| {
-        match options.claim {
-            Some(_) => write_given(reply, &view, 0, 0),
-            None => write_entry(reply, &view),
-        }
-        ids.push(view.id);
-        if old + ids.len() == most { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    });
+    if let Some(from) = group.last_id.next().filter(|_| old < most) {
+        stream.each(from, Id::MAX, false, |view| {
+            match options.claim {
+                Some(_) => write_given(reply, &view, 0, 0),
+                None => write_entry(reply, &view),
+            }
+            ids.push(view.id);
+            if old + ids.len() == most { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+    }
     let written = old + ids.len();
     let moves = !ids.is_empty();
     for id in ids {
         group.entries_read = stream.entries_read(group, id);
         group.last_id = id;
         if !options.no_ack {
-            group.give(id, Pending { consumer: number, delivered: now, count: 1 });
+            group.give(id, Pending { consumer, delivered: now, count: 1 });
             given.claimed.extend(Claimed::of(group, id));
         }
     }
@@ -347,16 +361,16 @@ fn give(
 fn history(
     stream: &Stream,
     group: &mut Group,
-    consumer: &[u8],
+    consumer: ConsumerNumber,
     id: Id,
     count: usize,
     now: u64,
     reply: &mut Reply<'_>,
 ) -> Given {
-    let (number, created) = group.consumer_named(consumer, now);
+    let mut given = Given::default();
     let most = if count == 0 { usize::MAX } else { count };
     let from = id.next().unwrap_or(Id::MAX);
-    let ids: Vec<Id> = group.consumer(number).pending.range(from..).take(most).copied().collect();
+    let ids: Vec<Id> = group.consumer(consumer).pending.range(from..).take(most).copied().collect();
     reply.array(ids.len());
     for id in ids {
         let mut found = false;
@@ -370,10 +384,11 @@ fn history(
             reply.array(2);
             write_id(reply, id);
             reply.null_array();
-        } else if let Some(pending) = group.pending_mut(id) {
-            pending.delivered = now;
-            pending.count = Pending::once_more(pending.count);
+        } else {
+            let count = Pending::once_more(group.pending()[&id].count);
+            group.give(id, Pending { consumer, delivered: now, count });
+            given.claimed.extend(Claimed::of(group, id));
         }
     }
-    Given { created, ..Given::default() }
+    given
 }

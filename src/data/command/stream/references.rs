@@ -27,11 +27,10 @@ impl Deleted {
         if references == Some(References::Respect) {
             return Deleted { entries: stream.trim_unneeded(trim.keep, trim.limit), ..Deleted::default() };
         }
-        let start = stream.first_id();
-        let trimmed = stream.trim(trim.keep, trim.about, trim.limit);
-        let end = if stream.is_empty() { stream.last_id.next().unwrap_or(Id::MAX) } else { stream.first_id() };
-        let forgets = trimmed > 0 && references == Some(References::Delete);
-        let pending = if forgets { stream.forget_range(start, end) } else { Vec::new() };
+        let (trimmed, pending) = match references {
+            Some(References::Delete) => stream.trim_with_references(trim.keep, trim.about, trim.limit),
+            _ => (stream.trim(trim.keep, trim.about, trim.limit), Vec::new()),
+        };
         Deleted { trimmed, entries: Vec::new(), pending }
     }
 
@@ -58,13 +57,12 @@ impl Deleted {
             let groups: Vec<Vec<u8>> = stream.groups.keys().cloned().collect();
             groups.iter().for_each(|group| _ = self.acknowledge(stream, group, id));
         }
-        if !stream.has(id) {
-            return Outcome::Absent;
-        }
         if references == References::Respect && stream.is_needed(id) {
             return Outcome::Needed;
         }
-        stream.delete(id);
+        if !stream.delete(id) {
+            return Outcome::Absent;
+        }
         self.entries.push(id);
         Outcome::Deleted
     }
@@ -113,7 +111,7 @@ fn options(mut words: &[&[u8]]) -> Result<(References, Vec<Id>), Error> {
             continue;
         }
         let [count, rest @ ..] = rest else { return Err(Error::Syntax) };
-        if !word.eq_ignore_ascii_case(b"IDS") || ids.is_some() {
+        if !word.eq_ignore_ascii_case(b"IDS") {
             return Err(Error::Syntax);
         }
         let count = parse_i64(count).and_then(|count| usize::try_from(count).ok()).filter(|count| *count > 0);

@@ -1,7 +1,7 @@
 //! XNACK: a consumer gives entries back, so that another can claim them at once.
 
 use super::pending::group_of;
-use super::{Claimed, Done, args, edit, no_group, replicate_claim};
+use super::{Claimed, Done, args, edit, no_group, pending_changed};
 use crate::base::bytes::to_lower;
 use crate::base::number::parse_i64;
 use crate::data::exec::Exec;
@@ -29,7 +29,7 @@ pub fn xnack(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     })?;
     let released = released.unwrap_or_else(|| Err(no_group(args[1], args[2])))?;
     exec.reply.int(released.len() as i64);
-    released.iter().for_each(|claimed| replicate_claim(exec, args[1], args[2], claimed));
+    pending_changed(exec, &key, args[2], &released);
     Ok(())
 }
 

@@ -1,15 +1,14 @@
 //! XTRIM, XDEL and XSETID.
 
 use super::Done;
-use super::args::{self, Trim};
+use super::args;
 use super::references::Deleted;
 use crate::base::bytes::to_lower;
 use crate::base::notify::Class;
 use crate::base::number::parse_i64;
 use crate::data::exec::Exec;
-use crate::data::types::stream::{Id, Keep};
+use crate::data::types::stream::Id;
 use crate::resp::Error;
-use smallvec::SmallVec;
 
 /// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]`
 pub fn xtrim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
@@ -19,50 +18,32 @@ pub fn xtrim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let trimmed = super::edit(exec, &key, |stream, _| {
         let deleted = Deleted::by_trim(stream, trim, options.references);
         let is_changed = deleted.entries() > 0;
-        ((deleted, stream.len(), stream.first_id()), is_changed)
+        ((deleted, stream.len()), is_changed)
     })?;
-    let (deleted, length, first) = trimmed.unwrap_or_default();
+    let (deleted, length) = trimmed.unwrap_or_default();
     let entries = deleted.entries();
     exec.reply.int(entries as i64);
     if entries > 0 {
         exec.notify(Class::STREAM, "xtrim", &key);
         exec.changed(entries);
-        match options.references {
-            None => replicate_trim(exec, args, Some(trim), length, first),
-            Some(_) => deleted.replicate(exec, &key, length),
+        // Another node may split the stream into nodes differently, so an approximate trim replicates as an exact one.
+        if trim.about || options.references.is_some() {
+            deleted.replicate(exec, &key, length);
         }
     }
     Ok(())
 }
 
-/// Replicates a command that has trimmed a stream: exactly, since another node may have other nodes in it.
-pub fn replicate_trim(exec: &mut Exec<'_>, command: &[&[u8]], trim: Option<Trim>, length: u64, first: Id) {
-    let (first, mut digits) = (first.text(), itoa::Buffer::new());
-    let mut command = SmallVec::<[_; 16]>::from_slice(command);
-    if let Some(trim) = trim.filter(|trim| trim.about) {
-        let kept = if matches!(trim.keep, Keep::From(_)) { first.as_str() } else { digits.format(length) };
-        command[trim.place - 1] = b"=";
-        command[trim.place] = kept.as_bytes();
-        if let Some(limit) = command.iter().position(|word| word.eq_ignore_ascii_case(b"limit"))
-            && limit > trim.place
-            && limit + 1 < command.len()
-            && limit <= trim.place + 1
-        {
-            command.drain(limit..limit + 2);
-        }
-    }
-    exec.replicate_as(&command);
-}
-
 /// `XDEL key id [id ...]`
 pub fn xdel(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
-    let ids = args[2..].iter().map(|text| args::id(text, 0)).collect::<Result<Vec<Id>, Error>>()?;
+    let ids = args[2..].iter().map(|text| args::id(text, 0)).collect::<Result<Vec<Id>, Error>>();
     let key = exec.key(args[1]);
     let deleted = super::edit(exec, &key, |stream, _| {
-        let deleted = ids.iter().filter(|id| stream.delete(**id)).count();
-        (deleted, deleted > 0)
+        let deleted = ids.map(|ids| ids.iter().filter(|id| stream.delete(**id)).count());
+        let changed = matches!(deleted, Ok(1..));
+        (deleted, changed)
     })?;
-    let deleted = deleted.unwrap_or_default();
+    let deleted = deleted.unwrap_or(Ok(0))?;
     if deleted > 0 {
         exec.notify(Class::STREAM, "xdel", &key);
         exec.changed(deleted as u64);

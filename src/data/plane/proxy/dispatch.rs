@@ -9,6 +9,7 @@ use crate::base::limits::SLOTS;
 use crate::contract::topology::NO_NODE;
 use crate::data::command::keyspace::parse_cursor;
 use crate::data::command::spec::flag;
+use crate::data::command::spec::options::xread_blocks;
 use crate::data::plane::Plane;
 use crate::data::plane::cross_core::transaction::WATCH_INSIDE_MULTI;
 use crate::data::plane::message::{Message, Notice};
@@ -88,10 +89,11 @@ pub(super) fn plan(command: &Command, args: &[&[u8]]) -> Result<Plan, Error> {
         }
         _ if !command.spec.has_keys() => Plan::Here,
         _ => {
-            let says_block = || args.iter().any(|word| word.eq_ignore_ascii_case(b"block"));
             let kind = match name {
                 "watch" => Kind::Watch,
-                _ if command.spec.is(flag::BLOCKING) && (!name.starts_with("xread") || says_block()) => Kind::Blocking,
+                _ if command.spec.is(flag::BLOCKING) && (!name.starts_with("xread") || xread_blocks(args)) => {
+                    Kind::Blocking
+                }
                 _ => kind_of(command),
             };
             let slot = common_slot(name, command_keys(command, args).into_iter().map(Slot::of_key))?;

@@ -6,6 +6,7 @@
 use crate::base::ids::{ClientId, ClientRef, ClientSlot, Db};
 use crate::contract::log::Audience;
 use crate::data::command::spec::flag;
+use crate::data::command::spec::options::xread_blocks;
 use crate::data::exec::Handler;
 use crate::data::plane::Plane;
 use crate::data::plane::client::session::Session;
@@ -185,7 +186,7 @@ impl Plane {
         if command.spec.is(flag::NOSCRIPT) && !self.scripts.may_all {
             return Err(Error::new(NOT_FROM_SCRIPT));
         }
-        if command.spec.name().starts_with("xread") && waits(request.args) {
+        if command.spec.name().starts_with("xread") && xread_blocks(request.args) {
             let name = command.spec.name();
             return Err(Error::new(format!("ERR {name} command is not allowed with BLOCK option from scripts")));
         }
@@ -295,10 +296,4 @@ impl Plane {
         });
         reply.unwrap_or_else(|| format!("-ERR {} has no reply\r\n", command.spec.full_name()).into_bytes())
     }
-}
-
-/// Returns whether XREAD or XREADGROUP has the option BLOCK.
-fn waits(args: &[&[u8]]) -> bool {
-    let options = args.iter().take_while(|word| !word.eq_ignore_ascii_case(b"streams"));
-    options.skip(1).any(|word| word.eq_ignore_ascii_case(b"block"))
 }

@@ -45,6 +45,8 @@ pub struct Group {
     /// How many entries of the stream's history it has read, if that is known.
     pub entries_read: Option<u64>,
     pending: BTreeMap<Id, Pending>,
+    /// The pending entries by delivery time. Only groups that are read with CLAIM pay for this index.
+    by_delivery: Option<BTreeSet<(u64, Id)>>,
     consumers: BTreeMap<ConsumerNumber, Consumer>,
     by_name: BTreeMap<Vec<u8>, ConsumerNumber>,
     next: u32,
@@ -52,6 +54,8 @@ pub struct Group {
 
 /// Bytes of an entry in the two lists of pending ones, about.
 const PENDING_BYTES: usize = 64;
+/// Bytes of an entry in the index by delivery time, about.
+const INDEX_BYTES: usize = 40;
 /// Bytes of a consumer without its name.
 const CONSUMER_BYTES: usize = 128;
 
@@ -62,6 +66,7 @@ impl Group {
             last_id,
             entries_read,
             pending: BTreeMap::new(),
+            by_delivery: None,
             consumers: BTreeMap::new(),
             by_name: BTreeMap::new(),
             next: 0,
@@ -70,12 +75,19 @@ impl Group {
 
     /// Bytes it has on the heap, about.
     pub fn heap_bytes(&self) -> usize {
-        size_of::<Group>() + self.pending.len() * PENDING_BYTES + self.consumers.len() * CONSUMER_BYTES
+        let entry = PENDING_BYTES + if self.by_delivery.is_some() { INDEX_BYTES } else { 0 };
+        size_of::<Group>() + self.pending.len() * entry + self.consumers.len() * CONSUMER_BYTES
     }
 
     /// All pending entries, in order.
     pub fn pending(&self) -> &BTreeMap<Id, Pending> {
         &self.pending
+    }
+
+    /// Returns the delivery times and IDs of the pending entries, the longest idle first.
+    pub fn by_delivery(&mut self) -> impl Iterator<Item = (u64, Id)> {
+        let build = || self.pending.iter().map(|(id, entry)| (entry.delivered, *id)).collect();
+        self.by_delivery.get_or_insert_with(build).iter().copied()
     }
 
     /// The consumers by name, in its order.
@@ -124,17 +136,18 @@ impl Group {
     pub fn remove_consumer(&mut self, name: &[u8]) -> Option<usize> {
         let consumer = self.consumers.remove(&self.by_name.remove(name)?)?;
         for id in &consumer.pending {
-            self.pending.remove(id);
+            self.acknowledge(*id);
         }
         Some(consumer.pending.len())
     }
 
     /// Gives an entry to a consumer, whoever had it before.
     pub fn give(&mut self, id: Id, pending: Pending) {
-        if let Some(old) = self.pending.insert(id, pending)
-            && let Some(consumer) = self.consumers.get_mut(&old.consumer)
-        {
-            consumer.pending.remove(&id);
+        if let Some(old) = self.pending.insert(id, pending) {
+            self.unindex(id, old);
+        }
+        if let Some(index) = &mut self.by_delivery {
+            index.insert((pending.delivered, id));
         }
         if let Some(consumer) = self.consumers.get_mut(&pending.consumer) {
             consumer.pending.insert(id);
@@ -143,16 +156,16 @@ impl Group {
 
     /// Somebody is done with an entry; false: it is not pending.
     pub fn acknowledge(&mut self, id: Id) -> bool {
-        let Some(old) = self.pending.remove(&id) else { return false };
+        self.pending.remove(&id).inspect(|old| self.unindex(id, *old)).is_some()
+    }
+
+    fn unindex(&mut self, id: Id, old: Pending) {
         if let Some(consumer) = self.consumers.get_mut(&old.consumer) {
             consumer.pending.remove(&id);
         }
-        true
-    }
-
-    /// A pending entry, to change when and how often it was given.
-    pub fn pending_mut(&mut self, id: Id) -> Option<&mut Pending> {
-        self.pending.get_mut(&id)
+        if let Some(index) = &mut self.by_delivery {
+            index.remove(&(old.delivered, id));
+        }
     }
 
     /// Frees up to `budget` pending entries; whether any are left.

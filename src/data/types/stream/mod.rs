@@ -253,6 +253,7 @@ impl Stream {
             let (key, count) = (*key, first.live() as u64);
             let excess = match keep {
                 Keep::Length(length) => self.length.saturating_sub(length),
+                Keep::From(id) if whole_nodes && !first.ends_before(key, id) => 0,
                 Keep::From(id) => first.entries(key).take_while(|view| view.id < id).count() as u64,
             };
             if excess == 0 || limit > 0 && deleted + count > limit {
@@ -288,7 +289,7 @@ impl Stream {
     /// Returns whether an entry between `start` and the end was deleted, as far as is known.
     fn has_gaps_from(&self, start: Id) -> bool {
         let gone = self.max_deleted_id;
-        self.length > 0 && gone != Id::ZERO && self.first_id <= gone && start <= gone
+        self.length > 0 && gone != Id::ZERO && start <= gone
     }
 
     /// The number of the entry `id` in the stream's whole history, if that can be told.
@@ -296,7 +297,13 @@ impl Stream {
         if self.entries_added == 0 {
             return Some(0);
         }
-        if self.length == 0 && id <= self.last_id || id == self.last_id {
+        if self.length == 0 && id <= self.last_id {
+            return Some(self.entries_added);
+        }
+        if id != Id::ZERO && id < self.max_deleted_id {
+            return None;
+        }
+        if id == self.last_id {
             return Some(self.entries_added);
         }
         if id > self.last_id {
@@ -320,11 +327,11 @@ impl Stream {
 
     /// Returns how many entries a group has yet to read, if that can be told.
     pub fn lag(&self, group: &Group) -> Option<i64> {
-        if self.entries_added == 0 {
-            return Some(0);
+        if self.length == 0 || self.begins_behind(group) && self.max_deleted_id < self.first_id {
+            return Some(self.length as i64);
         }
         let read = match group.entries_read {
-            Some(read) if !self.has_gaps_from(group.last_id) && !self.begins_behind(group) => Some(read),
+            Some(read) if !self.has_gaps_from(group.last_id) => Some(read),
             _ => self.place_in_history(group.last_id),
         };
         read.map(|read| self.entries_added as i64 - read as i64)
@@ -333,7 +340,7 @@ impl Stream {
     /// Returns what a group has read once it has read the entry `id`, which follows what it had read.
     pub fn entries_read(&self, group: &Group, id: Id) -> Option<u64> {
         match group.entries_read {
-            Some(read) if !self.has_gaps_from(id) && !self.begins_behind(group) => Some(read + 1),
+            Some(read) if !self.has_gaps_from(group.last_id) && !self.begins_behind(group) => Some(read + 1),
             read if self.entries_added == 0 => read,
             _ => self.place_in_history(id),
         }

@@ -137,6 +137,11 @@ impl Node {
         views.filter(|view| !view.deleted)
     }
 
+    /// Returns whether all its entries, deleted ones too, come before `id`.
+    pub fn ends_before(&self, key: Id, id: Id) -> bool {
+        self.walk(key).all(|view| view.id < id)
+    }
+
     fn walk(&self, key: Id) -> Walk<'_> {
         let names = self.number_at(2).max(0);
         Walk { node: self, key, names: names as usize, place: self.0.seek(4 + names) }

@@ -1,7 +1,7 @@
 //! Entries that groups still need: pending ones, and those that a group has yet to read.
 
 use super::{Id, Keep, Stream};
-use std::ops::ControlFlow;
+use std::ops::{Bound, ControlFlow};
 
 /// What becomes of the groups' references to entries that are deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,19 +44,28 @@ impl Stream {
         unneeded
     }
 
-    /// Takes the entries from `start` up to `end`, which itself stays, off all groups; which those were, by group.
-    pub fn forget_range(&mut self, start: Id, end: Id) -> Vec<(Vec<u8>, Vec<Id>)> {
-        if start >= end {
-            return Vec::new();
-        }
+    /// Trims like [`Stream::trim`], and removes the trimmed entries from all groups. Returns their number, and which were
+    /// pending in each group.
+    pub fn trim_with_references(
+        &mut self,
+        keep: Keep,
+        whole_nodes: bool,
+        limit: u64,
+    ) -> (u64, Vec<(Vec<u8>, Vec<Id>)>) {
+        // Shares the nodes. It tells trimmed entries from those that were deleted earlier, whose references stay.
+        let before = Stream { nodes: self.nodes.clone(), ..Stream::default() };
+        let start = self.first_id;
+        let trimmed = self.trim(keep, whole_nodes, limit);
+        let end = if self.is_empty() { Bound::Unbounded } else { Bound::Excluded(self.first_id) };
         let mut forgotten = Vec::new();
-        for (name, group) in &mut self.groups {
-            let ids: Vec<Id> = group.pending().range(start..end).map(|(id, _)| *id).collect();
+        for (name, group) in self.groups.iter_mut().filter(|_| trimmed > 0) {
+            let pending = group.pending().range((Bound::Included(start), end));
+            let ids: Vec<Id> = pending.map(|(id, _)| *id).filter(|id| before.has(*id)).collect();
             ids.iter().for_each(|id| _ = group.acknowledge(*id));
             if !ids.is_empty() {
                 forgotten.push((name.clone(), ids));
             }
         }
-        forgotten
+        (trimmed, forgotten)
     }
 }
