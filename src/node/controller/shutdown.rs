@@ -106,7 +106,7 @@ impl Controller {
         let known: [&[u8]; 5] = [b"nosave", b"save", b"now", b"force", b"abort"];
         let has = |word: &[u8]| words.iter().any(|given| given == word);
         let bad = words.iter().any(|word| !known.contains(&word.as_slice()));
-        if bad || has(b"save") && has(b"nosave") || has(b"abort") && words.len() > 1 {
+        if bad || has(b"save") && has(b"nosave") || has(b"abort") && words.iter().any(|word| word != b"abort") {
             return answer(from, number, command, outgoing, |_| Err(Error::Syntax));
         }
         if has(b"abort") {

@@ -159,7 +159,10 @@ fn expire(exec: &mut Exec<'_>, args: &[&[u8]], unit: Unit) -> Result<(), Error> 
     let deadline = unit.deadline(args[2], exec.now, args[0])?;
     let args = &*options_first(args, 1);
     let (condition, words) = match Condition::of(args[3]) {
-        Some(condition) => (condition, &args[4..]),
+        Some(condition) => {
+            let repeats = args[3..].iter().take_while(|arg| arg.eq_ignore_ascii_case(args[3])).count();
+            (condition, &args[3 + repeats..])
+        }
         None => (Condition::Always, &args[3..]),
     };
     if words.len() < 3 {

@@ -5,7 +5,7 @@
 //! handler reports the error without touching any.
 
 use super::Spec;
-use super::flags::access::{ACCESS, DELETE, OW, RO, RW, UPDATE};
+use super::flags::access::{ACCESS, DELETE, OW, RM, RO, RW, UPDATE};
 use super::options::{MigrateOption, SortOption, XreadOption, georadius_destination};
 use super::row::{Begin, Find, KeySpec, KeyUse, KeyUses};
 use crate::base::number::parse_i64;
@@ -134,6 +134,11 @@ pub(super) fn xread(args: &[&[u8]], out: &mut KeyUses) {
 pub(super) fn set(args: &[&[u8]], out: &mut KeyUses) {
     let reads = args.iter().skip(3).any(|arg| arg.eq_ignore_ascii_case(b"get"));
     out.push(KeyUse { position: 1, access: if reads { RW | ACCESS | UPDATE } else { OW | UPDATE } });
+}
+
+/// DELEX: with a condition it compares the value first.
+pub(super) fn delex(args: &[&[u8]], out: &mut KeyUses) {
+    out.push(KeyUse { position: 1, access: if args.len() > 2 { RW | DELETE } else { RM | DELETE } });
 }
 
 /// BITFIELD: with nothing but GETs it only reads.

@@ -4,6 +4,7 @@
 use crate::base::ids::{ClientId, ClientSlot, Db};
 use crate::base::{limits, number};
 use crate::data::acl::DEFAULT;
+use crate::data::command::generic;
 use crate::data::command::help;
 use crate::data::plane::Plane;
 use crate::data::plane::client::Client;
@@ -176,7 +177,7 @@ fn auth(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 }
 
 fn select(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    let index = number::parse_i64(request.args[1]).ok_or(Error::NotAnInteger)?;
+    let index = generic::database_index(request.args[1])?;
     if plane.settings.has_one_database_for_cluster() && index != 0 {
         return Err(Error::new("ERR SELECT is not allowed in cluster mode"));
     }

@@ -155,9 +155,6 @@ fn load_of(args: &[&[u8]]) -> Result<Change, Error> {
             return Err(Error::Bytes([b"ERR Unknown option given: ", *option].concat()));
         }
     }
-    if options.is_empty() && code.eq_ignore_ascii_case(b"replace") {
-        return Err(Error::new(MISSING));
-    }
     Ok(Change::Load((*code).into(), !options.is_empty()))
 }
 

@@ -172,7 +172,7 @@ fn memory_doctor(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
 }
 
 fn malloc_stats(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
-    plane.reply(at).bulk(b"Stats not supported for the current allocator");
+    plane.reply(at).verbatim(b"Stats not supported for the current allocator");
     Ok(Flow::Done)
 }
 

@@ -174,8 +174,11 @@ impl Plane {
 
     /// Keeps a transaction from being executed, of which a command was refused; the error to answer.
     pub(crate) fn break_transaction(&mut self, at: ClientSlot, request: &Request<'_>, error: Error) -> Error {
-        let Some(transaction) = &mut self.clients[at].session.multi else { return error };
-        if request.command.is_none_or(|command| command.spec.full_name() != "exec") {
+        let is_exec = request.command.is_some_and(|command| command.spec.full_name() == "exec");
+        let Some(transaction) = &mut self.clients[at].session.multi else {
+            return if is_exec { aborted(&error) } else { error };
+        };
+        if !is_exec {
             transaction.broken = true;
             return error;
         }

@@ -242,7 +242,7 @@ pub(crate) fn client_type(name: &[u8]) -> Result<ClientType, Error> {
         b"normal" => Ok(ClientType::Normal),
         b"slave" | b"replica" => Ok(ClientType::Replica),
         b"pubsub" => Ok(ClientType::PubSub),
-        b"master" => Ok(ClientType::Primary),
+        b"master" | b"primary" => Ok(ClientType::Primary),
         other => Err(Error::new(format!("ERR Unknown client type '{}'", String::from_utf8_lossy(other)))),
     }
 }

@@ -135,6 +135,9 @@ fn merged_strings(answers: Vec<Answer>) -> BTreeSet<Vec<u8>> {
 }
 
 fn channels(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, sharded: bool) -> Result<Flow, Error> {
+    if request.args.len() > 3 {
+        return Err(help::syntax_error(request.args));
+    }
     let pattern = request.args.get(2).map(|pattern| Arc::from(*pattern));
     let finish: Finish = Box::new(|plane, at, answers| {
         let channels = merged_strings(answers);

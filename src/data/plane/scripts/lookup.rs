@@ -36,6 +36,8 @@ fn split_arguments<'a>(args: &'a [&'a [u8]], not_a_number: Error) -> Result<(Wor
     Ok(args[3..].split_at(count as usize))
 }
 
+const SHA_DIGITS: usize = 40;
+
 pub(crate) const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
 impl Plane {
@@ -54,6 +56,9 @@ impl Plane {
             let (keys, argv) = split_arguments(args, Error::new("ERR Bad number of keys provided"))?;
             let (function, flags, name) = (function.function.clone(), function.flags, Name::Function(function));
             return Ok(Prepared { function, flags, name, keys, argv, read_only, is_function });
+        }
+        if name.starts_with("evalsha") && args[1].len() != SHA_DIGITS {
+            return Err(Error::new(NO_SCRIPT));
         }
         let (keys, argv) = split_arguments(args, Error::NotAnInteger)?;
         let Scripts { engine, known, .. } = &mut self.scripts;

@@ -10,7 +10,7 @@ pub(crate) const ROWS: &[Row] = &[
     row("append", 3, WRITE | DENYOOM | FAST).acl(acl::STRING).keys(&[at(1, RW | INSERT)]),
     row("decr", 2, WRITE | DENYOOM | FAST).acl(acl::STRING).keys(&[at(1, RW | ACCESS | UPDATE)]),
     row("decrby", 3, WRITE | DENYOOM | FAST).acl(acl::STRING).keys(&[at(1, RW | ACCESS | UPDATE)]),
-    row("delex", -2, WRITE | FAST).acl(acl::STRING).keys(&[at(1, RW | DELETE)]),
+    row("delex", -2, WRITE | FAST).acl(acl::STRING).keys(&[at(1, RW | DELETE | VARIABLE_FLAGS)]).get_keys(keys::delex),
     row("delifeq", 3, WRITE | FAST).acl(acl::STRING).keys(&[at(1, RM | DELETE)]),
     row("digest", 2, READONLY | FAST).acl(acl::STRING).keys(&[at(1, RO | ACCESS)]),
     row("get", 2, READONLY | FAST).acl(acl::STRING).keys(&[at(1, RO | ACCESS)]),
