@@ -1,6 +1,7 @@
 //! A tiny blocking client that shows the bytes as they came: tests compare replies to the letter.
 
 use openssl::ssl::SslStream;
+use rustix::event::{PollFd, PollFlags, poll};
 use std::fmt;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -63,6 +64,8 @@ impl fmt::Debug for Raw {
 trait Wire: Read + Write + Send {
     /// Tells the other side that nothing more will be sent.
     fn end(&mut self);
+
+    fn socket(&self) -> &TcpStream;
 }
 
 impl Wire for TcpStream {
@@ -70,11 +73,19 @@ impl Wire for TcpStream {
         // Fails where the server has reset the connection meanwhile: then it knows.
         let _ = TcpStream::shutdown(self, Shutdown::Write);
     }
+
+    fn socket(&self) -> &TcpStream {
+        self
+    }
 }
 
 impl Wire for SslStream<TcpStream> {
     fn end(&mut self) {
         let _ = SslStream::shutdown(self);
+    }
+
+    fn socket(&self) -> &TcpStream {
+        self.get_ref()
     }
 }
 
@@ -152,6 +163,18 @@ impl Client {
                 return Err(io::Error::new(io::ErrorKind::UnexpectedEof, message));
             }
         }
+    }
+
+    /// Returns whether data or the end of the stream arrives within `time`.
+    pub fn is_readable_within(&self, time: Duration) -> bool {
+        let mut socket = [PollFd::new(self.stream.socket(), PollFlags::IN)];
+        !self.ahead.is_empty() || poll(&mut socket, Some(&time.try_into().expect("a short time"))) == Ok(1)
+    }
+
+    /// Returns the next byte without consuming it.
+    pub fn peek(&mut self) -> u8 {
+        assert!(!self.ahead.is_empty() || self.read_more().expect("a reply") > 0, "the server closed the connection");
+        self.ahead[0]
     }
 
     /// All that still comes until the server closes the connection, or resets it.

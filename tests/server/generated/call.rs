@@ -1,0 +1,130 @@
+//! One generated command, and what can be told from its arguments.
+
+use super::differences;
+use super::grammar::{Args, Command, Generator, Grammar};
+use super::samples::{Keys, PORT};
+use coreslot::base::random::Random;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::rc::Rc;
+
+/// A timeout of up to so many milliseconds is waited for.
+const SHORT_MS: f64 = 10.0;
+/// A duration of at least so many milliseconds does not elapse during a test.
+const LONG_MS: f64 = 1_000_000.0;
+
+#[derive(Clone)]
+pub struct Call {
+    pub command: Rc<Command>,
+    pub args: Args,
+    /// Whether it was made to deviate from the grammar.
+    pub is_mutated: bool,
+}
+
+impl Call {
+    /// Generates a comparable call that contains `token`, if one is given.
+    pub fn generate(
+        command: &Rc<Command>,
+        token: Option<&str>,
+        mutations: usize,
+        keys: &Keys,
+        random: &mut Random,
+    ) -> Call {
+        (0..10_000)
+            .map(|_| Call {
+                command: command.clone(),
+                is_mutated: mutations > 0,
+                args: Generator::new(command, keys, random).generate(mutations),
+            })
+            .find(|call| token.is_none_or(|token| call.has(token)) && call.is_comparable())
+            .unwrap_or_else(|| panic!("cannot generate {} with {token:?}", command.name))
+    }
+
+    pub fn name(&self) -> &str {
+        &self.command.name
+    }
+
+    pub fn has(&self, token: &str) -> bool {
+        self.args[1..].iter().any(|arg| arg.eq_ignore_ascii_case(token))
+    }
+
+    /// Returns the keywords that it uses.
+    pub fn tokens(&self) -> impl Iterator<Item = &String> {
+        self.command.tokens.iter().filter(|token| self.has(token))
+    }
+
+    /// Returns whether a server documents this command and all the options used.
+    pub fn is_known_to(&self, grammar: &Grammar) -> bool {
+        grammar.get(self.name()).is_some_and(|theirs| self.tokens().all(|token| theirs.tokens.contains(token)))
+    }
+
+    /// Returns the keys that it may use, without relying on any server's key extraction.
+    pub fn possible_keys(&self) -> Args {
+        let is_store = |arg: &String| arg.to_uppercase().starts_with("STORE");
+        let destinations = self.args.windows(2).filter(|pair| is_store(&pair[0])).map(|pair| pair[1].clone());
+        self.args.iter().flat_map(|arg| Keys::named_by(arg)).chain(destinations).collect()
+    }
+
+    pub fn number(&self, index: usize) -> Option<f64> {
+        self.args.get(index)?.parse().ok()
+    }
+
+    /// Returns the numbers that follow `token`.
+    pub fn numbers_after(&self, token: &str) -> impl Iterator<Item = f64> {
+        let indexes = (1..self.args.len()).filter(move |index| self.args[*index].eq_ignore_ascii_case(token));
+        indexes.filter_map(|index| self.number(index + 1))
+    }
+
+    fn timeout_ms(&self) -> Option<f64> {
+        match self.name() {
+            _ if !self.command.blocks || !self.command.has_keys => None,
+            "xread" | "xreadgroup" => self.numbers_after("BLOCK").last(),
+            "blmpop" | "bzmpop" => Some(self.number(1)? * 1000.0),
+            _ => Some(self.number(self.args.len() - 1)? * 1000.0),
+        }
+    }
+
+    /// Returns whether it may stay blocked until another client acts.
+    pub fn may_stay_blocked(&self) -> bool {
+        self.timeout_ms().is_some_and(|ms| ms <= 0.0 || ms > SHORT_MS)
+    }
+
+    /// Returns whether it is safe to run, and must give the same result on every run and server.
+    pub fn is_comparable(&self) -> bool {
+        !self.depends_on_timing() && self.stays_local() && !differences::is_excluded(self)
+    }
+
+    fn depends_on_timing(&self) -> bool {
+        let positional = match self.name() {
+            "expire" | "pexpire" | "hexpire" | "hpexpire" | "setex" | "psetex" | "restore" | "restore-asking" => {
+                self.number(2)
+            }
+            "xclaim" | "xautoclaim" => self.number(4),
+            "migrate" => self.number(5).map(|ms| if ms < 30_000.0 { 1.0 } else { 0.0 }),
+            _ => self.timeout_ms().filter(|ms| *ms > SHORT_MS),
+        };
+        let options = ["EX", "PX", "CLAIM", "IDLE"].into_iter().flat_map(|token| self.numbers_after(token));
+        let waits_forever = self.name().starts_with("wait")
+            && self.number(self.args.len() - 1).is_some_and(|ms| ms == 0.0 || ms > SHORT_MS);
+        let keys = self.possible_keys();
+        let claims_twice = self.has("CLAIM") && keys.iter().collect::<BTreeSet<_>>().len() < keys.len();
+        claims_twice || waits_forever || options.chain(positional).any(|duration| duration > 0.0 && duration < LONG_MS)
+    }
+
+    /// Returns whether a server that runs it connects to nothing but the test's own port.
+    fn stays_local(&self) -> bool {
+        let args: Vec<&str> = self.args.iter().map(String::as_str).collect();
+        match self.name() {
+            "migrate" | "replicaof" | "slaveof" => matches!(args[1..], ["127.0.0.1", PORT, ..] | ["NO", "ONE"]),
+            "cluster|meet" => matches!(args[2..], ["127.0.0.1", PORT, PORT, ..]),
+            _ => true,
+        }
+    }
+}
+
+impl fmt::Debug for Call {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let quote = |arg: &String| if arg.is_empty() || arg.contains(' ') { format!("{arg:?}") } else { arg.clone() };
+        f.write_str(&self.args.iter().map(quote).collect::<Vec<_>>().join(" "))
+    }
+}

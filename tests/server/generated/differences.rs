@@ -1,0 +1,99 @@
+//! The intended differences from the reference servers. `docs/compatibility.md` describes them for users.
+
+use super::call::Call;
+use super::grammar::Command;
+use super::rig::Topology;
+use super::server::Data;
+use super::value::Value;
+
+/// Command groups, commands, and options (`command TOKEN`) that coreslot does not implement.
+const NOT_IMPLEMENTED: &[&str] = &[
+    "array",
+    "module",
+    "module|load",
+    "module|loadex",
+    "module|unload",
+    "xcfgset",
+    "xidmprecord",
+    "xadd IDMP",
+    "xadd IDMPAUTO",
+    "bgsave CANCEL",
+    "client|import-source",
+    "cluster|setslot TIMEOUT",
+    "cluster|replicate NO",
+    "cluster|replicate ONE",
+    "shutdown SAFE",
+    "shutdown FAILOVER",
+];
+
+/// Fields of XINFO that coreslot does not have, or that depend on the memory layout.
+pub const XINFO_FIELDS: &[&str] =
+    &["radix-tree-", "inactive", "active-time", "idmp-", "pids-", "iids-", "nacked-count"];
+
+pub fn is_implemented(command: &Command, token: Option<&str>) -> bool {
+    let option = format!("{} {}", command.name, token.unwrap_or_default());
+    !NOT_IMPLEMENTED.iter().any(|entry| [&command.group, &command.name, &option].iter().any(|name| name == entry))
+}
+
+/// Returns whether a call is never generated.
+pub fn is_excluded(call: &Call) -> bool {
+    call.tokens().any(|token| !is_implemented(&call.command, Some(token)))
+        || match call.name() {
+            // coreslot checks the syntax before it looks for the other client.
+            "client|tracking" => call.is_mutated && call.has("REDIRECT"),
+            // coreslot accepts a repeated option.
+            "xgroup|create" | "xgroup|setid" => call.command.has_conflict(&call.args),
+            // coreslot accepts overlapping ranges.
+            "trimslots" => call.args.len() > 5,
+            _ => false,
+        }
+}
+
+/// Returns whether COMMAND GETKEYS of the references may differ from the keys that they use: it takes the first argument that
+/// looks like the keyword.
+pub fn has_ambiguous_keys(call: &Call) -> bool {
+    let is_keyword = |arg: &&String| ["STORE", "STOREDIST", "STREAMS"].contains(&arg.to_uppercase().as_str());
+    call.args.iter().filter(is_keyword).count() > 1
+        || call.args.last().is_some_and(|last| last.eq_ignore_ascii_case("KEYS"))
+}
+
+/// Scripts reject BLOCK as Redis 7.0 does, which cannot confirm that for CLAIM.
+pub fn runs_in_script(call: &Call) -> bool {
+    !(call.has("BLOCK") && call.has("CLAIM"))
+}
+
+/// Entries released by XNACK belong to a consumer with an empty name, which XPENDING and XINFO show.
+pub fn changes_later_replies(call: &Call) -> bool {
+    call.name() == "xnack"
+}
+
+/// What a call did on coreslot and on one reference.
+pub struct Outcome<'a> {
+    pub topology: Topology,
+    /// Whether Redis 7.0 has the command and its options.
+    pub is_old: bool,
+    pub ours: &'a Value,
+    pub theirs: &'a Value,
+    pub their_data: &'a Data,
+}
+
+/// Returns whether the two may differ.
+pub fn is_intended(call: &Call, outcome: &Outcome<'_>) -> bool {
+    // The proxy splits some cross-slot commands, and rejects the others with its own error.
+    let is_for_several_nodes = outcome.theirs.text().starts_with("CROSSSLOT") || call.name() == "clusterscan";
+    outcome.topology == Topology::Proxy && is_for_several_nodes
+        // Newer commands may reject contradictory options, of which the references pick one.
+        || !outcome.is_old && call.is_mutated && outcome.ours.is_error() && call.command.has_conflict(&call.args)
+        // XNACK drops a pending entry that is no longer in the stream.
+        || call.name() == "xnack" && outcome.their_data.values().any(|key| has_released_deleted_entry(&key.items()[0]))
+}
+
+fn has_released_deleted_entry(stream: &Value) -> bool {
+    fn list<'a>(value: &'a Value, name: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
+        value.field(name).into_iter().flat_map(Value::items)
+    }
+    let mut pending = list(stream, "groups").flat_map(|group| list(group, "pending")).map(Value::items);
+    pending.any(|pending| {
+        pending[1].text().is_empty() && list(stream, "entries").all(|entry| entry.items()[0] != pending[0])
+    })
+}

@@ -1,0 +1,241 @@
+//! Commands that read or write data: plans scenarios, runs them on each topology, and shrinks what fails.
+
+use super::call::Call;
+use super::grammar::Command;
+use super::rig::{Rig, Step, Topology};
+use super::samples::Keys;
+use super::server::Mode;
+use super::{Target, differences, is_selected, normalize, seeds, targets, uses_data};
+use coreslot::base::random::Random;
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+/// Scenarios between two checks of the replica and the AOF.
+const BATCH: usize = 60;
+/// Extra scenarios for each option of a blocking command, which has more outcomes than others.
+const BLOCKING_WEIGHT: usize = 3;
+const MAX_FAILURES: usize = 40;
+const SHRINK_TIME: Duration = Duration::from_secs(20);
+
+#[test]
+fn standalone_with_one_core() {
+    check(Topology::Standalone, 1);
+}
+
+#[test]
+fn standalone_with_three_cores() {
+    check(Topology::Standalone, 3);
+}
+
+#[test]
+fn cluster_with_one_core() {
+    check(Topology::Cluster, 1);
+}
+
+#[test]
+fn cluster_with_three_cores() {
+    check(Topology::Cluster, 3);
+}
+
+#[test]
+fn proxy_with_one_core() {
+    check(Topology::Proxy, 1);
+}
+
+#[test]
+fn proxy_with_three_cores() {
+    check(Topology::Proxy, 3);
+}
+
+fn check(topology: Topology, cores: usize) {
+    let rig = Rig::start(topology, cores);
+    let mut targets = targets(&rig.grammars(), uses_data);
+    let blocking: Vec<Target> = targets.iter().filter(|(command, _)| command.blocks).cloned().collect();
+    (0..BLOCKING_WEIGHT).for_each(|_| targets.extend(blocking.clone()));
+    let selected: Vec<Target> = targets.iter().filter(|(command, _)| is_selected(command)).cloned().collect();
+    let mut runner = Runner { topology, cores, rig: Some(rig), generated: 0, confirmed: 0, succeeded: 0 };
+    let mut failures = BTreeMap::new();
+    for seed in seeds() {
+        let random = Random::new(seed * 16 + topology as u64 * 4 + cores as u64);
+        let mut planner = Planner { topology, targets: &targets, random };
+        // Commands without keys see all data, so each has a batch of its own.
+        let groups = selected.chunk_by(|(one, _), (other, _)| one.has_keys && other.has_keys || one.name == other.name);
+        for batch in groups.flat_map(|group| group.chunks(BATCH)) {
+            let steps: Vec<Step> = batch.iter().flat_map(|target| planner.scenario(target)).collect();
+            for failure in runner.run(&steps) {
+                failures.entry(failure.title.clone()).or_insert_with(|| {
+                    eprintln!("GENERATED_SEED={seed}: {}", failure.report);
+                    failure
+                });
+            }
+        }
+        let Runner { generated, confirmed, succeeded, .. } = runner;
+        println!(
+            "seed {seed}: {generated} commands so far, {confirmed} confirmed, {succeeded} of them without an error"
+        );
+        if failures.len() >= MAX_FAILURES {
+            break;
+        }
+    }
+    let count = failures.len();
+    if let Some((_, first)) = failures.pop_first() {
+        let Failure { steps, report, .. } = runner.shrink(first);
+        let steps: Vec<String> = steps.iter().map(|step| format!("{step:?}")).collect();
+        panic!("{count} differences, listed above. The first, shrunk:\n{}\n{report}", steps.join("\n"));
+    }
+    assert!(runner.confirmed * 100 > runner.generated * 95, "too few commands were compared");
+    assert!(runner.succeeded * 2 > runner.generated, "too few commands were valid");
+}
+
+struct Planner<'a> {
+    topology: Topology,
+    targets: &'a [Target],
+    random: Random,
+}
+
+impl Planner<'_> {
+    /// Creates keys, then uses the option validly and nearly validly. A related command may change the keys first.
+    fn scenario(&mut self, (command, token): &Target) -> Vec<Step> {
+        let one_slot = self.topology != Topology::Standalone && self.random.index(20) > 0;
+        let keys = Keys::new(&mut self.random, one_slot);
+        let mut steps = vec![Step::Fixture(keys.fixture(command, &mut self.random))];
+        let mutations = 1 + self.random.index(4) / 3;
+        let mut calls = [
+            Call::generate(command, token.as_deref(), 0, &keys, &mut self.random),
+            Call::generate(command, None, mutations, &keys, &mut self.random),
+            self.related(command, &keys),
+        ];
+        calls.rotate_left(self.random.index(3));
+        // The order in which CLAIM takes entries delivered in the same millisecond is unspecified. Fixtures have no such entries.
+        let claim = calls.iter().find(|call| call.has("CLAIM")).cloned();
+        for call in claim.into_iter().chain(calls.into_iter().filter(|call| !call.has("CLAIM"))) {
+            let mode = match self.random.index(if call.may_stay_blocked() { 8 } else { 4 }) {
+                _ if self.topology == Topology::Proxy && !call.command.has_keys => Mode::Direct,
+                0 => Mode::Multi,
+                1 if differences::runs_in_script(&call) => Mode::Script,
+                ..4 => Mode::Direct,
+                _ => Mode::Blocked(self.wakers(&call.command, &keys)),
+            };
+            steps.push(Step::Run { call, mode, resp3: self.random.index(2) == 0 });
+        }
+        steps
+    }
+
+    /// Returns a valid command of the same group or, less often, one for keys of any type.
+    fn related(&mut self, command: &Command, keys: &Keys) -> Call {
+        let group = if self.random.index(8) == 0 || ["server", "cluster"].contains(&command.group.as_str()) {
+            "generic"
+        } else {
+            &command.group
+        };
+        let commands = self.targets.iter().map(|(command, _)| command);
+        let related: Vec<&Rc<Command>> = commands.filter(|other| other.group == group && other.has_keys).collect();
+        Call::generate(related[self.random.index(related.len())], None, 0, keys, &mut self.random)
+    }
+
+    /// Returns a write that may wake a blocked command.
+    fn wakers(&mut self, command: &Command, keys: &Keys) -> Vec<Call> {
+        let is_suitable =
+            |call: &Call| call.command.writes && !call.command.blocks && !normalize::has_random_effect(call);
+        (0..1000).map(|_| self.related(command, keys)).filter(is_suitable).take(1).collect()
+    }
+}
+
+struct Failure {
+    /// The command and the kind of difference. Shrinking preserves it.
+    title: String,
+    report: String,
+    /// The steps up to the one that failed.
+    steps: Vec<Step>,
+}
+
+struct Runner {
+    topology: Topology,
+    cores: usize,
+    /// None after a crash or a hang.
+    rig: Option<Rig>,
+    generated: usize,
+    confirmed: usize,
+    succeeded: usize,
+}
+
+impl Runner {
+    /// Runs `steps` on empty servers.
+    fn run(&mut self, steps: &[Step]) -> Vec<Failure> {
+        let mut rig = self.rig.take().unwrap_or_else(|| Rig::start(self.topology, self.cores));
+        let (mut reports, mut done) = (Vec::new(), 0);
+        // A panic drops the rig, which prints the logs of its servers.
+        let survivor = catch_unwind(AssertUnwindSafe(|| {
+            rig.reset();
+            for step in steps {
+                self.generated += usize::from(matches!(step, Step::Run { .. }));
+                match rig.run(step) {
+                    Ok(reply) => {
+                        self.confirmed += usize::from(reply.is_some());
+                        self.succeeded += usize::from(reply.is_some_and(|reply| !reply.is_error()));
+                    }
+                    Err(report) => reports.push((done, report)),
+                }
+                done += 1;
+            }
+            reports.extend(rig.check_final_data().err().map(|report| (done, report)));
+            rig
+        }));
+        self.rig = survivor.map_err(|_| reports.push((done, "a server crashed or hung".into()))).ok();
+        let failure = |(index, report): (usize, String)| {
+            let name = if let Some(Step::Run { call, .. }) = steps.get(index) { call.name() } else { "" };
+            Failure {
+                title: format!("{} {name}", report.lines().next().unwrap_or_default()),
+                report: steps.get(index).map_or(report.clone(), |step| format!("{step:?}: {report}")),
+                steps: steps.iter().take(index + 1).cloned().collect(),
+            }
+        };
+        reports.into_iter().map(failure).collect()
+    }
+
+    /// Simplifies a failure for as long as it recurs.
+    fn shrink(&mut self, mut failure: Failure) -> Failure {
+        let end = Instant::now() + SHRINK_TIME;
+        loop {
+            let smaller = simplifications(&failure.steps)
+                .take_while(|_| Instant::now() < end)
+                .find_map(|steps| self.run(&steps).into_iter().find(|other| other.title == failure.title));
+            match smaller {
+                Some(smaller) => failure = smaller,
+                None => return failure,
+            }
+        }
+    }
+}
+
+/// Yields `steps` without ever shorter runs of steps, then with one step simplified.
+fn simplifications(steps: &[Step]) -> impl Iterator<Item = Vec<Step>> {
+    let lengths =
+        std::iter::successors(Some(steps.len() / 2), |length| Some(length / 2)).take_while(|length| *length > 0);
+    let shorter = lengths.flat_map(move |length| {
+        (0..=steps.len() - length).step_by(length).map(move |at| [&steps[..at], &steps[at + length..]].concat())
+    });
+    let simpler = steps.iter().enumerate().flat_map(move |(at, step)| {
+        simpler_steps(step).into_iter().map(move |step| [&steps[..at], &[step], &steps[at + 1..]].concat())
+    });
+    shorter.chain(simpler)
+}
+
+fn simpler_steps(step: &Step) -> Vec<Step> {
+    let Step::Run { call, mode, resp3 } = step else { return Vec::new() };
+    let mut simpler = Vec::new();
+    if *resp3 || !matches!(mode, Mode::Direct) {
+        simpler.push(Step::Run { call: call.clone(), mode: Mode::Direct, resp3: false });
+    }
+    for length in [2, 1] {
+        for end in 2 + length..=call.args.len() {
+            let mut call = call.clone();
+            call.is_mutated = true;
+            call.args.drain(end - length..end);
+            simpler.extend(call.is_comparable().then(|| Step::Run { call, mode: mode.clone(), resp3: *resp3 }));
+        }
+    }
+    simpler
+}

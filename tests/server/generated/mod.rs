@@ -1,0 +1,88 @@
+//! Differential tests with generated commands: every option that Redis 8.8 or Valkey 9.1 documents, through the whole server.
+//!
+//! The references disagree in details, and coreslot keeps the replies of Redis 7.0. So a result is correct if one of the three
+//! gives it, and that server documents every option used. `docs/testing.md` explains how to run other seeds.
+
+mod administration;
+mod call;
+mod differences;
+mod grammar;
+mod keyspace;
+mod normalize;
+mod rig;
+mod samples;
+mod server;
+mod value;
+
+use crate::common::Node;
+use call::Call;
+use grammar::{Command, Grammar};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+use value::Value;
+
+const REFERENCES: [&str; 3] = ["Redis 8.8", "Valkey 9.1", "Redis 7.0"];
+
+fn start_reference(name: &str, args: &[&str]) -> Node {
+    match name {
+        "Redis 8.8" => Node::newer("redis-server", args),
+        "Valkey 9.1" => Node::newer("valkey-server", args),
+        _ => Node::redis(args),
+    }
+}
+
+/// Yields `GENERATED_SEED`, then the following seeds until `GENERATED_SECONDS` have passed.
+fn seeds() -> impl Iterator<Item = u64> {
+    let number =
+        |name| std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")));
+    let first = number("GENERATED_SEED").unwrap_or(1);
+    let end = Instant::now() + Duration::from_secs(number("GENERATED_SECONDS").unwrap_or(0));
+    (first..).take_while(move |seed| *seed == first || Instant::now() < end)
+}
+
+/// A command, and an option that a generated call must use.
+type Target = (Rc<Command>, Option<String>);
+
+/// Lists each selected command of the two newer references, alone and with each option.
+fn targets(grammars: &[&Grammar], select: impl Fn(&Command) -> bool) -> Vec<Target> {
+    let is_distinct =
+        |command: &&Command| grammars[0].get(&command.name).is_none_or(|first| first.tokens != command.tokens);
+    let mut targets = Vec::new();
+    for command in
+        grammars[0].values().chain(grammars[1].values().filter(is_distinct)).filter(|command| select(command))
+    {
+        let shared = Rc::new(command.clone());
+        let tokens = command.tokens.iter().cloned().map(Some).chain([None]);
+        let tokens = tokens.filter(|token| differences::is_implemented(command, token.as_deref()));
+        targets.extend(tokens.map(|token| (shared.clone(), token)));
+    }
+    targets
+}
+
+/// Applies `GENERATED_ONLY`, a comma-separated list of commands and groups.
+fn is_selected(command: &Command) -> bool {
+    std::env::var("GENERATED_ONLY")
+        .map_or(true, |only| only.split(',').any(|name| name == command.name || name == command.group))
+}
+
+fn uses_data(command: &Command) -> bool {
+    command.has_keys && command.name != "watch"
+        || ["dbsize", "keys", "scan", "clusterscan", "randomkey", "flushall", "flushdb", "swapdb"]
+            .contains(&command.name.as_str())
+}
+
+/// Checks a reply against the references. The text of an error counts where all three agree on it, otherwise its code. They
+/// check arguments in different orders, so any error will do for a malformed call on which they do not all agree.
+fn accepts(call: &Call, ours: &Value, expected: &[(&str, Value)]) -> Result<(), String> {
+    let is_unanimous = expected.len() == REFERENCES.len() && expected.iter().all(|(_, reply)| *reply == expected[0].1);
+    let matches = |theirs: &Value| match is_unanimous {
+        true => ours.matches(theirs),
+        false if call.is_mutated && ours.is_error() => theirs.is_error(),
+        false => normalize::error_codes(ours).matches(&normalize::error_codes(theirs)),
+    };
+    if expected.iter().any(|(_, theirs)| matches(theirs)) {
+        return Ok(());
+    }
+    let lines: Vec<String> = expected.iter().map(|(name, reply)| format!("  {name}: {reply:?}")).collect();
+    Err(format!("reply differs\n  coreslot: {ours:?}\n{}", lines.join("\n")))
+}
