@@ -121,7 +121,7 @@ fn main() -> io::Result<()> {
     while waiting > 0 {
         ring.turn(&buffer, Wait::AtMost(PATIENCE))?;
         buffer.clear(1 << 20);
-        ring.completions(&mut completions);
+        ring.completions(&mut completions)?;
         if std::mem::replace(&mut heard, Instant::now()).elapsed() >= PATIENCE {
             return Err(io::Error::other("the server does not answer"));
         }

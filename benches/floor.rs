@@ -86,7 +86,7 @@ fn main() -> io::Result<()> {
     loop {
         ring.turn(&send_buffer, floor.wait())?;
         send_buffer.clear(1 << 20);
-        ring.completions(&mut completions);
+        ring.completions(&mut completions)?;
         for completion in completions.drain(..) {
             match completion {
                 Completion::Received(socket, buffer, length) => {

@@ -109,6 +109,9 @@ pub const MESSAGES_PER_TURN: usize = 64;
 /// Messages a queue between two threads holds.
 pub const MESH_CAPACITY: usize = 1024;
 
+/// How long the bus core waits at shutdown for room in those queues to stop the data cores.
+pub const STOP_DELIVERY: Duration = Duration::from_secs(30);
+
 /// Pieces of its primary's stream that a replica's cores have to execute at a time.
 pub const PIECES_UNDER_WAY: usize = 16;
 

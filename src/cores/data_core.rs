@@ -98,6 +98,8 @@ pub struct Parts {
     pub sockets: u32,
     /// What the node shows to clients with TLS.
     pub identity: Identity,
+    /// Whether outgoing connections get tiny socket buffers (`debug-tiny-io`).
+    pub tiny_io: bool,
 }
 
 impl DataCore {
@@ -136,7 +138,7 @@ impl DataCore {
             vigil: vigil::Vigil::default(),
             to_close: Vec::new(),
             handoffs: ReplicaHandoffs::default(),
-            links: links::LinkSockets::default(),
+            links: links::LinkSockets::new(parts.tiny_io),
             secure: Secure::new(parts.identity),
         }
     }
@@ -459,7 +461,8 @@ impl DataCore {
         if self.has_round {
             self.port.order_next_flush();
         }
-        self.port.push_all(&mut self.backlog);
+        let fits = self.port.push_all(&mut self.backlog);
+        self.plane.stats.counters.mesh_overflows += u64::from(!fits);
         self.has_round &= !self.backlog.is_empty() || self.reply_gate.has_messages();
         let (ring, rings, waker) = (&mut self.ring, &self.rings, &self.bus_waker);
         self.port.flush(|peer| match rings.get(usize::from(ThreadId::at(peer).0)) {
@@ -471,10 +474,14 @@ impl DataCore {
 
     /// Returns how long this turn may sleep. Before it does, others are told that it must be woken.
     fn plan_wait(&mut self, more: bool) -> Wait {
+        if !self.backlog.is_empty() {
+            // The thread whose queue is full may share this CPU.
+            std::thread::yield_now();
+            return Wait::Poll;
+        }
         if more
             || self.plane.push.monitors.holds_lines()
             || self.stopping
-            || !self.backlog.is_empty()
             || self.plane.has_link_orders()
             || self.has_finished()
             || !self.completions.is_empty()

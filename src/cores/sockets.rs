@@ -182,3 +182,16 @@ pub fn client_of(socket: Socket) -> ClientRef {
 pub fn socket_of(client: ClientRef) -> Socket {
     Socket { slot: client.index.0, generation: client.generation }
 }
+
+/// Gives a TCP socket, or those accepted from it, tiny kernel buffers (`debug-tiny-io`).
+///
+/// # Errors
+/// When the kernel rejects an option.
+pub fn shrink_buffers(socket: &impl std::os::fd::AsFd) -> std::io::Result<()> {
+    const BYTES: usize = 8 * 1024;
+    let socket = socket2::SockRef::from(socket);
+    // A buffer that holds fewer than two segments would stall on every delayed ACK.
+    socket.set_tcp_mss(1024)?;
+    socket.set_send_buffer_size(BYTES)?;
+    socket.set_recv_buffer_size(BYTES)
+}

@@ -28,7 +28,8 @@
 //!    message it found, until nobody has moved. What is taken then is closed: the cause of each of these messages was
 //!    published before the message, so one of the readings behind it has seen it. [`Endpoint::take`] gives them by their stamps.
 //!
-//! Who waits for room in a full queue is late by as much.
+//! A full queue does not weaken this: [`Endpoint::push_all`] stages all messages or none, and a data core withholds its
+//! replies until they are published.
 //!
 //! # One order for all
 //!
@@ -85,10 +86,17 @@ pub struct Mesh {
     clock: fn() -> u64,
 }
 
+/// The content of one queue slot.
+enum Entry<T> {
+    One(T),
+    /// The messages of one flush that outnumber the slots of the queue. Never empty.
+    Many(VecDeque<T>),
+}
+
 /// What a node has of one peer.
 pub struct Link<T> {
-    sender: Sender<(u64, T)>,
-    receiver: Receiver<(u64, T)>,
+    sender: Sender<(u64, Entry<T>)>,
+    receiver: Receiver<(u64, Entry<T>)>,
     peer: (Arc<Padded<AtomicU64>>, Unparker),
 }
 
@@ -131,6 +139,7 @@ impl Mesh {
             unparkers: Vec::new(),
             parker,
             flushed: Vec::new(),
+            counts: Vec::new(),
         };
         let mut links = Vec::new();
         for earlier in &self.nodes {
@@ -150,8 +159,8 @@ impl Mesh {
 /// is a peer of its own too, so that a message to oneself needs no special case.
 pub struct Endpoint<T> {
     me: usize,
-    senders: Vec<Sender<(u64, T)>>,
-    receivers: Vec<Receiver<(u64, T)>>,
+    senders: Vec<Sender<(u64, Entry<T>)>>,
+    receivers: Vec<Receiver<(u64, Entry<T>)>>,
     /// The stamp of what each node published last.
     published: Vec<Arc<Padded<AtomicU64>>>,
     /// The stamp of the last ordered flush of any node; [`NOTHING`] while one is being made.
@@ -175,6 +184,8 @@ pub struct Endpoint<T> {
     parker: Parker,
     /// Whom the current flush has sent something: scratch, kept for its allocation.
     flushed: Vec<usize>,
+    /// Messages per peer in [`Endpoint::push_all`]: scratch, too.
+    counts: Vec<usize>,
 }
 
 impl<T: Send> Endpoint<T> {
@@ -185,6 +196,7 @@ impl<T: Send> Endpoint<T> {
         self.published.push(published);
         self.unparkers.push(unparker);
         self.seen.push(0);
+        self.counts.push(0);
         self.heads.push(NOTHING);
     }
 
@@ -199,17 +211,49 @@ impl<T: Send> Endpoint<T> {
     /// more of such work from clients until it has.
     #[inline]
     pub fn push(&mut self, peer: usize, message: T) -> Result<(), T> {
-        let stamp = self.next_stamp();
-        self.senders[peer].push((stamp, message)).map_err(|(_, message)| message)
+        if !self.senders[peer].has_room(1) {
+            return Err(message);
+        }
+        self.stage(peer, Entry::One(message));
+        Ok(())
     }
 
-    /// Stages messages up to the first that finds its queue full: order must hold, so all behind that one wait, too.
-    pub fn push_all<P: Copy + Into<usize>>(&mut self, messages: &mut VecDeque<(P, T)>) {
-        while let Some((peer, message)) = messages.pop_front() {
-            if let Err(message) = self.push(peer.into(), message) {
-                return messages.push_front((peer, message));
+    /// Stages all `messages`, or none if a queue lacks room: publishing only some would let an effect overtake its cause.
+    /// More messages than a queue can ever hold wait until it is empty and then share one slot.
+    ///
+    /// Returns false if a queue overflowed in either way.
+    pub fn push_all<P: Copy + Into<usize>>(&mut self, messages: &mut VecDeque<(P, T)>) -> bool {
+        if messages.is_empty() {
+            return true;
+        }
+        self.counts.fill(0);
+        messages.iter().for_each(|(peer, _)| self.counts[(*peer).into()] += 1);
+        let mut oversized = Vec::new();
+        for (peer, &count) in self.counts.iter().enumerate().filter(|(_, count)| **count > 0) {
+            let sender = &mut self.senders[peer];
+            if !sender.has_room(count.min(sender.capacity())) {
+                return false;
+            }
+            if count > sender.capacity() {
+                oversized.push((peer, VecDeque::new()));
             }
         }
+        for (peer, message) in messages.drain(..) {
+            match oversized.iter_mut().find(|(to, _)| *to == peer.into()) {
+                Some((_, batch)) => batch.push_back(message),
+                None => self.stage(peer.into(), Entry::One(message)),
+            }
+        }
+        let fits = oversized.is_empty();
+        oversized.into_iter().for_each(|(peer, batch)| self.stage(peer, Entry::Many(batch)));
+        fits
+    }
+
+    #[inline]
+    fn stage(&mut self, peer: usize, entry: Entry<T>) {
+        let stamp = self.next_stamp();
+        let pushed = self.senders[peer].push((stamp, entry));
+        assert!(pushed.is_ok(), "the caller checked for room");
     }
 
     /// Makes the next flush an ordered one. Nothing is staged yet, and nothing but staging is done until the flush: others who
@@ -331,7 +375,14 @@ impl<T: Send> Endpoint<T> {
         if stamp > self.horizon {
             return None;
         }
-        let (_, message) = self.receivers[peer].pop()?;
+        let receiver = &mut self.receivers[peer];
+        let message = match receiver.peek_mut()? {
+            (_, Entry::Many(messages)) if messages.len() > 1 => messages.pop_front()?,
+            _ => match receiver.pop()?.1 {
+                Entry::One(message) => message,
+                Entry::Many(mut last) => last.pop_front()?,
+            },
+        };
         self.latest = self.latest.max(stamp);
         self.taken = stamp;
         self.heads[peer] = self.head(peer);

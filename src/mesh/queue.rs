@@ -85,14 +85,14 @@ impl<T> Sender<T> {
     /// Gives it back when the queue is full.
     #[inline]
     pub fn push(&mut self, message: T) -> Result<(), T> {
-        if self.is_full() {
+        if !self.has_room(1) {
             return Err(message);
         }
         // SAFETY:
         // - `next < head + capacity`, so the slot is not among `head..next`: it holds no message that
         //   writing would forget.
         // - It is not among `head..tail`, so the receiver does not access it; the receiver's reading
-        //   of what it held before happened before its store of `head`, which `is_full` has acquired.
+        //   of what it held before happened before its store of `head`, which `has_room` has acquired.
         self.ring.slot(self.next).with_mut(|slot| unsafe {
             (*slot).write(message);
         });
@@ -118,15 +118,21 @@ impl<T> Sender<T> {
         self.published != self.next
     }
 
+    /// Returns how many messages the queue can hold.
+    pub fn capacity(&self) -> usize {
+        self.ring.slots.len()
+    }
+
+    /// Returns whether the next `count` pushes will succeed.
     #[inline]
-    fn is_full(&mut self) -> bool {
-        let capacity = self.ring.slots.len();
-        if self.next.wrapping_sub(self.head) < capacity {
-            return false;
+    pub fn has_room(&mut self, count: usize) -> bool {
+        let capacity = self.capacity();
+        if count <= capacity - self.next.wrapping_sub(self.head) {
+            return true;
         }
         // Acquire: pairs with the store of `head` in `Receiver::pop`: the slots before it have been read.
         self.head = self.ring.head.0.load(Ordering::Acquire);
-        self.next.wrapping_sub(self.head) == capacity
+        count <= capacity - self.next.wrapping_sub(self.head)
     }
 }
 
@@ -159,7 +165,7 @@ impl<T> Receiver<T> {
         // - `head` moves behind it below, before anything else can be read, so it is read once.
         let message = self.ring.slot(self.next).with(|slot| unsafe { (*slot).assume_init_read() });
         self.next = self.next.wrapping_add(1);
-        // Release: pairs with the load of `head` in `Sender::is_full`: the sender overwrites only what has been read.
+        // Release: pairs with the load of `head` in `Sender::has_room`: the sender overwrites only what has been read.
         self.ring.head.0.store(self.next, Ordering::Release);
         Some(message)
     }
@@ -173,6 +179,16 @@ impl<T> Receiver<T> {
         // SAFETY: `next < tail`, so the slot is initialized, as in `pop`. The sender does not write to it before `head` has
         // moved behind it, which takes `&mut self`: not while the reference lives.
         Some(self.ring.slot(self.next).with(|slot| unsafe { (*slot).assume_init_ref() }))
+    }
+
+    /// Like [`peek`](Receiver::peek), for modifying the message in place.
+    #[inline]
+    pub fn peek_mut(&mut self) -> Option<&mut T> {
+        if !self.has_messages() {
+            return None;
+        }
+        // SAFETY: as in `peek`; the sender does not read the slot either, so this reference is the only one.
+        Some(self.ring.slot(self.next).with_mut(|slot| unsafe { (*slot).assume_init_mut() }))
     }
 
     /// Returns whether [`pop`](Receiver::pop) would give a message.

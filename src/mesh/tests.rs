@@ -217,3 +217,22 @@ fn ordered_flushes_are_taken_in_the_same_order_everywhere() {
         assert_eq!(first, other.join().unwrap().0);
     });
 }
+
+#[test]
+fn a_flush_is_published_whole_or_not_at_all_when_a_queue_overflows() {
+    model(|| {
+        let mut ports = Mesh::new(2, || 0).begin::<usize>(3);
+        let kernel = Kernel::new();
+        ports[0].push(2, 0).unwrap();
+        let mut messages = VecDeque::from([(1_usize, 9), (2, 1), (2, 2), (2, 3)]);
+        assert!(!ports[0].push_all(&mut messages));
+        ports[0].flush(|_| {});
+        assert!(!ports[1].has_messages());
+        assert_eq!(take(&mut ports[2], &kernel, 1), [0]);
+        ports[0].push_all(&mut messages);
+        assert!(messages.is_empty());
+        ports[0].flush(|_| {});
+        assert_eq!(take(&mut ports[1], &kernel, 1), [9]);
+        assert_eq!(take(&mut ports[2], &kernel, 3), [1, 2, 3]);
+    });
+}

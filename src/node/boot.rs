@@ -103,6 +103,7 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
         registry,
         identity: identity.clone(),
         sockets,
+        tiny_io: config.flag("debug-tiny-io"),
         pinning,
         bus_waker: bus_waker.try_clone()?,
         threads,

@@ -161,7 +161,7 @@ fn bind_all(config: &Config, cores: usize, patience: Duration) -> Result<Vec<Lis
             }
         }
     }
-    all.iter().try_for_each(|listener| put_mark(&listener.socket, config))?;
+    all.iter().try_for_each(|listener| set_options(&listener.socket, config))?;
     all.extend(bind_core_ports(config, 0..cores, patience)?);
     Ok(all)
 }
@@ -174,7 +174,7 @@ fn bind_core_ports(config: &Config, cores: Range<usize>, patience: Duration) -> 
         for address in config.addresses("bind") {
             if let Some(socket) = bind(&String::from_utf8_lossy(address), port, config.number("tcp-backlog"), patience)?
             {
-                put_mark(&socket, config)?;
+                set_options(&socket, config)?;
                 all.push(Listener { socket, core, way: Way { tls, ..Way::default() } });
             }
         }
@@ -182,8 +182,11 @@ fn bind_core_ports(config: &Config, cores: Range<usize>, patience: Duration) -> 
     Ok(all)
 }
 
-/// Puts the firewall's mark on a listener, and so on what is accepted from it, if one is configured.
-fn put_mark(listener: &TcpListener, config: &Config) -> Result<(), StartError> {
+/// Sets the configured socket options on a listener. Accepted connections inherit them.
+fn set_options(listener: &TcpListener, config: &Config) -> Result<(), StartError> {
+    if config.flag("debug-tiny-io") {
+        crate::cores::sockets::shrink_buffers(listener)?;
+    }
     let mark: u32 = config.number("socket-mark-id");
     if mark == 0 {
         return Ok(());
@@ -249,7 +252,7 @@ pub fn bind_bus(config: &Config, port: u16) -> Result<Vec<TcpListener>, StartErr
     for address in config.addresses("bind") {
         let address = String::from_utf8_lossy(address);
         let Some(listener) = bind(&address, port, BACKLOG, PREDECESSOR)? else { continue };
-        put_mark(&listener, config)?;
+        set_options(&listener, config)?;
         let socket = socket2::SockRef::from(&listener);
         socket.set_tcp_nodelay(true)?;
         socket.set_tcp_keepalive(&socket::keepalive())?;

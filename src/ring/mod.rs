@@ -14,6 +14,8 @@
 //!   us holds the buffer when the enter returns, so the next turn reuses it. What a full socket left
 //!   over is sent from a buffer of its own ([`Ring::send_owned`]) that the ring keeps until it is done.
 //!   Long strings are not copied into the buffer: a send that has some is a `sendmsg` of its parts.
+//! - **Overflow**: a full submission queue is submitted early. Completions that do not fit the completion queue stay in
+//!   the kernel until another enter. A missing completion means "fully sent", so [`Ring::completions`] fetches them all.
 //! - **Sockets** are direct descriptors: slot `i` of the ring's file table is connection `i`.
 #![allow(unsafe_code)] // Submission entries carry raw addresses; every one is proved where it is pushed.
 
@@ -87,6 +89,17 @@ pub enum Wait {
     },
 }
 
+/// How often a ring ran out of capacity. Each case costs time but loses nothing.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Overflows {
+    /// Extra system calls because the submission queue was full.
+    pub submissions: u64,
+    /// Extra system calls because the completion queue was full.
+    pub completions: u64,
+    /// Receives that ended because no buffer was free.
+    pub buffers: u64,
+}
+
 /// One core's ring.
 pub struct Ring {
     uring: IoUring,
@@ -96,6 +109,9 @@ pub struct Ring {
     owned_free: Vec<u32>,
     landings: Landings,
     can_install: bool,
+    overflows: Overflows,
+    /// A fatal error of an early submission, which the next [`Ring::turn`] returns.
+    failure: Option<io::Error>,
 }
 
 /// What a completion answers, in the top byte of its user data.
@@ -140,6 +156,8 @@ impl Ring {
             owned_free: Vec::new(),
             landings: Landings::default(),
             can_install,
+            overflows: Overflows::default(),
+            failure: None,
         })
     }
 
@@ -295,30 +313,54 @@ impl Ring {
             self.push(entry.flags(Flags::SKIP_SUCCESS).user_data(data));
         }
         self.buffers.publish();
-        self.enter(wait)
+        self.failure.take().map_or_else(|| self.enter(wait), Err)
     }
 
-    /// Takes all completions there are, in order.
-    pub fn completions(&mut self, out: &mut Vec<Completion>) {
+    /// Takes all completions in order, including those that overflowed. Afterwards, every planned send of the last turn
+    /// that has no [`Completion::SendShort`] was sent in full.
+    ///
+    /// # Errors
+    /// When the ring is unusable, or the kernel dropped a completion for lack of memory.
+    pub fn completions(&mut self, out: &mut Vec<Completion>) -> io::Result<()> {
+        self.drain_queue(out);
+        // This terminates: the loop adds no requests and publishes no receive buffers.
+        while self.uring.submission().cq_overflow() {
+            self.overflows.completions += 1;
+            self.enter(Wait::Poll)?;
+            self.drain_queue(out);
+        }
+        self.buffers.offer_more_if_short();
+        match self.uring.completion().overflow() {
+            0 => Ok(()),
+            _ => Err(io::Error::other("the kernel ran out of memory and dropped I/O completions; lower maxmemory")),
+        }
+    }
+
+    /// Returns the overflows since the last call.
+    pub fn take_overflows(&mut self) -> Overflows {
+        std::mem::take(&mut self.overflows)
+    }
+
+    fn drain_queue(&mut self, out: &mut Vec<Completion>) {
         // The queue borrows the ring; a completion's bookkeeping needs the rest of it. The buffer pool and
         // the owned sends are separate fields, so split the borrow by hand.
-        let Ring { uring, buffers, owned, owned_free, landings, .. } = self;
+        let Ring { uring, buffers, owned, owned_free, landings, overflows, .. } = self;
         for entry in uring.completion() {
+            overflows.buffers += u64::from(entry.result() == -libc::ENOBUFS);
             decode(&entry, buffers, owned, owned_free, landings, out);
         }
-        buffers.offer_more_if_short();
     }
 
     fn push(&mut self, entry: squeue::Entry) {
-        loop {
+        while self.failure.is_none() {
             // SAFETY: every address in `entry` is valid until its completion:
             // - planned sends: see `turn`; owned sends: see `send_owned`; `signal`: a static;
             // - receives name the buffer group, whose memory lives as long as the ring, or see `receive_into`.
             if unsafe { self.uring.submission().push(&entry) }.is_ok() {
                 return;
             }
-            // Full: hand over what is there. An error here shows again, and is reported, in `enter`.
-            let _ = self.uring.submit();
+            self.overflows.submissions += 1;
+            self.failure = self.enter(Wait::Poll).err();
         }
     }
 
@@ -364,7 +406,7 @@ impl Ring {
             if self.uring.submission().is_empty() {
                 return Ok(());
             }
-            // Not everything was taken (a signal, or completions must be reaped first): no sleep on the retry.
+            // A partial submission (the kernel could not allocate a request): submit the rest without sleeping.
             wait = Wait::Poll;
         }
     }

@@ -56,6 +56,12 @@ impl SendBuffer {
         parts
     }
 
+    /// Returns whether no socket has more than one send.
+    pub fn has_distinct_sockets(&self) -> bool {
+        let mut seen = hashbrown::HashSet::new();
+        self.sends.len() < 2 || self.sends.iter().all(|send| seen.insert(send.socket))
+    }
+
     /// Forgets the sends, and lets go of their strings.
     pub fn clear_sends(&mut self) {
         self.sends.clear();

@@ -22,6 +22,12 @@ pub struct RingOptions {
     pub buffer_size: usize,
 }
 
+impl RingOptions {
+    /// Sizes that overflow under any load (`debug-tiny-io`). There are more buffers than completion entries, so a single
+    /// multishot receive can fill the completion queue.
+    pub const TINY: RingOptions = RingOptions { entries: 1, rings: 1, sockets: 16, buffers: 8, buffer_size: 512 };
+}
+
 impl Default for RingOptions {
     fn default() -> Self {
         RingOptions { entries: 1024, rings: 1, sockets: 10_240, buffers: 256, buffer_size: 16 * 1024 }

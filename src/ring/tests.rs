@@ -20,7 +20,7 @@ fn pair() -> (Ring, Socket, TcpStream) {
 fn turn(ring: &mut Ring, send_buffer: &SendBuffer) -> Vec<Completion> {
     let mut out = Vec::new();
     ring.turn(send_buffer, Wait::AtMost(Duration::from_millis(200))).unwrap();
-    ring.completions(&mut out);
+    ring.completions(&mut out).unwrap();
     out
 }
 
@@ -184,10 +184,33 @@ fn one_ring_wakes_another() {
         sender.send(ring.raw_fd()).unwrap();
         ring.turn(&SendBuffer::default(), Wait::AtMost(Duration::from_secs(20))).unwrap();
         let mut out = Vec::new();
-        ring.completions(&mut out);
+        ring.completions(&mut out).unwrap();
         matches!(out[..], [Completion::Woken])
     });
     ring.wake(receiver.recv().unwrap());
     turn(&mut ring, &SendBuffer::default());
     assert!(sleeper.join().unwrap());
+}
+
+#[test]
+fn short_sends_are_all_reported_in_their_own_turn_when_both_queues_overflow() {
+    let mut ring = Ring::new(RingOptions { sockets: 40, ..RingOptions::TINY }).unwrap();
+    let mut buffer = SendBuffer { bytes: vec![1; 1 << 20], ..SendBuffer::default() };
+    let mut peers = Vec::new();
+    for slot in 0..40 {
+        let (ours, peer) = std::os::unix::net::UnixStream::pair().unwrap();
+        socket2::SockRef::from(&ours).set_send_buffer_size(4096).unwrap();
+        let socket = Socket { slot, generation: 1 };
+        ring.adopt(socket, ours.into()).unwrap();
+        buffer.sends.push(PlannedSend { socket, start: 0, end: 1 << 20 });
+        peers.push(peer);
+    }
+    let completions = turn(&mut ring, &buffer);
+    assert_eq!(completions.len(), 40);
+    assert!(
+        (0..).zip(completions).all(|(at, short)| matches!(short, Completion::SendShort(send, Ok(_)) if send == at))
+    );
+    let overflows = ring.take_overflows();
+    assert!(overflows.submissions > 0 && overflows.completions > 0, "{overflows:?}");
+    assert!(turn(&mut ring, &SendBuffer::default()).is_empty());
 }

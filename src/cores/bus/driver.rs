@@ -161,6 +161,8 @@ struct Bus {
     controller: Box<dyn ControlPlane>,
     port: Endpoint<Message>,
     wakers: Vec<Waker>,
+    /// Wakes this thread's own mesh task.
+    own_waker: Rc<Waker>,
     outgoing: Outgoing,
     backlog: VecDeque<(ThreadId, Message)>,
     links: Links,
@@ -191,12 +193,13 @@ pub fn run(parts: Parts, started: impl FnOnce()) -> Result<(), Unavailable> {
     let heard_by_glommio = parts.wake_socket.to_stream().map_err(|error| unavailable(error.to_string()))?;
     started();
     executor.run(async move {
-        let waker = parts.waker;
+        let waker = Rc::new(parts.waker);
         let bus = Rc::new_cyclic(|me| {
             RefCell::new(Bus {
                 controller: parts.controller,
                 port: parts.port,
                 wakers: parts.wakers,
+                own_waker: waker.clone(),
                 outgoing: Outgoing::default(),
                 backlog: VecDeque::new(),
                 links: Links::new(parts.links),
@@ -217,7 +220,6 @@ pub fn run(parts: Parts, started: impl FnOnce()) -> Result<(), Unavailable> {
             }
         })
         .detach();
-        let waker = Rc::new(waker);
         for (signal, stream) in parts.signals {
             let (mut stream, heard, waker): (UnixStream, _, _) = (adopt(stream), Rc::clone(&heard), Rc::clone(&waker));
             glommio::spawn_local(async move {
@@ -354,6 +356,11 @@ impl Bus {
         }
         self.send_streams();
         self.send_in_order();
+        if !self.backlog.is_empty() {
+            // Nobody signals that a queue has room again, so the mesh task must poll.
+            self.own_waker.ring();
+            std::thread::yield_now();
+        }
         self.set_alarm();
         if let Some(time) = self.outgoing.sleep.take() {
             std::thread::sleep(time);
@@ -427,5 +434,10 @@ impl Bus {
             self.outgoing.push((ThreadId(core), Message::Tell(Notice::Stop)));
         }
         self.send();
+        let deadline = Instant::now() + limits::STOP_DELIVERY;
+        while !self.backlog.is_empty() && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(1));
+            self.send_messages(std::iter::empty());
+        }
     }
 }

@@ -2,6 +2,7 @@
 
 use super::DataCore;
 use super::admission::prepare;
+use crate::cores::sockets::shrink_buffers;
 use crate::data::plane::links::{LinkId, Order};
 use crate::ring::{Completion, Socket};
 use crate::tls::Session;
@@ -16,9 +17,14 @@ use std::os::fd::OwnedFd;
 pub(super) struct LinkSockets {
     sockets: HashMap<LinkId, (Socket, Option<Session>)>,
     links: HashMap<Socket, LinkId>,
+    tiny_io: bool,
 }
 
 impl LinkSockets {
+    pub(super) fn new(tiny_io: bool) -> LinkSockets {
+        LinkSockets { tiny_io, ..LinkSockets::default() }
+    }
+
     /// Returns the link that a completion is of, if any.
     #[inline]
     pub(super) fn link_of(&self, completion: &Completion) -> Option<LinkId> {
@@ -66,6 +72,9 @@ impl DataCore {
         let session = self.plane.settings.proxy.tls.then(|| self.secure.identity.connect()).transpose();
         let session = session.map_err(|error| io::Error::other(error.to_string()))?;
         let stream = socket2::Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), None)?;
+        if self.links.tiny_io {
+            shrink_buffers(&stream)?;
+        }
         match stream.connect(&address.into()) {
             Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => return Err(error),
             _ => stream.set_nonblocking(false)?,

@@ -14,10 +14,12 @@ impl DataCore {
     /// Sends all replies that may leave and waits as told; completions are queued for the next turn.
     pub(super) fn flush(&mut self, wait: Wait) -> io::Result<()> {
         let awaited = self.plane.awaited_batch();
-        if self.reply_gate.must_wait(awaited) {
+        // A reply must not overtake the messages of its command: the client could ask another core that lacks them.
+        let mesh_is_full = !self.backlog.is_empty();
+        if mesh_is_full || self.reply_gate.must_wait(awaited) {
             self.withhold(awaited);
         }
-        while let Some(out) = self.reply_gate.next_ready(awaited, self.plane.now.mono_ns) {
+        while !mesh_is_full && let Some(out) = self.reply_gate.next_ready(awaited, self.plane.now.mono_ns) {
             let newer = std::mem::replace(&mut self.plane.output.replies, out);
             self.send(Wait::Poll)?;
             self.plane.output.replies = newer;
@@ -41,10 +43,15 @@ impl DataCore {
 
     fn send(&mut self, wait: Wait) -> io::Result<()> {
         self.plan_sends();
+        debug_assert!(self.send_buffer.has_distinct_sockets(), "a second send could overtake the rest of a short one");
         // An earlier send of this turn may have fetched the very completion that was to end the sleep.
         self.ring.turn(&self.send_buffer, if self.completions.is_empty() { wait } else { Wait::Poll })?;
         self.sockets.turn_over();
-        self.ring.completions(&mut self.fresh);
+        self.ring.completions(&mut self.fresh)?;
+        let (overflows, counters) = (self.ring.take_overflows(), &mut self.plane.stats.counters);
+        counters.submission_overflows += overflows.submissions;
+        counters.completion_overflows += overflows.completions;
+        counters.receive_buffer_shortages += overflows.buffers;
         for completion in std::mem::take(&mut self.fresh) {
             match completion {
                 Completion::SendShort(index, result) => self.sent_short(index, result),
@@ -159,7 +166,8 @@ impl DataCore {
 
     /// A socket took only a part.
     fn sent_short(&mut self, index: u32, result: io::Result<usize>) {
-        let Some(send) = self.send_buffer.sends.get(index as usize).copied() else { return };
+        let send = *self.send_buffer.sends.get(index as usize).expect("a short send is reported in its own turn");
+        self.plane.stats.counters.short_sends += 1;
         let client = client_of(send.socket);
         match result {
             Ok(taken) if self.send_buffer.has_strings(index as usize) => {

@@ -300,6 +300,11 @@ fn coreslot(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "longest_turn_usec", report.counters.longest_turn_ns / 1000);
     field(out, "longest_turn_cpu_usec", report.counters.longest_turn_cpu_ns / 1000);
     field(out, "longest_upkeep_usec", report.counters.longest_cron_ns / 1000);
+    field(out, "io_submission_overflows", report.counters.submission_overflows);
+    field(out, "io_completion_overflows", report.counters.completion_overflows);
+    field(out, "io_receive_buffer_shortages", report.counters.receive_buffer_shortages);
+    field(out, "io_short_sends", report.counters.short_sends);
+    field(out, "io_mesh_overflows", report.counters.mesh_overflows);
     let slots = slots_of_cores(node);
     for (core, (share, slots)) in report.cores.iter().zip(slots).enumerate() {
         let CoreShare { clients, commands, keys, bytes, turns, hops, cpu_ns, .. } = share;

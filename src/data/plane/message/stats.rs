@@ -48,6 +48,16 @@ pub struct Counters {
     pub longest_cron_ns: u64,
     /// Turns of the loop.
     pub turns: u64,
+    /// Times the submission queue of the ring was full.
+    pub submission_overflows: u64,
+    /// Times its completion queue was full.
+    pub completion_overflows: u64,
+    /// Receives that found no free buffer.
+    pub receive_buffer_shortages: u64,
+    /// Sends that a socket did not accept in full.
+    pub short_sends: u64,
+    /// Times messages did not fit a queue to another thread.
+    pub mesh_overflows: u64,
 }
 
 impl Counters {
@@ -70,6 +80,11 @@ impl Counters {
         self.longest_turn_cpu_ns = self.longest_turn_cpu_ns.max(other.longest_turn_cpu_ns);
         self.longest_cron_ns = self.longest_cron_ns.max(other.longest_cron_ns);
         self.turns += other.turns;
+        self.submission_overflows += other.submission_overflows;
+        self.completion_overflows += other.completion_overflows;
+        self.receive_buffer_shortages += other.receive_buffer_shortages;
+        self.short_sends += other.short_sends;
+        self.mesh_overflows += other.mesh_overflows;
     }
 
     /// A turn is over; the CPU it took, if that was measured.

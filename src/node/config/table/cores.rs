@@ -63,4 +63,7 @@ pub(super) const ROWS: &[Directive] = &[
         "0",
         "How many microseconds an idle core looks for work before it sleeps; worth it on isolated CPUs only.",
     ),
+    flag("debug-tiny-io", "no", "For tests: shrink rings, receive buffers, mesh queues and socket buffers so that they overflow.")
+        .immutable()
+        .hidden(),
 ];

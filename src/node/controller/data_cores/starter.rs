@@ -38,6 +38,8 @@ pub struct Blueprint {
     pub identity: Identity,
     /// How many sockets each can have.
     pub sockets: u32,
+    /// Whether queues and buffers are tiny (`debug-tiny-io`).
+    pub tiny_io: bool,
     /// Their CPUs.
     pub pinning: Pinning,
     /// Wakes the bus core.
@@ -75,7 +77,8 @@ impl Starter {
         shares: Vec<Share>,
         briefing: impl Fn() -> Briefing,
     ) -> Result<(Starter, Endpoint<Message>, Vec<Waker>), StartError> {
-        let (owners, mesh) = (blueprint.options.owners.clone(), Mesh::new(limits::MESH_CAPACITY, clock::monotonic_ns));
+        let capacity = if blueprint.tiny_io { 1 } else { limits::MESH_CAPACITY };
+        let (owners, mesh) = (blueprint.options.owners.clone(), Mesh::new(capacity, clock::monotonic_ns));
         let mut starter = Starter { blueprint, mesh, rings: Vec::new(), waiting: VecDeque::new() };
         starter.prepare(shares.len())?;
         let mut ports = starter.mesh.begin(1 + shares.len());
@@ -100,7 +103,7 @@ impl Starter {
     }
 
     fn spawn(&mut self, core: usize, cores: usize) -> Result<(), StartError> {
-        let Blueprint { registry, sockets, .. } = self.blueprint;
+        let Blueprint { registry, sockets, tiny_io, .. } = self.blueprint;
         let (cpu, identity) = (self.blueprint.pinning.cpu_of(core), self.blueprint.identity.clone());
         let ((waker, wake_socket), bus_waker) = (wake::waker()?, self.blueprint.bus_waker.try_clone()?);
         let mut doors = Acceptor::new()?;
@@ -112,7 +115,8 @@ impl Starter {
                     cpu.id
                 );
             }
-            let ring = Ring::new(RingOptions { sockets, rings: cores, ..RingOptions::default() });
+            let sizes = if tiny_io { RingOptions::TINY } else { RingOptions::default() };
+            let ring = Ring::new(RingOptions { sockets, rings: cores, ..sizes });
             let _ = tell_ring.send(ring.as_ref().map(Ring::raw_fd).map_err(ToString::to_string));
             let (Ok(ring), Ok(Place { options, briefing, port, rings, share })) = (ring, told_place.recv()) else {
                 return Ok(());
@@ -121,7 +125,7 @@ impl Starter {
                 log::warn!("Accepting client connections: {error}");
             }
             let plane = Plane::briefed(options, registry, briefing);
-            let parts = Parts { plane, ring, port, doors, rings, bus_waker, wake_socket, sockets, identity };
+            let parts = Parts { plane, ring, port, doors, rings, bus_waker, wake_socket, sockets, identity, tiny_io };
             DataCore::new(parts).run().map_err(|error| format!("data core {core} stopped: {error}"))
         })?;
         self.rings.push(told_ring.recv()??);
