@@ -268,11 +268,14 @@ pub fn bind_bus(config: &Config, port: u16) -> Result<Vec<TcpListener>, StartErr
 fn bind_unix(path: &Path, mode: u32) -> Result<UnixListener, StartError> {
     let refused = |error| format!("Failed opening Unix socket {}: bind: {error}", path.display());
     let _ = std::fs::remove_file(path);
-    let listener = UnixListener::bind(path).map_err(refused)?;
+    let socket = socket2::Socket::new(socket2::Domain::UNIX, socket2::Type::STREAM, None).map_err(refused)?;
+    socket2::SockAddr::unix(path).and_then(|address| socket.bind(&address)).map_err(refused)?;
     if mode != 0 {
         std::fs::set_permissions(path, PermissionsExt::from_mode(mode)).map_err(refused)?;
     }
-    Ok(listener)
+    // Listen last, or anyone could connect before the permissions apply (CVE-2023-45145). The kernel caps the backlog.
+    socket.listen(i32::MAX).map_err(refused)?;
+    Ok(socket.into())
 }
 
 #[cfg(test)]
