@@ -301,6 +301,8 @@ impl Builder {
         if stream.last_entry_id().is_some_and(|last| last > last_id) {
             return Err(Error::Corrupt("Stream with an entry after its last ID").into());
         }
+        // Lag computations subtract the length from this counter.
+        let entries_added = entries_added.max(length);
         (stream.last_id, stream.max_deleted_id, stream.entries_added) = (last_id, max_deleted_id, entries_added);
         self.stream = stream;
         Ok(State::Groups(groups))

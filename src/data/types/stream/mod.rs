@@ -166,7 +166,7 @@ impl Stream {
             }
         }
         self.length += 1;
-        self.entries_added += 1;
+        self.entries_added = self.entries_added.saturating_add(1);
         self.last_id = id;
         if self.length == 1 {
             self.first_id = id;
@@ -314,7 +314,7 @@ impl Stream {
                 return Some(self.entries_added - self.length);
             }
             if id == self.first_id {
-                return Some(self.entries_added - self.length + 1);
+                return Some((self.entries_added - self.length).saturating_add(1));
             }
         }
         None
@@ -334,13 +334,15 @@ impl Stream {
             Some(read) if !self.has_gaps_from(group.last_id) => Some(read),
             _ => self.place_in_history(group.last_id),
         };
-        read.map(|read| self.entries_added as i64 - read as i64)
+        read.map(|read| self.entries_added.wrapping_sub(read) as i64)
     }
 
     /// Returns what a group has read once it has read the entry `id`, which follows what it had read.
     pub fn entries_read(&self, group: &Group, id: Id) -> Option<u64> {
         match group.entries_read {
-            Some(read) if !self.has_gaps_from(group.last_id) && !self.begins_behind(group) => Some(read + 1),
+            Some(read) if !self.has_gaps_from(group.last_id) && !self.begins_behind(group) => {
+                Some(read.saturating_add(1))
+            }
             read if self.entries_added == 0 => read,
             _ => self.place_in_history(id),
         }
