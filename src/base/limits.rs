@@ -291,8 +291,13 @@ pub const SCRIPT_NESTING: usize = 1000;
 /// The most memory of an interpreter that is closed at once when nothing is left of its scripts: some tens of milliseconds.
 pub const SCRIPT_MEMORY_TO_CLOSE: usize = 64 << 20;
 
-/// Bytes of a script's own stack: Lua keeps calls of native functions within 200.
+/// Bytes of native stack for the Lua interpreter. A script runs on a stack of this size. Everything else (compiling, loading
+/// libraries, finalizers, closing) runs on the data core's thread, whose stack is as large. Untouched pages cost no memory.
 pub const SCRIPT_STACK: usize = 16 << 20;
+
+/// Bytes of that stack in use above which a deeply recursive native function does not start. The rest must hold one such
+/// function and the 225 nested C calls that Lua allows.
+pub const SCRIPT_STACK_FOR_RECURSION: usize = SCRIPT_STACK / 4;
 
 /// Bytes of memory that words and replies of scripts keep for the next ones.
 pub const SCRIPT_KEPT: usize = 64 * 1024;

@@ -34,6 +34,8 @@ pub fn native(lua: &Lua, bridge: &Rc<Bridge>, registering: &Registering, depreca
     native.set("deprecated", deprecated)?;
     let inner = bridge.clone();
     native.set("killed", lua.create_function(move |_, ()| Ok(inner.killed.get()))?)?;
+    let inner = bridge.clone();
+    native.set("check_stack", lua.create_function(move |_, ()| inner.check_stack())?)?;
     native.set("problem", lua.create_function(|lua, error: mlua::Error| problem(lua, &error))?)?;
     native.set("position", lua.create_function(|lua, ()| Ok(position(lua)))?)?;
     let functions = lua.create_table()?;

@@ -83,6 +83,9 @@ pub struct Lent<'b> {
 /// See the module's header.
 pub struct Bridge {
     yielder: Cell<*const Yielder<Resume, Suspend>>,
+    /// Addresses near the start of the thread's stack and of the running script's.
+    thread_stack: usize,
+    script_stack: Cell<usize>,
     /// The command a script calls.
     pub arguments: RefCell<Arguments>,
     /// KEYS and ARGV of the script that begins.
@@ -114,6 +117,8 @@ impl Bridge {
     pub fn new(clock: fn() -> u64) -> Bridge {
         Bridge {
             yielder: Cell::new(ptr::null()),
+            thread_stack: stack_position(),
+            script_stack: Cell::new(0),
             arguments: RefCell::default(),
             inputs: Default::default(),
             lent: RefCell::default(),
@@ -139,6 +144,7 @@ impl Bridge {
             }
         }
         self.yielder.set(yielder);
+        self.script_stack.set(stack_position());
         let _leave = Leave(self);
         body()
     }
@@ -186,6 +192,19 @@ impl Bridge {
         self.lent.borrow_mut().clear();
     }
 
+    /// Checks that the native stack has room for a deeply recursive function. Their own depth limits are not enough: error
+    /// handlers and finalizers run on top of the deepest frame and can start the next recursion there.
+    ///
+    /// # Errors
+    /// Lua's `C stack overflow`.
+    pub fn check_stack(&self) -> mlua::Result<()> {
+        let start = if self.is_inside() { self.script_stack.get() } else { self.thread_stack };
+        if start.abs_diff(stack_position()) > limits::SCRIPT_STACK_FOR_RECURSION {
+            return Err(mlua::Error::runtime("C stack overflow"));
+        }
+        Ok(())
+    }
+
     /// Returns whether a script is running.
     pub fn is_inside(&self) -> bool {
         !self.yielder.get().is_null()
@@ -204,6 +223,12 @@ impl Bridge {
         self.yielder.set(yielder);
         Some(resume)
     }
+}
+
+/// Returns an address in the current stack frame.
+fn stack_position() -> usize {
+    let marker = 0_u8;
+    std::hint::black_box(&raw const marker).addr()
 }
 
 /// Lua's own `debug` library, which no script may see.

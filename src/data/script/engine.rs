@@ -102,7 +102,7 @@ pub struct Engine {
 
 impl Engine {
     /// An interpreter that knows no script. `clock`: nanoseconds that never go back. `deprecated`: scripts may use
-    /// what Redis took away (`lua-enable-deprecated-api`).
+    /// what Redis took away (`lua-enable-deprecated-api`). The calling thread needs a stack of [`limits::SCRIPT_STACK`].
     ///
     /// # Errors
     /// When there is not enough memory.
@@ -146,7 +146,9 @@ impl Engine {
     /// Has scripts look at the clock now and then.
     pub(super) fn watch(&self) -> mlua::Result<()> {
         let hooked = self.bridge.clone();
-        self.lua.set_hook(HookTriggers::new().every_nth_instruction(limits::SCRIPT_INSTRUCTIONS), move |_, _| {
+        let triggers = HookTriggers::new().every_nth_instruction(limits::SCRIPT_INSTRUCTIONS);
+        // Only a global hook is inherited by the coroutines that a script creates.
+        self.lua.set_global_hook(triggers, move |_, _| {
             if !hooked.killed.get() && hooked.is_inside() && (hooked.clock)() >= hooked.slice_ends.get() {
                 hooked.suspend(Suspend::Slice);
             }

@@ -56,7 +56,11 @@ end
 
 function G.pcall(...) return text_of(survive(pcall(...))) end
 function G.xpcall(f, handler)
-    return survive(xpcall(f, function(problem) return handler(problem_of(problem)) end))
+    return survive(xpcall(f, function(problem)
+        -- The kill is raised inside the hook, where a handler could not be interrupted.
+        if native.killed() then return problem end
+        return handler(problem_of(problem))
+    end))
 end
 function G.setmetatable(t, meta) return setmetatable(writable(t), meta) end
 function G.rawset(t, k, v) return rawset(writable(t), k, v) end
@@ -138,10 +142,20 @@ function libraries.table.sort(t, ...) return sort(writable(t), ...) end
 
 -- Lua 5.1 matches by recursion, a call for each repetition in the pattern, however many there are: they could take more
 -- than the stack of the script.
+local SHALLOW_PATTERN, check_stack = 64, native.check_stack
 local function check_pattern(pattern)
-    if type(pattern) ~= "string" or #pattern <= 4096 then return end
+    if type(pattern) ~= "string" or #pattern <= SHALLOW_PATTERN then return end
+    check_stack()
+    if #pattern <= 4096 then return end
     local _, repetitions = gsub(pattern, "[*+?-]", "")
     if repetitions > 4096 then error("pattern too complex", 3) end
+end
+
+local function with_stack_check(f)
+    return function(...)
+        check_stack()
+        return f(...)
+    end
 end
 
 function libraries.string.find(text, pattern, init, plain)
@@ -154,6 +168,7 @@ function libraries.string.match(text, pattern, init)
 end
 function libraries.string.gmatch(text, pattern)
     check_pattern(pattern)
+    if type(pattern) == "string" and #pattern > SHALLOW_PATTERN then return with_stack_check(gmatch(text, pattern)) end
     return gmatch(text, pattern)
 end
 libraries.string.gfind = libraries.string.gmatch
@@ -197,6 +212,12 @@ end
 for library, functions in next, native.functions do
     libraries[library] = libraries[library] or {}
     for name, f in next, functions do libraries[library][name] = f end
+end
+-- These recurse over their input. Only a finalizer can re-enter them, and only `newproxy` gives scripts finalizers.
+if G.newproxy then
+    for _, library in next, { libraries.cjson, libraries.cmsgpack } do
+        for name, f in next, library do library[name] = with_stack_check(f) end
+    end
 end
 for library, values in next, native.values do
     for name, value in next, values do libraries[library][name] = value end

@@ -108,7 +108,8 @@ impl Starter {
         let ((waker, wake_socket), bus_waker) = (wake::waker()?, self.blueprint.bus_waker.try_clone()?);
         let mut doors = Acceptor::new()?;
         let ((tell_ring, told_ring), (tell_place, told_place)) = (mpsc::channel(), mpsc::channel());
-        let thread = std::thread::Builder::new().name(format!("data-{core}")).spawn(move || {
+        let builder = std::thread::Builder::new().name(format!("data-{core}")).stack_size(limits::SCRIPT_STACK);
+        let thread = builder.spawn(move || {
             if let Some(cpu) = cpu.filter(|cpu| !core_affinity::set_for_current(*cpu)) {
                 log::warn!(
                     "Data core {core} can't be pinned to CPU {}: this process may not do that. It runs unpinned.",
