@@ -139,7 +139,7 @@ fn a_killed_node_and_its_replica_have_no_command_of_a_pipeline_without_those_bef
 }
 
 #[test]
-fn connections_move_to_the_core_of_their_keys_and_are_listed_once_meanwhile() {
+pub fn connections_move_to_the_core_of_their_keys_and_are_listed_once_meanwhile() {
     let node = Node::start(&["--data-cores", "2", "--appendonly", "yes"]);
     let mut admin = node.connect();
     let mut clients: Vec<Client> = (0..4).map(|_| node.connect()).collect();

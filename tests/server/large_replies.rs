@@ -38,7 +38,7 @@ fn get_and_change(client: &mut Client) {
 }
 
 #[test]
-fn get_of_a_long_string_answers_the_value_of_its_moment_in_its_place() {
+pub fn get_of_a_long_string_answers_the_value_of_its_moment_in_its_place() {
     let files = Certificates::make();
     for cores in ["1", "3"] {
         let node = Node::start_secure(&files, &["--data-cores", cores]);
@@ -85,7 +85,7 @@ fn long_strings_wait_with_other_replies_for_the_disk() {
 }
 
 #[test]
-fn long_strings_are_whole_in_scripts_and_transactions_and_before_a_goodbye() {
+pub fn long_strings_are_whole_in_scripts_and_transactions_and_before_a_goodbye() {
     let node = Node::start(&["--data-cores", "2"]);
     let (mut client, value) = (node.connect(), make_value(0));
     client.call(&[b"SET", &b"a"[..], &value]);
@@ -107,7 +107,7 @@ fn long_strings_that_are_not_read_count_for_the_output_limit() {
 }
 
 #[test]
-fn subscribers_get_the_messages_of_a_pipeline_in_order_whatever_their_protocol() {
+pub fn subscribers_get_the_messages_of_a_pipeline_in_order_whatever_their_protocol() {
     let node = Node::start(&["--data-cores", "1"]);
     let mut clients = ["2", "3", "2", "3"].map(|protocol| {
         let mut client = node.connect();
@@ -166,7 +166,7 @@ fn long_arguments_are_whole_wherever_they_stand_and_whatever_their_commands_wait
 }
 
 #[test]
-fn commands_that_lie_across_receives_are_executed_in_order_and_none_after_a_goodbye() {
+pub fn commands_that_lie_across_receives_are_executed_in_order_and_none_after_a_goodbye() {
     let value = make_value(0);
     let lengths = || (0..400).map(|turn| 500 + turn * 397 % 30_000);
     let append = |length: usize| encode(&[b"APPEND", &b"a"[..], &value[..length]]);
@@ -184,7 +184,7 @@ fn commands_that_lie_across_receives_are_executed_in_order_and_none_after_a_good
 }
 
 #[test]
-fn long_arguments_of_many_clients_are_whole_and_those_that_leave_midway_leave_nothing() {
+pub fn long_arguments_of_many_clients_are_whole_and_those_that_leave_midway_leave_nothing() {
     let node = Node::start(&["--data-cores", "2"]);
     let mut clients: Vec<(Client, Vec<u8>)> = (0..12)
         .map(|seed| (node.connect(), encode(&[b"SET", &[seed][..], &make_value(seed), b"EX", b"1000"])))

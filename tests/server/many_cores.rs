@@ -16,7 +16,7 @@ fn nodes() -> impl Iterator<Item = Node> {
 }
 
 #[test]
-fn a_pipeline_is_answered_in_its_order() {
+pub fn a_pipeline_is_answered_in_its_order() {
     for node in nodes() {
         let mut client = node.connect();
         let lines = (0..2000).flat_map(|i| {
@@ -60,7 +60,7 @@ fn a_pipeline_that_waits_again_and_again_goes_on_where_it_stood() {
 }
 
 #[test]
-fn mset_and_exec_are_atomic_over_several_cores() {
+pub fn mset_and_exec_are_atomic_over_several_cores() {
     const WRITERS: usize = 3;
     for node in nodes() {
         let over = AtomicBool::new(false);
@@ -224,7 +224,7 @@ fn swapdb_swaps_on_every_core() {
 }
 
 #[test]
-fn publish_and_client_list_reach_every_core() {
+pub fn publish_and_client_list_reach_every_core() {
     for node in nodes() {
         let mut subscribers: Vec<_> = (0..16).map(|_| node.connect()).collect();
         for (number, subscriber) in subscribers.iter_mut().enumerate() {

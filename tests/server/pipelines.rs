@@ -73,7 +73,7 @@ const KINDS: &[&str] = &[
 ];
 
 #[test]
-fn pipelines_go_on_behind_flushall() {
+pub fn pipelines_go_on_behind_flushall() {
     for cores in ["1", "3"] {
         let node = node(cores);
         for command in KINDS {
@@ -101,7 +101,7 @@ fn every_command_in_a_transaction_is_answered_and_leaves_nothing_locked() {
 }
 
 #[test]
-fn a_replica_is_promoted_in_a_transaction_while_its_primary_writes() {
+pub fn a_replica_is_promoted_in_a_transaction_while_its_primary_writes() {
     for cores in ["1", "3"] {
         let primary = node(cores);
         let replica = node(cores);
@@ -124,7 +124,7 @@ fn a_replica_is_promoted_in_a_transaction_while_its_primary_writes() {
 }
 
 #[test]
-fn what_a_client_has_sent_is_done_though_it_closes_at_once() {
+pub fn what_a_client_has_sent_is_done_though_it_closes_at_once() {
     for cores in ["1", "3"] {
         let node = node(cores);
         for round in 1..=20 {

@@ -37,7 +37,7 @@ fn scan_all(client: &mut Client) -> BTreeSet<String> {
 }
 
 #[test]
-fn a_pipeline_gets_the_replies_of_a_single_redis_also_where_a_node_is_one() {
+pub fn a_pipeline_gets_the_replies_of_a_single_redis_also_where_a_node_is_one() {
     let (one, two, foreign) = (Node::start(&CLUSTER), Node::start(&CLUSTER), Node::redis(&CLUSTER));
     Node::form_cluster(&[&one, &two, &foreign], 3);
     assert_eq!(one.connect().run(&format!("CONFIG SET proxy-port {}", one.spare_port(0))), OK);

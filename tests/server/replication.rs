@@ -135,7 +135,7 @@ fn redis_copies_this_node() {
 }
 
 #[test]
-fn two_of_these_nodes_copy_each_other_whatever_their_cores() {
+pub fn two_of_these_nodes_copy_each_other_whatever_their_cores() {
     replicates(&coreslot("3"), &coreslot("2"));
 }
 
@@ -337,7 +337,7 @@ fn failover_to_changes_roles_and_back() {
 }
 
 #[test]
-fn nodes_that_start_again_go_on_in_the_stream() {
+pub fn nodes_that_start_again_go_on_in_the_stream() {
     let args = [&ARGS[..], &["--data-cores", "3", "--pin-cores", "no", "--save", "3600 1"]].concat();
     let (mut ours, theirs) = (Node::start(&args), redis());
     write(&ours, 1);

@@ -52,7 +52,7 @@ fn key_of(core: u8, name: &str) -> String {
 }
 
 #[test]
-fn blpop_wakes_after_the_writes_that_came_before_the_push() {
+pub fn blpop_wakes_after_the_writes_that_came_before_the_push() {
     let node = Node::start_cluster(&["--data-cores", "3", "--save", ""]);
     let on = |core| Client::connect(node.core_port(core));
     let (mut somebody, mut worker, mut producer) = (on(0), on(1), on(2));

@@ -8,7 +8,7 @@ use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
 #[test]
-fn every_core_serves_clients_with_tls_beside_others() {
+pub fn every_core_serves_clients_with_tls_beside_others() {
     let files = Certificates::make();
     let node = Node::start_secure(&files, &["--data-cores", "3"]);
     for number in 0..6 {
@@ -59,7 +59,7 @@ fn values_of_100_mb_go_both_ways() {
 }
 
 #[test]
-fn a_long_pipeline_is_answered_in_order_though_nobody_reads_meanwhile() {
+pub fn a_long_pipeline_is_answered_in_order_though_nobody_reads_meanwhile() {
     let files = Certificates::make();
     let node = Node::start_secure(&files, &["--data-cores", "2"]);
     let text = "x".repeat(1000);
@@ -183,7 +183,7 @@ fn the_tls_port_moves_and_can_be_opened_later() {
 }
 
 #[test]
-fn tls_close_notify_is_answered_after_all_replies() {
+pub fn tls_close_notify_is_answered_after_all_replies() {
     let files = Certificates::make();
     let node = Node::start_secure(&files, &[]);
     let mut client = files.connect(node.tls_port());

@@ -86,7 +86,7 @@ fn redis_cli_makes_a_cluster_of_both_whose_clients_are_told_ports_like_their_own
 }
 
 #[test]
-fn keys_migrate_over_tls_to_redis_and_back() {
+pub fn keys_migrate_over_tls_to_redis_and_back() {
     let files = Certificates::make();
     let (ours, redis) = (Node::start_secure(&files, &CLUSTER), Node::redis_secure(&files, &CLUSTER));
     Node::form_cluster(&[&ours, &redis], 2);

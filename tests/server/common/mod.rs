@@ -7,6 +7,7 @@
 pub mod client;
 pub mod differential;
 pub mod secure;
+pub mod tiny_io;
 pub mod writer;
 
 use client::Client;
@@ -315,6 +316,7 @@ impl Drop for Node {
         if std::thread::panicking() {
             eprintln!("--- log of the node on port {} ---\n{}---", self.port(), self.log());
         }
+        tiny_io::record(self);
         // Only ever our own child; it may have ended by itself.
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -325,6 +327,7 @@ fn launch(program: &str, file: &[&str], port: u16, args: &[&str], folder: &std::
     let log = File::options().create(true).append(true).open(folder.join("log")).expect("a log file");
     let mut command = Command::new(program);
     command.args(file).args(["--port", &port.to_string(), "--save", "", "--appendonly", "no"]).args(args);
+    command.args(tiny_io::args(program));
     command.current_dir(folder).stdin(Stdio::null());
     command.stdout(log.try_clone().expect("a second handle")).stderr(log);
     command.spawn().unwrap_or_else(|error| panic!("cannot start {program}: {error}"))

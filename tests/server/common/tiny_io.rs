@@ -1,0 +1,38 @@
+//! Runs a test with `debug-tiny-io` on all its coreslot nodes, and checks that their queues did overflow.
+
+use super::client::Client;
+use std::cell::RefCell;
+use std::net::TcpStream;
+
+thread_local! {
+    /// The final INFO of each node of the current test; `None` outside [`run`].
+    static REPORTS: RefCell<Option<String>> = const { RefCell::new(None) };
+}
+
+/// Runs `test`, then asserts that each of the INFO `counters` is positive on at least one node.
+pub fn run(test: fn(), counters: &[&str]) {
+    REPORTS.set(Some(String::new()));
+    test();
+    let reports = REPORTS.take().expect("set above");
+    for counter in counters {
+        let mut values = reports.lines().filter_map(|line| line.strip_prefix(counter)?.strip_prefix(':'));
+        assert!(values.any(|value| value != "0"), "{counter} stayed 0:\n{reports}");
+    }
+}
+
+/// Returns the extra arguments for starting `program`.
+pub(super) fn args(program: &str) -> &'static [&'static str] {
+    if REPORTS.with_borrow(Option::is_some) && program == super::program() { &["--debug-tiny-io", "yes"] } else { &[] }
+}
+
+/// Records the counters of a node that is about to be dropped.
+pub(super) fn record(node: &super::Node) {
+    REPORTS.with_borrow_mut(|reports| {
+        if let Some(reports) = reports.as_mut().filter(|_| !std::thread::panicking())
+            && let Ok(stream) = TcpStream::connect(("127.0.0.1", node.port()))
+            && let Ok(info) = Client::over(stream).try_call(&["INFO", "coreslot"])
+        {
+            reports.push_str(&info.text());
+        }
+    });
+}
