@@ -97,12 +97,11 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
     };
     let signals = signals()?;
     let (bus_cpu, (threads, started)) = (pinning.bus, mpsc::channel());
-    let sockets = config.number::<u32>("maxclients").saturating_add(open_files::RESERVED as u32);
     let blueprint = Blueprint {
         options,
         registry,
         identity: identity.clone(),
-        sockets,
+        sockets: config.number::<u32>("maxclients").saturating_add(open_files::RESERVED as u32),
         tiny_io: config.flag("debug-tiny-io"),
         pinning,
         bus_waker: bus_waker.try_clone()?,
