@@ -384,7 +384,7 @@ impl Cluster {
     /// Writes our own entry as the directives announce it.
     fn announce(&mut self) {
         let (options, myself) = (&self.options, &mut self.nodes[self.me]);
-        (myself.port, myself.plain_port) = options.client_ports();
+        (myself.port, myself.secondary_port) = options.client_ports();
         (myself.core_ports, myself.zone) = (options.core_ports(), options.zone);
         myself.bus_port = options.announced_bus_port();
         if let Some(ip) = &options.announce_ip {
@@ -399,8 +399,8 @@ impl Cluster {
 
     /// Returns what others are told of our own entry.
     fn announcement(&self) -> (String, String, [u16; 3], CorePorts, NodeFlags) {
-        let Node { ip, hostname, port, plain_port, bus_port, core_ports, flags, .. } = self.myself();
-        (ip.clone(), hostname.clone(), [*port, *plain_port, *bus_port], *core_ports, *flags)
+        let Node { ip, hostname, port, secondary_port, bus_port, core_ports, flags, .. } = self.myself();
+        (ip.clone(), hostname.clone(), [*port, *secondary_port, *bus_port], *core_ports, *flags)
     }
 
     fn myself(&self) -> &Node {

@@ -51,7 +51,7 @@ pub struct Node {
     /// Its port for the cluster bus.
     pub bus_port: u16,
     /// Its port for clients without TLS, when `port` is the one with; else 0.
-    pub plain_port: u16,
+    pub secondary_port: u16,
     /// When the ping that it has yet to answer was sent.
     pub ping_sent: Option<Now>,
     /// When it last answered.
@@ -211,7 +211,7 @@ impl Node {
             hostname: String::new(),
             port: 0,
             bus_port: 0,
-            plain_port: 0,
+            secondary_port: 0,
             lease: NodeLease::default(),
             confirmed: Confirmed::default(),
             core_ports: CorePorts::default(),
@@ -245,7 +245,7 @@ impl Node {
 
     /// Its port for who speaks TLS, or does not.
     pub fn port_for(&self, tls: bool) -> u16 {
-        if !tls && self.plain_port != 0 { self.plain_port } else { self.port }
+        if !tls && self.secondary_port != 0 { self.secondary_port } else { self.port }
     }
 
     /// Takes note that it has told of a configuration epoch, or another node has. Returns whether that is news.

@@ -50,7 +50,7 @@ impl Cluster {
             replicaof,
             config_epoch: self.nodes.effective_epoch(node),
             endpoint: endpoint(node.port),
-            plain_endpoint: (node.port_for(false) != node.port).then(|| endpoint(node.plain_port)),
+            plain_endpoint: (node.port_for(false) != node.port).then(|| endpoint(node.secondary_port)),
         }
     }
 }

@@ -116,7 +116,7 @@ fn from_me(bus_port: u16, kind: GossipKind) -> Packet {
             sender: NodeId::parse(&[b'a'; 40]).unwrap(),
             flags: NodeFlags::PRIMARY,
             port: bus_port - 10000,
-            plain_port: 0,
+            secondary_port: 0,
             bus_port,
             ip: "127.0.0.1".into(),
             current_epoch: 7,

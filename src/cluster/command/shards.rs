@@ -135,7 +135,8 @@ impl Teller<'_> {
     /// Returns the port without TLS and the one with; 0 for none. That of the client's kind may be a core's.
     fn ports_of(&self, ix: NodeIx, core_port: Option<u16>) -> [(&'static str, u16); 2] {
         let node = &self.cluster.nodes[ix];
-        let (plain, tls) = if self.cluster.options.tls_cluster { (node.plain_port, node.port) } else { (node.port, 0) };
+        let (plain, tls) =
+            if self.cluster.options.tls_cluster { (node.secondary_port, node.port) } else { (node.port, 0) };
         let mut ports = [("port", plain), ("tls-port", tls)];
         if let Some(port) = core_port {
             ports[usize::from(self.facts.tls)].1 = port;

@@ -24,14 +24,14 @@ impl Cluster {
             return;
         }
         log::warn!("Address updated for node {}, now {ip}:{}", node.label(), header.port);
-        self.move_node(sender, ip, (header.port, header.bus_port, header.plain_port), now);
+        self.move_node(sender, ip, (header.port, header.bus_port, header.secondary_port), now);
     }
 
     fn move_node(&mut self, node: NodeIx, ip: &str, ports: (u16, u16, u16), now: Now) {
         self.disconnect(node);
         let node_entry = &mut self.nodes[node];
         node_entry.ip = ip.into();
-        (node_entry.port, node_entry.bus_port, node_entry.plain_port) = ports;
+        (node_entry.port, node_entry.bus_port, node_entry.secondary_port) = ports;
         node_entry.flags = node_entry.flags.without(NodeFlags::NO_ADDRESS);
         self.connect_if_due(node, now);
         self.config_changed();
@@ -85,7 +85,7 @@ impl Cluster {
         let known = &self.nodes[node];
         let moved = || known.ip != entry.ip.as_str() || (known.port, known.bus_port) != (entry.port, entry.bus_port);
         if is_up && known.flags.any(DOWN) && moved() && has_address(entry) {
-            self.move_node(node, &entry.ip, (entry.port, entry.bus_port, entry.plain_port), now);
+            self.move_node(node, &entry.ip, (entry.port, entry.bus_port, entry.secondary_port), now);
         }
     }
 
@@ -108,7 +108,7 @@ impl Cluster {
         let kept = NodeFlags(entry.flags.0 & (NodeFlags::FAIL.0 | NodeFlags::NO_FAILOVER.0));
         let mut node = Node::new(entry.id, role_of(entry.flags).with(kept));
         node.ip = entry.ip.to_string();
-        (node.port, node.bus_port, node.plain_port) = (entry.port, entry.bus_port, entry.plain_port);
+        (node.port, node.bus_port, node.secondary_port) = (entry.port, entry.bus_port, entry.secondary_port);
         node.created = Some(now);
         node.failed_at = node.has_failed().then_some(now);
         match self.nodes.insert(node) {

@@ -113,7 +113,7 @@ impl Cluster {
         let entry = &mut self.nodes[node];
         entry.flags = entry.flags.with(NodeFlags::NO_ADDRESS);
         entry.ip.clear();
-        (entry.port, entry.bus_port, entry.plain_port) = (0, 0, 0);
+        (entry.port, entry.bus_port, entry.secondary_port) = (0, 0, 0);
         self.config_changed();
     }
 
@@ -126,7 +126,7 @@ impl Cluster {
         node.replication_offset = header.offset;
         let is_newer = node.learn_epoch(header.config_epoch);
         // nodes.conf does not have this port, and the node is where it was.
-        let has_new_port = std::mem::replace(&mut node.plain_port, header.plain_port) != header.plain_port;
+        let has_new_port = std::mem::replace(&mut node.secondary_port, header.secondary_port) != header.secondary_port;
         let Extras { core_ports, zone, .. } = header.extras.unwrap_or_default();
         self.pending.publish |= (node.core_ports, node.zone) != (core_ports, zone);
         (node.core_ports, node.zone) = (core_ports, zone);

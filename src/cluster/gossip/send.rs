@@ -35,7 +35,7 @@ impl Cluster {
             sender: myself.id,
             flags: myself.flags,
             port: myself.port,
-            plain_port: myself.plain_port,
+            secondary_port: myself.secondary_port,
             bus_port: myself.bus_port,
             ip: options.announce_ip.clone().unwrap_or_default(),
             current_epoch: self.epochs.current,
@@ -234,6 +234,6 @@ fn entry_of(node: &Node) -> GossipEntry {
         port: node.port,
         bus_port: node.bus_port,
         flags: node.flags.without(NodeFlags::MEET),
-        plain_port: node.plain_port,
+        secondary_port: node.secondary_port,
     }
 }

@@ -90,7 +90,7 @@ fn an_overtaken_claim_of_slots_that_were_the_targets_before_is_not_believed() {
         sender: network.id(1),
         flags: NodeFlags::PRIMARY,
         port: 7000,
-        plain_port: 0,
+        secondary_port: 0,
         bus_port: 17000,
         ip: String::new(),
         current_epoch: 1,

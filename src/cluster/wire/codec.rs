@@ -146,7 +146,7 @@ pub fn decode(frame: &[u8]) -> Result<Packet, Malformed> {
     let extensions = reader.u16()?;
     let _reserved: [u8; 6] = reader.array()?;
     let extras = reader.extras()?;
-    let (plain_port, bus_port) = (reader.u16()?, reader.u16()?);
+    let (secondary_port, bus_port) = (reader.u16()?, reader.u16()?);
     let flags = reader.flags()?;
     let [state, message_flags, _, _] = reader.array()?;
     let message_flags = MessageFlags {
@@ -165,7 +165,7 @@ pub fn decode(frame: &[u8]) -> Result<Packet, Malformed> {
             sender,
             flags,
             port,
-            plain_port,
+            secondary_port,
             bus_port,
             ip,
             current_epoch,
@@ -284,7 +284,7 @@ impl<'p> Reader<'p> {
             port: self.u16()?,
             bus_port: self.u16()?,
             flags: self.flags()?,
-            plain_port: self.u16()?,
+            secondary_port: self.u16()?,
         };
         let _unused = self.u16()?;
         Ok(entry)
@@ -369,7 +369,7 @@ pub fn encode(packet: &Packet, out: &mut Vec<u8>) {
     out.extend_from_slice(&extensions.to_be_bytes());
     out.extend_from_slice(&[0; 6]);
     put_extras(out, header.extras);
-    put_u16s(out, [header.plain_port, header.bus_port, header.flags.0]);
+    put_u16s(out, [header.secondary_port, header.bus_port, header.flags.0]);
     out.extend_from_slice(&[u8::from(header.down), message_flags(header, extensions), 0, 0]);
     debug_assert_eq!(out.len() - start, HEADER);
     put_body(out, body);
@@ -431,7 +431,7 @@ fn put_gossip_entry(out: &mut Vec<u8>, entry: &GossipEntry) {
     out.extend_from_slice(&entry.ping_sent.to_be_bytes());
     out.extend_from_slice(&entry.pong_received.to_be_bytes());
     put_padded(out, entry.ip.as_bytes(), IP);
-    put_u16s(out, [entry.port, entry.bus_port, entry.flags.0, entry.plain_port, 0]);
+    put_u16s(out, [entry.port, entry.bus_port, entry.flags.0, entry.secondary_port, 0]);
 }
 
 /// The beginning of what nodes of this project say, with so many bytes to follow.

@@ -34,7 +34,7 @@ pub struct Header {
     /// Its port for clients.
     pub port: u16,
     /// Its port for clients without TLS when `port` is the one with; 0 otherwise.
-    pub plain_port: u16,
+    pub secondary_port: u16,
     /// Its bus port.
     pub bus_port: u16,
     /// Its announced address; empty: the receiver goes by the connection's.
@@ -205,7 +205,7 @@ pub struct GossipEntry {
     /// Its flags, as the sender sees it.
     pub flags: NodeFlags,
     /// Its port for clients without TLS, or 0.
-    pub plain_port: u16,
+    pub secondary_port: u16,
 }
 
 impl Packet {

@@ -14,7 +14,7 @@ fn header(sender: NodeId) -> Header {
         sender,
         flags: NodeFlags::PRIMARY,
         port: 7000,
-        plain_port: 0,
+        secondary_port: 0,
         bus_port: 17000,
         ip: String::new(),
         current_epoch: 0,
@@ -33,8 +33,8 @@ fn gossip(kind: GossipKind, entries: Vec<GossipEntry>) -> Body {
 }
 
 fn entry(id: NodeId, ip: &str, flags: NodeFlags) -> GossipEntry {
-    let (port, bus_port, plain_port) = (7000, 17000, 0);
-    GossipEntry { id, ping_sent: 0, pong_received: 0, ip: Ip::from(ip).unwrap(), port, bus_port, flags, plain_port }
+    let (port, bus_port, secondary_port) = (7000, 17000, 0);
+    GossipEntry { id, ping_sent: 0, pong_received: 0, ip: Ip::from(ip).unwrap(), port, bus_port, flags, secondary_port }
 }
 
 fn stranger() -> NodeId {

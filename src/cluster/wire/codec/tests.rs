@@ -15,7 +15,7 @@ fn packet(body: Body) -> Packet {
         sender: id(b'a'),
         flags: NodeFlags::MYSELF.with(NodeFlags::REPLICA),
         port: 7000,
-        plain_port: 0,
+        secondary_port: 0,
         bus_port: 17000,
         ip: "10.0.0.1".into(),
         current_epoch: 5,
@@ -39,7 +39,7 @@ fn ping(count: usize, hostname: Option<&str>) -> Packet {
         port: 7001,
         bus_port: 17001,
         flags: NodeFlags::PRIMARY,
-        plain_port: 0,
+        secondary_port: 0,
     };
     let hostname = hostname.map(str::to_owned);
     packet(Body::Gossip { kind: GossipKind::Ping, entries: (0..count).map(entry).collect(), hostname })
@@ -163,7 +163,7 @@ fn any_flags() -> impl Strategy<Value = NodeFlags> {
 fn any_entry() -> impl Strategy<Value = GossipEntry> {
     let ports = (any::<u16>(), any::<u16>(), any::<u16>());
     (any_id(), any::<(u32, u32)>(), "[0-9a-f:.]{0,45}", ports, any_flags()).prop_map(
-        |(id, (ping_sent, pong_received), ip, (port, bus_port, plain_port), flags)| GossipEntry {
+        |(id, (ping_sent, pong_received), ip, (port, bus_port, secondary_port), flags)| GossipEntry {
             id,
             ping_sent,
             pong_received,
@@ -171,7 +171,7 @@ fn any_entry() -> impl Strategy<Value = GossipEntry> {
             port,
             bus_port,
             flags,
-            plain_port,
+            secondary_port,
         },
     )
 }
@@ -219,7 +219,7 @@ fn any_packet() -> impl Strategy<Value = Packet> {
     let numbers = any::<(u64, u64, u64)>();
     let bits = any::<(bool, bool, bool, bool)>();
     (names, any_flags(), ports, "[0-9a-f:.]{0,45}", numbers, any_slots(), bits, any_body()).prop_map(
-        |((sender, replicaof), flags, (port, plain_port, bus_port), ip, numbers, slots, bits, body)| {
+        |((sender, replicaof), flags, (port, secondary_port, bus_port), ip, numbers, slots, bits, body)| {
             let (current_epoch, config_epoch, offset) = numbers;
             let (down, paused, force_ack, extensions) = bits;
             let with_hostname = matches!(body, Body::Gossip { hostname: Some(_), .. });
@@ -228,7 +228,7 @@ fn any_packet() -> impl Strategy<Value = Packet> {
                 sender,
                 flags,
                 port,
-                plain_port,
+                secondary_port,
                 bus_port,
                 ip,
                 current_epoch,
