@@ -2,6 +2,7 @@
 
 use super::nodes::{Node, NodeIx, NodeTable};
 use super::now::Now;
+use super::options::Options;
 use super::slots::{Run, SlotMap};
 use crate::contract::topology::{Direction, NodeFlags};
 use crate::slot::Slot;
@@ -24,6 +25,7 @@ pub(super) const FLAG_NAMES: [(NodeFlags, &str); 8] = [
 pub struct Describer<'c> {
     nodes: &'c NodeTable,
     slots: &'c SlotMap,
+    options: &'c Options,
     /// By owner, then by slot.
     runs: Vec<Run>,
     /// Whether it is for somebody who speaks TLS.
@@ -36,11 +38,11 @@ pub struct Describer<'c> {
 const USUAL_LINE: usize = 160;
 
 impl<'c> Describer<'c> {
-    /// A describer of these nodes and slots, with their ports with TLS where there are two.
-    pub fn new(nodes: &'c NodeTable, slots: &'c SlotMap) -> Self {
+    /// A describer of these nodes and slots, with their main ports.
+    pub fn new(nodes: &'c NodeTable, slots: &'c SlotMap, options: &'c Options) -> Self {
         let mut runs = slots.runs().to_vec();
         runs.sort_by_key(|run| run.owner);
-        Describer { nodes, slots, runs, tls: true, for_file: false }
+        Describer { nodes, slots, options, runs, tls: options.tls_cluster, for_file: false }
     }
 
     /// The same for nodes.conf. A slot of this node that its source may still claim is open there, as one on its way here:
@@ -74,7 +76,7 @@ impl<'c> Describer<'c> {
     fn write_line(&self, line: &mut String, ix: NodeIx) {
         let node = &self.nodes[ix];
         *line += node.id.as_str();
-        write_to(line, format_args!(" {}:{}@{}", node.ip, node.port_for(self.tls), node.bus_port));
+        write_to(line, format_args!(" {}:{}@{}", node.ip, node.port_for(self.tls, self.options), node.bus_port));
         if !node.hostname.is_empty() {
             *line += ",";
             *line += &node.hostname;

@@ -114,7 +114,7 @@ impl Cluster {
     /// Returns where slots are sent to a node, or asked for.
     pub fn address_of(&self, id: NodeId) -> Option<(String, u16)> {
         let node = &self.nodes[self.nodes.find(id)?];
-        (!node.ip.is_empty()).then(|| (node.ip.clone(), node.port_for(self.options.tls_replication)))
+        (!node.ip.is_empty()).then(|| (node.ip.clone(), node.port_for(self.options.tls_replication, &self.options)))
     }
 
     /// Returns whose `slot` is, if it is another node's.

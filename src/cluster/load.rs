@@ -28,7 +28,7 @@ impl Cluster {
     /// The node that wrote `text`. What the directives announce goes before what the text says of this node.
     pub fn load(options: Options, random: Xoshiro256PlusPlus, text: &str, now: Now) -> Result<Cluster, LoadError> {
         let conf = NodesConf::parse(text)?;
-        let nodes = load_nodes(&conf, now)?;
+        let nodes = load_nodes(&conf, options.tls_cluster, now)?;
         let slots = load_slots(&conf, &nodes)?;
         let me = find_myself(&nodes)?;
         let mut epochs = Epochs { current: conf.current_epoch, last_vote: conf.last_vote_epoch };
@@ -48,7 +48,7 @@ impl Cluster {
 
     /// The text of this node's nodes.conf. Nodes in handshake have no real name yet and stay out.
     pub fn nodes_conf(&self) -> String {
-        let lines = Describer::new(&self.nodes, &self.slots).for_file().all(NodeFlags::HANDSHAKE);
+        let lines = Describer::new(&self.nodes, &self.slots, &self.options).for_file().all(NodeFlags::HANDSHAKE);
         let Epochs { current, last_vote } = self.epochs;
         let handover = self.offered().map(|(target, slots)| whole(HANDOVER, target, slots)).unwrap_or_default();
         let arrived = self.slots.arrivals_as_whole();
@@ -69,13 +69,13 @@ fn ranges(slots: &SlotSet) -> String {
 }
 
 /// The nodes that have a line, and those that are only named by one. Lines may name nodes of later lines.
-fn load_nodes(conf: &NodesConf, now: Now) -> Result<NodeTable, Corrupt> {
+fn load_nodes(conf: &NodesConf, tls_cluster: bool, now: Now) -> Result<NodeTable, Corrupt> {
     let mut nodes = NodeTable::default();
     for line in &conf.nodes {
         if nodes.find(line.id).is_some() {
             return Err(Corrupt::file(Problem::NodeTwice));
         }
-        insert(&mut nodes, node_of(line, now))?;
+        insert(&mut nodes, node_of(line, tls_cluster, now))?;
     }
     for line in &conf.nodes {
         for (_, _, other) in &line.open {
@@ -92,11 +92,11 @@ fn load_nodes(conf: &NodesConf, now: Now) -> Result<NodeTable, Corrupt> {
     Ok(nodes)
 }
 
-fn node_of(line: &NodeLine, now: Now) -> Node {
+fn node_of(line: &NodeLine, tls_cluster: bool, now: Now) -> Node {
     let mut node = Node::new(line.id, line.flags);
     node.ip.clone_from(&line.address.ip);
     node.hostname.clone_from(&line.address.hostname);
-    node.port = line.address.port;
+    (node.port, node.secondary_port) = line.address.client_ports(tls_cluster);
     node.bus_port = line.address.bus_port;
     // The moments themselves are of another life of the process; that there were any is what counts.
     node.ping_sent = line.pinged.then_some(now);

@@ -378,7 +378,8 @@ impl Cluster {
     /// Returns where the primary that this node copies is, if it copies one and that is known.
     pub fn primary_address(&self) -> Option<(String, u16)> {
         let primary = &self.nodes[self.myself().replicaof?];
-        (!primary.ip.is_empty()).then(|| (primary.ip.clone(), primary.port_for(self.options.tls_replication)))
+        (!primary.ip.is_empty())
+            .then(|| (primary.ip.clone(), primary.port_for(self.options.tls_replication, &self.options)))
     }
 
     /// Writes our own entry as the directives announce it.

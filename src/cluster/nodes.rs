@@ -6,7 +6,7 @@
 
 use super::LinkId;
 use super::now::Now;
-use super::options::EndpointType;
+use super::options::{EndpointType, Options};
 use super::wire::Terms;
 use crate::contract::topology::{NO_NODE, NodeFlags, NodeId};
 use crate::slot::owner::CorePorts;
@@ -50,7 +50,7 @@ pub struct Node {
     pub port: u16,
     /// Its port for the cluster bus.
     pub bus_port: u16,
-    /// Its port for clients without TLS, when `port` is the one with; else 0.
+    /// Its plaintext client port with `tls-cluster yes`, its TLS port otherwise; 0 if it announces none.
     pub secondary_port: u16,
     /// When the ping that it has yet to answer was sent.
     pub ping_sent: Option<Now>,
@@ -243,9 +243,9 @@ impl Node {
         }
     }
 
-    /// Its port for who speaks TLS, or does not.
-    pub fn port_for(&self, tls: bool) -> u16 {
-        if !tls && self.secondary_port != 0 { self.secondary_port } else { self.port }
+    /// Returns its port for TLS or plaintext clients, or its main port if it announces only that.
+    pub fn port_for(&self, tls: bool, options: &Options) -> u16 {
+        if tls != options.tls_cluster && self.secondary_port != 0 { self.secondary_port } else { self.port }
     }
 
     /// Takes note that it has told of a configuration epoch, or another node has. Returns whether that is news.

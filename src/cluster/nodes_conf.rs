@@ -78,6 +78,21 @@ pub struct Address {
     pub bus_port: u16,
     /// The host name, empty for none.
     pub hostname: String,
+    /// The `tcp-port` field of Redis 7.2 and Valkey.
+    tcp_port: Option<u16>,
+    /// Their `tls-port` field.
+    tls_port: Option<u16>,
+}
+
+impl Address {
+    /// Returns the main and the secondary client port. If a field names one kind of port, `port` is the other kind.
+    pub fn client_ports(&self, tls_cluster: bool) -> (u16, u16) {
+        if self.tcp_port.is_none() && self.tls_port.is_none() {
+            return (self.port, 0);
+        }
+        let (plain, tls) = (self.tcp_port.unwrap_or(self.port), self.tls_port.unwrap_or(self.port));
+        if tls_cluster { (tls, plain) } else { (plain, tls) }
+    }
 }
 
 /// Why a text is no nodes.conf.
@@ -199,7 +214,7 @@ fn parse_node(fields: &[&str]) -> Result<NodeLine, Problem> {
 }
 
 /// `ip:port[@bus-port][,hostname]`. Redis before 4 wrote no bus port; Redis 7.2 and Valkey append `,name=value`
-/// fields that a node of this version has no use for.
+/// fields, of which only the ports are used.
 fn parse_address(text: &str) -> Result<Address, Problem> {
     let mut parts = text.split(',');
     let coordinates = parts.next().unwrap_or_default();
@@ -217,7 +232,12 @@ fn parse_address(text: &str) -> Result<Address, Problem> {
     if !is_ip_text(ip) || hostname.len() > MAX_HOSTNAME_LENGTH || !is_hostname(hostname) {
         return Err(Problem::Address);
     }
-    Ok(Address { ip: ip.into(), port, bus_port, hostname: hostname.into() })
+    let field = |name: &str| {
+        let value = parts.clone().find_map(|part| part.strip_prefix(name));
+        value.map(str::parse::<u16>).transpose().map_err(|_| Problem::Address)
+    };
+    let (tcp_port, tls_port) = (field("tcp-port=")?, field("tls-port=")?);
+    Ok(Address { ip: ip.into(), port, bus_port, hostname: hostname.into(), tcp_port, tls_port })
 }
 
 fn parse_flags(text: &str) -> Result<NodeFlags, Problem> {

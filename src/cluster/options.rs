@@ -186,14 +186,16 @@ impl Options {
         if self.tls_cluster { self.tls_port } else { self.port }
     }
 
-    /// Returns what others are told of the ports for clients: the one that this node is known by, and the one without TLS where
-    /// that is another, or 0. Source: Redis 7.0 `deriveAnnouncedPorts`.
+    /// Returns the announced main and secondary client ports; 0 for none. The main port uses the same transport as the bus.
     pub fn client_ports(&self) -> (u16, u16) {
-        let plain = if self.tls_cluster { self.port } else { 0 };
-        match (self.announce_port, self.announce_tls_port) {
-            (announced, tls) if self.tls_cluster && tls != 0 => (tls, announced),
-            (0, _) => (self.main_port(), plain),
-            (announced, _) => (announced, plain),
+        let announced_or = |announced: u16, real: u16| if announced == 0 { real } else { announced };
+        let plain = announced_or(self.announce_port, self.port);
+        match (self.tls_cluster, self.announce_tls_port) {
+            // As in Redis 7.0, `cluster-announce-port` alone maps the TLS port if that is the main or the only port.
+            (true, 0) => (announced_or(self.announce_port, self.tls_port), self.port),
+            (false, 0) if self.port == 0 => (plain, announced_or(self.announce_port, self.tls_port)),
+            (true, tls) => (tls, plain),
+            (false, tls) => (plain, announced_or(tls, self.tls_port)),
         }
     }
 
@@ -243,10 +245,10 @@ mod tests {
         let options = Options { port: 7000, tls_port: 8000, tls_cluster: true, ..Options::default() };
         assert_eq!((options.client_ports(), options.announced_bus_port()), ((8000, 7000), 18000));
         let options = Options { announce_tls_port: 90, ..options };
-        assert_eq!(options.client_ports(), (90, 0), "as in Redis, both are announced then");
+        assert_eq!(options.client_ports(), (90, 7000));
         assert_eq!(Options { announce_port: 80, ..options.clone() }.client_ports(), (90, 80));
         assert_eq!(Options { tls_port: 0, ..options.clone() }.check(), Err(OptionsError::NoTlsPort));
-        assert_eq!(Options { tls_cluster: false, ..options }.client_ports(), (7000, 0));
+        assert_eq!(Options { tls_cluster: false, ..options }.client_ports(), (7000, 90));
     }
 
     #[test]

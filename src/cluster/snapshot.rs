@@ -37,6 +37,7 @@ impl Cluster {
 
     fn view(&self, node: &Node, replicaof: u16) -> NodeView {
         let endpoint = |port| format!("{}:{port}", node.endpoint(self.options.endpoint)).into();
+        let [plain, tls] = [false, true].map(|tls| node.port_for(tls, &self.options));
         NodeView {
             id: node.id,
             ip: node.ip.as_str().into(),
@@ -49,8 +50,8 @@ impl Cluster {
             is_foreign: node.is_foreign(),
             replicaof,
             config_epoch: self.nodes.effective_epoch(node),
-            endpoint: endpoint(node.port),
-            plain_endpoint: (node.port_for(false) != node.port).then(|| endpoint(node.secondary_port)),
+            endpoint: endpoint(tls),
+            plain_endpoint: (plain != tls).then(|| endpoint(plain)),
         }
     }
 }

@@ -135,7 +135,7 @@ pub struct NodeView {
     pub replicaof: u16,
     /// Its configuration epoch; a replica's is its primary's.
     pub config_epoch: u64,
-    /// `host:port` for clients: the preferred endpoint, and the canonical port.
+    /// `host:port` for clients: the preferred endpoint, and the TLS port if there are two.
     pub endpoint: Box<str>,
     /// The same for clients without TLS, where that is another.
     pub plain_endpoint: Option<Box<str>>,

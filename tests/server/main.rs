@@ -10,6 +10,7 @@ mod advisories;
 mod clients;
 mod clients_and_info;
 mod cluster_bus;
+mod cluster_ports;
 mod config_set;
 mod core_ports;
 mod data_cores;

@@ -129,14 +129,17 @@ impl Teller<'_> {
     }
 
     fn port_of(&self, ix: NodeIx, core_port: Option<u16>) -> u16 {
-        core_port.unwrap_or_else(|| self.cluster.nodes[ix].port_for(self.facts.tls))
+        core_port.unwrap_or_else(|| self.cluster.nodes[ix].port_for(self.facts.tls, &self.cluster.options))
     }
 
     /// Returns the port without TLS and the one with; 0 for none. That of the client's kind may be a core's.
     fn ports_of(&self, ix: NodeIx, core_port: Option<u16>) -> [(&'static str, u16); 2] {
         let node = &self.cluster.nodes[ix];
-        let (plain, tls) =
-            if self.cluster.options.tls_cluster { (node.secondary_port, node.port) } else { (node.port, 0) };
+        let (plain, tls) = if self.cluster.options.tls_cluster {
+            (node.secondary_port, node.port)
+        } else {
+            (node.port, node.secondary_port)
+        };
         let mut ports = [("port", plain), ("tls-port", tls)];
         if let Some(port) = core_port {
             ports[usize::from(self.facts.tls)].1 = port;

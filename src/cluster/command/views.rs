@@ -31,7 +31,7 @@ pub(super) fn key_slot(_: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>) 
 
 /// CLUSTER NODES
 pub(super) fn nodes(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
-    let describer = Describer::new(&cluster.nodes, &cluster.slots).for_client(call.facts.tls);
+    let describer = Describer::new(&cluster.nodes, &cluster.slots, &cluster.options).for_client(call.facts.tls);
     let lines = describer.all(NodeFlags::default());
     reply.verbatim(lines.as_bytes());
     Ok(())
@@ -43,7 +43,7 @@ pub(super) fn replicas(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply
     if cluster.nodes[primary].is_replica() {
         return Err(Refusal::NotPrimary.into());
     }
-    let describer = Describer::new(&cluster.nodes, &cluster.slots).for_client(call.facts.tls);
+    let describer = Describer::new(&cluster.nodes, &cluster.slots, &cluster.options).for_client(call.facts.tls);
     reply.array(cluster.nodes.replicas_of(primary).count());
     for (replica, _) in cluster.nodes.replicas_of(primary) {
         reply.bulk(describer.line(replica).as_bytes());

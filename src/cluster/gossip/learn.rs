@@ -24,7 +24,7 @@ impl Cluster {
             return;
         }
         log::warn!("Address updated for node {}, now {ip}:{}", node.label(), header.port);
-        self.move_node(sender, ip, (header.port, header.bus_port, header.secondary_port), now);
+        self.move_node(sender, ip, (header.port, header.bus_port, header.announced_secondary_port()), now);
     }
 
     fn move_node(&mut self, node: NodeIx, ip: &str, ports: (u16, u16, u16), now: Now) {

@@ -25,6 +25,7 @@ mod inquiry;
 mod lag;
 mod learn;
 mod links;
+mod ports;
 mod publish;
 mod receive;
 mod send;

@@ -122,11 +122,13 @@ impl Cluster {
         let header = heard.header;
         self.bus.last_heard = Some(heard.now);
         let node = &mut self.nodes[sender];
+        let was_foreign = node.is_foreign();
         node.data_received = Some(heard.now);
         node.replication_offset = header.offset;
         let is_newer = node.learn_epoch(header.config_epoch);
         // nodes.conf does not have this port, and the node is where it was.
-        let has_new_port = std::mem::replace(&mut node.secondary_port, header.secondary_port) != header.secondary_port;
+        let secondary_port = header.announced_secondary_port();
+        let has_new_port = std::mem::replace(&mut node.secondary_port, secondary_port) != secondary_port;
         let Extras { core_ports, zone, .. } = header.extras.unwrap_or_default();
         self.pending.publish |= (node.core_ports, node.zone) != (core_ports, zone);
         (node.core_ports, node.zone) = (core_ports, zone);
@@ -143,6 +145,9 @@ impl Cluster {
             self.config_changed();
         }
         self.note_terms(sender, header);
+        if !was_foreign && self.nodes[sender].is_foreign() {
+            self.announce_tls_port(sender);
+        }
         if self.myself().replicaof == Some(sender) {
             self.heard_of_primary(header, heard.now);
         }

@@ -35,7 +35,7 @@ impl Cluster {
             sender: myself.id,
             flags: myself.flags,
             port: myself.port,
-            secondary_port: myself.secondary_port,
+            secondary_port: self.portable_secondary_port(myself),
             bus_port: myself.bus_port,
             ip: options.announce_ip.clone().unwrap_or_default(),
             current_epoch: self.epochs.current,
@@ -45,13 +45,20 @@ impl Cluster {
             replicaof: myself.replicaof.map(|primary| self.nodes[primary].id),
             down: self.state.down().is_some(),
             message_flags: MessageFlags { extensions: true, ..self.failover_flags() },
-            extras: Some(Extras { core_ports: myself.core_ports, zone: myself.zone, terms: self.terms(), stamp: 0 }),
+            extras: Some(Extras {
+                secondary_port: myself.secondary_port,
+                core_ports: myself.core_ports,
+                zone: myself.zone,
+                terms: self.terms(),
+                stamp: 0,
+            }),
         }
     }
 
     /// Sends over a link.
     pub(in crate::cluster) fn send(&mut self, link: LinkId, packet: Arc<Packet>) {
         self.stats.sent.count(packet.body.kind());
+        let packet = self.with_tls_ports(link, packet);
         self.pending.outgoing.push(Action::Send(link, packet));
     }
 
@@ -107,7 +114,7 @@ impl Cluster {
 
     /// Tells `to` how this node sees `suspects`, and nothing else.
     pub(super) fn tell_suspicion(&mut self, suspects: &[NodeIx], to: &[NodeIx]) {
-        let entries = suspects.iter().take(MAX_SUSPECTS_TOLD).map(|ix| entry_of(&self.nodes[*ix])).collect();
+        let entries = suspects.iter().take(MAX_SUSPECTS_TOLD).map(|ix| self.entry_of(&self.nodes[*ix])).collect();
         let links: Vec<LinkId> = to.iter().filter_map(|ix| Some(self.nodes[*ix].link?.id)).collect();
         self.send_over(&links, GossipKind::Pong, entries);
     }
@@ -181,11 +188,11 @@ impl Cluster {
         {
             if Some(ix) != to && self.is_worth_telling(ix) {
                 // That its answer is on its way is no news.
-                told.push(GossipEntry { ping_sent: 0, ..entry_of(&self.nodes[ix]) });
+                told.push(GossipEntry { ping_sent: 0, ..self.entry_of(&self.nodes[ix]) });
             }
         }
         let suspects = self.choose(suspects, MAX_SUSPECTS_TOLD).into_iter().filter(|ix| Some(*ix) != to);
-        told.extend(suspects.map(|ix| entry_of(&self.nodes[ix])));
+        told.extend(suspects.map(|ix| self.entry_of(&self.nodes[ix])));
         told
     }
 
@@ -222,18 +229,18 @@ impl Cluster {
     fn links_to(&self, wanted: impl Fn(&Node) -> bool) -> Vec<LinkId> {
         self.nodes.iter().filter(|(_, node)| wanted(node)).filter_map(|(_, node)| Some(node.link?.id)).collect()
     }
-}
 
-fn entry_of(node: &Node) -> GossipEntry {
-    let seconds = |moment: Option<Now>| moment.map_or(0, |moment| (moment.unix_ms / 1000) as u32);
-    GossipEntry {
-        id: node.id,
-        ping_sent: seconds(node.waiting_since()),
-        pong_received: seconds(node.pong_received),
-        ip: Ip::from(&node.ip).unwrap_or_default(),
-        port: node.port,
-        bus_port: node.bus_port,
-        flags: node.flags.without(NodeFlags::MEET),
-        secondary_port: node.secondary_port,
+    fn entry_of(&self, node: &Node) -> GossipEntry {
+        let seconds = |moment: Option<Now>| moment.map_or(0, |moment| (moment.unix_ms / 1000) as u32);
+        GossipEntry {
+            id: node.id,
+            ping_sent: seconds(node.waiting_since()),
+            pong_received: seconds(node.pong_received),
+            ip: Ip::from(&node.ip).unwrap_or_default(),
+            port: node.port,
+            bus_port: node.bus_port,
+            flags: node.flags.without(NodeFlags::MEET),
+            secondary_port: self.portable_secondary_port(node),
+        }
     }
 }

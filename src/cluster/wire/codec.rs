@@ -2,9 +2,10 @@
 //!
 //! ```text
 //! 0 "RCmb" | totlen 4 | version 2, port 2 | type 2, count 2 | current epoch 8, config epoch 8, offset 8
-//! 40 sender | 80 slots 2048 | 2128 replica of 40 | 2168 ip 46 | 2214 extensions 2 | 6 reserved
-//! 2222 extras: "cs", zone 4, core port 2, with TLS 2, cores 1, terms 1, lease 4, stamp 8 (all zero from Redis and Valkey)
-//! 2246 plain port 2, bus port 2, flags 2, state 1, message flags 3 | 2256 body
+//! 40 sender | 80 slots 2048 | 2128 replica of 40 | 2168 ip 46 | 2214 extensions 2 | 4 reserved
+//! 2220 extras: secondary port 2, "cs", zone 4, core port 2, with TLS 2, cores 1, terms 1, lease 4, stamp 8
+//!      (all zero from Redis and Valkey)
+//! 2246 secondary port 2, bus port 2, flags 2, state 1, message flags 3 | 2256 body
 //! ```
 //!
 //! [`need`] finds the end of a packet in a stream, [`decode`] reads one, [`encode`] writes one. A stream without frames is
@@ -144,7 +145,7 @@ pub fn decode(frame: &[u8]) -> Result<Packet, Malformed> {
     let replicaof = reader.optional_name()?;
     let ip = reader.ip()?.to_string();
     let extensions = reader.u16()?;
-    let _reserved: [u8; 6] = reader.array()?;
+    let _reserved: [u8; 4] = reader.array()?;
     let extras = reader.extras()?;
     let (secondary_port, bus_port) = (reader.u16()?, reader.u16()?);
     let flags = reader.flags()?;
@@ -230,14 +231,20 @@ impl<'p> Reader<'p> {
     }
 
     fn extras(&mut self) -> Result<Option<Extras>, Malformed> {
-        let (mark, zone) = (self.array::<2>()?, self.u32()?);
+        let (secondary_port, mark, zone) = (self.u16()?, self.array::<2>()?, self.u32()?);
         let (bases, [cores]) = ([self.u16()?, self.u16()?], self.array()?);
         let ([bits], lease_ms, stamp) = (self.array()?, self.u32()?, self.u64()?);
         let [is_strict, lapses, is_heir, is_fenced, is_foremost, is_asking, has_arrivals, confirms] =
             std::array::from_fn(|bit| bits >> bit & 1 != 0);
         let terms =
             Terms { lease_ms, is_strict, lapses, is_heir, is_fenced, is_foremost, is_asking, has_arrivals, confirms };
-        Ok((&mark == EXTRAS).then_some(Extras { core_ports: CorePorts { bases, cores }, zone, terms, stamp }))
+        Ok((&mark == EXTRAS).then_some(Extras {
+            secondary_port,
+            core_ports: CorePorts { bases, cores },
+            zone,
+            terms,
+            stamp,
+        }))
     }
 
     /// An address, or a host name in place of one, as some announce it.
@@ -367,7 +374,7 @@ pub fn encode(packet: &Packet, out: &mut Vec<u8>) {
     put_padded(out, header.replicaof.as_ref().map_or(&[], NodeId::as_bytes), NodeId::LENGTH);
     put_padded(out, header.ip.as_bytes(), IP);
     out.extend_from_slice(&extensions.to_be_bytes());
-    out.extend_from_slice(&[0; 6]);
+    out.extend_from_slice(&[0; 4]);
     put_extras(out, header.extras);
     put_u16s(out, [header.secondary_port, header.bus_port, header.flags.0]);
     out.extend_from_slice(&[u8::from(header.down), message_flags(header, extensions), 0, 0]);
@@ -378,8 +385,9 @@ pub fn encode(packet: &Packet, out: &mut Vec<u8>) {
 }
 
 fn put_extras(out: &mut Vec<u8>, extras: Option<Extras>) {
+    let Extras { secondary_port, core_ports, zone, terms, stamp } = extras.unwrap_or_default();
+    put_u16s(out, [secondary_port]);
     out.extend_from_slice(if extras.is_some() { EXTRAS } else { &[0; 2] });
-    let Extras { core_ports, zone, terms, stamp } = extras.unwrap_or_default();
     out.extend_from_slice(&zone.to_be_bytes());
     put_u16s(out, core_ports.bases);
     out.push(core_ports.cores);

@@ -33,7 +33,7 @@ pub struct Header {
     pub flags: NodeFlags,
     /// Its port for clients.
     pub port: u16,
-    /// Its port for clients without TLS when `port` is the one with; 0 otherwise.
+    /// `pport`: its client port for the transport that the bus does not use, or 0. See `gossip/ports.rs`.
     pub secondary_port: u16,
     /// Its bus port.
     pub bus_port: u16,
@@ -57,9 +57,18 @@ pub struct Header {
     pub extras: Option<Extras>,
 }
 
+impl Header {
+    /// Returns the sender's secondary client port from whichever field carries it, or 0.
+    pub fn announced_secondary_port(&self) -> u16 {
+        self.extras.map(|extras| extras.secondary_port).filter(|port| *port != 0).unwrap_or(self.secondary_port)
+    }
+}
+
 /// What a node of this project says in bytes of the header that Redis and Valkey leave unread.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Extras {
+    /// Its secondary client port, even if `pport` omits it. Earlier releases send 0.
+    pub secondary_port: u16,
     /// The ports of its data cores.
     pub core_ports: CorePorts,
     /// A hash of its `availability-zone`; 0: none.
@@ -204,7 +213,7 @@ pub struct GossipEntry {
     pub bus_port: u16,
     /// Its flags, as the sender sees it.
     pub flags: NodeFlags,
-    /// Its port for clients without TLS, or 0.
+    /// As [`Header::secondary_port`].
     pub secondary_port: u16,
 }
 

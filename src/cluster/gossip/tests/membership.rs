@@ -40,10 +40,10 @@ fn a_cluster_forms() {
 #[test]
 fn a_node_that_starts_again_hears_from_the_others_at_which_ports_they_speak_no_tls() {
     let tls = Options { tls_port: 8000, tls_cluster: true, bus_port: 17000, ..quick() };
-    let mut network = Network::cluster(2, 1, tls);
+    let mut network = Network::cluster(2, 1, tls.clone());
     let ports = |network: &Network| {
         let peer = network.view(0, 1).unwrap();
-        (peer.port_for(true), peer.port_for(false))
+        (peer.port_for(true, &tls), peer.port_for(false, &tls))
     };
     assert_eq!(ports(&network), (8000, 7000));
     let data = &network.members[2].data;
@@ -53,6 +53,24 @@ fn a_node_that_starts_again_hears_from_the_others_at_which_ports_they_speak_no_t
     assert_eq!(ports(&network), (8000, 8000), "nodes.conf does not have it");
     network.run(1000);
     assert_eq!(ports(&network), (8000, 7000));
+}
+
+/// Earlier releases would send plaintext clients and replicas to a TLS port in `pport`.
+#[test]
+fn coreslot_peers_learn_tls_ports_while_pport_stays_zero() {
+    use crate::cluster::wire::{Body, GossipKind};
+    let options = Options { tls_port: 8000, ..quick() };
+    let mut network = Network::cluster(3, 0, options.clone());
+    assert_eq!([false, true].map(|tls| network.view(0, 1).unwrap().port_for(tls, &options)), [7000, 8000]);
+    let cluster = &mut network.members[0].cluster;
+    cluster.gossip_with(GossipKind::Ping, |_| true);
+    cluster.gossip_with(GossipKind::Meet, |_| true);
+    assert_eq!(cluster.pending.outgoing.len(), 4);
+    for action in &cluster.pending.outgoing {
+        let Action::Send(_, packet) = action else { panic!("{action:?}") };
+        let Body::Gossip { entries, .. } = &packet.body else { panic!("{packet:?}") };
+        assert!(packet.header.secondary_port == 0 && entries.iter().all(|entry| entry.secondary_port == 0));
+    }
 }
 
 #[test]
