@@ -47,6 +47,7 @@ mod shutdown;
 mod signals;
 mod slot_migration;
 mod slot_migration_failover;
+mod slot_migration_rejected;
 mod snapshots;
 mod startup;
 mod stream_claim;

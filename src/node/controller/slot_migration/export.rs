@@ -237,6 +237,12 @@ impl Controller {
         export.job.acked = seconds();
         export.input.extend_from_slice(bytes);
         while let Some(export) = self.export().filter(|export| export.link == Some(link)) {
+            // An error reply is free text: the inline parser would reject its unbalanced quotes.
+            if let (Some(b'-'), Some(end)) = (export.input.first(), memchr::memchr(b'\n', &export.input)) {
+                let error = export.input[..end].trim_ascii_end().to_vec();
+                self.target_said(&[error], outgoing);
+                return true;
+            }
             let mut spans = Args::new();
             let parsed = parse::parse(&export.input, &mut export.parser, &Limits::new(LONGEST_WORD, true), &mut spans);
             let (consumed, words) = match parsed {
@@ -477,7 +483,9 @@ impl Controller {
         export.link = None;
         // What has become of a grant is for the cluster to tell.
         if export.stage != Stage::Granted {
-            self.end_export("failed", &format!("the connection to the target was lost: {reason}"), outgoing);
+            let message =
+                format!("the connection to the target was lost: {reason}; see CLUSTER GETSLOTMIGRATIONS there");
+            self.end_export("failed", &message, outgoing);
         }
         true
     }

@@ -16,6 +16,7 @@ use crate::data::plane::message::query::{Query, StoreQuery};
 use crate::data::plane::message::replication::ReplicaHandoff;
 use crate::data::plane::registry::Registry;
 use crate::data::plane::request::Run;
+use crate::data::rdb::shown;
 use crate::node::controller::replication::refuse;
 use crate::node::controller::replication::windows::spread;
 use crate::node::controller::{ClusterDriver, Controller, Then, now};
@@ -341,8 +342,9 @@ impl Controller {
         let has = |import: &&Import| import.under_way.iter().any(|(name, _)| *name == window);
         if let Some(number) = self.slot_migrations.imports.iter().find(has).map(|import| import.number) {
             let reason = match error {
-                Error::OutOfMemory => "this node has no memory left".to_owned(),
-                _ => format!("the command '{name}' can't be executed"),
+                Error::OutOfMemory => "the target is out of memory: raise its maxmemory".to_owned(),
+                Error::NoSuchDatabase => "the target has too few databases: raise its cluster-databases".to_owned(),
+                _ => format!("the command '{name}' can't be executed: {error}"),
             };
             self.fail_import(number, &reason, outgoing);
         }
@@ -354,7 +356,11 @@ impl Controller {
         let Some(import) = self.import(number) else { return };
         let word = match words.as_slice() {
             [cluster, syncslots, word] if is_syncslots(&[cluster, syncslots]) => word.to_ascii_uppercase(),
-            _ => return self.fail_import(number, "the source sends what is not of these slots", outgoing),
+            _ => {
+                let name = shown(words.first().copied().unwrap_or_default());
+                let reason = format!("the command '{name}' is unsupported or uses keys outside the migrating slots");
+                return self.fail_import(number, &reason, outgoing);
+            }
         };
         match (import.stage, word.as_slice()) {
             (stage, b"ACK") => {
@@ -456,11 +462,19 @@ impl Controller {
     /// Gives an import up, and deletes what came of it.
     fn fail_import(&mut self, number: u64, reason: &str, outgoing: &mut Outgoing) {
         let Some(import) = self.import(number).filter(|import| import.stage != Stage::CleaningUp) else { return };
-        outgoing.streams.extend(import.link.take().map(StreamCommand::Close));
+        let (link, stage) = (import.link.take(), import.stage);
         let was_seen = import.is_revealed();
         import.enter(Stage::CleaningUp);
         import.job.message = reason.to_owned();
         log::warn!("Slot migration {}: {reason}", import.job.name);
+        match link {
+            Some(link) if stage < Stage::Requested => {
+                let rejections = &mut self.slot_migrations.rejections;
+                outgoing.streams.extend(rejections.reject(link, reason, stage >= Stage::WaitingForAck, now().mono_ms));
+            }
+            // The source may have granted the slots by now. It must learn the outcome from the cluster bus.
+            _ => outgoing.streams.extend(link.map(StreamCommand::Close)),
+        }
         if was_seen {
             self.hide_imports(Then::Nothing, outgoing);
         }
@@ -506,6 +520,7 @@ impl Controller {
     /// Ends what takes too long, and shows sources that this node is there.
     pub(super) fn tick_imports(&mut self, outgoing: &mut Outgoing) {
         let (now, timeout) = (now().mono_ms, self.config.number::<u64>("repl-timeout") * 1000);
+        outgoing.streams.extend(self.slot_migrations.rejections.expire(now));
         let is_primary = self.part.as_ref().is_some_and(|part| !part.cluster.is_replica());
         if !is_primary {
             self.give_up_imports("this node is a replica now", outgoing);

@@ -23,6 +23,7 @@ mod export;
 mod import;
 mod level;
 mod lost;
+mod rejection;
 mod remains;
 mod request;
 
@@ -69,6 +70,7 @@ pub struct SlotMigrations {
     last: u64,
     /// Those whose keys are to be deleted.
     lost: LostSlots,
+    rejections: rejection::Rejections,
     /// Whether this node copied another when last looked.
     was_replica: bool,
     /// Whether the file of imports names some that are over.

@@ -1,0 +1,37 @@
+//! Delivers the reason for a failed import to its source.
+//!
+//! Closing a socket with unread input resets the connection, which can discard the reason. So the connection stays open for a
+//! while. It no longer belongs to an import, and its input is dropped.
+
+use crate::cores::bus::replica_links::StreamCommand;
+use crate::replication::LinkId;
+use std::collections::VecDeque;
+
+/// How long a source has to read the reason, in ms.
+const LINGER_MS: u64 = 2000;
+
+/// Characters of a reason that are sent. Even at four bytes each, they fit the source's limit for an argument.
+const LONGEST_REASON: usize = 250;
+
+const _: () = assert!(4 * LONGEST_REASON + "-ERR ".len() <= super::LONGEST_WORD as usize);
+
+/// Connections of failed imports, with the time at which each is closed.
+#[derive(Default)]
+pub(super) struct Rejections(VecDeque<(LinkId, u64)>);
+
+impl Rejections {
+    /// Sends `reason`. A source reads replies until the migration is established, and commands after that.
+    pub(super) fn reject(&mut self, link: LinkId, reason: &str, is_established: bool, now: u64) -> [StreamCommand; 2] {
+        let reason: String = reason.chars().filter(|char| !char.is_control()).take(LONGEST_REASON).collect();
+        let error = format!("-ERR {reason}");
+        let frame = if is_established { format!("*1\r\n${}\r\n{error}\r\n", error.len()) } else { error + "\r\n" };
+        self.0.push_back((link, now + LINGER_MS));
+        [StreamCommand::Send(link, frame.into_bytes()), StreamCommand::Pause(link, false)]
+    }
+
+    /// Closes the connections whose time is up.
+    pub(super) fn expire(&mut self, now: u64) -> impl Iterator<Item = StreamCommand> {
+        let expired = self.0.partition_point(|(_, deadline)| *deadline <= now);
+        self.0.drain(..expired).map(|(link, _)| StreamCommand::Close(link))
+    }
+}
