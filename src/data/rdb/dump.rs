@@ -53,12 +53,14 @@ pub fn restore_libraries(payload: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
     Ok(sources)
 }
 
-/// Returns whether `payload` has a version that can be read and the checksum of its bytes; or any, if that is `trusted`.
+/// Returns whether `payload` has a version that can be read and a valid checksum. A checksum of 0 means that none was
+/// computed: Redis 8 propagates imported slots that way. `trusted` accepts any checksum.
 pub fn is_intact(payload: &[u8], trusted: bool) -> bool {
     let Some((rest, footer)) = payload.split_last_chunk::<FOOTER>() else { return false };
     let [low, high, sum @ ..] = *footer;
     let sum = u64::from_le_bytes(sum);
-    Version(u16::from_le_bytes([low, high])).is_known() && (trusted || sum == checksum(&payload[..rest.len() + 2]))
+    Version(u16::from_le_bytes([low, high])).is_known()
+        && (trusted || sum == 0 || sum == checksum(&payload[..rest.len() + 2]))
 }
 
 /// The value of an intact payload.
