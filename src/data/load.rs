@@ -74,6 +74,8 @@ pub struct Facts {
     pub replication_db: Option<i64>,
     /// Slots that were on their way to the server that wrote it, as ranges: what it has of them is not all.
     pub imports: Option<String>,
+    /// Whether a replica wrote it that was missing writes of its primary.
+    pub diverged: bool,
 }
 
 /// See the module's description.
@@ -197,6 +199,7 @@ impl Facts {
             b"ctime" => self.made = value.parse().ok(),
             b"repl-id" if value.len() == 40 => self.replication_id = Some(value.into()),
             b"repl-offset" => self.replication_offset = value.parse().ok(),
+            b"repl-diverged" => self.diverged = value == "1",
             b"slot-imports" => self.imports = Some(value.into()),
             b"repl-stream-db" => self.replication_db = value.parse().ok(),
             _ => {}

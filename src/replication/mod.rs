@@ -14,12 +14,13 @@
 //!
 //! Invariants:
 //! - The stream of a primary is what its cores logged; that of a replica is what its primary sent, byte by byte, as far as
-//!   it has been executed. So the offset of a replica is what its data is.
+//!   it has been executed. So the offset of a replica is what its data is, unless a write failed ([`divergence`]).
 //! - A data core logs if and only if it has been told to by a [`NodeState`]: for replicas, or for the append-only log; nothing is done that depends on it before all
 //!   have answered.
 //! - What a replica does not take is bounded by `client-output-buffer-limit`, what the cores do not take by
 //!   [`limits::PIECES_UNDER_WAY`].
 
+pub mod divergence;
 pub mod failover;
 pub mod merge;
 pub mod offset_timeline;
@@ -39,6 +40,7 @@ use crate::contract::node_state::{Disk, NodeState, PausedClients};
 use crate::replication::offset_timeline::OffsetTimeline;
 use crate::replication::replication_ids::ReplicationIds;
 use crate::replication::stream_splitter::{Target, Window};
+use divergence::Divergence;
 use failover::Failover;
 use merge::Merge;
 use options::Options;
@@ -146,6 +148,7 @@ pub struct Replication {
     /// Whom a node that still loads its data is going to copy.
     first_upstream: Option<Upstream>,
     failover: Option<Failover>,
+    divergence: Divergence,
     /// What the data cores were told last, and how many times they have not answered yet.
     node_state: NodeState,
     states_unconfirmed: usize,
@@ -199,6 +202,8 @@ pub struct SnapshotFacts {
     pub id: String,
     /// The offset.
     pub offset: u64,
+    /// Whether the data is missing writes from before that offset.
+    pub diverged: bool,
 }
 
 impl Counters {
@@ -241,6 +246,7 @@ impl Replication {
             upstream: None,
             first_upstream: None,
             failover: None,
+            divergence: Divergence::default(),
             node_state: NodeState::of_start(),
             states_unconfirmed: 0,
             links: 0,

@@ -35,6 +35,8 @@ impl Replication {
         field("repl_backlog_size", &self.options.backlog_size);
         field("repl_backlog_first_byte_offset", &if active { self.stream.start() + 1 } else { 0 });
         field("repl_backlog_histlen", &self.stream.kept());
+        field("replica_diverged", &u8::from(self.divergence.is_diverged()));
+        field("replica_apply_errors", &self.divergence.errors());
         out
     }
 
@@ -61,7 +63,9 @@ impl Replication {
         if let Some(down) = upstream.down_for(self.now) {
             field("master_link_down_since_seconds", &(down / 1000));
         }
-        field("slave_priority", &self.options.priority);
+        // Sentinel prefers the lowest priority, and never promotes a replica with 0.
+        let is_last_resort = self.divergence.is_diverged() && self.options.priority != 0;
+        field("slave_priority", if is_last_resort { &i32::MAX } else { &self.options.priority });
         field("slave_read_only", &u8::from(self.options.read_only));
         field("replica_announced", &u8::from(self.options.announced));
     }

@@ -1,5 +1,6 @@
 //! The two sides against each other, without a socket.
 
+mod divergence;
 mod loading;
 mod refusal;
 
@@ -206,7 +207,11 @@ impl World {
                 replication.logged(Box::new(batch));
                 replication.snapshot_part(number, CoreId(0), b"keys".to_vec(), true);
             }
-            Action::EndLoad => replication.loaded(self.loads.clone()),
+            Action::EndLoad => replication.loaded(self.loads.clone().map(|db| upstream::LoadedSnapshot {
+                db,
+                skipped: 0,
+                diverged: false,
+            })),
             Action::Apply(number, _) => replication.applied(number),
             Action::CountKeys => replication.counted(0),
             Action::HoldWrites(hold) => self.held[node] = hold,
@@ -527,7 +532,7 @@ fn a_replica_whose_place_is_not_in_the_stream_is_closed_to_come_again() {
     replication.received(link, b"*3\r\n$8\r\nREPLCONF\r\n$3\r\nACK\r\n$1\r\n0\r\n");
     carry_out(&mut replication);
     assert_eq!(replication.replicas().len(), 1);
-    replication.resume(SnapshotFacts { db: 0, id: "a".repeat(40), offset: 33_050 }, false, &[]);
+    replication.resume(SnapshotFacts { db: 0, id: "a".repeat(40), offset: 33_050, diverged: false }, false, &[]);
     replication.append_on(Db(0), b"x");
     replication.feed_replicas();
     assert!(replication.take_actions().iter().any(|action| matches!(action, Action::Close(closed) if *closed == link)));

@@ -14,6 +14,7 @@ mod executing;
 mod following;
 mod handshake;
 
+use super::divergence::Cause;
 use super::options::Load;
 use super::{Action, LinkId, Replication};
 use crate::base::ids::Db;
@@ -101,6 +102,17 @@ struct UnderWay {
     wants_ack: bool,
     together: bool,
     done: bool,
+}
+
+/// The result of loading the primary's snapshot.
+#[derive(Clone, Copy, Debug)]
+pub struct LoadedSnapshot {
+    /// The database that is selected when the stream continues.
+    pub db: Db,
+    /// Keys dropped by `rdb-skip-unsupported-keys`.
+    pub skipped: u64,
+    /// Whether a diverged replica wrote it.
+    pub diverged: bool,
 }
 
 /// The primary that this node copies.
@@ -307,9 +319,10 @@ impl Replication {
         self.upstream.as_ref().is_some_and(|upstream| upstream.emptied)
     }
 
-    /// The offset, if there is data.
+    /// Returns the offset up to which the data is complete. Incomplete data ranks above none, which has offset 0.
     pub fn offset_of_data(&self) -> u64 {
-        if self.has_data() { self.stream.end() } else { 0 }
+        let end = if self.has_data() { self.stream.end() } else { 0 };
+        self.divergence.complete_offset(end).max(1).min(end)
     }
 
     /// The primary that is copied, if one is.
@@ -359,13 +372,19 @@ impl Replication {
         }
     }
 
-    /// The snapshot is in the place of the data, with this database selected at its end; or it can't be loaded.
-    pub fn loaded(&mut self, result: Result<Db, String>) {
+    /// The snapshot is in the place of the data, or it can't be loaded.
+    pub fn loaded(&mut self, result: Result<LoadedSnapshot, String>) {
         let Some(upstream) = &mut self.upstream else { return };
         upstream.kept = Kept::No;
         match (result, upstream.target.take()) {
-            (Ok(db), Some((id, offset))) if matches!(upstream.state, State::Loading) => {
+            (Ok(LoadedSnapshot { db, skipped, diverged }), Some((id, offset)))
+                if matches!(upstream.state, State::Loading) =>
+            {
                 log::info!("MASTER <-> REPLICA sync: Finished with success");
+                self.divergence.clear(self.now);
+                if diverged || skipped > 0 {
+                    self.snapshot_incomplete(if diverged { Cause::Inherited } else { Cause::Skipped }, skipped);
+                }
                 self.disconnect_replicas("this node has another history now");
                 let Some(upstream) = &mut self.upstream else { return };
                 self.history.id = id;
@@ -467,6 +486,11 @@ impl Replication {
         };
         if let Some(reason) = reason.filter(|_| late) {
             return self.fail(reason);
+        }
+        // A writable replica would lose its clients' writes.
+        let may_resync = upstream.is_up() && !upstream.leaving && self.options.read_only;
+        if may_resync && self.divergence.start_resync_if_due(self.now) {
+            return self.fail("this replica has diverged and requests a full resynchronization");
         }
         if matches!(upstream.state, State::Loading) {
             // It takes its time: the primary is to know that this node is still there.

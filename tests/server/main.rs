@@ -14,6 +14,7 @@ mod cluster_ports;
 mod config_set;
 mod core_ports;
 mod data_cores;
+mod divergence;
 mod failover;
 mod first_moments;
 mod generated;

@@ -145,7 +145,7 @@ impl Cluster {
     }
 
     /// Returns whether a manual failover is under way.
-    pub(in crate::cluster) fn is_in_manual_failover(&self) -> bool {
+    pub fn is_in_manual_failover(&self) -> bool {
         self.failover.manual.is_some()
     }
 

@@ -220,7 +220,8 @@ impl Controller {
 
     /// The data's state, for the control plane.
     fn replication(&self) -> Replication {
-        let state = self.replication_driver.state_for_cluster(self.pause.holds());
+        let manual_failover = self.part.as_ref().is_some_and(|part| part.cluster.is_in_manual_failover());
+        let state = self.replication_driver.state_for_cluster(self.pause.holds(), manual_failover);
         let wanted = self.part.as_ref().and_then(|part| part.cluster.primary_address());
         if wanted.is_none() || wanted == self.copied() { state } else { state.without_link() }
     }

@@ -410,13 +410,14 @@ impl Controller {
 
     /// Puts new stores in the place of the old ones.
     fn place(&mut self, loaded: Loaded, outgoing: &mut Outgoing) {
-        let Loaded { keys, expired, empty, skipped, functions, stores, facts } = loaded;
+        let Loaded { keys, expired, empty, skipped, functions, stores, mut facts } = loaded;
         log::info!(
             "Done loading RDB, keys loaded: {keys}, keys expired: {}, empty keys skipped: {empty}.",
             expired.len()
         );
         if skipped > 0 {
             log::warn!("{skipped} keys were left out: coreslot does not have their types.");
+            facts.diverged = true;
         }
         self.rdb.facts.loaded = (keys, expired.len() as u64);
         self.last.0 += 1;

@@ -347,12 +347,10 @@ impl ControlPlane for Controller {
             Message::Tell(Notice::Said(number)) => outgoing.push((from, Message::Tell(Notice::Written(number)))),
             Message::Tell(Notice::WasStopped(number)) => self.was_stopped(from, number, outgoing),
             Message::Tell(Notice::PauseCron(on)) => self.signals.paused = on,
-            Message::Tell(Notice::CannotApply(window, name, error)) if window & FOR_SLOTS != 0 => {
-                self.import_refused(window, &name, &error, outgoing);
-            }
             Message::Tell(Notice::CannotApply(window, name, error)) => {
                 self.cannot_apply(window, &name, &error, outgoing)
             }
+            Message::Tell(Notice::SkippedWrite(name)) => self.write_skipped(&name),
             Message::Tell(Notice::EndWait(client, error)) => self.end_wait(client, error, outgoing),
             Message::Answer(number, Answer::Stores(old)) => {
                 self.replaced(number, old, outgoing);

@@ -2,8 +2,10 @@
 //! `replica-ignore-disk-write-errors`.
 
 use crate::cores::bus::driver::Outgoing;
+use crate::data::command::foreign::Foreign;
 use crate::node::controller::loading::FROM_DISK;
-use crate::node::controller::{Controller, now};
+use crate::node::controller::{Controller, FOR_SLOTS, now};
+use crate::replication::divergence::Cause;
 use crate::resp::Error;
 
 /// Milliseconds between two complaints of a disk. Source: Redis 7.0 `processCommand`.
@@ -18,10 +20,20 @@ pub struct Obeying {
     complained_at: Option<u64>,
 }
 
+/// Classifies a failed command by whether the primary's snapshot would fail to load for the same reason.
+fn cause_of(name: &str, error: &Error) -> Cause {
+    let loads_payload = ["restore", "restore-asking", "function"].iter().any(|known| name.eq_ignore_ascii_case(known));
+    let is_unsupported = *error == Error::NoSuchDatabase || Foreign::of(name.as_bytes()).is_some();
+    if loads_payload || is_unsupported { Cause::Unloadable } else { Cause::Failed }
+}
+
 impl Controller {
     /// A command that comes from the disk or from the primary could not be executed: this node's data may differ from
-    /// what it should be, and `propagation-error-behavior` says what follows.
+    /// what it should be, and `propagation-error-behavior` says what follows. A failed command of a slot import fails that import.
     pub(crate) fn cannot_apply(&mut self, number: u64, name: &str, error: &Error, outgoing: &mut Outgoing) {
+        if number & FOR_SLOTS != 0 {
+            return self.import_refused(number, name, error, outgoing);
+        }
         self.obeying.unexpected_errors += 1;
         let from_disk = number & FROM_DISK != 0;
         if from_disk && *error == Error::NoSuchDatabase {
@@ -38,6 +50,16 @@ impl Controller {
                 "This {this} panicked sending an error to its {from} after processing the command '{name}'"
             ));
         }
+        self.replication_driver.replication.write_lost(cause_of(name, error));
+    }
+
+    /// A data core dropped a command because of `rdb-skip-unsupported-keys`. Only the first is logged: there may be millions.
+    pub(crate) fn write_skipped(&mut self, name: &str) {
+        let replication = &mut self.replication_driver.replication;
+        if replication.is_replica() && replication.divergence_cause().is_none() {
+            log::warn!("Skipped the primary's command '{name}' because of rdb-skip-unsupported-keys");
+        }
+        replication.write_lost(Cause::Skipped);
     }
 
     /// Commands of the primary are to be executed: what then if they can't be kept on this node's disk?

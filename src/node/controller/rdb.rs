@@ -383,10 +383,15 @@ pub(crate) fn header(version: u16, facts: Option<&SnapshotFacts>, base: bool) ->
     aux("redis-ver", limits::REDIS_FILE_VERSION);
     aux("redis-bits", "64");
     aux("ctime", &(clock::unix_us() / 1_000_000).to_string());
-    if let Some(SnapshotFacts { db, id, offset }) = facts {
+    if let Some(SnapshotFacts { db, id, offset, diverged }) = facts {
         aux("repl-stream-db", &db.to_string());
-        aux("repl-id", id);
-        aux("repl-offset", &offset.to_string());
+        if *diverged {
+            // Without an id and an offset, no server attempts a partial resynchronization from this data.
+            aux("repl-diverged", "1");
+        } else {
+            aux("repl-id", id);
+            aux("repl-offset", &offset.to_string());
+        }
     }
     aux("aof-base", if base { "1" } else { "0" });
     bytes

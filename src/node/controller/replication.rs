@@ -32,6 +32,7 @@ use crate::node::controller::pause::Holder;
 use crate::node::controller::shutdown::Ending;
 use crate::node::controller::{Controller, FOR_SLOTS, Then, now};
 use crate::node::loader::SnapshotLoader;
+use crate::replication::divergence::Cause;
 use crate::replication::options::{Load, Options};
 use crate::replication::primary::ReplicaCommandError;
 use crate::replication::stream_splitter::Target;
@@ -173,8 +174,13 @@ fn replica_command_error(registry: &Registry, args: &[&[u8]]) -> Option<ReplicaC
 
 /// The place in a stream that a snapshot says it is of.
 fn place_of(facts: &Facts) -> Option<SnapshotFacts> {
-    let offset = u64::try_from(facts.replication_offset?).ok()?;
-    Some(SnapshotFacts { db: facts.replication_db.unwrap_or(0), id: facts.replication_id.clone()?, offset })
+    let offset = u64::try_from(facts.replication_offset.filter(|_| !facts.diverged)?).ok()?;
+    Some(SnapshotFacts {
+        db: facts.replication_db.unwrap_or(0),
+        id: facts.replication_id.clone()?,
+        offset,
+        diverged: false,
+    })
 }
 
 /// The directives of replication.
@@ -241,10 +247,14 @@ impl Controller {
         self.config.set_primary(primary.clone());
         let part = &mut self.replication_driver;
         part.begun = true;
+        let diverged = part.resumption.as_ref().is_some_and(|(facts, _)| facts.diverged);
         let place = part.resumption.take().and_then(|(facts, expired)| Some((place_of(&facts)?, expired)));
         self.with_replication(outgoing, |replication| {
             replication.tick(now().mono_ms);
             replication.follow(primary);
+            if diverged {
+                replication.snapshot_incomplete(Cause::Inherited, 0);
+            }
             match place {
                 Some((place, expired)) => replication.resume(place, replica, &expired),
                 None if configured => replication.start_anew(),
@@ -433,6 +443,7 @@ impl Controller {
     pub(crate) fn kill_clients(&mut self, filter: &ClientFilter, outgoing: &mut Outgoing) -> Vec<u64> {
         let ids = self.client_lines(filter).into_iter().map(|(id, _)| id.0).collect();
         let links = self.replication_driver.connections.matching(filter);
+        links.iter().for_each(|link| self.replication_driver.replication.resync_if_diverged(*link));
         self.close_streams(&links, outgoing);
         ids
     }
@@ -511,10 +522,14 @@ impl ReplicationDriver {
     }
 
     /// The data's state, for the control plane.
-    pub(crate) fn state_for_cluster(&self, writes_paused: bool) -> cluster::Replication {
+    pub(crate) fn state_for_cluster(&self, writes_paused: bool, manual_failover: bool) -> cluster::Replication {
         let upstream = self.replication.upstream();
+        // An operator who chose to skip keys and then runs CLUSTER FAILOVER accepts losing them.
+        let accepts_loss = manual_failover
+            && self.replication.has_data()
+            && self.replication.divergence_cause() == Some(Cause::Skipped);
         cluster::Replication {
-            offset: self.replication.offset_of_data(),
+            offset: if accepts_loss { self.replication.offset() } else { self.replication.offset_of_data() },
             data_missing: !self.replication.has_data(),
             primary_silent_ms: upstream.and_then(|upstream| upstream.silent_for(now().mono_ms)),
             link_up: upstream.is_some_and(|upstream| upstream.is_up()),

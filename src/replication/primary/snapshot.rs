@@ -100,7 +100,12 @@ impl Replication {
             // A primary that starts anew begins with a SELECT.
             None => self.selected.unwrap_or_default().0.into(),
         };
-        Some(SnapshotFacts { db, id: self.history.id.clone(), offset: self.stream.end() })
+        Some(SnapshotFacts {
+            db,
+            id: self.history.id.clone(),
+            offset: self.stream.end(),
+            diverged: self.divergence.is_diverged(),
+        })
     }
 
     /// The snapshot's point in time is this one.
@@ -121,7 +126,8 @@ impl Replication {
             }
         };
         let for_valkey = number & snapshot_kind::FOR_VALKEY != 0;
-        let header = (self.header)(&SnapshotFacts { db, id: self.history.id.clone(), offset }, for_valkey);
+        let facts = SnapshotFacts { db, id: self.history.id.clone(), offset, diverged: self.divergence.is_diverged() };
+        let header = (self.header)(&facts, for_valkey);
         snapshot.sum.iter_mut().for_each(|sum| sum.update(&header));
         let (mark, mut to_keep) = (snapshot.end_mark.clone(), false);
         let kind = number & snapshot_kind::ALL;

@@ -17,7 +17,8 @@ impl Replication {
 
     fn tell_offsets(&mut self) {
         let Some(upstream) = self.upstream.as_ref().filter(|upstream| upstream.is_up()) else { return };
-        let (offset, on_disk) = (self.stream.end().to_string(), upstream.on_disk.map(|offset| offset.to_string()));
+        let complete = |offset| self.divergence.complete_offset(offset).to_string();
+        let (offset, on_disk) = (complete(self.stream.end()), upstream.on_disk.map(complete));
         let mut words: Vec<&[u8]> = vec![b"REPLCONF", b"ACK", offset.as_bytes()];
         words.extend(on_disk.iter().flat_map(|on_disk| [b"FACK", on_disk.as_bytes()]));
         if self.is_heir {

@@ -119,7 +119,8 @@ impl Replication {
             // It began to load as a primary. The stream may prolong the lives of these keys, and would not bring them again.
             return log::info!("{} expired keys were not loaded: I need all of my master's data.", expired.len());
         }
-        let SnapshotFacts { db, id, offset } = place;
+        let SnapshotFacts { db, id, offset, diverged } = place;
+        debug_assert!(!diverged, "an incomplete snapshot has no position in the stream");
         self.stream.restart(offset);
         if replica {
             self.history.id = id;
@@ -150,9 +151,13 @@ impl Replication {
         self.moments = OffsetTimeline::from(self.stream.end());
         let id = self.history.random_name();
         self.history.fork(id, self.stream.end());
-        if !before.consistent {
+        if !before.consistent || self.divergence.is_diverged() {
             // Who has that history has other data.
             self.history.forget_former();
+        }
+        if self.divergence.is_diverged() {
+            log::warn!("Promoting a diverged replica: the writes that it could not apply are lost.");
+            self.divergence.clear(self.now);
         }
         log::info!(
             "MASTER MODE enabled. Setting secondary replication ID to {}, valid up to offset: {}. New replication ID is {}",

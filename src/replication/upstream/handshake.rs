@@ -45,7 +45,8 @@ impl Replication {
     }
 
     fn ask_psync(&mut self) {
-        let consistent = self.upstream.as_ref().is_some_and(|upstream| upstream.consistent);
+        let consistent =
+            self.upstream.as_ref().is_some_and(|upstream| upstream.consistent) && !self.divergence.needs_full_sync();
         let (id, next) = match consistent {
             true => (self.history.id.clone(), self.stream.end() as i64 + 1),
             false => ("?".to_owned(), -1),

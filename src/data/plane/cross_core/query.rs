@@ -368,6 +368,7 @@ impl Plane {
             Notice::Stop
             | Notice::WaitNoMore(_)
             | Notice::CannotApply(..)
+            | Notice::SkippedWrite(_)
             | Notice::EndWait(..)
             | Notice::Broadcast { .. } => {}
         }

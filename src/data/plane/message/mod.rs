@@ -274,6 +274,8 @@ pub enum Notice {
     EndSnapshot(u64),
     /// The sender could not execute this command of the piece with that number, and why; for the bus core.
     CannotApply(u64, Box<str>, Box<Error>),
+    /// The sender dropped this replicated command because of `rdb-skip-unsupported-keys`; for the bus core.
+    SkippedWrite(Box<str>),
     /// That client does not wait for replicas any more, for the bus core.
     WaitNoMore(ClientId),
     /// Word of a busy script.

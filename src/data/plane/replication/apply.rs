@@ -18,6 +18,7 @@ use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::plane::request::{Command, Outcome, Request, Run};
 use crate::data::plane::scripts::job::{Borrowed, Call, Caller, Ended};
 use crate::data::plane::{Plane, execute};
+use crate::data::rdb::shown;
 use crate::data::route::SlotAccess;
 use crate::data::write_log::Unit;
 use crate::resp::{Error, Proto};
@@ -123,8 +124,16 @@ impl Plane {
         let result = self.apply_command(db, request);
         request.outcome.set(if result.is_ok() { Outcome::Done } else { Outcome::Failed });
         if let Err(error) = result {
-            let name = String::from_utf8_lossy(request.args[0]).into_owned();
-            log::warn!("== CRITICAL == This replica can't execute its primary's command '{name}': {error}");
+            let name = shown(request.args[0]);
+            let key = request.key.map(|key| format!(" on key '{}'", shown(key.bytes))).unwrap_or_default();
+            let source = if self.replication.importing {
+                "a slot migration"
+            } else if self.replication.state.disk.loading {
+                "the AOF"
+            } else {
+                "the primary"
+            };
+            log::warn!("== CRITICAL == Cannot apply '{name}'{key} in DB {} from {source}: {error}", db.0);
             self.send(self.bus(), Message::Tell(Notice::CannotApply(window, name.into(), Box::new(error))));
         }
     }
@@ -140,7 +149,11 @@ impl Plane {
                 Run::Script => self.apply_script(db, args, command),
             },
             None => match Foreign::of(args[0]) {
-                Some(foreign) if foreign.is_passed(self.settings.rdb_skip_unsupported_keys) => Ok(()),
+                Some(Foreign::Producers) => Ok(()),
+                Some(_) if self.settings.rdb_skip_unsupported_keys => {
+                    self.send(self.bus(), Message::Tell(Notice::SkippedWrite(shown(args[0]).into())));
+                    Ok(())
+                }
                 Some(_) => Err(Error::new(format!("ERR unknown command{}", foreign::explain(args)))),
                 None => Err(self.registry.refusal(args)),
             },

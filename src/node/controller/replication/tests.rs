@@ -154,7 +154,9 @@ fn load(node: &mut Node, primary: &mut Node) {
         replace: false,
     };
     let mut loader = Loader::new(plan, &settings());
-    loader.push(&header(0, Some(&SnapshotFacts { db: 0, id: "0".repeat(40), offset: 0 }), false)).unwrap();
+    loader
+        .push(&header(0, Some(&SnapshotFacts { db: 0, id: "0".repeat(40), offset: 0, diverged: false }), false))
+        .unwrap();
     for part in std::mem::take(&mut primary.parts) {
         loader.push(&part.bytes).unwrap();
     }

@@ -10,6 +10,7 @@ use crate::data::plane::message::{GlobalOp, Message, ThreadId};
 use crate::data::store::Store;
 use crate::node::controller::{Controller, Then};
 use crate::node::loader::{Event, SnapshotLoader};
+use crate::replication::upstream::LoadedSnapshot;
 use crate::resp::Error;
 use std::sync::Arc;
 
@@ -17,8 +18,7 @@ use std::sync::Arc;
 pub(crate) struct Replacing {
     /// The number of the order.
     number: QueryId,
-    /// The database that is selected behind it.
-    db: Db,
+    snapshot: LoadedSnapshot,
     /// Whether the node's own snapshot file is the same.
     saved: bool,
     /// Whether replication still waits for it. The order can't be taken back.
@@ -117,9 +117,10 @@ impl Controller {
         let Some((loaded, saved)) = self.replication_driver.loaded.take_if(|_| is_free) else { return };
         self.rdb.facts.loaded = (loaded.keys, loaded.expired.len() as u64);
         let db = loaded.facts.replication_db.and_then(|db| u32::try_from(db).ok()).map_or(Db::default(), Db);
+        let snapshot = LoadedSnapshot { db, skipped: loaded.skipped, diverged: loaded.facts.diverged };
         let stores: Vec<Box<Store>> = loaded.stores.into_iter().map(Box::new).collect();
         self.last.0 += 1;
-        self.replication_driver.replacing = Some(Replacing { number: self.last, db, saved, is_wanted: true });
+        self.replication_driver.replacing = Some(Replacing { number: self.last, snapshot, saved, is_wanted: true });
         let order = GlobalOp::Replace(stores, loaded.functions);
         outgoing.push((ThreadId(0), Message::GlobalOp(self.last, Box::new(order))));
     }
@@ -138,14 +139,15 @@ impl Controller {
             log::warn!("The old data is freed by the bus core: {error}");
         }
         let replacing = &mut self.replication_driver.replacing;
-        if let Some(Replacing { db, saved, is_wanted, .. }) = replacing.take_if(|replacing| replacing.number == number)
+        if let Some(Replacing { snapshot, saved, is_wanted, .. }) =
+            replacing.take_if(|replacing| replacing.number == number)
         {
             if saved {
                 // Before the stream goes on: what it changes is not in the file.
                 self.ask_all(&Query::Stats(StatsQuery::Changes), Then::Loaded, outgoing);
             }
             if is_wanted {
-                self.with_replication(outgoing, |replication| replication.loaded(Ok(db)));
+                self.with_replication(outgoing, |replication| replication.loaded(Ok(snapshot)));
             }
             self.restart_log(outgoing);
         }
