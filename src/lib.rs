@@ -85,6 +85,7 @@
 //! |---|---|
 //! | where does SET run? | `data/command/string/set.rs`, called by [`data::plane::dispatch`] |
 //! | which commands are there? | one row each in `data/command/spec`, joined with their code by [`data::plane::registry`] |
+//! | which arguments of a command are keys? | [`data::command::spec::keys`], for routing, ACL, COMMAND GETKEYS and the proxy |
 //! | where is MOVED, CROSSSLOT, CLUSTERDOWN decided? | [`data::route`] |
 //! | which core owns a slot? | [`slot::owner`] |
 //! | how do slots change cores while they are served? | `data/plane/reassign`; when: `node/controller/data_cores.rs` |
@@ -144,7 +145,7 @@
 //! base <- slot, resp, ring, mesh, tls <- contract <- data | cluster | replication <- cores <- node <- tools <- main
 //! ```
 //!
-//! Imports go down only. `tests/tidy.rs` holds the code to it, and to these: only `ring` names io_uring, only `mesh`
+//! Imports go down only. `tests/tidy` holds the code to it, and to these: only `ring` names io_uring, only `mesh`
 //! atomics, only `cores` glommio, only `tls` OpenSSL; sockets are for `ring`, `cores` and `node`; no file is longer than
 //! can be read in one go.
 //!

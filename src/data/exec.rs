@@ -41,9 +41,9 @@ pub struct Exec<'t> {
     pub woken: Option<&'t [u8]>,
     /// The command's first key if routing has hashed it already.
     pub routed: Option<&'t Key<'t>>,
-    /// The keys that the command was routed and authorised for.
+    /// Panics on a key that the command was not routed and authorised for.
     #[cfg(debug_assertions)]
-    pub declared: super::declared_keys::DeclaredKeys<'t>,
+    pub assert_declared: &'t dyn Fn(&[u8]),
 }
 
 impl<'t> Exec<'t> {
@@ -63,7 +63,7 @@ impl<'t> Exec<'t> {
     #[inline(never)]
     fn other_key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
         #[cfg(debug_assertions)]
-        self.declared.assert_contains(bytes);
+        (self.assert_declared)(bytes);
         self.hasher.key(bytes)
     }
 

@@ -2,8 +2,6 @@
 
 pub mod acl;
 pub mod command;
-#[cfg(debug_assertions)]
-pub mod declared_keys;
 pub mod exec;
 pub mod key;
 pub mod load;

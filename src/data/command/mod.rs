@@ -22,6 +22,8 @@ pub mod zset;
 pub mod arbitrary;
 pub mod collection;
 pub mod debug;
+#[cfg(debug_assertions)]
+pub mod declared_keys;
 pub mod digest;
 pub mod expiry_args;
 pub mod help;

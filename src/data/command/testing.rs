@@ -77,10 +77,7 @@ impl Bench {
             woken: None,
             routed: None,
             #[cfg(debug_assertions)]
-            declared: crate::data::declared_keys::DeclaredKeys::new(
-                super::spec::lookup(args).expect("a table row"),
-                args,
-            ),
+            assert_declared: &super::declared_keys::assertion(super::spec::lookup(args).expect("a table row"), args),
         };
         if let Err(error) = handler(&mut exec, args) {
             exec.reply.truncate(0);

@@ -64,7 +64,7 @@ impl Surroundings<'_> {
             woken: call.woken,
             routed: call.key,
             #[cfg(debug_assertions)]
-            declared: crate::data::declared_keys::DeclaredKeys::new(
+            assert_declared: &crate::data::command::declared_keys::assertion(
                 call.command.expect("a handler has a command").spec,
                 args,
             ),

@@ -295,7 +295,7 @@ fn argument() -> impl Strategy<Value = Vec<u8>> {
 }
 
 proptest! {
-    /// The fewest arguments a command can have are checked before its handler; beyond them anything may come.
+    /// The arity is checked before a handler runs; the arguments can be anything.
     #[test]
     fn any_arguments_get_exactly_one_reply(
         commands in prop::collection::vec((prop::sample::select(HANDLERS), prop::collection::vec(argument(), 3..8)), 1..20),
@@ -305,6 +305,9 @@ proptest! {
         for ((name, _), arguments) in commands {
             let mut args = vec![name.as_bytes()];
             args.extend(arguments.iter().map(Vec::as_slice));
+            if let Ok(exact) = usize::try_from(crate::data::command::spec::lookup(&args).unwrap().arity()) {
+                args.truncate(exact);
+            }
             let reply = bench.run_args(&args);
             prop_assert!(matches!(reply.first(), Some(b'+' | b'-' | b':' | b'$' | b'*')), "{}", shown(&reply));
             prop_assert!(reply.ends_with(b"\r\n"));

@@ -1,0 +1,35 @@
+//! Debug builds only: asserts that a handler uses no key other than those its command was routed and authorised for.
+
+use super::spec::Spec;
+use hashbrown::HashSet;
+use std::cell::OnceCell;
+
+/// Returns a function that panics on any key which the command table does not find in `args`.
+pub fn assertion(spec: &Spec, args: &[&[u8]]) -> impl Fn(&[u8]) {
+    // Computed on first use: most handlers use only the key that routing has hashed.
+    let keys = OnceCell::<HashSet<&[u8]>>::new();
+    move |key| {
+        assert!(
+            keys.get_or_init(|| spec.keys_in(args).into_iter().collect()).contains(key) || spec.reaches_any_key(args),
+            "'{}' uses the undeclared key \"{}\": fix its row in the command table",
+            spec.full_name(),
+            key.escape_ascii()
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::data::command::testing::{Bench, run};
+
+    #[test]
+    #[should_panic(expected = "'append' uses the undeclared key \"value\"")]
+    fn a_handler_that_uses_another_argument_as_a_key_fails() {
+        let mut bench = Bench::new(&[&[("append", |exec, args| {
+            exec.key(args[1]);
+            exec.key(args[2]);
+            Ok(())
+        })]]);
+        run(&mut bench, "APPEND key value");
+    }
+}
