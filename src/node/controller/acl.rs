@@ -1,6 +1,7 @@
 //! ACL: the commands that change users, and their file. A change is answered when every data core goes by it.
 
 use crate::base::ids::QueryId;
+use crate::base::number::parse_i64;
 use crate::cores::bus::driver::Outgoing;
 use crate::data::acl::{DEFAULT, Users};
 use crate::data::command::help;
@@ -112,7 +113,7 @@ impl Controller {
 fn generate(args: &[&[u8]]) -> Result<Vec<u8>, Error> {
     let bits = match args {
         [_, _] => 256,
-        [_, _, bits] => std::str::from_utf8(bits).ok().and_then(|bits| bits.parse().ok()).ok_or(Error::NotAnInteger)?,
+        [_, _, bits] => parse_i64(bits).ok_or(Error::NotAnInteger)?,
         _ => return Err(help::syntax_error(args)),
     };
     if !(1..=MAX_PASSWORD_BITS).contains(&bits) {

@@ -3,6 +3,7 @@
 use super::call::Call;
 use super::grammar::Command;
 use super::rig::Topology;
+use super::samples::MAX_ID;
 use super::server::Data;
 use super::value::Value;
 
@@ -10,6 +11,7 @@ use super::value::Value;
 const NOT_IMPLEMENTED: &[&str] = &[
     "array",
     "module",
+    "lolwut VERSION",
     "module|load",
     "module|loadex",
     "module|unload",
@@ -42,10 +44,22 @@ pub fn is_excluded(call: &Call) -> bool {
             // coreslot checks the syntax before it looks for the other client.
             "client|tracking" => call.is_mutated && call.has("REDIRECT"),
             // coreslot accepts a repeated option.
-            "xgroup|create" | "xgroup|setid" => call.command.has_conflict(&call.args),
+            "xgroup|create" | "xgroup|setid" if call.command.has_conflict(&call.args) => true,
             // coreslot accepts overlapping ranges.
             "trimslots" => call.args.len() > 5,
-            _ => false,
+            // The references let the expiry time overflow.
+            "restore" | "restore-asking" => call.has("9223372036854775807"),
+            // Redis ignores CLAIM for every stream after one that is read from its history.
+            "xreadgroup"
+                if call.has("CLAIM")
+                    && call.args.windows(2).any(|ids| ids[1] == ">" && ids[0].starts_with(char::is_numeric)) =>
+            {
+                true
+            }
+            // The references take the highest ID for `>`.
+            "xreadgroup" if call.has(MAX_ID) => true,
+            // The references accept a sign in a stream ID.
+            _ => call.command.group == "stream" && (call.has("+1") || call.has("-0")),
         }
 }
 
@@ -79,11 +93,16 @@ pub struct Outcome<'a> {
 
 /// Returns whether the two may differ.
 pub fn is_intended(call: &Call, outcome: &Outcome<'_>) -> bool {
+    let is_new_and_malformed = !outcome.is_old && call.is_mutated;
     // The proxy splits some cross-slot commands, and rejects the others with its own error.
     let is_for_several_nodes = outcome.theirs.text().starts_with("CROSSSLOT") || call.name() == "clusterscan";
     outcome.topology == Topology::Proxy && is_for_several_nodes
-        // Newer commands may reject contradictory options, of which the references pick one.
-        || !outcome.is_old && call.is_mutated && outcome.ours.is_error() && call.command.has_conflict(&call.args)
+        // Whether a newer command rejects repeated or contradictory options varies between the references too.
+        || is_new_and_malformed && outcome.ours.is_error() != outcome.theirs.is_error() && call.command.has_conflict(&call.args)
+        // coreslot checks the arguments even if the key is missing.
+        || is_new_and_malformed && outcome.ours.is_error() && outcome.their_data.is_empty()
+        // How much an approximate trim leaves is unspecified.
+        || call.has("~") && (call.has("DELREF") || call.has("ACKED")) && !outcome.ours.is_error() && !outcome.theirs.is_error()
         // XNACK drops a pending entry that is no longer in the stream.
         || call.name() == "xnack" && outcome.their_data.values().any(|key| has_released_deleted_entry(&key.items()[0]))
 }

@@ -9,7 +9,13 @@ const SKEW_MS: f64 = 100_000.0;
 
 /// Returns whether two correct servers may hold different data after this call.
 pub fn has_random_effect(call: &Call) -> bool {
-    call.name() == "spop" || call.name() == "xadd" && call.has("*")
+    call.name() == "spop" || call.name() == "xadd" && call.has("*") || has_unspecified_order(call)
+}
+
+/// SORT leaves open the order of equal weights under ALPHA, and of a set that is not sorted.
+fn has_unspecified_order(call: &Call) -> bool {
+    let mut patterns = call.args.windows(2).filter(|pair| pair[0].eq_ignore_ascii_case("BY"));
+    patterns.any(|pair| call.has("ALPHA") || !pair[1].contains('*'))
 }
 
 pub fn reply(call: &Call, mut reply: Value) -> Value {
@@ -23,6 +29,7 @@ pub fn reply(call: &Call, mut reply: Value) -> Value {
         "hscan" | "sscan" | "zscan" if call.has("COUNT") || call.args[2] != "0" => keep_type(&mut reply),
         "hscan" | "sscan" | "zscan" => reply.walk(&|value| value.sort(1)),
         "spop" | "srandmember" | "hrandfield" | "zrandmember" => keep_shape(&mut reply),
+        "sort" | "sort_ro" if has_unspecified_order(call) => reply.items_mut().fill(Value::note("element")),
         "xadd" if has_random_effect(call) => keep_shape(&mut reply),
         "ttl" | "expiretime" | "httl" | "hexpiretime" => times(&mut reply, SKEW_MS / 1000.0),
         "pttl" | "pexpiretime" | "hpttl" | "hpexpiretime" => milliseconds(&mut reply),
@@ -49,10 +56,12 @@ pub fn error_codes(value: &Value) -> Value {
     value
 }
 
-/// C leaves the conversion of a double of 2^63 undefined: the references reply either extreme, depending on the CPU.
+/// Lua tables have no order. C leaves the conversion of the double 2^63 undefined: it gives either extreme, depending on the CPU.
 pub fn from_lua(mut value: Value) -> Value {
     value.walk(&|value| {
-        if *value == Value::Scalar(':', i64::MIN.to_string()) {
+        if value.kind() == '%' {
+            value.sort(2);
+        } else if *value == Value::Scalar(':', i64::MIN.to_string()) {
             *value = Value::Scalar(':', i64::MAX.to_string());
         }
     });

@@ -7,6 +7,8 @@ use coreslot::base::random::Random;
 pub const PAYLOAD: &str = "<payload>";
 pub const PORT: &str = "<port>";
 
+pub const MAX_ID: &str = "18446744073709551615-18446744073709551615";
+
 pub const LIBRARY: &str = "#!lua name=lib\n\
     redis.register_function{function_name='echo', callback=function(k, a) return {k, a} end, flags={'no-writes'}} \
     redis.register_function('put', function(k) return redis.call('set', k[1] or error('no key'), 1) end)";
@@ -37,6 +39,7 @@ const FIXTURES: &[(&str, &str)] = &[
     ("hyperloglog", "PFADD @ c 1; PFDEBUG TODENSE @"),
     ("stream", "XGROUP CREATE @ g 0 MKSTREAM"),
     ("stream", "XADD @ 1 a 1; XADD @ 2 b 2; XADD @ 3 a 3; XGROUP CREATE @ g 0; XGROUP CREATE @ h $"),
+    ("stream", "XADD @ 1 a 1; XADD @ 2 b 2; XADD @ 3 a 3; XGROUP CREATE @ g $"),
     ("stream", "XADD @ 1 a 1; XGROUP CREATE @ g 0; XREADGROUP GROUP g a STREAMS @ >"),
     (
         "stream",
@@ -159,8 +162,8 @@ pub fn pick(command: &Command, name: &str, kind: &str, keys: &Keys, random: &mut
 /// Returns a value that is wrong or extreme for most arguments.
 pub fn odd(random: &mut Random) -> String {
     let choices = "|x|0|-1|1|2|1.5|01|+1|-0|nan|-inf|1e400|(|-|+|*|$|4294967296|9223372036854775807|-9223372036854775808|\
-        9223372036854775808|18446744073709551615-18446744073709551615";
-    choose(choices, random)
+        9223372036854775808";
+    choose(&format!("{choices}|{MAX_ID}"), random)
 }
 
 fn choose(choices: &str, random: &mut Random) -> String {

@@ -243,6 +243,6 @@ pub(crate) fn client_type(name: &[u8]) -> Result<ClientType, Error> {
         b"slave" | b"replica" => Ok(ClientType::Replica),
         b"pubsub" => Ok(ClientType::PubSub),
         b"master" | b"primary" => Ok(ClientType::Primary),
-        other => Err(Error::new(format!("ERR Unknown client type '{}'", String::from_utf8_lossy(other)))),
+        _ => Err(Error::new(format!("ERR Unknown client type '{}'", String::from_utf8_lossy(name)))),
     }
 }
