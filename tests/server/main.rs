@@ -52,6 +52,7 @@ mod slot_migration_rejected;
 mod snapshots;
 mod startup;
 mod stream_claim;
+mod stream_replication;
 mod strings;
 mod their_files;
 mod tiny_io;

@@ -45,8 +45,10 @@ pub fn is_excluded(call: &Call) -> bool {
             "client|tracking" => call.is_mutated && call.has("REDIRECT"),
             // coreslot accepts a repeated option.
             "xgroup|create" | "xgroup|setid" if call.command.has_conflict(&call.args) => true,
-            // coreslot accepts overlapping ranges.
-            "trimslots" => call.args.len() > 5,
+            // coreslot accepts Redis's option order with Valkey's options, and a filter or STATUS that selects nothing.
+            "hsetex" => call.is_mutated && (call.has("NX") || call.has("XX")),
+            "client|list" => call.is_mutated && (call.has("ID") || call.has("NOT-ID")),
+            "cluster|migration" => call.args.len() == 3,
             // The references let the expiry time overflow.
             "restore" | "restore-asking" => call.has("9223372036854775807"),
             // Redis ignores CLAIM for every stream after one that is read from its history.
@@ -103,6 +105,8 @@ pub fn is_intended(call: &Call, outcome: &Outcome<'_>) -> bool {
         || is_new_and_malformed && outcome.ours.is_error() && outcome.their_data.is_empty()
         // How much an approximate trim leaves is unspecified.
         || call.has("~") && (call.has("DELREF") || call.has("ACKED")) && !outcome.ours.is_error() && !outcome.theirs.is_error()
+        // A trim with ACKED deletes like XDEL, and advances max-deleted-entry-id.
+        || matches!(call.name(), "xadd" | "xtrim") && call.has("ACKED") && outcome.ours == outcome.theirs
         // XNACK drops a pending entry that is no longer in the stream.
         || call.name() == "xnack" && outcome.their_data.values().any(|key| has_released_deleted_entry(&key.items()[0]))
 }

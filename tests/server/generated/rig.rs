@@ -231,6 +231,8 @@ impl Rig {
         let barrier = [vec!["SET", "barrier", "1"], vec!["DEL", "barrier"], vec!["WAIT", "1", "20000"]];
         let acknowledged = pipeline(self.primary.control(), &barrier).remove(2);
         assert_eq!(acknowledged.text(), "1", "the replica acknowledges");
+        // A full resync after an error would hide the difference.
+        assert!(self.replica.control().run("INFO replication").contains("replica_apply_errors:0\r"));
         check("the replica", &data, &everything(&mut self.replica))?;
         expect_ok(self.primary.control(), "DEBUG LOADAOF");
         check("the reloaded AOF", &data, &everything(&mut self.primary))

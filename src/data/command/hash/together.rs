@@ -33,15 +33,22 @@ pub fn hgetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (key, db, now, hasher) = (exec.key(args[1]), exec.db, exec.now, exec.hasher);
     expiry::expire_lazily(exec, &key, fields);
     let found = exec.store(key.slot).edit(db, &key, now, |hash: &mut Hash| {
-        let values: Vec<Option<Vec<u8>>> =
-            fields.iter().map(|field| hash.at(now).get(field).map(Entry::to_vec)).collect();
-        let there = fields.iter().zip(&values).filter(|(_, value)| value.is_some()).map(|(field, _)| *field);
-        let changed: Vec<&[u8]> = match change {
-            Change::Keep => Vec::new(),
-            Change::Clear => there.filter(|field| hash.clear_deadline(field)).collect(),
-            Change::Set(deadline) if deadline <= now => there.filter(|field| hash.remove(field)).collect(),
-            Change::Set(deadline) => there.inspect(|field| hash.set_deadline(field, deadline, hasher)).collect(),
-        };
+        let (mut values, mut changed) = (Vec::with_capacity(fields.len()), Vec::new());
+        for field in fields {
+            let value = hash.at(now).get(field).map(Entry::to_vec);
+            let is_changed = value.is_some()
+                && match change {
+                    Change::Keep => false,
+                    Change::Clear => hash.clear_deadline(field),
+                    Change::Set(deadline) if deadline <= now => hash.remove(field),
+                    Change::Set(deadline) => {
+                        hash.set_deadline(field, deadline, hasher);
+                        true
+                    }
+                };
+            changed.extend(is_changed.then_some(*field));
+            values.push(value);
+        }
         let is_changed = !changed.is_empty();
         ((values, changed, hash.is_empty()), is_changed)
     })?;

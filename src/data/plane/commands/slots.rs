@@ -11,6 +11,7 @@ use crate::data::plane::request::{Command, Finish, Flow, Next, Request, SessionH
 use crate::data::store::{cursor_at, slot_of_cursor};
 use crate::resp::Error;
 use crate::slot::Slot;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Handlers of this file; all wait for all earlier replies of their client.
@@ -297,12 +298,15 @@ pub(crate) fn slots_to_empty(command: &Command, args: &[&[u8]]) -> Result<Arc<[S
     if !args[1].eq_ignore_ascii_case(b"RANGES") || parse_i64(args[2]) != Some(ranges.len() as i64) {
         return Err(Error::Syntax);
     }
-    let mut slots = Vec::new();
+    let mut slots = BTreeSet::new();
     for [first, last] in ranges {
-        slots.extend((parse_slot(first)?.number()..=parse_slot(last)?.number()).filter_map(Slot::new));
-        if slots.len() > SLOTS {
-            return Err(Error::new("ERR Slots are specified multiple times"));
+        let (first, last) = (parse_slot(first)?.number(), parse_slot(last)?.number());
+        if first > last {
+            return Err(Error::new(format!("ERR start slot number {first} is greater than end slot number {last}")));
+        }
+        if let Some(slot) = (first..=last).find(|slot| !slots.insert(*slot)) {
+            return Err(Error::new(format!("ERR Slot {slot} specified multiple times")));
         }
     }
-    Ok(slots.into())
+    Ok(slots.into_iter().filter_map(Slot::new).collect())
 }
