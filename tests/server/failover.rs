@@ -16,6 +16,11 @@ fn cluster() -> [Node; 4] {
     let primary = nodes[0].id();
     assert_eq!(nodes[3].connect().run(&format!("CLUSTER REPLICATE {primary}")), "+OK\r\n");
     eventually("the replica has its primary's data", || is_in_sync(&nodes[3]));
+    // A primary votes only for a node that it knows as a replica.
+    let known = format!("slave {primary} ");
+    for node in &nodes {
+        eventually("every node knows the replica", || node.connect().run("CLUSTER NODES").contains(&known));
+    }
     nodes
 }
 
@@ -140,8 +145,9 @@ fn a_primary_that_was_stopped_acknowledges_nothing_that_its_successor_has_not() 
 #[test]
 fn a_primary_that_starts_again_without_its_data_leaves_its_place_to_its_replica() {
     let [mut primary, _other, _third, replica] = cluster();
-    assert_eq!(primary.connect().run("SET bar 1"), "+OK\r\n");
-    assert_eq!(primary.connect().run("WAIT 1 0"), ":1\r\n");
+    let mut client = primary.connect();
+    assert_eq!(client.run("SET bar 1"), "+OK\r\n");
+    assert_eq!(client.run("WAIT 1 0"), ":1\r\n");
     // As a service manager does: at once.
     primary.signal("KILL");
     primary.wait();

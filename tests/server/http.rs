@@ -70,13 +70,10 @@ fn metrics_tell_what_info_tells_under_the_names_that_dashboards_know() {
     check_by_promtool(page.split_once("\r\n\r\n").expect("a body").1);
 }
 
-/// Has Prometheus's own tool read the page, where it is installed. It also has opinions on names, which are redis_exporter's.
+/// Has Prometheus's own tool read the page. It also has opinions on names, which are redis_exporter's.
 fn check_by_promtool(page: &str) {
     let tool = Command::new("promtool").args(["check", "metrics"]).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn();
-    let Ok(mut tool) = tool else {
-        eprintln!("not checked by promtool, which is not installed (Debian's package prometheus has it)");
-        return;
-    };
+    let mut tool = tool.expect("promtool on PATH: scripts/test installs it in target/tools/bin");
     tool.stdin.take().expect("its input").write_all(page.as_bytes()).expect("it reads");
     let result = tool.wait_with_output().expect("it ends");
     let said = String::from_utf8_lossy(&result.stderr).into_owned();
@@ -208,10 +205,11 @@ fn a_browser_shows_the_cluster_and_the_words_of_users_as_text() {
             "--virtual-time-budget=3000",
             "--dump-dom",
         ])
+        .args(["--disable-gpu", "--disable-quic", "--no-first-run", "--disable-component-update", "--disable-sync"])
         .arg(format!("--user-data-dir={}", node.folder().join("browser").display()))
         .arg(format!("http://127.0.0.1:{port}/"))
         .output();
-    let Ok(output) = browser else { return eprintln!("skipped: no chromium: apt-get install chromium") };
+    let output = browser.expect("chromium on PATH: apt-get install chromium");
     let page = String::from_utf8_lossy(&output.stdout);
     for shown in ["&lt;u&gt;name&lt;/u&gt;", "&lt;img/src=key&gt;", &format!(":{}", node.port())] {
         assert!(page.contains(shown), "no {shown} in {page}");

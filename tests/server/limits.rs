@@ -27,10 +27,11 @@ fn clients_beyond_maxclients_are_told_and_closed() {
 
 #[test]
 fn timeout_closes_silent_clients_but_no_subscribers() {
-    let node = Node::start(&["--data-cores", "2", "--timeout", "1"]);
+    let node = Node::start(&["--data-cores", "2"]);
     let silent: Vec<_> = (0..4).map(|_| node.connect()).collect();
     let mut subscriber = node.connect();
     subscriber.run("SUBSCRIBE news");
+    assert_eq!(node.connect().run("CONFIG SET timeout 1"), "+OK\r\n");
     silent.into_iter().for_each(|client| assert_eq!(client.read_to_end(), ""));
     assert_eq!(node.connect().run("PUBLISH news hello"), ":1\r\n");
     assert_eq!(subscriber.reply(), "*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$5\r\nhello\r\n");
@@ -38,9 +39,10 @@ fn timeout_closes_silent_clients_but_no_subscribers() {
 
 #[test]
 fn timeout_comes_to_all_of_more_clients_than_a_tick_looks_at() {
-    let node = Node::start(&["--data-cores", "1", "--timeout", "1"]);
+    let node = Node::start(&["--data-cores", "1"]);
     let mut subscribers: Vec<_> = (0..600).map(|_| node.connect()).collect();
     subscribers.iter_mut().for_each(|client| _ = client.run("SUBSCRIBE news"));
+    assert_eq!(node.connect().run("CONFIG SET timeout 1"), "+OK\r\n");
     assert_eq!(node.connect().read_to_end(), "");
     assert_eq!(node.connect().run("PUBLISH news hello"), ":600\r\n");
 }

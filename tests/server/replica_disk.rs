@@ -77,7 +77,7 @@ fn the_disk_has_the_old_data_until_it_has_the_new() {
     client.run("DEBUG POPULATE 100 old");
     assert_eq!(client.run("SAVE"), "+OK\r\n");
     primary.connect().run("DEBUG POPULATE 203 new");
-    client.run("CONFIG SET key-load-delay 5000");
+    client.run("CONFIG SET key-load-delay 15000");
     let port = primary.port().to_string();
     assert_eq!(client.call(&["REPLICAOF", "127.0.0.1", &port]), "+OK\r\n");
     eventually("the new data is being loaded", || client.run("GET old:1").starts_with(b"-LOADING"));

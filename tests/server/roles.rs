@@ -140,10 +140,13 @@ fn a_primary_that_ends_cleanly_stays_one_when_it_starts_again_at_once() {
 fn a_cluster_node_writes_at_once_after_a_short_stop() {
     let node = Node::start_cluster(&["--data-cores", "2", "--pin-cores", "no", "--enable-debug-command", "yes"]);
     let (mut sleeper, mut client) = (node.connect(), node.connect());
-    let began = Instant::now();
-    sleeper.begin("DEBUG SLEEP 1.6");
-    std::thread::sleep(Duration::from_millis(100));
-    assert_eq!(client.run("SET a 1"), "+OK\r\n");
-    let took = began.elapsed();
-    assert!(took >= Duration::from_millis(1500) && took < Duration::from_millis(2800), "{took:?}");
+    // A fixed hold after each stall would add up to six seconds. The sum tolerates one slow reply.
+    let mut held = Duration::ZERO;
+    for _ in 0..3 {
+        assert_eq!(sleeper.run("DEBUG SLEEP 1.6"), "+OK\r\n");
+        let resumed = Instant::now();
+        assert_eq!(client.run("SET a 1"), "+OK\r\n");
+        held += resumed.elapsed();
+    }
+    assert!(held < Duration::from_secs(4), "{held:?}");
 }

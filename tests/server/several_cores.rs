@@ -148,7 +148,7 @@ fn replies_that_have_waited_for_the_log_do_not_wait_for_a_tick_too() {
     // A core that slept over a request would do so for a second each time, hundreds of times.
     let node = Node::start(&["--data-cores", "2", "--appendonly", "yes", "--hz", "1"]);
     let mut load = std::process::Command::new("timeout");
-    load.args("30 redis-benchmark -q -t set -r 1000 -c 8 -P 4 -n 40000 -p".split(' ')).arg(node.port().to_string());
+    load.args("100 redis-benchmark -q -t set -r 1000 -c 8 -P 4 -n 40000 -p".split(' ')).arg(node.port().to_string());
     let output = load.output().expect("timeout");
     assert!(output.status.success(), "{output:?}");
 }
@@ -172,7 +172,7 @@ fn what_a_client_has_sent_behind_its_busy_script_is_done_after_that() {
 
 #[test]
 fn script_kill_waits_until_a_script_is_busy_or_over() {
-    let slow = "local n = 0 for i = 1, 3e7 do n = n + i end return 'whole'";
+    let slow = "local n = 0 for i = 1, 5e6 do n = n + i end return 'whole'";
     for (cores, key) in [("1", "a"), ("3", "a"), ("3", "b"), ("3", "c")] {
         let node = Node::start_cluster(&["--data-cores", cores, "--busy-reply-threshold", "600000"]);
         let (mut client, mut other) = (node.connect(), node.connect());

@@ -85,7 +85,7 @@ fn a_failover_goes_on_after_a_shutdown_that_was_aborted() {
 
 #[test]
 fn save_is_answered_after_a_shutdown_that_was_aborted() {
-    let node = start(&["--save", "1000 1", "--rdb-key-save-delay", "3000"]);
+    let node = start(&["--save", "1000 1", "--rdb-key-save-delay", "20000"]);
     let (mut client, mut saving, mut ending) = (node.connect(), node.connect(), node.connect());
     client.run("DEBUG POPULATE 1000");
     saving.begin("SAVE");

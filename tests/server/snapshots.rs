@@ -22,7 +22,7 @@ fn info(client: &mut Client, field: &str) -> String {
 
 #[test]
 fn a_snapshot_shows_its_moment_whatever_is_flushed_or_swapped_meanwhile() {
-    let mut node = start(&["--data-cores", "2", "--rdb-key-save-delay", "2000"]);
+    let mut node = start(&["--data-cores", "2", "--rdb-key-save-delay", "100000"]);
     let mut client = node.connect();
     client.run("DEBUG POPULATE 200 key");
     client.run("SELECT 1");
@@ -32,6 +32,7 @@ fn a_snapshot_shows_its_moment_whatever_is_flushed_or_swapped_meanwhile() {
         assert!(!client.run(line).starts_with(b"-"), "{line}");
     }
     assert_eq!(info(&mut client, "rdb_bgsave_in_progress"), "1");
+    client.run("CONFIG SET rdb-key-save-delay 0");
     eventually("it is saved", || info(&mut client, "rdb_saves") == "1");
     kill(&mut node);
     node.restart(&[]);
@@ -87,7 +88,7 @@ fn a_transaction_that_begins_a_snapshot_does_not_wait_for_it() {
 #[test]
 fn flushall_ends_a_snapshot_and_saves_what_is_left_where_there_are_save_points() {
     for (points, saves) in [("", "0"), ("3600 1", "1")] {
-        let node = start(&["--data-cores", "2", "--rdb-key-save-delay", "5000", "--save", points]);
+        let node = start(&["--data-cores", "2", "--rdb-key-save-delay", "100000", "--save", points]);
         let mut client = node.connect();
         client.run("DEBUG POPULATE 200 key");
         assert_eq!(client.run("BGSAVE"), "+Background saving started\r\n");

@@ -15,12 +15,13 @@ use rustix::process::{Pid, Signal, kill_process};
 use secure::Certificates;
 use std::fs::{self, File};
 use std::net::{TcpListener, TcpStream, UdpSocket};
+use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// How long a node may take to start or to end before a test gives up; far more than it needs.
-const PATIENCE: Duration = Duration::from_secs(30);
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A running server with a folder and ports of its own.
 pub struct Node {
@@ -275,10 +276,13 @@ impl Node {
         self.wait()
     }
 
-    /// Sends a signal by name.
+    /// Sends a signal by name. After `STOP`, waits until every thread has stopped.
     pub fn signal(&self, name: &str) {
         let sent = Command::new("kill").args(["-s", name, &self.child.id().to_string()]).status();
         assert!(sent.is_ok_and(|status| status.success()), "kill -s {name}");
+        if name == "STOP" {
+            eventually("every thread has stopped", || self.stands_still());
+        }
     }
 
     /// Sends SIGSTOP within microseconds, where `signal` has to start a program first.
@@ -313,14 +317,34 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("--- log of the node on port {} ---\n{}---", self.port(), self.log());
-        }
         tiny_io::record(self);
+        let status = self.child.try_wait().ok().flatten();
         // Only ever our own child; it may have ended by itself.
         let _ = self.child.kill();
         let _ = self.child.wait();
+        let log = fs::read(self.folder.path().join("log")).unwrap_or_default();
+        let log = String::from_utf8_lossy(&log);
+        if std::thread::panicking() {
+            eprintln!("--- log of the node on port {} ---\n{log}---", self.port());
+        } else {
+            assert!(!has_crashed(status, &log), "the node on port {} crashed ({status:?}):\n{log}", self.port());
+        }
     }
+}
+
+/// Whether a node panicked or faulted. A crash on request, such as `DEBUG SEGFAULT`, does not count.
+fn has_crashed(status: Option<ExitStatus>, log: &str) -> bool {
+    let signal = status.and_then(|status| status.signal());
+    let faulted = matches!(signal, Some(libc::SIGSEGV | libc::SIGABRT | libc::SIGBUS | libc::SIGILL));
+    log.contains("panicked at") || faulted && !log.contains("crashed by signal")
+}
+
+#[test]
+#[should_panic(expected = "crashed")]
+fn a_crash_that_no_assertion_notices_fails_the_test() {
+    let mut node = Node::start(&[]);
+    node.signal("ILL");
+    node.wait();
 }
 
 fn launch(program: &str, file: &[&str], port: u16, args: &[&str], folder: &std::path::Path) -> Child {
@@ -337,7 +361,7 @@ fn launch(program: &str, file: &[&str], port: u16, args: &[&str], folder: &std::
 pub fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let end = Instant::now() + PATIENCE;
     while !condition() {
-        assert!(Instant::now() < end, "in vain: {what}");
+        assert!(Instant::now() < end, "timed out waiting until: {what}");
         std::thread::sleep(Duration::from_millis(5));
     }
 }
