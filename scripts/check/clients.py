@@ -4,7 +4,7 @@ once, not one error allowed.
 
   scripts/check/clients.py [--cores 3]      $CORESLOT names the program to test (default: target/release/coreslot)
 
-ioredis needs node and npm; without them its checks are skipped, and that is said.
+ioredis needs node and npm.
 """
 
 import argparse
@@ -17,6 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from lib.gate.results import record  # noqa: E402
 from lib.node import Node, binary, end_on_sigterm, free_port, make_certificate, node_command, require, target_dir  # noqa: E402
 
 redis = require("redis")
@@ -185,7 +186,7 @@ def ioredis(port, cluster):
     """Runs ioredis's checks; yields whether each went well, and its line."""
     modules = target_dir() / "node"
     if not (modules / "node_modules" / "ioredis").exists():
-        npm = ["npm", "install", "--silent", "--no-fund", "--no-audit", "--prefix", str(modules), "ioredis"]
+        npm = ["npm", "install", "--silent", "--no-fund", "--no-audit", "--prefix", str(modules), "ioredis@6.2.0"]
         subprocess.run(npm, check=True, stdout=sys.stderr)
     script = Path(__file__).resolve().with_name("ioredis.cjs")
     command = ["node", str(script), str(port), "cluster" if cluster else "plain"]
@@ -203,6 +204,8 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--cores", type=int, default=3, help="data cores of the node (default 3)")
     args = parser.parse_args()
+    if not (shutil.which("node") and shutil.which("npm")):
+        sys.exit("ioredis needs node and npm: apt-get install nodejs npm")
     end_on_sigterm()
     failed = passed = 0
     certificates = tempfile.TemporaryDirectory()
@@ -229,18 +232,19 @@ def main():
                 try:
                     one(client)
                     passed += 1
+                    record("passed", f"redis-py [{mode}]: {one.__name__}")
                     print(f"ok    {mode:16s} {one.__name__}")
                 except (AssertionError, redis.RedisError, OSError) as error:
                     failed += 1
+                    record("failed", f"redis-py [{mode}]: {one.__name__}", str(error))
                     print(f"FAIL  {mode:16s} {one.__name__}: {type(error).__name__}: {error}")
             client.close()
-            if protocol == 2 and not shown and shutil.which("node") and shutil.which("npm"):
+            if protocol == 2 and not shown:
                 client.flushall()
                 for went_well, line in ioredis(port, cluster):
                     passed, failed = passed + went_well, failed + (not went_well)
+                    record("passed" if went_well else "failed", f"ioredis [{mode}]: {line}")
                     print(f"{'ok  ' if went_well else 'FAIL'}  {'ioredis, ' + mode.partition(',')[0]:16s} {line}")
-    if not (shutil.which("node") and shutil.which("npm")):
-        print("skipped: ioredis, there is no node and npm here (apt-get install nodejs npm)")
     print(f"{passed} passed, {failed} failed")
     sys.exit(1 if failed else 0)
 

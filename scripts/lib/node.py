@@ -26,6 +26,8 @@ ROOT = Path(__file__).resolve().parents[2]
 START_SECONDS = 20
 LOADING_SECONDS = 100
 SLOTS = 16384
+# Pinned, so that a new release cannot change the result of a test.
+PINNED = {"redis": "redis==8.2.1", "hiredis": "hiredis==3.5.0"}
 
 
 def target_dir() -> Path:
@@ -77,7 +79,7 @@ def require(module: str, package: str | None = None) -> Any:
         return importlib.import_module(module)
     except ImportError:
         pip = [sys.executable, "-m", "pip", "install", "--quiet", "--root-user-action=ignore"]
-        subprocess.run([*pip, "--target", packages, package or module], check=True, stdout=sys.stderr)
+        subprocess.run([*pip, "--target", packages, package or PINNED.get(module, module)], check=True, stdout=sys.stderr)
         importlib.invalidate_caches()
         return importlib.import_module(module)
 

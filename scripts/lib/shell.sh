@@ -15,19 +15,64 @@ help_of() {
   awk 'NR > 1 && !/^#/ {exit} NR > 1 {sub(/^# ?/, ""); print}' "$1"
 }
 
-# apt_install PACKAGE...: what is missing of them, without starting their services.
-apt_install() (
-  missing=() policy=/usr/sbin/policy-rc.d
-  for package; do dpkg -s "$package" >/dev/null 2>&1 || missing+=("$package"); done
-  ((${#missing[@]})) || exit 0
-  ((EUID == 0)) || die "not root; please: apt-get install ${missing[*]}"
+# apt_install PACKAGE...: installs those that are missing, with sudo if necessary, without starting their services.
+apt_install() {
+  local package missing=() sudo=()
+  for package; do
+    [[ $(dpkg-query -W -f '${db:Status-Status}' "$package" 2>/dev/null) == installed* ]] || missing+=("$package")
+  done
+  ((${#missing[@]})) || return 0
+  ((EUID == 0)) || sudo=(sudo)
   echo "installing ${missing[*]}" >&2
-  if [[ ! -e $policy ]]; then
-    trap 'rm -f "$policy"' EXIT
-    printf '#!/bin/sh\nexit 101\n' >$policy && chmod +x $policy
+  "${sudo[@]}" bash -ec '
+    policy=/usr/sbin/policy-rc.d
+    if [[ ! -e $policy ]]; then
+      trap "rm -f $policy" EXIT
+      printf "#!/bin/sh\nexit 101\n" >$policy && chmod +x $policy
+    fi
+    apt-get update -qq || true # an unrelated source may be unreachable
+    DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends -oDPkg::Lock::Timeout=300 "$@"
+  ' bash "${missing[@]}" >&2 || die "cannot install packages: run as root: apt-get install ${missing[*]}"
+}
+
+# apt_unpack DIRECTORY PACKAGE...: unpacks packages without root, using private package lists. $APT_SOURCE, a line in
+# sources.list format, replaces the system's sources.
+apt_unpack() (
+  work=$(mktemp -d)
+  trap 'rm -rf "$work"' EXIT
+  mkdir -p "$work"/{parts,lists/partial,cache/archives/partial} "${1%/*}"
+  apt=(apt-get -qq "-oDir::State::Lists=$work/lists" "-oDir::Cache=$work/cache" -oAcquire::Languages=none -oAPT::Sandbox::User=root)
+  if [[ -n ${APT_SOURCE:-} ]]; then
+    echo "$APT_SOURCE" >"$work/parts/only.list"
+    apt+=(-oDir::Etc::SourceList=/dev/null "-oDir::Etc::SourceParts=$work/parts")
   fi
-  { apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq "${missing[@]}"; } >&2
+  "${apt[@]}" update >&2 || true # an unrelated source may be unreachable
+  (cd "$work" && "${apt[@]}" download "${@:2}") >&2 || die "cannot download ${*:2}: check the network and apt's sources"
+  for package in "$work"/*.deb; do dpkg-deb -x "$package" "$work/files" || exit; done
+  rm -rf "$1" && mv "$work/files" "$1"
 )
+
+# conda_install DIRECTORY PACKAGE: creates an environment from conda-forge.
+conda_install() {
+  local client rattler=${1%/*}/rattler
+  for client in micromamba mamba conda; do
+    if command -v $client >/dev/null; then
+      $client create --quiet --yes --prefix "$1" --override-channels --channel conda-forge "$2"
+      return
+    fi
+  done
+  pip_install "$rattler" py-rattler==0.30.0 || return
+  PYTHONPATH=$rattler python3 - "$@" <<'END'
+import asyncio, sys
+import rattler
+
+async def create(prefix: str, package: str) -> None:
+    records = await rattler.solve(["conda-forge"], [package], virtual_packages=rattler.VirtualPackage.detect())
+    await rattler.install(records, prefix, show_progress=False)
+
+asyncio.run(create(*sys.argv[1:]))
+END
+}
 
 # pip_install DIRECTORY PACKAGE...: installs into a private directory, unless it already holds exactly these packages.
 pip_install() {

@@ -8,13 +8,15 @@ import os
 import re
 import shlex
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
-import time
+from contextlib import suppress
 from pathlib import Path
 
-from lib.node import target_dir
+from lib.gate.retry import SERVER_GONE
+from lib.node import ROOT, target_dir
 
 VERSION = "7.0.15"
 # What makes the suite's certificates.
@@ -23,31 +25,79 @@ COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 # Our directives that redis-server does not know and that can't be changed while a node runs.
 IMMUTABLE = ["cluster-databases", "core-port-base", "tls-core-port-base", "pin-cores", "cpu-list", "bus-cpu", "rdb-version"]
 IMMUTABLE += ["proxy-tls-port", "proxy-unixsocket"]
-
-
-def within_time(work):
-    """Yields the parts of `work` until $TEST_ENDS, a Unix time; what is left then is told. Each commit begins with another
-    part, so that on a machine which never has time for all, each part has its turn."""
-    ends = float(os.environ.get("TEST_ENDS", "inf"))
-    commit = subprocess.run(["git", "rev-parse", "--short=7", "HEAD"], capture_output=True, text=True).stdout.strip()
-    first = int(commit or "0", 16) % max(len(work), 1) if ends < float("inf") else 0
-    work = work[first:] + work[:first]
-    for number, part in enumerate(work):
-        if time.time() > ends:
-            print(f"\nThe time is over: {len(work) - number} of {len(work)} were left out: {work[number:]}", flush=True)
-            return
-        yield part
+# Upstream tests that assume a command has executed as soon as it was sent, which does not hold across connections.
+# File, test, the racing command, and the wait that is added after it.
+RACES = [
+    ("unit/pubsub", "PUBLISH/SUBSCRIBE after UNSUBSCRIBE without arguments", "unsubscribe $rd1", "$rd1 read"),
+    ("unit/pubsub", "PUBLISH/PSUBSCRIBE after PUNSUBSCRIBE without arguments", "punsubscribe $rd1", "$rd1 read"),
+    ("unit/pubsubshard", "SPUBLISH/SSUBSCRIBE after UNSUBSCRIBE without arguments", "sunsubscribe $rd1", "$rd1 read"),
+]
+RACES += [
+    ("unit/type/stream-cgroups", f"Blocking {test}", "$rd XREAD", "wait_for_blocked_clients_count 1")
+    for test in (
+        "XREADGROUP: key deleted",
+        "XREADGROUP: key type changed with SET",
+        "XREADGROUP: key type changed with transaction",
+        "XREADGROUP: flushed DB",
+        "XREADGROUP: swapped DB, key doesn't exist",
+        "XREADGROUP: swapped DB, key is not a stream",
+        "XREAD: key deleted",
+        "XREAD: key type changed with SET",
+    )
+]
 
 
 def apt_install(*packages):
     """Installs what is missing of `packages`."""
-    missing = [p for p in packages if subprocess.run(["dpkg", "-s", p], capture_output=True).returncode]
-    if not missing:
-        return
-    if os.geteuid() != 0:
-        sys.exit(f"needed, and not root to install them: apt-get install {' '.join(missing)}")
-    for command in (["apt-get", "update", "-qq"], ["apt-get", "install", "-y", "-qq", *missing]):
-        subprocess.run(command, check=True, stdout=sys.stderr, env=os.environ | {"DEBIAN_FRONTEND": "noninteractive"})
+    if subprocess.run(["bash", "-c", 'source "$0" && apt_install "$@"', ROOT / "scripts/lib/shell.sh", *packages]).returncode:
+        sys.exit(1)
+
+
+def fix_races(folder: Path) -> None:
+    """Adds the waits in RACES, unless they are there already."""
+    for name, test, command, wait in RACES:
+        path = folder / f"tests/{name}.tcl"
+        text = path.read_text()
+        end = text.index("\n", text.index(command, text.index(test)))
+        if not text[:end].endswith(wait):
+            path.write_text(f"{text[:end]}; {wait}{text[end:]}")
+
+
+def report_dead_servers(folder: Path) -> None:
+    """Makes the suites print SERVER_GONE for a server that died without a shutdown message. A segfault leaves no other trace."""
+    hooks = {
+        "tests/support/server.tcl": (
+            "    # nevermind if its already dead\n",
+            '![is_alive $config] && ![string match "*ready to exit*" [exec tail -n 20 [dict get $config stdout]]]',
+        ),
+        "tests/instances.tcl": ("proc stop_instance pid {\n", "![is_alive $pid]"),
+    }
+    for name, (anchor, condition) in hooks.items():
+        text = (folder / name).read_text()
+        assert anchor in text, f"{name} is not from Redis {VERSION}: set $REDIS_SUITE to that version's source"
+        if SERVER_GONE not in text:
+            (folder / name).write_text(text.replace(anchor, f'{anchor}    if {{{condition}}} {{puts "{SERVER_GONE}"}}\n'))
+
+
+def run_suite(command: list[str], folder: Path, scratch: Path, seconds: int) -> tuple[str, int | None]:
+    """Runs a suite with an empty `scratch` directory, then kills any server that it left behind.
+
+    Returns its output and exit status, which is None after a timeout."""
+    shutil.rmtree(scratch, ignore_errors=True)
+    scratch.mkdir(exist_ok=True)
+    # Not a pipe, which a leftover server would hold open.
+    with tempfile.TemporaryFile("a+b") as output:
+        suite = subprocess.Popen(command, cwd=folder, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True)
+        try:
+            status = suite.wait(seconds)
+        except subprocess.TimeoutExpired:
+            status = None
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(suite.pid, signal.SIGKILL)
+            suite.wait()
+        output.seek(0)
+        return COLOUR.sub("", output.read().decode(errors="replace")), status
 
 
 def fetch_source(work, newer=False):
@@ -104,6 +154,8 @@ def suite_folder():
         for unit in (folder / "tests/cluster/tests").glob("*.tcl"):
             unit.write_text(re.sub(r"^if \{false\} \{$", "if {true} {", unit.read_text(), flags=re.M))
         (folder / "ready").touch()
+    report_dead_servers(folder)
+    fix_races(folder)
     for tool in ("redis-server", "redis-cli", "redis-benchmark", "redis-check-aof", "redis-check-rdb"):
         link = folder / "src" / tool
         link.unlink(missing_ok=True)

@@ -1,0 +1,1 @@
+"""Result counting and the retry policy of `scripts/test`."""

@@ -1,0 +1,76 @@
+# Installs what the steps of scripts/test need. Everything but apt packages goes into target/. Sourced after shell.sh.
+# shellcheck shell=bash
+
+tools=${target:?}/tools
+PATH=$PATH:$tools/bin:/usr/sbin
+
+install_nextest() {
+  cargo nextest --version >/dev/null 2>&1 && return
+  # The prebuilt program saves several minutes.
+  if conda_install "$tools/nextest" cargo-nextest; then
+    ln -sf ../nextest/bin/cargo-nextest "$tools/bin/"
+  else
+    cargo install --locked --root "$tools" cargo-nextest
+  fi
+}
+
+# Unpacked rather than installed: Debian 12 ships it in the package of the Prometheus service.
+install_promtool() {
+  command -v promtool >/dev/null && return
+  apt_unpack "$tools/prometheus" '?or(?exact-name(prometheus),?exact-name(promtool))'
+  mv "$tools/prometheus/usr/bin/promtool" "$tools/bin/"
+  rm -rf "$tools/prometheus"
+}
+
+install_npm() { command -v npm >/dev/null || apt_install nodejs npm; }
+
+install_pip() { python3 -m pip --version >/dev/null 2>&1 || apt_install python3-pip; }
+
+install_redis() { apt_install redis-server redis-tools openssl procps; }
+
+# Whether power cuts can be simulated, on a loop device with Btrfs.
+can_cut_power() { ((EUID == 0)) && grep -qw btrfs /proc/filesystems && losetup --find >/dev/null; }
+
+# install_for STEP
+install_for() {
+  mkdir -p "$tools/bin"
+  case $1 in
+    lints)
+      install_pip
+      install_npm
+      pip_install "$tools/linters" ruff==0.17.8 mypy==2.5.0
+      npm install --silent --no-fund --no-audit --prefer-offline --prefix "$tools/typescript" typescript@5.9.3
+      ;;
+    shell) command -v shellcheck >/dev/null || apt_install shellcheck ;;
+    tests)
+      install_pip
+      install_redis
+      command -v chromium >/dev/null || apt_install chromium
+      install_nextest
+      install_promtool
+      scripts/check/newer-servers >/dev/null
+      scripts/check/stock-files >/dev/null
+      ;;
+    sim | loom | asan | unstable)
+      install_pip
+      install_nextest
+      ;;
+    fuzz) cargo fuzz --version >/dev/null 2>&1 || cargo install --locked --root "$tools" cargo-fuzz ;;
+    clients)
+      install_pip
+      install_npm
+      apt_install openssl
+      ;;
+    soak* | interop)
+      install_pip
+      install_redis
+      apt_install iproute2
+      if can_cut_power; then apt_install btrfs-progs; fi
+      ;;
+    suite* | cluster*)
+      install_redis
+      apt_install tcl dpkg-dev
+      PYTHONPATH=scripts python3 -c 'from lib.suite_source import suite_folder; suite_folder()'
+      ;;
+  esac
+}

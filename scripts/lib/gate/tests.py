@@ -1,0 +1,115 @@
+"""Tests of result counting and the retry policy. Run by `scripts/test harness`."""
+
+import os
+import re
+import runpy
+import subprocess
+import tempfile
+import unittest
+from pathlib import Path
+from unittest import mock
+
+from lib.gate import results, retry
+from lib.gate.results import Result
+from lib.gate.retry import Attempt, Rule
+
+SCRIPTS = Path(__file__).resolve().parents[2]
+RULES = [Rule("unit/expire", "TTL", "Too late", "timing")]
+PASSED = Result("passed", "TTL")
+LATE = Result("failed", "TTL", "Too late by 5 ms")
+
+
+class GateTest(unittest.TestCase):
+    def setUp(self) -> None:
+        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.results = self.folder / "results"
+        self.enterContext(mock.patch.dict(os.environ, TEST_RESULTS=str(self.results)))
+
+
+class Counting(GateTest):
+    def run_steps(self, *bodies: str) -> tuple[int, str]:
+        steps = "".join(f"step_{number}() {{ {body}; }}\n" for number, body in enumerate(bodies))
+        script = f'set -euo pipefail; source lib/shell.sh; source lib/gate/run.sh\n{steps}run_steps "$0" "$@"'
+        command = ["bash", "-c", script, str(self.folder), *map(str, range(len(bodies)))]
+        done = subprocess.run(command, cwd=SCRIPTS, capture_output=True, text=True)
+        return done.returncode, done.stdout.splitlines()[-1]
+
+    def test_totals_span_steps(self) -> None:
+        found = self.run_steps("check true; check echo", "record skipped disk 'needs root'")
+        self.assertEqual(found, (0, "2 passed, 0 failed, 1 skipped"))
+
+    def test_each_kind_of_failure_counts_once_and_later_steps_run(self) -> None:
+        for body in (
+            """check sh -c '! mkdir "$0/fails-only-once"' "$0" """,
+            "TEST_TIMEOUT=0.1 check sleep 100",
+            "check no-such-program",
+            "runner false",
+            "runner eval 'record failed one; false'",
+            "runner record failed one",
+            "cargo() { return 101; }; runner nextest",
+            "false; check true",
+            "true",
+        ):
+            with self.subTest(body):
+                self.assertEqual(self.run_steps(body, "check true"), (1, "1 passed, 1 failed, 0 skipped"))
+
+    def test_nextest_output(self) -> None:
+        output = """
+        SKIP [         ] (───) crate::sim ignored
+        SLOW [>120.000s] (───) crate slow
+        PASS [ 130.000s] (1/4) crate slow
+        FAIL [   0.100s] (2/4) crate wrong
+     SIGABRT [   0.100s] crate::server crash
+     TIMEOUT [ 600.000s] (4/4) crate hang
+     Summary [ 600.000s] 4 tests run: 1 passed, 2 failed, 1 timed out, 1 skipped
+        FAIL [   0.100s] (2/4) crate wrong
+"""
+        self.assertEqual(results.summary(results.parse_nextest(output))[-1], "1 passed, 3 failed, 1 skipped")
+
+    def test_skipped_tests_are_listed_unless_another_step_ran_them(self) -> None:
+        found = results.summary([Result("skipped", "TTL"), Result("skipped", "disk", "needs root"), PASSED])
+        self.assertEqual(found, ["SKIPPED disk (needs root)", "1 passed, 0 failed, 1 skipped"])
+
+    def test_cluster_suite_output(self) -> None:
+        parse = runpy.run_path(str(SCRIPTS / "check/redis-cluster-suite"))["parse"]
+        output = "10:00:00> a: b: OK\n10:00:01> c: progress\nOK\n10:00:02> d: FAILED: got: OK\nFAILED: caught an error\n"
+        failures = [Result("failed", "d", "got: OK"), Result("failed", "(runner)", "caught an error")]
+        self.assertEqual(parse(output), [Result("passed", "a: b"), Result("passed", "c"), *failures])
+
+
+class Retries(GateTest):
+    def summary_of(self, *attempts: Attempt, file: str = "unit/expire") -> list[str]:
+        """The summary for a file that passes after these attempts."""
+        self.results.write_text("")
+        retry.run_with_policy(file, "unit", iter([*attempts, Attempt([PASSED])]).__next__, RULES)
+        return results.summary(results.read(self.results))
+
+    def test_a_listed_failure_is_retried_and_reported(self) -> None:
+        expected = ["RETRIED unit: TTL (Too late by 5 ms)", "1 passed, 0 failed, 0 skipped"]
+        self.assertEqual(self.summary_of(Attempt([LATE])), expected)
+
+    def test_retries_are_bounded(self) -> None:
+        self.assertEqual(self.summary_of(*[Attempt([LATE])] * 3)[-1], "0 passed, 1 failed, 0 skipped")
+
+    def test_other_failures_are_final(self) -> None:
+        for attempt in (
+            Attempt([LATE._replace(name="TTL of a hash")]),
+            Attempt([LATE._replace(reason="Expected 'a'\n\tbut got 'b'")]),
+            Attempt([LATE, Result("failed", "(crash)")]),
+            Attempt([LATE], retry.lost_server(f"...\n{retry.SERVER_GONE}\n")),
+        ):
+            with self.subTest(attempt):
+                self.assertEqual(self.summary_of(attempt)[-1], f"0 passed, {len(attempt.results)} failed, 0 skipped")
+        self.assertEqual(self.summary_of(Attempt([LATE]), file="unit/other")[-1], "0 passed, 1 failed, 0 skipped")
+
+    def test_crash_reports(self) -> None:
+        log = self.folder / "log"
+        for text, expected in {"ready to exit": [0, 0], "panicked at a.rs": [1, 1], "crashed by signal: 6": [1, 0]}.items():
+            log.write_text(f"started\n1:M # {text}\n")
+            self.assertEqual([len(retry.crashes([log], deliberate)) for deliberate in (False, True)], expected)
+
+    def test_no_rule_accepts_a_lost_connection_or_a_wrong_value(self) -> None:
+        for rule in retry.read_rules():
+            self.assertRegex(rule.reason, "^(timing|setup): ")
+            for message in ("", "I/O error reading reply", "Expected 'foo' to be equal to 'bar'"):
+                self.assertIsNone(re.match(rule.message, message), rule)
