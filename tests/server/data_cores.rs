@@ -6,6 +6,7 @@ use coreslot::slot::Slot;
 use coreslot::slot::owner::OwnerMap;
 use std::sync::mpsc;
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 const COUNTERS: usize = 50;
 
@@ -22,7 +23,7 @@ fn resize(client: &mut Client, cores: usize) {
 }
 
 /// Counts up all counters of this name in pipelines, until the sender is dropped or the node is gone. Returns how often.
-fn count_up(node: &Node, name: &'static str) -> (mpsc::Sender<()>, JoinHandle<i64>) {
+fn count_up(node: &Node, name: &'static str, pause: Duration) -> (mpsc::Sender<()>, JoinHandle<i64>) {
     let (mut client, (going, goes)) = (node.connect(), mpsc::channel());
     let bytes: Vec<u8> = (0..COUNTERS).flat_map(|key| encode(&["INCR", &format!("{name}:{key}")])).collect();
     let thread = std::thread::spawn(move || {
@@ -33,6 +34,7 @@ fn count_up(node: &Node, name: &'static str) -> (mpsc::Sender<()>, JoinHandle<i6
                 assert_eq!(reply.int(), rounds + 1);
             }
             rounds += 1;
+            std::thread::sleep(pause);
         }
         rounds
     });
@@ -60,10 +62,12 @@ fn config_set_data_cores_moves_slots_on_a_primary_and_its_replica_under_writes()
     second.run(&format!("REPLICAOF 127.0.0.1 {}", primary.port()));
     eventually("the replica follows", || second.run("INFO replication").contains("master_link_status:up"));
     first.call(&["EVAL", "for i=1,6000 do redis.call('set',i,i) end", "0"]);
+    assert_eq!(first.run("WAIT 1 0").int(), 1);
     worker.begin("BLPOP a b c d 0");
     let mut writers = Vec::new();
     for (cores, name) in [(3, "one"), (2, "two"), (4, "three"), (1, "four")] {
-        writers.push(count_up(&primary, name));
+        // The pause bounds the backlog that the replica and the restart have to replay.
+        writers.push(count_up(&primary, name, Duration::from_millis(20)));
         for client in [&mut first, &mut second] {
             resize(client, cores);
             let keys = of_cores(client, "keys");
@@ -121,7 +125,7 @@ fn a_killed_node_and_its_replica_have_no_command_of_a_pipeline_without_those_bef
         let mut replica = redis.connect();
         eventually("the replica follows", || replica.run("INFO replication").contains("master_link_status:up"));
         let names = ["one", "two", "three"];
-        let writers = names.map(|name| count_up(&node, name));
+        let writers = names.map(|name| count_up(&node, name, Duration::ZERO));
         eventually("they count", || replica.run("STRLEN three:0").int() > 1);
         node.signal("KILL");
         node.wait();

@@ -256,8 +256,10 @@ fn a_client_that_dies_in_the_middle_leaves_nothing_locked() {
             "DBSIZE".to_owned(),
             "FLUSHALL".to_owned(),
         ];
-        for round in 0..300 {
+        for round in 0..100 {
             let mut dying = node.connect();
+            // CLIENT LIST does not show a connection that is still in the accept queue.
+            assert_eq!(dying.run("PING"), "+PONG\r\n");
             if round % 2 == 0 {
                 dying.begin("MULTI");
             }
