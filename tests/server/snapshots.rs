@@ -88,7 +88,7 @@ fn a_transaction_that_begins_a_snapshot_does_not_wait_for_it() {
 #[test]
 fn flushall_ends_a_snapshot_and_saves_what_is_left_where_there_are_save_points() {
     for (points, saves) in [("", "0"), ("3600 1", "1")] {
-        let node = start(&["--data-cores", "2", "--rdb-key-save-delay", "100000", "--save", points]);
+        let node = start(&["--data-cores", "2", "--rdb-key-save-delay", "10000", "--save", points]);
         let mut client = node.connect();
         client.run("DEBUG POPULATE 200 key");
         assert_eq!(client.run("BGSAVE"), "+Background saving started\r\n");

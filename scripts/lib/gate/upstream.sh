@@ -27,7 +27,7 @@ step_suite_ci() {
   units cluster 3 unit/{keyspace,multi,bitops,bitfield} unit/type/{string,set,hash}
   units standalone 3 unit/{info-command,introspection-2,latency-monitor,quit,sort} unit/type/zset
   units own 3 unit/{auth,info,introspection,lazyfree,limits,networking,oom-score-adj,other,pause,pubsubshard,shutdown,slowlog} \
-    unit/{cluster,cluster-scripting} unit/cluster/{announced-endpoints,links,misc,packet} \
+    unit/{scripting,cluster,cluster-scripting} unit/cluster/{announced-endpoints,links,misc,packet} \
     integration/{aof-multi-part,block-repl,corrupt-dump,dismiss-mem,failover,logging,psync2-pingoff,rdb,redis-benchmark,shutdown} \
     integration/convert-{zipmap-hash,ziplist-hash,ziplist-zset}-on-load
 }
@@ -35,5 +35,6 @@ step_suite_ci() {
 step_cluster_ci() {
   use_debug_build
   cluster_files 00-base 01-faildet 08-update-msg 09-pubsub 11-manual-takeover 16-transactions-on-replica 18-info \
-    20-half-migrated-slot 23-multiple-slot-operations 25-pubsubshard-slot-migration 29-slot-migration-response
+    19-cluster-nodes-slots 20-half-migrated-slot 23-multiple-slot-operations 25-pubsubshard-slot-migration 26-pubsubshard \
+    27-endpoints 29-slot-migration-response
 }
