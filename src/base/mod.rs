@@ -5,6 +5,7 @@ pub mod checksum;
 pub mod chunks;
 pub mod double;
 pub mod environment;
+pub mod escape;
 pub mod glob;
 pub mod heap;
 pub mod ids;

@@ -3,6 +3,7 @@
 //! A [`Loader`] makes new stores, one for each data core, and touches none that serve: so it can run on any thread, and
 //! the stores change hands when all is there.
 
+use crate::base::escape;
 use crate::base::ids::{CoreId, Db};
 use crate::contract::settings::Settings;
 use crate::data::key::KeyHasher;
@@ -159,7 +160,7 @@ impl Loader {
         }
         let Built::Value(value) = value else {
             if self.loaded.empty < KEYS_TOLD {
-                log::info!("Loading RDB: skipping empty key: {}", String::from_utf8_lossy(&bytes));
+                log::info!("Loading RDB: skipping empty key: {}", escape::line(&bytes[..]));
             }
             self.loaded.empty += 1;
             return Ok(());

@@ -3,6 +3,7 @@
 //! Written by whoever writes the log. Never waits: what the machine's log does not take at once is left out there.
 
 use super::config::Config;
+use crate::base::escape;
 use jiff::Zoned;
 use std::io;
 use std::os::unix::net::UnixDatagram;
@@ -33,7 +34,7 @@ impl Syslog {
             Some(number) => 16 + number.parse().unwrap_or(0),
             None => 1,
         };
-        let name = String::from_utf8_lossy(config.text("syslog-ident")).into_owned();
+        let name = escape::line(config.text("syslog-ident")).into_owned();
         Syslog::connect(Path::new(SOCKET), name, facility).map(Some)
     }
 
@@ -53,7 +54,7 @@ impl Syslog {
             _ => 7,
         };
         let (priority, time) = (self.facility * 8 + severity, time.strftime("%b %e %H:%M:%S"));
-        let record = format!("<{priority}>{time} {}[{}]: {text}", self.name, std::process::id());
+        let record = format!("<{priority}>{time} {}[{}]: {}", self.name, std::process::id(), escape::line(text));
         // What is lost here is in the node's own log.
         let _ = self.socket.send(record.as_bytes());
     }

@@ -2,8 +2,12 @@
 
 use super::Replication;
 use super::upstream::Upstream;
+use crate::base::escape;
 use crate::resp::Reply;
 use std::fmt::Write;
+
+/// Clients split an INFO value into subfields at these characters.
+const INFO_SEPARATORS: &[char] = &[',', '='];
 
 impl Replication {
     /// The fields of INFO replication.
@@ -21,6 +25,7 @@ impl Replication {
         }
         for (number, replica) in self.replicas.iter().enumerate() {
             let (ip, port, state) = (replica.ip(), replica.port(), replica.state_name());
+            let ip = escape::field(ip, INFO_SEPARATORS);
             let (acked, lag) = (replica.acked(), replica.lag(self.now));
             let line = format!("ip={ip},port={port},state={state},offset={acked},lag={lag}");
             field(&format!("slave{number}"), &line);
@@ -44,7 +49,7 @@ impl Replication {
         let offset = self.stream.end();
         let heard = if upstream.is_up() { (upstream.silence(self.now) / 1000) as i64 } else { -1 };
         field("role", &"slave");
-        field("master_host", &upstream.host());
+        field("master_host", &escape::field(upstream.host(), INFO_SEPARATORS));
         field("master_port", &upstream.port());
         field("master_link_status", &if upstream.is_up() { "up" } else { "down" });
         field("master_last_io_seconds_ago", &heard);

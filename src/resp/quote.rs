@@ -19,6 +19,12 @@ pub fn quote(text: &[u8]) -> Vec<u8> {
     quoted
 }
 
+/// Returns `text` unchanged if it would be read back as the same single argument, and quoted otherwise.
+pub fn quote_if_needed(text: &[u8]) -> Vec<u8> {
+    let is_plain = |byte: &u8| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\'');
+    if !text.is_empty() && text.iter().all(is_plain) { text.to_vec() } else { quote(text) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

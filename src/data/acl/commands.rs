@@ -103,6 +103,15 @@ impl Commands {
         }
     }
 
+    /// Returns these permissions without first arguments, and the `+command|argument` rules that restore them.
+    pub fn split_first_args(&self) -> (Commands, Vec<Vec<u8>>) {
+        let mut rules = Vec::new();
+        for (id, args) in self.first_args.iter().filter(|(id, _)| !has(&self.bits, **id)) {
+            rules.extend(args.iter().map(|arg| [b"+", spec::all()[*id].full_name().as_bytes(), b"|", arg].concat()));
+        }
+        (Commands { first_args: BTreeMap::new(), ..*self }, rules)
+    }
+
     /// The rules that make these bits: `+@all` or `-@all`, the categories that come nearest, and single commands.
     /// Source of the choice: Redis 7.0 `ACLDescribeSelectorCommandRules`.
     pub fn describe(&self) -> Vec<u8> {

@@ -15,6 +15,7 @@ mod check;
 mod commands;
 mod log;
 mod selector;
+mod stored;
 mod user;
 mod users;
 

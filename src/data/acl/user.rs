@@ -200,7 +200,7 @@ impl User {
         flags.into_iter().filter(|(said, _)| *said).map(|(_, flag)| flag.to_owned()).chain(policy)
     }
 
-    /// The line that defines it in a file.
+    /// Its line in ACL LIST. Files need quoting: see [`User::config_line`].
     pub fn line(&self) -> Vec<u8> {
         let mut line = [b"user ", &*self.name].concat();
         let mut add = |word: &[u8]| {

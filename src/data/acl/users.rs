@@ -113,7 +113,7 @@ impl Users {
         let mut errors = String::new();
         for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
             let line = line.trim_ascii();
-            if !line.is_empty() {
+            if !line.is_empty() && !line.starts_with(b"#") {
                 let place = format!("{file}:{}", index + 1);
                 users.read_line(&place, index + 1, line, all_channels, &mut errors);
             }

@@ -4,6 +4,7 @@
 //! known by the dense id of their row in the command table, subcommands have their own.
 
 use super::histogram::Histogram;
+use crate::base::escape;
 use crate::resp::Reply;
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -158,7 +159,8 @@ impl ErrorStats {
     /// Appends INFO's errorstats lines.
     pub fn info(&self, text: &mut String) {
         for (code, count) in &self.by_code {
-            let code = String::from_utf8_lossy(code).replace(['#', ':', '\n', '\r'], "_");
+            let code = code.iter().map(|byte| if b"#:\n\r".contains(byte) { b'_' } else { *byte }).collect::<Vec<_>>();
+            let code = escape::line(&code);
             append(text, format_args!("errorstat_{code}:count={count}\r\n"));
         }
     }

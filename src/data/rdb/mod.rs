@@ -34,6 +34,7 @@ mod newer_tests;
 mod tests;
 
 pub use crate::base::checksum;
+use crate::base::escape;
 use crate::base::ids::Db;
 
 /// The version of the format that is written.
@@ -116,7 +117,7 @@ fn module_name(id: u64) -> String {
 /// The beginning of a key as a line of the log can have it.
 pub(crate) fn shown(key: &[u8]) -> String {
     const LONGEST: usize = 200;
-    String::from_utf8_lossy(&key[..key.len().min(LONGEST)]).escape_debug().collect()
+    escape::line(&key[..key.len().min(LONGEST)]).into_owned()
 }
 
 /// How the refusal of a key ends whose type is not here.
@@ -156,7 +157,7 @@ pub enum Error {
     #[error("Data file was created with a Redis server configured to handle more than {0} databases")]
     Databases(usize),
     /// The same key twice.
-    #[error("RDB has duplicated key '{}' in DB {db}", String::from_utf8_lossy(key))]
+    #[error("RDB has duplicated key '{}' in DB {db}", escape::line(key))]
     Duplicate {
         /// The database.
         db: Db,

@@ -1,5 +1,6 @@
 //! Why the node cannot start with what it was given.
 
+use crate::base::escape;
 use std::fmt;
 use std::path::PathBuf;
 
@@ -25,7 +26,7 @@ impl ConfigError {
 
     /// The same with the line it is in, unless a line is known already.
     pub(super) fn at(mut self, number: usize, line: &[u8]) -> ConfigError {
-        self.line.get_or_insert_with(|| (number, String::from_utf8_lossy(line).into_owned()));
+        self.line.get_or_insert_with(|| (number, escape::line(line).into_owned()));
         self
     }
 }

@@ -1,5 +1,6 @@
 //! ACL: the commands that change users, and their file. A change is answered when every data core goes by it.
 
+use crate::base::escape;
 use crate::base::ids::QueryId;
 use crate::base::number::parse_i64;
 use crate::cores::bus::driver::Outgoing;
@@ -8,7 +9,6 @@ use crate::data::command::help;
 use crate::data::plane::message::ThreadId;
 use crate::data::plane::message::query::{BusCommand, Query};
 use crate::node::controller::{Controller, Then, answer};
-use crate::resp::quote::quote;
 use crate::resp::{Error, Proto, Reply};
 use std::io::Read;
 use std::sync::Arc;
@@ -68,7 +68,7 @@ impl Controller {
     pub(crate) fn user_lines(&self) -> Vec<Vec<u8>> {
         match self.config.path("aclfile") {
             Some(_) => Vec::new(),
-            None => self.users.iter().map(|user| readable(&user.line())).collect(),
+            None => self.users.iter().map(|user| user.config_line()).collect(),
         }
     }
 
@@ -99,8 +99,18 @@ impl Controller {
 
     fn save_users(&self) -> Result<(), Error> {
         let path = self.config.path("aclfile").ok_or(Error::new(NO_FILE))?;
-        let lines: Vec<Vec<u8>> = self.users.iter().map(|user| [user.line(), b"\n".to_vec()].concat()).collect();
-        crate::node::config::replace_file(&path, &lines.concat()).map_err(|error| {
+        let mut text = Vec::new();
+        for user in self.users.iter() {
+            text.extend(user.acl_file_line().map_err(|rule| {
+                let (rule, name) = (escape::line(&rule), escape::line(&user.name));
+                Error::new(format!(
+                    "ERR Rule '{rule}' of user '{name}' contains whitespace, which an ACL file cannot store. Remove the \
+                     rule, or put it in double quotes inside a selector"
+                ))
+            })?);
+            text.push(b'\n');
+        }
+        crate::node::config::replace_file(&path, &text).map_err(|error| {
             log::warn!("Writing ACL file for ACL SAVE: {error}");
             Error::new(
                 "ERR There was an error trying to save the ACLs. Please check the server logs for more information",
@@ -127,13 +137,6 @@ fn generate(args: &[&[u8]]) -> Result<Vec<u8>, Error> {
     let read = std::fs::File::open("/dev/urandom").and_then(|mut source| source.read_exact(&mut random));
     read.map_err(|error| Error::new(format!("ERR {error}")))?;
     Ok(random.iter().map(|byte| b"0123456789abcdef"[usize::from(byte & 15)]).collect())
-}
-
-/// A line whose words are read back from redis.conf as they are.
-fn readable(line: &[u8]) -> Vec<u8> {
-    let is_plain = |byte: &u8| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\'');
-    let word = |word: &[u8]| if word.iter().all(is_plain) { word.to_vec() } else { quote(word) };
-    line.split(|byte| *byte == b' ').map(word).collect::<Vec<_>>().join(&b' ')
 }
 
 fn ok() -> Vec<u8> {

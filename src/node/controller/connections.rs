@@ -1,5 +1,6 @@
 //! The connections of replication as clients are told of them: CLIENT LIST, CLIENT KILL.
 
+use crate::base::escape;
 use crate::base::ids::{ClientId, CoreId, Db};
 use crate::data::acl::{User, Users};
 use crate::data::plane::message::client_filter::{ClientFilter, ClientType, Seen};
@@ -98,9 +99,9 @@ impl Connection {
              qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r cmd={command} \
              user={} redir=-1 resp=2 lib-name= lib-ver=",
             self.id.0,
-            self.addr,
-            self.laddr,
-            String::from_utf8_lossy(self.user_name())
+            escape::field(&self.addr, &[' ']),
+            escape::line(&self.laddr),
+            escape::line(self.user_name())
         )
     }
 }

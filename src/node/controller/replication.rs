@@ -555,7 +555,7 @@ impl ReplicationDriver {
 
 /// Tells a replica why it can't be synchronised now, and closes its connection.
 pub(crate) fn refuse(fd: OwnedFd, session: Option<Box<Session>>, reason: &str) {
-    let mut bytes = format!("-{reason}\r\n").into_bytes();
+    let mut bytes = format!("-{}\r\n", crate::base::escape::line(reason)).into_bytes();
     if let Some(mut session) = session {
         let plain = std::mem::take(&mut bytes);
         let _ = session.send(&plain);

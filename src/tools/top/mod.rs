@@ -3,6 +3,7 @@
 mod fetch;
 mod view;
 
+use crate::base::escape;
 use clap::{Arg, ArgAction, Command};
 use fetch::{Login, Picture, Watcher};
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
@@ -33,7 +34,7 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     match shown {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("coreslot top: {error}");
+            eprintln!("coreslot top: {}", escape::line(&error));
             ExitCode::FAILURE
         }
     }

@@ -1,6 +1,7 @@
 //! How `coreslot top` shows what it has found: in a terminal, or as lines of text.
 
 use super::fetch::{Picture, Sight};
+use crate::base::escape;
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout};
 use ratatui::style::{Color, Modifier, Style};
@@ -16,7 +17,7 @@ pub fn draw(frame: &mut Frame<'_>, picture: &Picture, chosen: usize, trouble: Op
         Layout::vertical([Constraint::Length(1), Constraint::Min(4), Constraint::Percentage(40)]).areas(frame.area());
     let [slots, clients] = Layout::horizontal([Constraint::Length(32), Constraint::Min(40)]).areas(below);
     let line = match trouble {
-        Some(trouble) => Line::styled(format!("No answer: {trouble}"), Style::new().fg(Color::Red)),
+        Some(trouble) => Line::styled(format!("No answer: {}", escape::line(trouble)), Style::new().fg(Color::Red)),
         None => Line::styled(summary(picture), Style::new().add_modifier(Modifier::BOLD)),
     };
     frame.render_widget(line, top);
@@ -31,8 +32,8 @@ pub fn draw(frame: &mut Frame<'_>, picture: &Picture, chosen: usize, trouble: Op
         .row_highlight_style(Style::new().add_modifier(Modifier::REVERSED));
     frame.render_stateful_widget(table, nodes, &mut TableState::new().with_selected(Some(chosen)));
 
-    let address = picture.nodes.get(chosen).map_or("", |node| &node.address);
-    let rows = picture.slots.iter().map(|slot| Row::new(slot.clone()));
+    let address = picture.nodes.get(chosen).map(|node| escape::line(&node.address)).unwrap_or_default();
+    let rows = picture.slots.iter().map(|slot| Row::new(slot.iter().map(escape::line)));
     let is_timed = picture.slots.iter().any(|[.., time]| !time.is_empty());
     let table = Table::new(rows, [Constraint::Length(5), Constraint::Length(10), Constraint::Min(6)])
         .header(
@@ -41,7 +42,7 @@ pub fn draw(frame: &mut Frame<'_>, picture: &Picture, chosen: usize, trouble: Op
         )
         .block(Block::bordered().title(if is_timed { "hottest slots" } else { "largest slots" }));
     frame.render_widget(table, slots);
-    let rows = picture.clients.iter().map(|client| Row::new(client.clone()));
+    let rows = picture.clients.iter().map(|client| Row::new(client.iter().map(escape::line)));
     let table = Table::new(rows, [24, 20, 16, 10].map(Constraint::Min))
         .header(Row::new(["client", "name", "last command", "bytes"]).style(Style::new().add_modifier(Modifier::DIM)))
         .block(Block::bordered().title(format!("largest clients of {address}   (up, down: another node; q: end)")));
@@ -83,7 +84,7 @@ fn cells(node: &Sight) -> [String; 10] {
     let state = if node.state.is_empty() { link } else { &node.state };
     let figure = |text: String| if node.answers() { text } else { String::new() };
     [
-        node.address.clone(),
+        escape::line(&node.address).into_owned(),
         figure(if is_replica { "replica" } else { "primary" }.into()),
         figure(round(commands)),
         figure(format!("{:.0} %", busy * 100.0)),
@@ -92,7 +93,7 @@ fn cells(node: &Sight) -> [String; 10] {
         figure(round(node.number("connected_clients"))),
         if is_replica { String::new() } else { node.slots.to_string() },
         figure(round(node.number("connected_slaves"))),
-        state.to_owned(),
+        escape::line(state).into_owned(),
     ]
 }
 
@@ -114,6 +115,15 @@ fn size(bytes: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn text_from_a_node_cannot_control_the_terminal() {
+        let mut node = Sight::default();
+        node.address.push_str("a\x1b[2J");
+        node.state.push_str("ERR\r\n");
+        let [address, .., state] = cells(&node);
+        assert_eq!([address, state], [r"a\x1b[2J", r"ERR\r\n"]);
+    }
 
     #[test]
     fn sizes_have_the_largest_unit_that_fits() {

@@ -1,6 +1,7 @@
 //! Commands about the connection itself: PING, HELLO, AUTH, SELECT, CLIENT ... Run on the core that has
 //! the connection.
 
+use crate::base::escape;
 use crate::base::ids::{ClientId, ClientSlot, Db};
 use crate::base::{limits, number};
 use crate::data::acl::DEFAULT;
@@ -493,8 +494,8 @@ impl Plane {
              multi={multi} qbuf={} qbuf-free={} argv-mem=0 multi-mem={} rbs=0 rbp=0 obl=0 oll={} omem={} tot-mem={memory} \
              events=r cmd={} user={} redir={} resp={} lib-name={} lib-ver={}{}",
             session.id.0,
-            session.ends.addr,
-            session.ends.laddr,
+            escape::line(&session.ends.addr),
+            escape::line(&session.ends.laddr),
             session.activity.fd,
             String::from_utf8_lossy(&session.name),
             now.saturating_sub(session.activity.created) / 1000,
@@ -507,7 +508,7 @@ impl Plane {
             client.queue.len(),
             client.output_bytes(),
             session.activity.last.map_or("NULL", |spec| spec.full_name()),
-            String::from_utf8_lossy(&session.login.user.name),
+            escape::line(&session.login.user.name),
             session.redirection(),
             if session.proto == Proto::Resp3 { 3 } else { 2 },
             String::from_utf8_lossy(&session.library().name),

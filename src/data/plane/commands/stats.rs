@@ -1,5 +1,6 @@
 //! What a core counts, and the sum over all cores that INFO is made of.
 
+use crate::base::escape;
 use crate::base::ids::{ClientSlot, CoreId};
 use crate::data::command::latency;
 use crate::data::command::slowlog::{Kind, SlowLog};
@@ -66,7 +67,7 @@ impl Stats {
 
 /// Adds a line of INFO: a field and its value.
 pub(crate) fn field(out: &mut String, name: &str, value: impl std::fmt::Display) {
-    let _ = write!(out, "{name}:{value}\r\n");
+    let _ = write!(out, "{name}:{}\r\n", escape::line(&value.to_string()));
 }
 
 /// How many databases are looked at before a store is lent, which is to be quick.

@@ -6,7 +6,7 @@ mod special;
 use crate::base::notify::Class;
 use crate::contract::ack_policy::AckPolicy;
 use crate::contract::settings::OutputLimit;
-use crate::resp::quote::quote;
+use crate::resp::quote::{quote, quote_if_needed};
 use std::borrow::Cow;
 use std::path::Path;
 
@@ -128,7 +128,14 @@ impl Value {
                 vec![memory::show(*bytes).into()]
             }
             Value::Text(text) => vec![quote(text)],
-            Value::Notify(_) => vec![quote(&self.show())],
+            Value::Notify(classes) => {
+                let mut letters = self.show();
+                // CONFIG GET omits `n` after `A`, as Redis 7.0 does, but the file must keep it.
+                if classes.contains(Class::NEW) && !letters.contains(&b'n') {
+                    letters.push(b'n');
+                }
+                vec![quote(&letters)]
+            }
             Value::Save(points) if !points.is_empty() => {
                 points.iter().map(|(seconds, changes)| format!("{seconds} {changes}").into()).collect()
             }
@@ -142,7 +149,23 @@ impl Value {
             }
             Value::ReplicaOf(None) => Vec::new(),
             Value::Save(_) | Value::Bind(_) | Value::Percentiles(_) if self.show().is_empty() => vec![quote(b"")],
-            _ => vec![self.show()],
+            Value::ReplicaOf(Some((host, port))) => vec![[quote_if_needed(host), format!(" {port}").into()].concat()],
+            Value::Bind(addresses) => {
+                let line = addresses.iter().map(|address| quote_if_needed(address)).collect::<Vec<_>>().join(&b' ');
+                // The loader splits a single argument a second time.
+                vec![if addresses.len() == 1 { quote_if_needed(&line) } else { line }]
+            }
+            Value::Percentiles(percentiles) => vec![joined(percentiles.iter().map(f64::to_string))],
+            // No wildcard: a variant that contains free text must be quoted.
+            Value::Bool(_)
+            | Value::Number(_)
+            | Value::Octal(_)
+            | Value::Percent(_)
+            | Value::Choice(_)
+            | Value::Choices(_)
+            | Value::Save(_)
+            | Value::OomScores(_)
+            | Value::AckPolicy(_) => vec![self.show()],
         }
     }
 
