@@ -1,31 +1,91 @@
-//! Text files as people save them: editors of Windows put a mark before the first letter, or save UTF-16.
+//! Reads text files as editors save them: with a byte-order mark, and with LF, CRLF, CR or mixed line endings.
+//!
+//! Every reader of redis.conf, the ACL file, nodes.conf and the AOF manifest uses this module, so parsers only see LF.
+//! All functions reject UTF-16 with an error that names it.
 
 use std::io::{Error, ErrorKind, Result};
 use std::path::Path;
 
-/// The text of a file, without a byte-order mark.
-///
-/// # Errors
-/// Also for a file in UTF-16, which says so.
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+
+/// Reads a file and [`decode`]s it.
 pub fn read(path: &Path) -> Result<Vec<u8>> {
     std::fs::read(path).and_then(decode)
 }
 
-/// The same of what was read.
-///
-/// # Errors
-/// When it is UTF-16.
-pub fn decode(mut text: Vec<u8>) -> Result<Vec<u8>> {
-    if text.starts_with(b"\xef\xbb\xbf") {
-        text.drain(..3);
+/// Like [`read`], for a format that must be valid UTF-8.
+pub fn read_to_string(path: &Path) -> Result<String> {
+    String::from_utf8(read(path)?).map_err(Error::other)
+}
+
+/// Reads a redis.conf: see [`decode_config`].
+pub fn read_config(path: &Path) -> Result<Vec<u8>> {
+    std::fs::read(path).and_then(decode_config)
+}
+
+/// Removes byte-order marks and converts line endings to LF.
+pub fn decode(text: Vec<u8>) -> Result<Vec<u8>> {
+    normalize(&text, line_end)
+}
+
+/// Like [`decode`], but a CR inside a quoted argument is part of the value.
+pub fn decode_config(text: Vec<u8>) -> Result<Vec<u8>> {
+    normalize(&text, config_line_end)
+}
+
+fn normalize(mut text: &[u8], find_end: fn(&[u8]) -> Option<usize>) -> Result<Vec<u8>> {
+    reject_utf16(text)?;
+    let mut out = Vec::with_capacity(text.len());
+    loop {
+        // Concatenated files have a mark at the start of each part.
+        text = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text);
+        let Some(end) = find_end(text) else {
+            out.extend_from_slice(text);
+            return Ok(out);
+        };
+        out.extend_from_slice(&text[..end]);
+        out.push(b'\n');
+        text = match &text[end..] {
+            // CR CR LF results from converting a file to CRLF twice.
+            [b'\r', b'\r', b'\n', rest @ ..] | [b'\r', b'\n', rest @ ..] => rest,
+            other => &other[1..],
+        };
     }
+}
+
+fn line_end(text: &[u8]) -> Option<usize> {
+    memchr::memchr2(b'\r', b'\n', text)
+}
+
+fn config_line_end(text: &[u8]) -> Option<usize> {
+    let end = line_end(text)?;
+    if text[..end].trim_ascii_start().starts_with(b"#") {
+        return Some(end);
+    }
+    let (mut quote, mut index) = (None, 0);
+    loop {
+        match (quote, &text[index..]) {
+            (None, []) => return None,
+            (None, [b'\r' | b'\n', ..]) => return Some(index),
+            // The quote is never closed. The parser reports that for the line on which it opens.
+            (Some(_), [] | [b'\n', ..]) => return Some(end),
+            (None, [byte @ (b'"' | b'\''), ..]) => quote = Some(*byte),
+            (Some(b'"'), [b'\\', b'"' | b'\\', ..]) | (Some(b'\''), [b'\\', b'\'', ..]) => index += 1,
+            (Some(open), [byte, ..]) if open == *byte => quote = None,
+            _ => {}
+        }
+        index += 1;
+    }
+}
+
+fn reject_utf16(text: &[u8]) -> Result<()> {
     let marked = text.starts_with(b"\xff\xfe") || text.starts_with(b"\xfe\xff");
     // Without its mark, every other byte of Latin letters is zero.
     let zeros = |start: usize| text.len() > 3 && text.iter().take(64).skip(start).step_by(2).all(|byte| *byte == 0);
     if marked || zeros(0) || zeros(1) {
         return Err(Error::new(ErrorKind::InvalidData, "The file is in UTF-16. Cure: save it as UTF-8"));
     }
-    Ok(text)
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Says what a data folder holds, and whether it is whole: `coreslot check DIR`. It changes nothing, and holds one key at a time.
 
 use crate::base::ids::Db;
+use crate::base::{escape, text_file};
 use crate::cluster::nodes_conf::NodesConf;
 use crate::contract::settings::EncodingLimits;
 use crate::contract::topology::NodeFlags;
@@ -30,7 +31,7 @@ pub struct Inspection {
 
 impl Display for Inspection {
     fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
-        self.lines.iter().try_for_each(|line| writeln!(out, "{line}"))
+        self.lines.iter().try_for_each(|line| writeln!(out, "{}", escape::line(line)))
     }
 }
 
@@ -219,7 +220,10 @@ fn log_file(path: &Path, registry: &Registry, is_last: bool) -> Finding {
 
 /// Looks at nodes.conf.
 fn nodes(path: &Path) -> Finding {
-    let text = fs::read_to_string(path).map_err(|error| error.to_string())?;
+    let text = text_file::read_to_string(path).map_err(|error| error.to_string())?;
+    if text.is_empty() {
+        return Ok("empty: the node starts with a new ID".into());
+    }
     let conf = NodesConf::parse(&text).map_err(|error| error.to_string())?;
     let myself = conf.nodes.iter().find(|node| node.flags.any(NodeFlags::MYSELF));
     let myself = myself.ok_or("no line of it is this node's own")?;

@@ -4,6 +4,7 @@
 //! manifest that is found at the next start names a whole log.
 
 use super::manifest::Manifest;
+use crate::base::text_file;
 use crate::node::folder;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
@@ -110,7 +111,7 @@ impl Directory {
     /// # Errors
     /// When the manifest can't be read.
     pub fn open(names: Names) -> Outcome<Directory> {
-        let manifest = match fs::read(names.path(&names.manifest())) {
+        let manifest = match text_file::read(&names.path(&names.manifest())) {
             Ok(text) => Manifest::parse(&text).map_err(|error| error.to_string())?,
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Manifest::default(),
             Err(error) => return Err(format!("Fatal error: can't open the AOF manifest file for reading: {error}")),

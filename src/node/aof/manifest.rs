@@ -12,6 +12,9 @@ use crate::resp::quote::quote;
 /// The longest line. Source: Redis 7.0 `MANIFEST_MAX_LINE`.
 const LONGEST_LINE: usize = 1024;
 
+const UNTERMINATED: &str =
+    "The last line has no line ending, so the manifest may be truncated. If it lists all files, add a newline";
+
 /// A file of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part {
@@ -50,7 +53,9 @@ impl Manifest {
     /// When it can't be taken for one: then nothing of the log is to be touched.
     pub fn parse(text: &[u8]) -> Result<Manifest, Malformed> {
         let mut manifest = Manifest::default();
-        let mut lines = text.split_inclusive(|byte| *byte == b'\n').enumerate().peekable();
+        // Editors add blank lines at the end. Elsewhere a blank line is an error, as in Redis.
+        let count = text.trim_ascii_end().split_inclusive(|byte| *byte == b'\n').count();
+        let mut lines = text.split_inclusive(|byte| *byte == b'\n').take(count).enumerate().peekable();
         if lines.peek().is_none() {
             return Err(Malformed { line: 0, text: String::new(), reason: "Found an empty AOF manifest" });
         }
@@ -69,8 +74,11 @@ impl Manifest {
         if line.starts_with(b"#") {
             return Ok(());
         }
-        if line.len() > LONGEST_LINE || !line.ends_with(b"\n") {
+        if line.len() > LONGEST_LINE {
             return Err("The AOF manifest file contains too long line");
+        }
+        if !line.ends_with(b"\n") {
+            return Err(UNTERMINATED);
         }
         let words = split_args(line.trim_ascii()).filter(|words| words.len() >= 6 && words.len() % 2 == 0);
         let words = words.ok_or(INVALID)?;
@@ -210,13 +218,13 @@ mod tests {
     fn what_is_no_manifest_is_refused_in_redis_words() {
         let line = "file a seq 1 type i\n";
         assert_eq!(refusal(""), "Found an empty AOF manifest");
-        assert_eq!(refusal(&format!("{line}\n")), "Invalid AOF manifest file format");
+        assert_eq!(refusal(&format!("\n{line}")), "Invalid AOF manifest file format");
         assert_eq!(refusal("file a seq 1\n"), "Invalid AOF manifest file format");
         assert_eq!(refusal("file a seq 1 type i k\n"), "Invalid AOF manifest file format");
         assert_eq!(refusal("file a seq x type i\n"), "Invalid AOF manifest file format");
         assert_eq!(refusal("file a/b seq 1 type i\n"), "File can't be a path, just a filename");
         assert_eq!(refusal("file a seq 1 type x\n"), "Unknown AOF file type");
-        assert_eq!(refusal("file a seq 1 type i"), "The AOF manifest file contains too long line");
+        assert_eq!(refusal("file a seq 1 type i"), UNTERMINATED);
         assert_eq!(refusal(&format!("{line}{line}")), "Found a non-monotonic sequence number");
         assert_eq!(refusal("file a seq 1 type b\nfile b seq 2 type b\n"), "Found duplicate base file information");
         assert!(Manifest::parse(format!("# no\n{line}").as_bytes()).is_ok());

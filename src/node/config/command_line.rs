@@ -9,6 +9,7 @@
 use super::directive::Meaning;
 use super::error::ConfigError;
 use super::{Config, manual, reference, table};
+use crate::base::text_file;
 use crate::resp::quote::quote;
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
@@ -183,8 +184,9 @@ impl Gathered {
     fn load(&self, lines: &[u8], mut input: impl Read) -> Result<Config, ConfigError> {
         let mut more = Vec::new();
         if self.from_input {
-            let read = input.read_to_end(&mut more);
-            read.map_err(|error| ConfigError::new(format!("Can't read the configuration from stdin: {error}")))?;
+            let read = input.read_to_end(&mut more).and_then(|_| text_file::decode_config(more));
+            more =
+                read.map_err(|error| ConfigError::new(format!("Can't read the configuration from stdin: {error}")))?;
             more.push(b'\n');
         }
         more.extend(lines);

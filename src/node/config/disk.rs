@@ -33,8 +33,7 @@ impl Config {
         if !path.exists() {
             return Ok(());
         }
-        let text = text_file::read(path).map_err(|error| refused(error.to_string()))?;
-        let text = String::from_utf8(text).map_err(|error| refused(error.to_string()))?;
+        let text = text_file::read_to_string(path).map_err(|error| refused(error.to_string()))?;
         if text.is_empty() {
             return Ok(());
         }

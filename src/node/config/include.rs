@@ -5,9 +5,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
 /// The files to read for `pattern`. A plain path is given back as it is, whether it exists or not; a
-/// pattern may match none.
-pub fn files(pattern: &Path) -> Vec<PathBuf> {
-    let mut found = vec![PathBuf::new()];
+/// pattern may match none. A relative pattern starts at `dir`, whose own name is never treated as a pattern.
+pub fn files(dir: &Path, pattern: &Path) -> Vec<PathBuf> {
+    let mut found = vec![dir.to_path_buf()];
     for component in pattern.components() {
         found = found.into_iter().flat_map(|path| step(path, component)).collect();
     }

@@ -21,7 +21,7 @@ impl Config {
     /// Reads the file at `path`, then `more` as further lines of it. CONFIG REWRITE will write that file.
     pub fn load_file(&mut self, path: &Path, more: &[u8]) -> Result<(), ConfigError> {
         let path = std::path::absolute(path).map_err(|error| cannot_open(path, &error))?;
-        let mut text = text_file::read(&path).map_err(|error| cannot_open(&path, &error))?;
+        let mut text = text_file::read_config(&path).map_err(|error| cannot_open(&path, &error))?;
         text.push(b'\n');
         text.extend(more);
         self.file = Some(path);
@@ -131,9 +131,9 @@ impl Loader<'_> {
         if self.depth == MAX_DEPTH {
             return Err(ConfigError::new(format!("Files include each other more than {MAX_DEPTH} deep")));
         }
-        let pattern = self.config.dir().join(std::ffi::OsStr::from_bytes(pattern));
-        for path in include::files(&pattern).into_iter().filter(|path| !path.is_dir()) {
-            let text = text_file::read(&path).map_err(|error| cannot_open(&path, &error))?;
+        let pattern = Path::new(std::ffi::OsStr::from_bytes(pattern));
+        for path in include::files(self.config.dir(), pattern).into_iter().filter(|path| !path.is_dir()) {
+            let text = text_file::read_config(&path).map_err(|error| cannot_open(&path, &error))?;
             self.depth += 1;
             self.text(&text).map_err(|mut error| {
                 error.included.get_or_insert(path);

@@ -8,6 +8,7 @@
 use super::directive::Directive;
 use super::value::{Value, system_words};
 use super::{Config, table};
+use crate::base::text_file;
 use crate::node::folder;
 use crate::resp::Error;
 use crate::resp::inline::split_args;
@@ -131,7 +132,7 @@ impl OldFile {
 }
 
 fn read_or_empty(path: &Path) -> io::Result<Vec<u8>> {
-    match std::fs::read(path) {
+    match text_file::read_config(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         result => result,
     }
@@ -237,6 +238,23 @@ mod tests {
         again.load_file(&path, b"").unwrap();
         assert_eq!((again.number::<u32>("hz"), again.number::<u32>("maxclients")), (50, 7));
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn every_directive_round_trips_special_characters() {
+        let samples: [&[u8]; 12] =
+            [b"", b"a b", b"a\nport 1", b"\r", b"\t\x0b", b"\"", b"it's", b"\\x41", b"#", b"\xff\0", b"An", b"1e-7"];
+        for row in table::all().filter(|row| row.is_parameter() && row.name != "logfile") {
+            for args in samples.iter().flat_map(|sample| [vec![*sample], vec![*sample, b"1"]]) {
+                let Ok(value) = row.read_value(&args, None) else { continue };
+                let mut config = Config::default();
+                for line in value.lines(row.kind) {
+                    let line = [row.name.as_bytes(), b" ", &line].concat();
+                    config.load_text(&text_file::decode_config(line).unwrap()).unwrap();
+                }
+                assert_eq!(*config.value(row.name), value, "{}", row.name);
+            }
+        }
     }
 
     proptest! {
