@@ -71,7 +71,7 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
     let shares = listeners.shares()?;
     let _pid_file = PidFile::write(&mut config);
     let (bus_waker, bus_wake_socket) = wake::waker()?;
-    let http = HttpServer::open(&config, bus_waker.try_clone()?)?;
+    let mut http = HttpServer::open(&config, bus_waker.try_clone()?)?;
     let (part, topology) = control_plane(&config, owners.clone(), &mut random, &bus_waker)?;
     let bind_bus = |_| listeners::bind_bus(&config, cluster_options(&config, owners.clone()).own_bus_port());
     let bus_doors = part.as_ref().map_or(Ok(Vec::new()), bind_bus)?;

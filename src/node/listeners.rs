@@ -127,7 +127,7 @@ impl Listeners {
 }
 
 /// How many new HTTP connections the kernel may hold ready.
-pub const HTTP_BACKLOG: i32 = 64;
+pub const HTTP_BACKLOG: i32 = 511;
 
 /// The listeners of the HTTP endpoint, if it has a port.
 ///

@@ -45,6 +45,11 @@ impl Reply {
         }
     }
 
+    /// The exact bytes of a string reply; empty for other types.
+    pub fn bytes(&self) -> &[u8] {
+        if let Reply::Text(text) = self { text } else { &[] }
+    }
+
     /// The elements, if it is a list.
     pub fn list(&self) -> &[Reply] {
         if let Reply::List(list) = self { list } else { &[] }

@@ -49,6 +49,8 @@ fn metrics_tell_what_info_tells_under_the_names_that_dashboards_know() {
     let figures = [
         ("redis_up", 1.0),
         ("redis_memory_max_bytes", 104_857_600.0),
+        ("redis_config_maxmemory", 104_857_600.0),
+        ("redis_config_maxclients", metric(&page, "redis_max_clients")),
         ("redis_db_keys{db=\"db0\"}", 1.0),
         ("redis_db_keys_expiring{db=\"db3\"}", 1.0),
         ("redis_keyspace_hits_total", 1.0),
@@ -62,6 +64,8 @@ fn metrics_tell_what_info_tells_under_the_names_that_dashboards_know() {
     for (name, value) in figures {
         assert_eq!(metric(&page, name), value, "{name}");
     }
+    let latency = |label| metric(&page, &format!("redis_latency_percentiles_usec{{cmd=\"get\",quantile=\"{label}\"}}"));
+    assert_eq!(["50", "99", "99.9"].map(latency), ["0.5", "0.99", "0.999"].map(latency));
     let keys = |core| metric(&page, &format!("coreslot_core_keys{{core=\"{core}\"}}"));
     assert_eq!(keys(0) + keys(1), 2.0);
     assert!(metric(&page, "coreslot_core_cpu_usec_total{core=\"0\"}") > 0.0);
@@ -125,7 +129,8 @@ fn who_asks_over_http_has_the_rights_of_the_user_that_he_names() {
     client.run("ACL SETUSER writer on >secret +set +auth ~*");
     client.run("CONFIG SET requirepass pass:word");
     let status = |path: &str, user: &str| {
-        let answer = request(port, &format!("GET {path} HTTP/1.1\r\nAuthorization: Basic {user}\r\n\r\n"));
+        let answer =
+            request(port, &format!("GET {path} HTTP/1.1\r\nHost: db.example\r\nAuthorization: Basic {user}\r\n\r\n"));
         answer.split(' ').nth(1).expect("a status").to_owned()
     };
     let refused = get(port, "/");
@@ -156,6 +161,8 @@ fn text_of_users_stays_text() {
     assert!(slow.contains("Content-Type: text/plain") && slow.contains("X-Content-Type-Options: nosniff"), "{slow}");
     let line = "\t<b>\"x\"</b>\t\"SET\" \"<script>alert(1)</script>\" \"two\\nlines\\ttab \\xc3\\xa9\"\n";
     assert!(slow.contains(line), "{slow}");
+    client.call(&[&b"GET"[..], b"key\xff\xfe"]);
+    assert!(get(port, "/slowlog").contains(r#""GET" "key\xff\xfe""#));
 }
 
 #[test]
@@ -185,7 +192,7 @@ fn what_is_no_request_for_a_page_is_refused() {
     assert!(request(port, "*1\r\n$4\r\nPING\r\n").starts_with("HTTP/1.1 400 "));
     assert!(request(port, &format!("GET /{} HTTP/1.1\r\n", "x".repeat(9000))).starts_with("HTTP/1.1 431 "));
     assert!(get(port, "/etc/passwd").starts_with("HTTP/1.1 404 "));
-    let head = request(port, "HEAD /metrics HTTP/1.1\r\n\r\n");
+    let head = request(port, "HEAD /metrics HTTP/1.0\r\n\r\n");
     assert!(head.starts_with("HTTP/1.1 200 ") && head.ends_with("\r\n\r\n"), "{head}");
 }
 
@@ -215,4 +222,75 @@ fn a_browser_shows_the_cluster_and_the_words_of_users_as_text() {
         assert!(page.contains(shown), "no {shown} in {page}");
     }
     assert!(!page.contains("<img") && !page.contains("<u>"), "{page}");
+}
+
+fn status(port: u16, target: &str, host: &str) -> String {
+    request(port, &format!("GET {target} HTTP/1.1\r\nHost: {host}\r\n\r\n"))[9..12].to_owned()
+}
+
+#[test]
+fn protected_mode_serves_only_monitoring_routes_to_unknown_host_names() {
+    let (node, port) = start(&[]);
+    let mut client = node.connect();
+    client.run(&format!("CONFIG SET http-port {port}"));
+    for host in ["other.example", "localhost.example:80", "127.0.0.1.example", "notlocalhost"] {
+        assert_eq!(["/", "/info", "/nodes", "/slowlog", "/events"].map(|path| status(port, path, host)), ["403"; 5]);
+        assert_eq!(["/metrics", "/healthz"].map(|path| status(port, path, host)), ["200"; 2]);
+    }
+    // The default user accepts any password here, so credentials prove nothing.
+    assert_eq!(status(port, "/slowlog", "other.example\r\nAuthorization: Basic ZGVmYXVsdDp4"), "403");
+    assert_eq!(status(port, "http://other.example/slowlog", "localhost"), "403");
+    let own = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
+    for host in ["LOCALHOST.:1", "a.localhost", "127.0.0.1:1", "[::1]", "[::1]:1", own.trim()] {
+        assert_eq!(["/info", "/slowlog"].map(|path| status(port, path, host)), ["200"; 2], "{host}");
+    }
+    assert_eq!(client.call(&["CONFIG", "SET", "http-allowed-hosts", "a.example B.example"]), "+OK\r\n");
+    assert_eq!(["b.example:443", "c.example"].map(|host| status(port, "/slowlog", host)), ["200", "403"]);
+    client.run("CONFIG SET protected-mode no");
+    assert_eq!(status(port, "/slowlog", "c.example"), "200");
+}
+
+#[test]
+fn request_targets_and_headers_follow_http_1_1() {
+    let (node, port) = start(&[]);
+    node.connect().run(&format!("CONFIG SET http-port {port}"));
+    for target in ["http://localhost:1/healthz?a=b", "HTTP://localhost", "/healthz?next=http://a/b"] {
+        assert_eq!(status(port, target, "localhost"), "200", "{target}");
+    }
+    assert!(request(port, "GET /healthz HTTP/1.1\r\n\r\n").starts_with("HTTP/1.1 400 "));
+    assert_eq!(["a\r\nHost: b", "a b", "a@localhost"].map(|host| status(port, "/healthz", host)), ["400"; 3]);
+    assert!(request(port, "PUT / HTTP/1.1\r\nHost: a\r\n\r\n").contains("\r\nAllow: GET, HEAD\r\n"));
+    assert!(request(port, "HEAD / HTTP/1.1\r\n\r\n").ends_with("\r\n\r\n"));
+}
+
+#[test]
+fn idle_connections_do_not_block_a_probe() {
+    let (node, port) = start(&[]);
+    node.connect().run(&format!("CONFIG SET http-port {port}"));
+    // More than the connection limit.
+    let mut idle: Vec<_> = (0..150).map(|_| TcpStream::connect(("127.0.0.1", port)).unwrap()).collect();
+    assert_eq!(status(port, "/healthz", "localhost"), "200");
+    assert_eq!(idle[0].read(&mut [0]).unwrap(), 0, "the oldest was closed");
+    // This one is still open, so the probe did not wait for earlier connections to time out.
+    idle[100].write_all(b"GET /healthz HTTP/1.0\r\n\r\n").unwrap();
+    assert!(std::io::read_to_string(&idle[100]).unwrap().ends_with("ok\n"));
+}
+
+#[test]
+fn replica_addresses_cannot_forge_or_repeat_series() {
+    let (node, port) = start(&["--repl-diskless-sync-delay", "1000"]);
+    node.connect().run(&format!("CONFIG SET http-port {port}"));
+    let mut replicas = [node.connect(), node.connect()];
+    for replica in &mut replicas {
+        replica.call(&["REPLCONF", "capa", "eof", "ip-address", "\",offset=x\nmaxmemory:7"]);
+        replica.begin("PSYNC ? -1");
+    }
+    eventually("both are connected", || node.connect().run("INFO").contains("connected_slaves:2"));
+    let page = get(port, "/metrics");
+    assert_eq!(metric(&page, "redis_memory_max_bytes"), 0.0);
+    let mut seen = BTreeSet::new();
+    for line in page.split_once("\r\n\r\n").unwrap().1.lines().filter(|line| !line.starts_with('#')) {
+        let (series, value) = line.rsplit_once(' ').unwrap();
+        assert!(seen.insert(series) && value.parse::<f64>().is_ok(), "{line}");
+    }
 }

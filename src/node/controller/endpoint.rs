@@ -16,7 +16,10 @@ impl Controller {
     pub(super) fn serve_endpoint(&mut self, outgoing: &mut Outgoing) {
         while let Some(wish) = self.http.next_wish() {
             match wish {
-                Wish::Connection(new) => outgoing.push((ThreadId(0), Message::Adopt(Box::new(new)))),
+                Wish::Connection(mut new, host) => {
+                    new.ends.local &= host.is_trusted(&self.config);
+                    outgoing.push((ThreadId(0), Message::Adopt(Box::new(new))));
+                }
                 Wish::Figures(scrape) => self.scrape(scrape, outgoing),
             }
         }
@@ -53,7 +56,8 @@ impl Controller {
 
     fn authenticate(&self, scrape: &Scrape) -> Option<Arc<User>> {
         let default = self.users.default_user();
-        if !scrape.is_local && self.config.flag("protected-mode") && default.is_without_password() {
+        let is_local = scrape.is_local && scrape.host.is_trusted(&self.config);
+        if !is_local && self.config.flag("protected-mode") && default.is_without_password() {
             return None;
         }
         match &scrape.user {

@@ -1,49 +1,43 @@
 //! What the endpoint has to say: one page for each path, and refusals that name their reason.
 
+use super::host::Host;
 use super::metrics;
 use super::refusal::Refusal;
-use super::request::{self, Request};
-use super::{Connector, Figures, TIME_TO_ASK, TIMEOUT};
+use super::request::Request;
+use super::{Connector, Figures};
+use crate::base::escape;
 use crate::data::plane::commands::info;
 use crate::data::plane::message::stats::StatsReport;
 use crate::node::log;
 use crate::node::simple_client::{Reply, SimpleClient};
 use crate::resp::quote::quote;
-use std::io::{self, Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::io;
+use std::net::SocketAddr;
 use std::sync::mpsc::RecvTimeoutError;
-use std::time::{Duration, Instant};
 
 /// How many slow commands the page shows.
 const SLOW_COMMANDS: &str = "20";
-/// How long the rest of a request that was refused is read: closed before, its sender might not see the reason.
-const LAST_WORDS: Duration = Duration::from_secs(1);
 
 /// A page: its type and text.
 type Page = (&'static str, String);
 
 const PLAIN: &str = "text/plain; charset=utf-8";
 
-/// Reads a request and answers it.
-///
-/// # Errors
-/// When the peer is gone or too slow.
-pub(super) fn answer(mut stream: &TcpStream, peer: SocketAddr, connector: &Connector) -> io::Result<()> {
-    let here = stream.local_addr()?;
-    let request = request::read(stream, Instant::now() + TIME_TO_ASK)?;
-    let head_only = request.as_ref().is_ok_and(|request| request.head_only);
-    let page = request.and_then(|request| page(&request, connector, peer, here));
+/// Serializes a response.
+pub(super) fn response(page: Result<Page, Refusal>, head_only: bool) -> Vec<u8> {
     let (status, (kind, text)) = match page {
         Ok(page) => ("200 OK", page),
         Err(Refusal { status, reason }) => (status, (PLAIN, format!("{status}\n{reason}\n"))),
     };
-    let password = if status == Refusal::PASSWORD.status {
+    let extra = if status == Refusal::PASSWORD.status {
         "WWW-Authenticate: Basic realm=\"coreslot: a user of this node\", charset=\"UTF-8\"\r\n"
+    } else if status == Refusal::METHOD.status {
+        "Allow: GET, HEAD\r\n"
     } else {
         ""
     };
     let head = format!(
-        "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n{password}Connection: close\r\n\
+        "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n{extra}Connection: close\r\n\
          Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\nReferrer-Policy: no-referrer\r\n\
          Content-Security-Policy: default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; \
          frame-ancestors 'none'\r\n\r\n",
@@ -53,36 +47,25 @@ pub(super) fn answer(mut stream: &TcpStream, peer: SocketAddr, connector: &Conne
     if !head_only {
         bytes.extend_from_slice(text.as_bytes());
     }
-    write_until(stream, &bytes, Instant::now() + TIMEOUT)?;
-    stream.shutdown(Shutdown::Write)?;
-    if status != "200 OK" {
-        stream.set_read_timeout(Some(LAST_WORDS))?;
-        let _ = stream.read(&mut [0; 64 * 1024]);
-    }
-    Ok(())
-}
-
-/// Writes all of it by `end`, however slowly it is read.
-fn write_until(mut stream: &TcpStream, mut bytes: &[u8], end: Instant) -> io::Result<()> {
-    while !bytes.is_empty() {
-        let left = end.saturating_duration_since(Instant::now());
-        if left.is_zero() {
-            return Err(io::ErrorKind::TimedOut.into());
-        }
-        stream.set_write_timeout(Some(left))?;
-        bytes = &bytes[stream.write(bytes)?..];
-    }
-    Ok(())
+    bytes
 }
 
 /// Makes the page that a request wants. All but the fixed parts of the status page take a user who may ask for it.
-fn page(request: &Request, connector: &Connector, peer: SocketAddr, here: SocketAddr) -> Result<Page, Refusal> {
+pub(super) fn page(
+    request: &Request,
+    connector: &Connector,
+    peer: SocketAddr,
+    here: SocketAddr,
+) -> Result<Page, Refusal> {
     let user =
         request.user.clone().map(|(name, password)| (if name.is_empty() { "default".into() } else { name }, password));
+    // Scrapers and probes use arbitrary service names, and these two routes expose no keys or values.
+    let is_monitoring = matches!(request.path.as_str(), "/metrics" | "/healthz");
+    let host = if is_monitoring { Host::default() } else { request.host.clone() };
     match request.path.as_str() {
         "/page.css" => return Ok(("text/css; charset=utf-8", include_str!("page/page.css").into())),
         "/page.js" => return Ok(("text/javascript; charset=utf-8", include_str!("page/page.js").into())),
-        "/metrics" | "/info" => match connector.scrape(peer, user.clone()) {
+        "/metrics" | "/info" => match connector.scrape(peer, host.clone(), user.clone()) {
             Ok(figures) => return Ok(show(figures, request.path == "/metrics")),
             Err(RecvTimeoutError::Timeout) => return Err(unanswered(io::ErrorKind::TimedOut.into())),
             // As a client he is told why not, and ACL LOG has it.
@@ -91,7 +74,7 @@ fn page(request: &Request, connector: &Connector, peer: SocketAddr, here: Socket
         "/" | "/healthz" | "/nodes" | "/slowlog" | "/events" => {}
         _ => return Err(Refusal::UNKNOWN),
     }
-    let mut node = Node { client: connector.connect(peer, here).map_err(unanswered)? };
+    let mut node = Node { client: connector.connect(peer, here, host).map_err(unanswered)? };
     if request.path == "/healthz" {
         return node.health();
     }
@@ -123,7 +106,7 @@ fn show(figures: Figures, as_metrics: bool) -> Page {
     ("text/plain; version=0.0.4; charset=utf-8", text)
 }
 
-fn unanswered(error: io::Error) -> Refusal {
+pub(super) fn unanswered(error: io::Error) -> Refusal {
     Refusal { status: Refusal::UNAVAILABLE, reason: format!("The node does not answer: {error}") }
 }
 
@@ -162,8 +145,8 @@ impl Node {
         let mut text = Vec::new();
         for entry in self.ask(&["SLOWLOG", "GET", SLOW_COMMANDS])?.list() {
             let [id, time, took, words, client, name] = entry.list() else { continue };
-            let words: Vec<Vec<u8>> = words.list().iter().map(|word| quote(word.text().as_bytes())).collect();
-            let fields = [id.text(), time.text(), took.text(), client.text(), name.text()];
+            let words: Vec<Vec<u8>> = words.list().iter().map(|word| quote(word.bytes())).collect();
+            let fields = [id.text(), time.text(), took.text(), escape::line(client.bytes()).into(), name.text()];
             text.extend_from_slice(fields.join("\t").as_bytes());
             text.push(b'\t');
             text.extend_from_slice(&words.join(&b' '));

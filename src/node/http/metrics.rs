@@ -29,6 +29,7 @@ const FIELDS: &[(&str, &str, Kind)] = &[
     ("connected_clients", "connected_clients", Gauge),
     ("blocked_clients", "blocked_clients", Gauge),
     ("maxclients", "max_clients", Gauge),
+    ("maxclients", "config_maxclients", Gauge),
     ("tracking_clients", "tracking_clients", Gauge),
     ("clients_in_timeout_table", "clients_in_timeout_table", Gauge),
     ("client_recent_max_output_buffer", "client_recent_max_output_buffer_bytes", Gauge),
@@ -58,6 +59,7 @@ const FIELDS: &[(&str, &str, Kind)] = &[
     ("used_memory_functions", "memory_used_functions_bytes", Gauge),
     ("used_memory_vm_total", "memory_used_vm_total", Gauge),
     ("maxmemory", "memory_max_bytes", Gauge),
+    ("maxmemory", "config_maxmemory", Gauge),
     ("total_system_memory", "total_system_memory_bytes", Gauge),
     ("mem_fragmentation_ratio", "mem_fragmentation_ratio", Gauge),
     ("mem_fragmentation_bytes", "mem_fragmentation_bytes", Gauge),
@@ -148,13 +150,15 @@ const FIELDS: &[(&str, &str, Kind)] = &[
     ("cluster_stats_messages_received", "cluster_messages_received_total", Counter),
 ];
 
-/// Fields of our own section.
+/// Fields that Redis does not have.
 const OWN_FIELDS: &[(&str, &str, Kind)] = &[
     ("data_cores", "coreslot_data_cores", Gauge),
     ("hops", "coreslot_hops_total", Counter),
     ("loop_turns", "coreslot_turns_total", Counter),
     ("longest_turn_usec", "coreslot_longest_turn_usec", Gauge),
     ("longest_upkeep_usec", "coreslot_longest_upkeep_usec", Gauge),
+    ("replica_diverged", "coreslot_replica_diverged", Gauge),
+    ("replica_apply_errors", "coreslot_replica_apply_errors_total", Counter),
 ];
 
 /// Parts of the line of a data core.
@@ -177,7 +181,8 @@ const DATABASE_FIELDS: &[(&str, &str, Kind)] =
 struct Metric {
     kind: Kind,
     about: String,
-    samples: Vec<String>,
+    /// Values by series. A series must not repeat, so the first value wins.
+    samples: IndexMap<String, String>,
 }
 
 /// The metrics so far, by name, in the order in which they came.
@@ -197,10 +202,10 @@ impl Metrics {
         let name = if name.starts_with("coreslot_") { name.to_owned() } else { format!("redis_{name}") };
         let labels: Vec<String> = labels.iter().map(|(label, text)| format!("{label}=\"{}\"", escape(text))).collect();
         let labels = if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.join(",")) };
-        let sample = format!("{name}{part}{labels} {value}");
+        let series = format!("{name}{part}{labels}");
         let metric =
-            self.0.entry(name).or_insert_with(|| Metric { kind, about: about.to_owned(), samples: Vec::new() });
-        metric.samples.push(sample);
+            self.0.entry(name).or_insert_with(|| Metric { kind, about: about.to_owned(), samples: IndexMap::new() });
+        metric.samples.entry(series).or_insert_with(|| value.to_string());
     }
 
     /// Adds those parts of a line `a=1,b=2` that `fields` names.
@@ -226,8 +231,8 @@ impl Metrics {
                 Summary => "summary",
             };
             let _ = write!(out, "# HELP {name} {about}\n# TYPE {name} {kind}\n");
-            samples.iter().for_each(|sample| {
-                let _ = writeln!(out, "{sample}");
+            samples.iter().for_each(|(series, value)| {
+                let _ = writeln!(out, "{series} {value}");
             });
         }
         out
@@ -294,11 +299,12 @@ fn add_identity<'i>(metrics: &mut Metrics, get: &impl Fn(&str) -> &'i str) {
 /// Adds what one field of INFO tells.
 fn add_field<'i>(metrics: &mut Metrics, field: &str, value: &str, get: &impl Fn(&str) -> &'i str) {
     let about = format!("{field} of INFO.");
-    if let Some((_, name, kind)) = FIELDS.iter().chain(OWN_FIELDS).find(|(known, ..)| *known == field) {
+    for (_, name, kind) in FIELDS.iter().chain(OWN_FIELDS).filter(|(known, ..)| *known == field) {
         if let Some(value) = number(value) {
             metrics.add(name, *kind, &about, &[], value);
         }
-    } else if let Some(command) = field.strip_prefix("cmdstat_") {
+    }
+    if let Some(command) = field.strip_prefix("cmdstat_") {
         add_command(metrics, command, value, get);
     } else if let Some(error) = field.strip_prefix("errorstat_") {
         if let Some((_, count)) = value.split_once('=') {
@@ -333,6 +339,13 @@ fn add_command<'i>(metrics: &mut Metrics, command: &str, line: &str, get: &impl 
         let quantile = percentile.trim_start_matches('p').parse::<f64>().unwrap_or_default() / 100.0;
         let quantile = format!("{}", (quantile * 1e6).round() / 1e6);
         metrics.add(name, Summary, about, &[labels[0], ("quantile", &quantile)], value);
+    }
+    // redis_exporter labels these series with percentages. Up to 1, a percentage would be mistaken for a fraction.
+    for (percentile, value) in parts(percentiles) {
+        let percent = percentile.trim_start_matches('p');
+        if percent.parse::<f64>().is_ok_and(|percent| percent > 1.0) {
+            metrics.add(name, Summary, about, &[labels[0], ("quantile", percent)], value);
+        }
     }
     metrics.add_part(name, "_sum", Summary, about, &labels, took);
     metrics.add_part(name, "_count", Summary, about, &labels, calls);
@@ -369,4 +382,14 @@ fn number(value: &str) -> Option<&str> {
 /// Writes a label's text as Prometheus reads it.
 fn escape(text: &str) -> String {
     text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn replica_divergence_is_exported() {
+        let page = super::page("replica_diverged:1\r\nreplica_apply_errors:3\r\n", "", None);
+        assert!(page.contains(" gauge\ncoreslot_replica_diverged 1\n"), "{page}");
+        assert!(page.contains(" counter\ncoreslot_replica_apply_errors_total 3\n"), "{page}");
+    }
 }

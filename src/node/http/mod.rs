@@ -5,14 +5,16 @@
 //! user. So nobody sees more here than by redis-cli, and nothing is counted twice. Figures, which are asked for all day, come by
 //! the bus core under the same rights: that costs each data core one message, and they become text here.
 //!
-//! Each listener is served by eight threads, each of which deals with one request at a time: that, and the time that a
-//! request may take, bounds what strangers can make the node do.
+//! One thread does all socket I/O, and a fixed pool of workers builds the responses: see `event_loop`.
 
 mod answer;
+mod event_loop;
+mod host;
 mod metrics;
 mod refusal;
 mod request;
 
+use self::host::Host;
 use crate::cores::wake::Waker;
 use crate::data::plane::message::query::Answer;
 use crate::data::plane::message::{Ends, NewClient, ThreadId};
@@ -27,26 +29,22 @@ use std::os::unix::net::UnixStream;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
-/// Requests of one listener that are answered at a time.
-const THREADS: usize = 8;
-/// How long a request may take to come: browsers open connections on which none does.
-const TIME_TO_ASK: Duration = Duration::from_secs(2);
 /// How long the node may take for a command, and the peer for the answer.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a thread waits when the kernel has no descriptor left for a connection.
-const PAUSE: Duration = Duration::from_millis(100);
 
 /// The bus core's end.
 pub struct HttpServer {
     listeners: Vec<TcpListener>,
     connector: Connector,
     wishes: Receiver<Wish>,
+    /// Dropping it stops the event loop.
+    running: Option<UnixStream>,
 }
 
 /// What a thread of the endpoint wants of the bus core.
 pub(crate) enum Wish {
     /// That a data core adopts this connection.
-    Connection(NewClient),
+    Connection(NewClient, Host),
     /// The node's figures.
     Figures(Scrape),
 }
@@ -56,6 +54,7 @@ pub(crate) struct Scrape {
     /// Name and password.
     pub user: Option<(String, String)>,
     pub is_local: bool,
+    pub host: Host,
     /// Dropped if he may not have them.
     pub to: Sender<Figures>,
 }
@@ -82,19 +81,16 @@ impl HttpServer {
     pub fn open(config: &Config, waker: Waker) -> Result<HttpServer, StartError> {
         let (sender, wishes) = channel();
         let listeners = listeners::bind_http(config, listeners::PREDECESSOR)?;
-        Ok(HttpServer { listeners, connector: Connector { wishes: sender, waker }, wishes })
+        Ok(HttpServer { listeners, connector: Connector { wishes: sender, waker }, wishes, running: None })
     }
 
     /// Starts the threads, on the CPU of the calling one.
     ///
     /// # Errors
     /// When there is no thread or descriptor to be had.
-    pub fn serve(&self) -> io::Result<()> {
-        for listener in &self.listeners {
-            for _ in 0..THREADS {
-                let (listener, connector) = (listener.try_clone()?, self.connector.try_clone()?);
-                std::thread::Builder::new().name("http".into()).spawn(move || serve(&listener, &connector))?;
-            }
+    pub fn serve(&mut self) -> io::Result<()> {
+        if !self.listeners.is_empty() {
+            self.running = Some(event_loop::start(&self.listeners, self.connector.try_clone()?)?);
         }
         Ok(())
     }
@@ -104,8 +100,9 @@ impl HttpServer {
     /// # Errors
     /// Names the address that can't be had. Then the endpoint listens where it did before.
     pub fn reopen(&mut self, config: &Config) -> Result<(), StartError> {
+        self.running = None;
         for listener in &self.listeners {
-            // The new ones may want the same addresses. The threads end.
+            // The new ones may want the same addresses.
             let _ = socket2::SockRef::from(listener).shutdown(Shutdown::Both);
         }
         let result = listeners::bind_http(config, Duration::ZERO).map(|new| self.listeners = new);
@@ -130,17 +127,22 @@ impl Connector {
     }
 
     /// Opens a connection to the node for a request that came from `peer`.
-    fn connect(&self, peer: SocketAddr, here: SocketAddr) -> io::Result<SimpleClient> {
+    fn connect(&self, peer: SocketAddr, here: SocketAddr, host: Host) -> io::Result<SimpleClient> {
         let (ours, theirs) = UnixStream::pair()?;
         let ends = Ends { addr: peer.to_string(), laddr: here.to_string(), local: is_local(peer), ..Ends::default() };
-        self.send(Wish::Connection(NewClient { fd: theirs.into(), ends }));
+        self.send(Wish::Connection(NewClient { fd: theirs.into(), ends }, host));
         Ok(SimpleClient::new(ours.into(), TIMEOUT))
     }
 
     /// Asks for the node's figures. `Disconnected`: the user may not have them.
-    fn scrape(&self, peer: SocketAddr, user: Option<(String, String)>) -> Result<Figures, RecvTimeoutError> {
+    fn scrape(
+        &self,
+        peer: SocketAddr,
+        host: Host,
+        user: Option<(String, String)>,
+    ) -> Result<Figures, RecvTimeoutError> {
         let (to, figures) = channel();
-        self.send(Wish::Figures(Scrape { user, is_local: is_local(peer), to }));
+        self.send(Wish::Figures(Scrape { user, is_local: is_local(peer), host, to }));
         figures.recv_timeout(TIMEOUT)
     }
 
@@ -153,22 +155,4 @@ impl Connector {
 
 fn is_local(peer: SocketAddr) -> bool {
     peer.ip().to_canonical().is_loopback()
-}
-
-/// Answers requests until the listener is shut.
-fn serve(listener: &TcpListener, connector: &Connector) {
-    loop {
-        match listener.accept() {
-            Ok((stream, peer)) => {
-                // A peer that is gone, or too slow, gets no answer.
-                let _ = answer::answer(&stream, peer, connector);
-            }
-            // It was shut.
-            Err(error) if error.raw_os_error() == Some(libc::EINVAL) => return,
-            Err(error) => {
-                log::warn!("Accepting an HTTP connection: {error}");
-                std::thread::sleep(PAUSE);
-            }
-        }
-    }
 }

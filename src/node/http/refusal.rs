@@ -1,5 +1,9 @@
 //! Why a request gets no page.
 
+const FORBIDDEN: &str = "403 Forbidden";
+const HOST_HINT: &str = "In protected mode, connect from this machine and use localhost, an IP address or a name \
+                         listed in http-allowed-hosts. Otherwise set a password.";
+
 /// Why there is no page.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Refusal {
@@ -22,11 +26,16 @@ impl Refusal {
         Refusal { status, reason: String::new() }
     }
 
+    pub fn bad_host() -> Refusal {
+        Refusal { reason: "Send exactly one valid Host header.".into(), ..Refusal::NONSENSE }
+    }
+
     /// Returns what a node's error means here.
     pub fn of(error: &str) -> Refusal {
         let status = match error.split(' ').next().unwrap_or_default() {
             "NOAUTH" | "WRONGPASS" => Refusal::PASSWORD.status,
-            "NOPERM" | "DENIED" => "403 Forbidden",
+            "NOPERM" => FORBIDDEN,
+            "DENIED" => return Refusal { status: FORBIDDEN, reason: format!("{error}\n{HOST_HINT}") },
             _ => Refusal::UNAVAILABLE,
         };
         Refusal { status, reason: error.to_owned() }

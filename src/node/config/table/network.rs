@@ -64,5 +64,11 @@ pub(super) const ROWS: &[Directive] = &[
         "127.0.0.1 -::1",
         "The local addresses for http-port; where clients need a password, so do those who ask there.",
     ),
+    special(
+        "http-allowed-hosts",
+        Kind::Bind,
+        "",
+        "Additional host names under which the status page is served in protected mode.",
+    ),
     number("socket-mark-id", 0, UINT, "0", "The firewall mark to put on listening sockets; 0 is none.").immutable(),
 ];
