@@ -163,7 +163,8 @@
 //! - No background step whose time grows with the data: tables grow slot by slot, memory is freed in small steps,
 //!   nothing forks.
 //! - No `unsafe` but in `ring` and a few small files (`base/pages.rs`, `base/prefetch.rs`, `base/environment.rs`,
-//!   `data/script/bridge.rs`, `data/script/stack.rs`, `tls/native.rs`, two places in `cores/bus/socket.rs`); each says why,
+//!   `data/script/bridge.rs`, `data/script/stack.rs`, `tls/native.rs`, `node/log/crash.rs`,
+//!   two places in `cores/bus/socket.rs`); each says why,
 //!   and each block carries its proof.
 //!
 //! And what is weaker than in Redis, on a standalone node with several data cores: KEYS and DBSIZE take the cores one by

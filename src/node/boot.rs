@@ -233,12 +233,7 @@ fn facts(config: &Config, random: &mut Xoshiro256PlusPlus) -> NodeFacts {
 /// For each signal that has a meaning a stream that gets a byte each time.
 fn signals() -> Result<Vec<(Signal, UnixStream)>, StartError> {
     let mut streams = Vec::new();
-    let all = [
-        (Signal::Terminate, libc::SIGTERM),
-        (Signal::Interrupt, libc::SIGINT),
-        (Signal::Abort, libc::SIGABRT),
-        (Signal::Reload, libc::SIGUSR1),
-    ];
+    let all = [(Signal::Terminate, libc::SIGTERM), (Signal::Interrupt, libc::SIGINT), (Signal::Reload, libc::SIGUSR1)];
     for (signal, number) in all {
         let (receiver, sender) = UnixStream::pair()?;
         receiver.set_nonblocking(true)?;

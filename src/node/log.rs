@@ -8,17 +8,19 @@
 //! finds the queue full is dropped. The thread that dropped it says so with its next record. The bus
 //! core owns [`LogDrain`] and writes what is queued before anything leaves that follows from it. A record of
 //! level notice or above wakes it, and a data core that made one keeps its replies back until it is written ([`log_barrier`]).
-//! The file is opened for each batch, so it can be renamed at any time. The exceptions are a panic and [`last_words`]: they
+//! The file is opened for each batch, so it can be renamed at any time. The exceptions are a crash and [`last_words`]: they
 //! write at once.
 //!
 //! Redis has four levels. `debug` is the crate's trace, `verbose` is debug, `notice` is info, and
 //! `warning` is warn or error. Records of other crates count from warn up only.
 
+mod crash;
 mod line;
 
 use self::line::LineForm;
 use super::config::Config;
 use super::syslog::Syslog;
+use crate::base::escape;
 use crate::cores::log_barrier;
 use crate::cores::wake::Waker;
 use jiff::Timestamp;
@@ -53,7 +55,7 @@ static SINK: OnceLock<Arc<Mutex<Sink>>> = OnceLock::new();
 /// Wakes the bus core, once there is one.
 static BELL: OnceLock<Waker> = OnceLock::new();
 
-/// Makes this the program's log, as `config` wants it, and catches panics.
+/// Makes this the program's log, as `config` wants it, and logs panics and fatal signals.
 ///
 /// # Errors
 /// If the program has a log already.
@@ -67,6 +69,9 @@ pub fn init(config: &Config) -> Result<LogDrain, SetLoggerError> {
     }
     SINK.get_or_init(|| Arc::clone(&drain.sink));
     std::panic::set_hook(Box::new(tell_panic));
+    if let Err(error) = crash::install(config.text("logfile"), report_crash) {
+        log::warn!("Fatal signals will not be logged: {error}");
+    }
     Ok(drain)
 }
 
@@ -78,8 +83,22 @@ pub fn wake_by(waker: Waker) {
 /// Writes `text` as a warning at once, also where a person sees it: for a program that is about to end, or whose drain did.
 pub fn last_words(text: &str) {
     // A thread that panics may hold the sink itself; then standard error has to do.
-    let sink = SINK.get().and_then(|sink| sink.try_lock().ok());
-    let seen = sink.is_some_and(|sink| {
+    write_now(SINK.get().and_then(|sink| sink.try_lock().ok()), text);
+}
+
+/// Runs on the crash reporter thread, which may block: the signal handler has a timeout.
+fn report_crash(text: &str) {
+    let sink = SINK.get().map(|sink| sink.lock().unwrap_or_else(PoisonError::into_inner));
+    if sink.as_ref().is_none_or(|sink| sink.logs_crashes) {
+        write_now(sink, text);
+    }
+}
+
+fn write_now(sink: Option<MutexGuard<'_, Sink>>, text: &str) {
+    // Continuation lines are indented, so that they cannot be mistaken for records.
+    let text = &text.lines().map(escape::line).collect::<Vec<_>>().join("\n  ");
+    let seen = sink.is_some_and(|mut sink| {
+        sink.drain();
         let line = sink.record(Timestamp::now(), '#', text);
         sink.write(line.as_bytes()).is_ok() && sink.file.is_none()
     });
@@ -129,7 +148,7 @@ impl Log for Queue {
         let entry = Entry {
             time: Timestamp::now(),
             mark: mark(record.level()),
-            text: on_one_line(record.args().to_string()),
+            text: escape::line(&record.args().to_string()).into_owned(),
             is_kept: record.level() <= Level::Info
                 && BETWEEN_NODES.iter().any(|module| record.target().starts_with(module)),
             dropped: DROPPED.get(),
@@ -150,12 +169,14 @@ impl Log for Queue {
 
 /// The other end of the queue, and where records go. Owned by the bus core.
 pub struct LogDrain {
-    receiver: Receiver<Entry>,
     sink: Arc<Mutex<Sink>>,
 }
 
-/// Where records go and what stands before them. Only the drain and [`last_words`] lock it.
+/// Where records go and what stands before them. Logging a record never locks it.
 struct Sink {
+    receiver: Receiver<Entry>,
+    /// `crash-log-enabled`.
+    logs_crashes: bool,
     file: Option<PathBuf>,
     role: char,
     zone: TimeZone,
@@ -168,32 +189,14 @@ struct Sink {
 impl LogDrain {
     /// Writes what is queued; to standard error if the log cannot be written.
     pub fn drain(&self) {
-        let Ok(first) = self.receiver.try_recv() else { return };
-        let mut text = String::new();
-        let mut sink = self.sink();
-        for entry in std::iter::once(first).chain(self.receiver.try_iter()) {
-            if entry.dropped > 0 {
-                let dropped = format!("{} log records were dropped: the log's queue was full", entry.dropped);
-                text.push_str(&sink.record(entry.time, '#', &dropped));
-            }
-            text.push_str(&sink.record(entry.time, entry.mark, &entry.text));
-            if entry.is_kept {
-                sink.recent.push_back((entry.time.as_millisecond(), entry.text));
-                if sink.recent.len() > RECENT {
-                    sink.recent.pop_front();
-                }
-            }
-        }
-        if !text.is_empty() && sink.write(text.as_bytes()).is_err() {
-            // Not by eprint: that panics where nobody is left to read.
-            let _ = io::stderr().write_all(text.as_bytes());
-        }
+        self.sink().drain();
     }
 
     /// Goes by `loglevel`, `logfile` and the form of lines from now on.
     pub fn configure(&self, config: &Config) {
         log::set_max_level(filter(config.choice("loglevel")));
         self.sink().form = LineForm::of(config);
+        self.sink().logs_crashes = config.flag("crash-log-enabled");
         self.set_file(config.path("logfile"));
     }
 
@@ -220,6 +223,27 @@ impl Drop for LogDrain {
 }
 
 impl Sink {
+    fn drain(&mut self) {
+        let mut text = String::new();
+        for entry in self.receiver.try_iter().take(QUEUE) {
+            if entry.dropped > 0 {
+                let dropped = format!("{} log records were dropped: the log's queue was full", entry.dropped);
+                text.push_str(&self.record(entry.time, '#', &dropped));
+            }
+            text.push_str(&self.record(entry.time, entry.mark, &entry.text));
+            if entry.is_kept {
+                self.recent.push_back((entry.time.as_millisecond(), entry.text));
+                if self.recent.len() > RECENT {
+                    self.recent.pop_front();
+                }
+            }
+        }
+        if !text.is_empty() && self.write(text.as_bytes()).is_err() {
+            // Not by eprint: that panics where nobody is left to read.
+            let _ = io::stderr().write_all(text.as_bytes());
+        }
+    }
+
     /// A record's line. The machine's log, if it gets a copy, has it now.
     fn record(&self, time: Timestamp, mark: char, text: &str) -> String {
         let time = time.to_zoned(self.zone.clone());
@@ -248,21 +272,9 @@ fn append(path: &PathBuf) -> io::Result<File> {
 fn queue(length: usize) -> (Queue, LogDrain) {
     let (sender, receiver) = sync_channel(length);
     let (zone, form) = (TimeZone::system(), LineForm::default());
-    let sink = Sink { file: None, role: 'M', zone, form, recent: VecDeque::new(), syslog: None };
-    (Queue { sender }, LogDrain { receiver, sink: Arc::new(Mutex::new(sink)) })
-}
-
-/// Escapes control characters: a record is one line, whatever a client has put into it.
-fn on_one_line(text: String) -> String {
-    if !text.contains(char::is_control) {
-        return text;
-    }
-    let escape = |c: char| match c {
-        '\n' | '\r' | '\t' => c.escape_default().to_string(),
-        c if c.is_control() => format!("\\x{:02x}", u32::from(c)),
-        c => c.to_string(),
-    };
-    text.chars().map(escape).collect()
+    let sink =
+        Sink { receiver, logs_crashes: true, file: None, role: 'M', zone, form, recent: VecDeque::new(), syslog: None };
+    (Queue { sender }, LogDrain { sink: Arc::new(Mutex::new(sink)) })
 }
 
 /// Returns what a value of `loglevel` lets through.

@@ -13,8 +13,8 @@ use std::io;
 use std::sync::Arc;
 
 /// Makes SIGHUP and SIGALRM harmless, as in redis-server: a terminal that closes, or a "reload" of logrotate or systemd,
-/// does not end the node. To be called first of all. SIGPIPE is harmless in every Rust program; SIGTERM, SIGINT, SIGABRT and
-/// SIGUSR1 have their meaning when the node runs, and all others do what the system does by default.
+/// does not end the node. To be called first of all. SIGPIPE is harmless in every Rust program; SIGTERM, SIGINT and
+/// SIGUSR1 are handled once the node runs, crash signals are logged, and all others keep their default action.
 ///
 /// # Errors
 /// When the system refuses a handler.

@@ -76,8 +76,6 @@ pub enum Signal {
     Terminate,
     /// SIGINT.
     Interrupt,
-    /// SIGABRT, sent by somebody else: what aborts in here does not wait for it to be heard.
-    Abort,
     /// SIGUSR1: certificates and users are to be read again.
     Reload,
 }

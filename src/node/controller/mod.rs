@@ -263,8 +263,8 @@ impl Controller {
     fn debug(&mut self, args: &[Vec<u8>], outgoing: &mut Outgoing) -> Result<(), Error> {
         let [name, args @ ..] = args else { return Err(Error::Syntax) };
         match (name.to_ascii_lowercase().as_slice(), args) {
-            (b"segfault", []) => self.crash(libc::SIGSEGV),
-            (b"panic", []) => self.crash(libc::SIGABRT),
+            (b"segfault", []) => Self::crash(libc::SIGSEGV),
+            (b"panic", []) => Self::crash(libc::SIGABRT),
             (b"config-rewrite-force-all", []) => self.config.rewrite(true, self.user_lines()),
             (b"change-repl-id", []) => {
                 self.replication_driver.replication.change_id();
@@ -479,7 +479,6 @@ impl ControlPlane for Controller {
 
     fn signalled(&mut self, signal: Signal, outgoing: &mut Outgoing) {
         match signal {
-            Signal::Abort => self.crash(libc::SIGABRT),
             Signal::Reload => self.reload_files(outgoing),
             signal => self.hear_signal(signal == Signal::Interrupt, outgoing),
         }

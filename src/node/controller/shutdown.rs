@@ -14,7 +14,6 @@ use crate::data::plane::message::query::{Answer, BusCommand, Query};
 use crate::data::plane::message::{Message, ThreadId};
 use crate::node::controller::pause::{FOR_GOOD, Holder};
 use crate::node::controller::{After, Controller, Then, answer, now};
-use crate::node::log::last_words;
 use crate::node::service;
 use crate::resp::Error;
 
@@ -134,14 +133,9 @@ impl Controller {
         ShutdownOptions { save, nosave: has("nosave"), now: has("now"), force: has("force") }
     }
 
-    /// Ends the process as this signal does that nobody handles.
-    pub(crate) fn crash(&self, signal: i32) -> ! {
-        if self.config.flag("crash-log-enabled") {
-            self.drain.drain();
-            last_words(&format!("coreslot crashed by signal: {signal}"));
-        }
-        // It does not return, but for a signal that does not end a process.
-        let _ = signal_hook::low_level::emulate_default_handler(signal);
+    /// Raises a fatal signal, whose handler logs it and terminates the process.
+    pub(crate) fn crash(signal: i32) -> ! {
+        let _ = signal_hook::low_level::raise(signal);
         std::process::abort()
     }
 
