@@ -41,7 +41,7 @@ fn standard_input_is_read_like_a_file() {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, variant("# comment\nport wrong\n")).unwrap();
         let output = coreslot().args(["--check-config", "-"]).stdin(File::open(&file).unwrap()).output().unwrap();
-        assert!(String::from_utf8_lossy(&output.stderr).contains(">>> 'port wrong'"), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains("at line 2\n>>> 'port wrong'"), "{output:?}");
     }
 }
 

@@ -193,6 +193,7 @@ impl Gathered {
         let mut config = Config::default();
         match &self.file {
             Some(path) => config.load_file(Path::new(OsStr::from_bytes(path)), &more)?,
+            None if self.from_input => config.load_text(&more)?,
             None => config.load_text(&[b"\n", more.as_slice()].concat())?,
         }
         Ok(config)
