@@ -21,7 +21,7 @@ fn each_fatal_signal_is_logged_once_in_the_configured_format() {
         let path = node.folder().join("node.log");
         fs::rename(&path, node.folder().join("rotated.log")).unwrap();
         node.signal(name);
-        assert_eq!(node.wait().signal(), Some(number));
+        assert_eq!(node.wait_for_crash(), Some(number));
         let log = fs::read_to_string(path).unwrap();
         let expected = format!("\"message\":\"coreslot crashed by signal: {number} (SIG{name}), sent by process ");
         assert_eq!(log.matches(&expected).count(), 1, "{log}");
@@ -35,7 +35,7 @@ fn crash_log_enabled_controls_the_report() {
         let mut client = node.connect();
         assert_eq!(client.call(&["CONFIG", "SET", "crash-log-enabled", enabled]), "+OK\r\n");
         client.begin("DEBUG SEGFAULT");
-        assert_eq!(node.wait().signal(), Some(libc::SIGSEGV));
+        assert_eq!(node.wait_for_crash(), Some(libc::SIGSEGV));
         assert_eq!(node.log().matches("crashed by signal: 11").count(), reports);
     }
 }

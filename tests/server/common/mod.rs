@@ -28,6 +28,7 @@ pub struct Node {
     child: Child,
     ports: Ports,
     folder: TempDir,
+    crash_expected: bool,
 }
 
 impl Node {
@@ -41,7 +42,7 @@ impl Node {
         let ports = Ports::reserve();
         let folder = TempDir::new().expect("a temporary folder");
         let child = launch(other, &[&program()], ports.base(), args, folder.path());
-        Node { child, ports, folder }.ready()
+        Node { child, ports, folder, crash_expected: false }.ready()
     }
 
     /// Starts the real redis-server, and waits until it answers.
@@ -135,7 +136,7 @@ impl Node {
     fn spawn_with(program: &str, file: &[&str], ports: Ports, args: &[&str]) -> Node {
         let folder = TempDir::new().expect("a temporary folder");
         let child = launch(program, file, ports.base(), args, folder.path());
-        Node { child, ports, folder }
+        Node { child, ports, folder, crash_expected: false }
     }
 
     /// Starts this package's program again, which has ended, with `args`, in the same folder and on the same ports.
@@ -146,6 +147,7 @@ impl Node {
 
     /// The same, without waiting for it.
     pub fn launch_again(&mut self, args: &[&str]) {
+        self.crash_expected = false;
         self.child = launch(&program(), &[], self.port(), args, self.folder.path());
     }
 
@@ -309,6 +311,12 @@ impl Node {
         }
     }
 
+    /// Waits for a crash that the test caused, and returns the signal. Any other crash fails the test.
+    pub fn wait_for_crash(&mut self) -> Option<i32> {
+        self.crash_expected = true;
+        self.wait().signal()
+    }
+
     /// All that the node printed so far.
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&fs::read(self.folder.path().join("log")).expect("the log")).into_owned()
@@ -318,7 +326,7 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         tiny_io::record(self);
-        let status = self.child.try_wait().ok().flatten();
+        let status = self.child.try_wait().ok().flatten().filter(|_| !self.crash_expected);
         // Only ever our own child; it may have ended by itself.
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -332,11 +340,11 @@ impl Drop for Node {
     }
 }
 
-/// Whether a node panicked or faulted. A crash on request, such as `DEBUG SEGFAULT`, does not count.
+/// Whether a node panicked or faulted.
 fn has_crashed(status: Option<ExitStatus>, log: &str) -> bool {
     let signal = status.and_then(|status| status.signal());
-    let faulted = matches!(signal, Some(libc::SIGSEGV | libc::SIGABRT | libc::SIGBUS | libc::SIGILL));
-    log.contains("panicked at") || faulted && !log.contains("crashed by signal")
+    let faulted = matches!(signal, Some(libc::SIGSEGV | libc::SIGABRT | libc::SIGBUS | libc::SIGILL | libc::SIGFPE));
+    log.contains("panicked at") || faulted
 }
 
 #[test]
