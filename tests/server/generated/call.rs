@@ -17,8 +17,8 @@ const LONG_MS: f64 = 1_000_000.0;
 pub struct Call {
     pub command: Rc<Command>,
     pub args: Args,
-    /// Whether it was made to deviate from the grammar.
-    pub is_mutated: bool,
+    /// In how many ways it was made to deviate from the grammar.
+    pub mutations: usize,
 }
 
 impl Call {
@@ -33,7 +33,7 @@ impl Call {
         (0..10_000)
             .map(|_| Call {
                 command: command.clone(),
-                is_mutated: mutations > 0,
+                mutations,
                 args: Generator::new(command, keys, random).generate(mutations),
             })
             .find(|call| token.is_none_or(|token| call.has(token)) && call.is_comparable())
@@ -42,6 +42,10 @@ impl Call {
 
     pub fn name(&self) -> &str {
         &self.command.name
+    }
+
+    pub fn is_mutated(&self) -> bool {
+        self.mutations > 0
     }
 
     pub fn has(&self, token: &str) -> bool {

@@ -42,12 +42,12 @@ pub fn is_excluded(call: &Call) -> bool {
     call.tokens().any(|token| !is_implemented(&call.command, Some(token)))
         || match call.name() {
             // coreslot checks the syntax before it looks for the other client.
-            "client|tracking" => call.is_mutated && call.has("REDIRECT"),
+            "client|tracking" => call.is_mutated() && call.has("REDIRECT"),
             // coreslot accepts a repeated option.
             "xgroup|create" | "xgroup|setid" if call.command.has_conflict(&call.args) => true,
             // coreslot accepts Redis's option order with Valkey's options, and a filter or STATUS that selects nothing.
-            "hsetex" => call.is_mutated && (call.has("NX") || call.has("XX")),
-            "client|list" => call.is_mutated && (call.has("ID") || call.has("NOT-ID")),
+            "hsetex" => call.is_mutated() && (call.has("NX") || call.has("XX")),
+            "client|list" => call.is_mutated() && (call.has("ID") || call.has("NOT-ID")),
             "cluster|migration" => call.args.len() == 3,
             // The references let the expiry time overflow.
             "restore" | "restore-asking" => call.has("9223372036854775807"),
@@ -95,7 +95,7 @@ pub struct Outcome<'a> {
 
 /// Returns whether the two may differ.
 pub fn is_intended(call: &Call, outcome: &Outcome<'_>) -> bool {
-    let is_new_and_malformed = !outcome.is_old && call.is_mutated;
+    let is_new_and_malformed = !outcome.is_old && call.is_mutated();
     // The proxy splits some cross-slot commands, and rejects the others with its own error.
     let is_for_several_nodes = outcome.theirs.text().starts_with("CROSSSLOT") || call.name() == "clusterscan";
     outcome.topology == Topology::Proxy && is_for_several_nodes

@@ -232,7 +232,7 @@ fn simpler_steps(step: &Step) -> Vec<Step> {
     for length in [2, 1] {
         for end in 2 + length..=call.args.len() {
             let mut call = call.clone();
-            call.is_mutated = true;
+            call.mutations = call.mutations.max(1);
             call.args.drain(end - length..end);
             simpler.extend(call.is_comparable().then(|| Step::Run { call, mode: mode.clone(), resp3: *resp3 }));
         }

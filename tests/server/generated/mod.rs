@@ -72,12 +72,16 @@ fn uses_data(command: &Command) -> bool {
 }
 
 /// Checks a reply against the references. The text of an error counts where all three agree on it, otherwise its code. They
-/// check arguments in different orders, so any error will do for a malformed call on which they do not all agree.
+/// check arguments in different orders, so any error will do for a malformed call on which they disagree, or one with
+/// several mistakes.
 fn accepts(call: &Call, ours: &Value, expected: &[(&str, Value)]) -> Result<(), String> {
     let is_unanimous = expected.len() == REFERENCES.len() && expected.iter().all(|(_, reply)| *reply == expected[0].1);
     let matches = |theirs: &Value| match is_unanimous {
+        _ if ours.is_error() && call.mutations + usize::from(theirs.text().starts_with("CROSSSLOT")) > 1 => {
+            theirs.is_error()
+        }
         true => ours.matches(theirs),
-        false if call.is_mutated && ours.is_error() => theirs.is_error(),
+        false if call.is_mutated() && ours.is_error() => theirs.is_error(),
         false => normalize::error_codes(ours).matches(&normalize::error_codes(theirs)),
     };
     if expected.iter().any(|(_, theirs)| matches(theirs)) {

@@ -38,7 +38,7 @@ pub fn reply(call: &Call, mut reply: Value) -> Value {
         name if name.starts_with("object") => keep_type(&mut reply),
         _ => {}
     }
-    if matches!(call.command.group.as_str(), "sorted-set" | "geo") {
+    if matches!(call.command.group.as_str(), "sorted-set" | "geo") || call.has("BYFLOAT") {
         doubles(&mut reply);
     }
     reply

@@ -32,7 +32,7 @@ impl Value {
             ('*' | '~' | '>', Ok(count)) => Value::List(kind, (0..count).map(|_| Value::take(bytes)).collect()),
             ('%', Ok(count)) => Value::List(kind, (0..2 * count).map(|_| Value::take(bytes)).collect()),
             ('$' | '*', Err(_)) => Value::Scalar('_', format!("{kind}{line}")),
-            _ => Value::Scalar(kind, line),
+            _ => Value::Scalar(kind, line.trim_end().to_owned()),
         }
     }
 
