@@ -115,7 +115,7 @@ impl Planner<'_> {
                 _ if self.topology == Topology::Proxy && !call.command.has_keys => Mode::Direct,
                 0 => Mode::Multi,
                 1 if differences::runs_in_script(&call) => Mode::Script,
-                ..4 => Mode::Direct,
+                1..4 => Mode::Direct,
                 _ => Mode::Blocked(self.wakers(&call.command, &keys)),
             };
             steps.push(Step::Run { call, mode, resp3: self.random.index(2) == 0 });

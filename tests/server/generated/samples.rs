@@ -148,7 +148,7 @@ pub fn pick(command: &Command, name: &str, kind: &str, keys: &Keys, random: &mut
         ("parameter", _) => "slowlog-max-len|list-max-listpack-size",
         ("section", _) => "server|keyspace|all",
         ("old-format" | "addr" | "laddr", _) => "127.0.0.1:1",
-        ("client-id", _) => "999999",
+        (_, "connection") if name.ends_with("id") => "999999",
         _ => match kind {
             "integer" => "0|1|1|2|2|3|10|-1|-2",
             "double" => "0|1|1.5|-2|0.1|3e3|inf",

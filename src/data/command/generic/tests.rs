@@ -101,16 +101,11 @@ fn no_arguments_the_command_table_lets_through_make_a_handler_panic_or_answer_tw
     let mut bench = bench();
     for (name, _) in [HANDLERS, memory::HANDLERS].concat() {
         let command: Vec<&[u8]> = name.split('|').map(str::as_bytes).collect();
-        let fewest = match name {
-            "copy" | "expire" | "expireat" | "move" | "pexpire" | "pexpireat" | "rename" | "renamenx" => 3,
-            "restore" | "restore-asking" => 4,
-            "object|help" | "memory|help" => 2,
-            _ => command.len() + 1,
-        };
+        let spec = crate::data::command::spec::lookup(&command).unwrap();
         for choice in 0..WORDS.len().pow(3) {
             let pick = |position: u32| WORDS[choice / WORDS.len().pow(position) % WORDS.len()];
             let args: Vec<&[u8]> = command.iter().copied().chain((0..3).map(pick)).collect();
-            for count in fewest..=args.len() {
+            for count in (1..=args.len()).filter(|count| spec.arity_fits(*count)) {
                 let reply = bench.run_args(&args[..count]);
                 let lines = reply.iter().filter(|byte| **byte == b'\n').count();
                 let expected = if reply[0] == b'$' && reply[1] != b'-' { 2 } else { 1 };

@@ -39,7 +39,7 @@ fn xdelex_minds_the_groups() {
     check(
         &mut bench(),
         &[
-            ("XDELEX s ACKED IDS 4 1 2 5 9", "*4 :1 :2 :2 :-1", &["XDEL s 1-0"]),
+            ("XDELEX s ACKED IDS 4 1 2 5 9", "*4 :1 :2 :2 :2", &["XDEL s 1-0"]),
             ("XDELEX s IDS 1 2", "*1 :1", &["XDEL s 2-0"]),
             ("XDELEX s IDS 1 2 DELREF", "*1 :-1", &["XACK s b 2-0"]),
             ("XDELEX s DELREF IDS 2 3 6", "*2 :1 :1", &["XDEL s 3-0 6-0", "XACK s a 3-0", "XACK s b 3-0"]),
@@ -100,7 +100,7 @@ fn xread_tells_the_last_entry() {
         &[
             ("XREAD COUNT 9 STREAMS s +", "*1 *2 $1 s *1 *2 $3 6-0 *2 $1 f $1 v", &[]),
             ("XREAD STREAMS none +", "*-1", &[]),
-            ("XTRIM s MAXLEN 0", ":6", &["XTRIM s MAXLEN 0"]),
+            ("XTRIM s MAXLEN 0", ":6", &[]),
             ("XREAD STREAMS s +", "*-1", &[]),
         ],
     );

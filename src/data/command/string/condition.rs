@@ -29,7 +29,7 @@ pub enum Condition<'a> {
 
 impl<'a> Condition<'a> {
     /// Reads the option at the head of `options` if it is a condition, and returns how many arguments it took.
-    /// Two conditions are a syntax error, but one may be repeated: the last counts.
+    /// Two conditions are a syntax error, but for NX or XX said twice.
     pub fn read(&mut self, options: &[&'a [u8]]) -> Result<usize, Error> {
         let (wanted, taken) = match options {
             [word, ..] if word.eq_ignore_ascii_case(b"NX") => (Condition::IfAbsent, 1),
@@ -39,20 +39,11 @@ impl<'a> Condition<'a> {
                 None => return Ok(0),
             },
         };
-        if *self != Condition::None && !self.is_same_option(wanted) {
+        if *self != Condition::None && (*self != wanted || taken == 2) {
             return Err(Error::Syntax);
         }
         *self = wanted;
         Ok(taken)
-    }
-
-    fn is_same_option(self, other: Condition<'_>) -> bool {
-        match (self, other) {
-            (Condition::Value(_, a), Condition::Value(_, b)) | (Condition::Digest(_, a), Condition::Digest(_, b)) => {
-                a == b
-            }
-            _ => self == other,
-        }
     }
 
     /// Reads a condition on the value; `None`: the first option is none.

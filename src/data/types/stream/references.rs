@@ -15,6 +15,9 @@ pub enum References {
     Respect,
 }
 
+/// Entry IDs by group name.
+type IdsByGroup = Vec<(Vec<u8>, Vec<Id>)>;
+
 impl Stream {
     /// Returns whether a group has yet to read the entry, or has it pending.
     pub fn is_needed(&self, id: Id) -> bool {
@@ -46,12 +49,7 @@ impl Stream {
 
     /// Trims like [`Stream::trim`], and removes the trimmed entries from all groups. Returns their number, and which were
     /// pending in each group.
-    pub fn trim_with_references(
-        &mut self,
-        keep: Keep,
-        whole_nodes: bool,
-        limit: u64,
-    ) -> (u64, Vec<(Vec<u8>, Vec<Id>)>) {
+    pub fn trim_with_references(&mut self, keep: Keep, whole_nodes: bool, limit: u64) -> (u64, IdsByGroup) {
         // Shares the nodes. It tells trimmed entries from those that were deleted earlier, whose references stay.
         let before = Stream { nodes: self.nodes.clone(), ..Stream::default() };
         let start = self.first_id;
