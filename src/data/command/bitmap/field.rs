@@ -121,8 +121,9 @@ fn perform_all(exec: &mut Exec<'_>, key: &[u8], steps: &[Step]) -> Result<(), Er
         let changes = steps.iter().filter(|step| step.perform(bytes, grows, reply)).count();
         (changes, changes > 0 || grows)
     });
+    // The key grows even if every step overflows. Redis does not replicate that, so its replicas differ.
+    exec.changed(changes.max(usize::from(grows)) as u64);
     if changes > 0 {
-        exec.changed(changes as u64);
         exec.notify(Class::STRING, "setbit", &key);
     }
     Ok(())

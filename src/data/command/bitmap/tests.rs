@@ -1,4 +1,6 @@
 //! The bitmap commands against a recording of redis-server.
+//!
+//! The recording is amended in one respect: a BITFIELD that only grows its key is replicated, which Redis omits.
 
 use super::HANDLERS;
 use crate::data::command::recorded::replay;
