@@ -107,6 +107,8 @@ pub fn is_intended(call: &Call, outcome: &Outcome<'_>) -> bool {
         || call.has("~") && (call.has("DELREF") || call.has("ACKED")) && !outcome.ours.is_error() && !outcome.theirs.is_error()
         // A trim with ACKED deletes like XDEL, and advances max-deleted-entry-id.
         || matches!(call.name(), "xadd" | "xtrim") && call.has("ACKED") && outcome.ours == outcome.theirs
+        // Valkey ignores an invalid TTL if the condition of HSETEX fails. coreslot rejects it, as Redis does.
+        || call.name() == "hsetex" && outcome.ours.text().starts_with("ERR invalid expire") && outcome.theirs.text() == "0"
         // XNACK drops a pending entry that is no longer in the stream.
         || call.name() == "xnack" && outcome.their_data.values().any(|key| has_released_deleted_entry(&key.items()[0]))
 }
