@@ -68,3 +68,15 @@ fn nothing_is_claimed_while_writes_are_paused() {
     client.run("CLIENT UNPAUSE");
     assert!(worker.reply().contains("1-0"));
 }
+
+#[test]
+fn a_consumer_deleted_while_it_waits_stays_deleted() {
+    let node = Node::start(&["--data-cores", "3"]);
+    let (mut client, mut worker) = (node.connect(), node.connect());
+    abandon_job(&mut client, "a");
+    worker.begin("XREADGROUP GROUP g waiting BLOCK 0 CLAIM 600000 STREAMS a >");
+    await_blocked(&mut client, 1);
+    assert!(client.run("XINFO CONSUMERS a g").contains("waiting"));
+    client.run("XGROUP DELCONSUMER a g waiting");
+    assert!(!client.run("XINFO CONSUMERS a g").contains("waiting"));
+}

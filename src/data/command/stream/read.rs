@@ -231,20 +231,21 @@ fn serve_group(
     (name, consumer): (&[u8], &[u8]),
     start: From,
 ) -> Result<GroupRead, Error> {
-    let (key, now) = (exec.key(bytes), exec.now);
+    let (key, now, woken) = (exec.key(bytes), exec.now, exec.woken.is_some());
     let read = edit(exec, &key, |stream, reply| {
         // The group is changed while the entries are read.
         let mut groups = std::mem::take(&mut stream.groups);
         let read = groups.get_mut(name).map(|group| {
-            let (consumer, created) = group.consumer_named(consumer, now);
             let claimable_at =
                 options.claim.and_then(|idle| claimable(stream, group, idle).next()).map_or(u64::MAX, |(time, _)| time);
             if start == From::New
                 && claimable_at > now
                 && stream.last_entry_id().is_none_or(|last| last <= group.last_id)
             {
-                return (GroupRead::Empty { claimable_at }, created);
+                // A spurious wake-up must not recreate a consumer that was deleted during the wait.
+                return (GroupRead::Empty { claimable_at }, !woken && group.consumer_named(consumer, now).1);
             }
+            let (consumer, created) = group.consumer_named(consumer, now);
             write_header(reply, bytes);
             let given = match start {
                 From::New => give(stream, group, consumer, options, now, reply),
