@@ -79,7 +79,7 @@ impl Call {
         indexes.filter_map(|index| self.number(index + 1))
     }
 
-    fn timeout_ms(&self) -> Option<f64> {
+    pub fn timeout_ms(&self) -> Option<f64> {
         match self.name() {
             _ if !self.command.blocks || !self.command.has_keys => None,
             "xread" | "xreadgroup" => self.numbers_after("BLOCK").last(),

@@ -83,6 +83,12 @@ pub fn changes_later_replies(call: &Call) -> bool {
     call.name() == "xnack"
 }
 
+/// Returns whether the result depends on when a blocked CLAIM looks again: Redis does so on a timer, coreslot after each change.
+pub fn depends_on_wake_time(call: &Call, waker: &Call) -> bool {
+    call.has("CLAIM")
+        && matches!(waker.name(), "xclaim" | "xautoclaim" | "xsetid" | "xgroup|setid" | "xgroup|delconsumer")
+}
+
 /// What a call did on coreslot and on one reference.
 pub struct Outcome<'a> {
     pub topology: Topology,

@@ -112,7 +112,7 @@ pub struct Generator<'a> {
 
 impl<'a> Generator<'a> {
     pub fn new(command: &'a Command, keys: &'a Keys, random: &'a mut Random) -> Generator<'a> {
-        let repeats = [1, 1, 2, 3][random.index(4)];
+        let repeats = if keys.is_single() { 1 } else { [1, 1, 2, 3][random.index(4)] };
         Generator { command, keys, random, repeats }
     }
 

@@ -14,8 +14,6 @@ use std::time::{Duration, Instant};
 
 /// Scenarios between two checks of the replica and the AOF.
 const BATCH: usize = 60;
-/// Extra scenarios for each option of a blocking command, which has more outcomes than others.
-const BLOCKING_WEIGHT: usize = 3;
 const MAX_FAILURES: usize = 40;
 const SHRINK_TIME: Duration = Duration::from_secs(20);
 
@@ -51,9 +49,7 @@ fn proxy_with_three_cores() {
 
 fn check(topology: Topology, cores: usize) {
     let rig = Rig::start(topology, cores);
-    let mut targets = targets(&rig.grammars(), uses_data);
-    let blocking: Vec<Target> = targets.iter().filter(|(command, _)| command.blocks).cloned().collect();
-    (0..BLOCKING_WEIGHT).for_each(|_| targets.extend(blocking.clone()));
+    let targets = targets(&rig.grammars(), uses_data);
     let selected: Vec<Target> = targets.iter().filter(|(command, _)| is_selected(command)).cloned().collect();
     let mut runner = Runner { topology, cores, rig: Some(rig), generated: 0, confirmed: 0, succeeded: 0 };
     let mut failures = BTreeMap::new();
@@ -64,7 +60,9 @@ fn check(topology: Topology, cores: usize) {
         let groups = selected.chunk_by(|(one, _), (other, _)| one.has_keys && other.has_keys || one.name == other.name);
         for batch in groups.flat_map(|group| group.chunks(BATCH)) {
             let steps: Vec<Step> = batch.iter().flat_map(|target| planner.scenario(target)).collect();
-            for failure in runner.run(&steps) {
+            let blocking = batch.iter().filter(|(command, _)| command.blocks);
+            let plans = [steps].into_iter().chain(blocking.map(|target| planner.waits(target)));
+            for failure in plans.flat_map(|steps| runner.run(&steps)) {
                 failures.entry(failure.title.clone()).or_insert_with(|| {
                     eprintln!("GENERATED_SEED={seed}: {}", failure.report);
                     failure
@@ -123,6 +121,26 @@ impl Planner<'_> {
         steps
     }
 
+    /// Blocks with the option once for each way in which the wait can end: every write of its group, and the timeout.
+    fn waits(&mut self, (command, token): &Target) -> Vec<Step> {
+        let writes = self.targets.iter().map(|(other, _)| other);
+        let writes = writes.filter(|other| other.group == command.group && other.writes && !other.blocks);
+        let writes: BTreeMap<&str, &Rc<Command>> = writes.map(|write| (write.name.as_str(), write)).collect();
+        let (random, mut steps) = (&mut self.random, Vec::new());
+        for write in writes.into_values().map(Some).chain([None; 2]) {
+            let keys = Keys::single(random);
+            let call = (0..10_000)
+                .map(|_| Call::generate(command, token.as_deref(), 0, &keys, random))
+                .find(|call| call.timeout_ms().is_some() && call.may_stay_blocked() == write.is_some())
+                .expect("a call with a timeout");
+            let waker = write.map(|write| Call::generate(write, None, 0, &keys, random));
+            let mode = Mode::Blocked(waker.into_iter().filter(|call| !normalize::has_random_effect(call)).collect());
+            steps.push(Step::Fixture(keys.fixture(command, random)));
+            steps.push(Step::Run { call, mode, resp3: random.index(2) == 0 });
+        }
+        steps
+    }
+
     /// Returns a valid command of the same group or, less often, one for keys of any type.
     fn related(&mut self, command: &Command, keys: &Keys) -> Call {
         let group = if self.random.index(8) == 0 || ["server", "cluster"].contains(&command.group.as_str()) {
@@ -144,7 +162,7 @@ impl Planner<'_> {
 }
 
 struct Failure {
-    /// The command and the kind of difference. Shrinking preserves it.
+    /// The commands and the kind of difference. Shrinking preserves it.
     title: String,
     report: String,
     /// The steps up to the one that failed.
@@ -185,9 +203,12 @@ impl Runner {
         }));
         self.rig = survivor.map_err(|_| reports.push((done, "a server crashed or hung".into()))).ok();
         let failure = |(index, report): (usize, String)| {
-            let name = if let Some(Step::Run { call, .. }) = steps.get(index) { call.name() } else { "" };
+            let names: Vec<&str> = match steps.get(index) {
+                Some(Step::Run { call, mode, .. }) => mode.wakers().iter().chain([call]).map(Call::name).collect(),
+                _ => Vec::new(),
+            };
             Failure {
-                title: format!("{} {name}", report.lines().next().unwrap_or_default()),
+                title: format!("{} {names:?}", report.lines().next().unwrap_or_default()),
                 report: steps.get(index).map_or(report.clone(), |step| format!("{step:?}: {report}")),
                 steps: steps.iter().take(index + 1).cloned().collect(),
             }

@@ -140,8 +140,7 @@ impl Rig {
 
     fn compare(&mut self, call: &Call, mode: &Mode, resp3: bool) -> Result<Option<Value>, String> {
         let keys = self.keys_of(call);
-        let others = if let Mode::Blocked(others) = mode { &others[..] } else { &[] };
-        let calls = || others.iter().chain([call]);
+        let calls = || mode.wakers().iter().chain([call]);
         let mut touched: BTreeSet<String> = keys.iter().cloned().collect();
         touched.extend(calls().flat_map(Call::possible_keys));
         if !call.command.has_keys {
@@ -152,7 +151,8 @@ impl Rig {
         let data = self.primary.data(&touched);
         let is_old = call.is_known_to(&self.references[2].grammar);
         // A reference counts if it documents the options, and had the same data before.
-        let (mut expected, mut is_conclusive): (Vec<(&str, Value, Data)>, bool) = (Vec::new(), true);
+        let mut expected: Vec<(&str, Value, Data)> = Vec::new();
+        let mut is_conclusive = !mode.wakers().iter().any(|waker| differences::depends_on_wake_time(call, waker));
         for reference in &mut self.references {
             let their_reply = reference.server.run(call, mode, resp3, &keys);
             let their_data = reference.server.data(&touched);
@@ -231,8 +231,9 @@ impl Rig {
         let barrier = [vec!["SET", "barrier", "1"], vec!["DEL", "barrier"], vec!["WAIT", "1", "20000"]];
         let acknowledged = pipeline(self.primary.control(), &barrier).remove(2);
         assert_eq!(acknowledged.text(), "1", "the replica acknowledges");
-        // A full resync after an error would hide the difference.
-        assert!(self.replica.control().run("INFO replication").contains("replica_apply_errors:0\r"));
+        // A full resync after an error would hide the difference. Earlier releases lack the field.
+        let info = self.replica.control().run("INFO replication");
+        assert!(info.contains("replica_apply_errors:0\r") || !info.contains("replica_apply_errors"), "{info:?}");
         check("the replica", &data, &everything(&mut self.replica))?;
         expect_ok(self.primary.control(), "DEBUG LOADAOF");
         check("the reloaded AOF", &data, &everything(&mut self.primary))

@@ -51,17 +51,27 @@ const FIXTURES: &[(&str, &str)] = &[
 /// The keys of one scenario.
 pub struct Keys {
     prefix: String,
+    is_single: bool,
 }
 
 impl Keys {
     /// Keys that no other scenario uses. With `one_slot` they share a hash tag.
     pub fn new(random: &mut Random, one_slot: bool) -> Keys {
         let number = random.below(1 << 30);
-        Keys { prefix: if one_slot { format!("{{k{number}}}:") } else { format!("k{number}:") } }
+        Keys { prefix: if one_slot { format!("{{k{number}}}:") } else { format!("k{number}:") }, is_single: false }
+    }
+
+    /// One key, on which commands mostly use the first sample of each argument, so that they affect each other.
+    pub fn single(random: &mut Random) -> Keys {
+        Keys { is_single: true, ..Keys::new(random, true) }
+    }
+
+    pub fn is_single(&self) -> bool {
+        self.is_single
     }
 
     pub fn pick(&self, random: &mut Random) -> String {
-        format!("{}{}", self.prefix, [1, 1, 1, 2, 2, 3][random.index(6)])
+        format!("{}{}", self.prefix, if self.is_single { 1 } else { [1, 1, 1, 2, 2, 3][random.index(6)] })
     }
 
     /// Returns the scenario keys that an argument names, directly or as a pattern of SORT.
@@ -78,7 +88,7 @@ impl Keys {
         let mut commands = Vec::new();
         // Blocking commands need missing keys in order to block, but consumer groups need their stream.
         let count = if command.blocks && command.group != "stream" { random.index(3) } else { 2 };
-        for number in 1..=count {
+        for number in 1..=if self.is_single { count / 2 } else { count } {
             let mut choices: Vec<_> = FIXTURES.iter().filter(|(group, _)| *group == command.group).collect();
             if choices.is_empty() || random.index(10) == 0 {
                 choices = FIXTURES.iter().collect();
@@ -109,7 +119,7 @@ pub fn pick(command: &Command, name: &str, kind: &str, keys: &Keys, random: &mut
         ("milliseconds" | "ttl", _) => &(seconds * 1000).to_string(),
         ("unix-time-seconds", _) => "7000000000|8000000000|9500000000|1",
         ("unix-time-milliseconds", _) => "7000000000000|8000000000000|9500000000000|1",
-        ("min-idle-time", _) => "0|10000000|10000000",
+        ("min-idle-time", _) => "10000000|10000000|0",
         ("ms", _) => "0|20000000",
         ("group", _) => "g|g|g|g|g|h",
         ("id", _) if command.name == "xreadgroup" => ">|>|>|>|0|1",
@@ -156,7 +166,10 @@ pub fn pick(command: &Command, name: &str, kind: &str, keys: &Keys, random: &mut
             _ => "a|a|b|c|1|10",
         },
     };
-    choose(choices, random)
+    match choices.split_once('|') {
+        Some((first, _)) if keys.is_single && random.index(4) > 0 => first.to_owned(),
+        _ => choose(choices, random),
+    }
 }
 
 /// Returns a value that is wrong or extreme for most arguments.

@@ -22,6 +22,12 @@ pub enum Mode {
     Blocked(Vec<Call>),
 }
 
+impl Mode {
+    pub fn wakers(&self) -> &[Call] {
+        if let Mode::Blocked(wakers) = self { wakers } else { &[] }
+    }
+}
+
 /// The contents of keys, by database and name.
 pub type Data = BTreeMap<(usize, String), Value>;
 
