@@ -1,0 +1,163 @@
+"""The history checker: clients that record what a cluster acknowledged, and the audit of lost writes and stale reads."""
+
+import itertools
+import random
+import signal
+import threading
+import time
+from collections import defaultdict
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
+from statistics import median
+
+from lib import partition
+from lib.cluster import Cluster, fields, slot_of, wait_until
+from lib.node import SLOTS, Connection, Node
+
+VALUES_AT_ONCE = 4
+
+
+@dataclass
+class Account:
+    """What clients were told of the keys with one hash tag."""
+
+    tag: str
+    values: list[str] = field(default_factory=list)
+    count: int = 0
+    stale: int = 0
+    reads: int = 0
+    written_at: dict[int, float] = field(default_factory=dict)  # by port
+
+    def judge(self, reply: object, least: int) -> None:
+        if not isinstance(reply, RuntimeError):
+            self.reads += 1
+            self.stale += int(str(reply or 0)) < least
+
+
+def work(port: int, accounts: list[Account], pause: float) -> None:
+    """Is the client of one node, until the script ends."""
+    numbers = itertools.count()
+    while True:
+        with suppress(OSError, RuntimeError), closing(Connection(port, 60)) as connection:
+            while connection.call("ROLE")[0] == "master":
+                served = accounts
+                for _ in range(10):
+                    served = [one for one in served if visit(connection, port, one, f"{port}:{next(numbers)}")]
+                    time.sleep(pause)
+        time.sleep(0.1)
+
+
+def visit(connection: Connection, port: int, account: Account, name: str) -> bool:
+    """Reads and writes once. Returns whether the node serves these keys."""
+    least, values = account.count, [f"{name}:{each}" for each in range(VALUES_AT_ONCE)]
+    adds = [("SADD", f"{{{account.tag}}}", value) for value in values]
+    read, counted, *added = connection.pipeline([("GET", account.tag), ("INCR", account.tag), *adds])
+    account.judge(read, least)
+    account.values += [value for value, reply in zip(values, added, strict=True) if reply == 1]
+    if isinstance(counted, int):
+        account.judge(counted, least + 1)
+        account.count, account.written_at[port] = max(account.count, counted), time.monotonic()
+    return isinstance(counted, int)
+
+
+class Trial:
+    """A cluster under load."""
+
+    def __init__(self, nodes: list[Node], primaries: int, pause: float) -> None:
+        self.nodes, self.primaries, self.written = nodes, primaries, 0
+        Cluster(nodes, primaries)
+        tags = {slot_of(str(number)) * primaries // SLOTS: str(number) for number in range(200)}
+        self.accounts = [Account(tag) for tag in tags.values()]
+        self.lost: dict[str, list[int]] = defaultdict(list)
+        self.pauses: dict[str, list[float]] = defaultdict(list)
+        for node in nodes:
+            threading.Thread(target=work, args=(node.port, self.accounts, pause), daemon=True).start()
+        self.settle()
+
+    def owner(self, account: Account) -> Node:
+        return max(self.nodes, key=lambda node: account.written_at.get(node.port, 0))
+
+    def settle(self) -> None:
+        """Waits until no node is missed, all replicas follow, and all keys are written again."""
+
+        def is_whole() -> bool:
+            infos = [fields(node.call("INFO", "replication")) for node in self.nodes]
+            linked = sum("state=online" in text for info in infos if info["role"] == "master" for text in info.values())
+            is_linked = linked == len(self.nodes) - self.primaries
+            return is_linked and not any("fail" in node.call("CLUSTER", "NODES") for node in self.nodes)
+
+        wait_until("a whole cluster", is_whole)
+        since = time.monotonic() + 0.1
+        wait_until("writes", lambda: all(max(one.written_at.values(), default=0) > since for one in self.accounts))
+
+    def strike(self, kind: str, node: Node) -> None:
+        if kind == "kill":
+            node.kill()
+        elif kind == "stop":
+            node.process.send_signal(signal.SIGSTOP)
+        else:
+            partition.cut(self.nodes.index(node))
+
+    def heal(self, kind: str, node: Node, account: Account) -> None:
+        if kind == "kill":
+            node.start()
+        elif kind == "stop":
+            # The first thing that it sees when it goes on is a read.
+            with closing(Connection(node.port)) as connection:
+                least = account.count
+                connection.socket.sendall(f"GET {account.tag}\r\n".encode())
+                node.process.send_signal(signal.SIGCONT)
+                account.judge(connection.exchange(b"", 1)[0], least)
+        else:
+            partition.cut(self.nodes.index(node), is_cut=False)
+
+    def fail_over(self, kind: str, accounts: list[Account]) -> None:
+        """Strikes the primaries of these, until others have taken their places."""
+        victims, began = [(account, self.owner(account)) for account in accounts], time.monotonic()
+        for _, node in victims:
+            self.strike(kind, node)
+        wait_until(f"successors after a {kind}", lambda: all(self.owner(account) is not node for account, node in victims))
+        self.pauses[kind].append(time.monotonic() - began)
+        for account, node in victims:
+            self.heal(kind, node, account)
+        self.settle()
+        self.lost[kind] += map(self.audit, accounts)
+
+    def move(self, kind: str, chance: random.Random) -> None:
+        """Strikes one end of a move, for a shorter or a longer time than a failover takes."""
+        account = chance.choice(self.accounts)
+        source, slot = self.owner(account), slot_of(account.tag)
+        target = chance.choice([node for node in self.nodes if node is not source and node.call("ROLE")[0] == "master"])
+        command = ("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.call("CLUSTER", "MYID"))
+        wait_until("a move begins", lambda: source.call(*command))
+        time.sleep(chance.expovariate(100))
+        self.strike(kind, victim := chance.choice([source, target]))
+        time.sleep(chance.choice([0.1, 2.5]))
+        self.heal(kind, victim, account)
+        self.settle()
+        self.lost[f"{kind} in a move"].append(sum(map(self.audit, self.accounts)))
+
+    def audit(self, account: Account) -> int:
+        """Returns how many of the values are missing that were acknowledged since the last time."""
+        values, found = account.values[:], list[int]()
+
+        def look() -> bool:
+            found[:] = self.owner(account).call("SMISMEMBER", f"{{{account.tag}}}", "", *values)[1:]
+            return True
+
+        wait_until("the values are read", look)
+        del account.values[: len(values)]
+        self.written += len(values)
+        with suppress(RuntimeError):  # it only keeps the sets small
+            self.owner(account).call("SREM", f"{{{account.tag}}}", "", *values)
+        return found.count(0)
+
+    def report(self) -> int:
+        """Prints what was lost. Returns how much was lost or stale."""
+        total = sum(map(sum, self.lost.values())) + sum(map(self.audit, self.accounts))
+        for kind, lost in self.lost.items():
+            pause = f"; served again after {median(self.pauses[kind]):.2f} s" if self.pauses[kind] else ""
+            print(f"{len(lost):5} x {kind}: {sum(map(bool, lost))} lost values, median {median(lost)}, most {max(lost)}{pause}")
+        stale, reads = sum(one.stale for one in self.accounts), sum(one.reads for one in self.accounts)
+        print(f"{total} of {self.written} acknowledged values lost, {stale} of {reads} counts stale")
+        return total + stale
