@@ -55,3 +55,12 @@ fn a_blocked_command_is_checked_again_when_it_wakes() {
     assert!(admin.run("INFO commandstats").contains("rejected_calls=10,"));
     assert!(admin.run("ACL LOG").contains("cmd=blpop"));
 }
+
+#[test]
+fn a_cluster_node_checks_every_db_option_of_copy() {
+    let node = Node::start_cluster(&[]);
+    let mut client = node.connect();
+    client.run("SET {k}a 1");
+    assert!(client.run("COPY {k}a {k}b DB 1 DB 0").contains("not allowed in cluster mode"));
+    assert_eq!(client.run("COPY {k}a {k}b DB 0 DB 0").int(), 1);
+}

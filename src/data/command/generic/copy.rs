@@ -9,8 +9,8 @@ use crate::resp::Error;
 
 /// `COPY source destination [DB index] [REPLACE]`
 pub fn copy(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let Options { target, replace } = Options::parse(exec, &args[3..])?;
-    if exec.is_kept_to_one_database() && target != Db(0) {
+    let Options { target, replace, names_other_db } = Options::parse(exec, &args[3..])?;
+    if exec.is_kept_to_one_database() && names_other_db {
         return Err(Error::new("ERR Copying to another database is not allowed in cluster mode"));
     }
     if target == exec.db && args[1] == args[2] {
@@ -47,11 +47,13 @@ fn copy_value(exec: &mut Exec<'_>, from: &Key<'_>, to: &Key<'_>, target: Db, rep
 struct Options {
     target: Db,
     replace: bool,
+    /// Whether any DB option is not 0. A replica validates each one, not only the last.
+    names_other_db: bool,
 }
 
 impl Options {
     fn parse(exec: &Exec<'_>, args: &[&[u8]]) -> Result<Options, Error> {
-        let mut options = Options { target: exec.db, replace: false };
+        let mut options = Options { target: exec.db, replace: false, names_other_db: false };
         let mut rest = args;
         loop {
             rest = match rest {
@@ -65,6 +67,7 @@ impl Options {
                     let is_single = exec.is_kept_to_one_database();
                     let databases = if is_single { usize::MAX } else { exec.settings.databases };
                     options.target = database(index, databases)?;
+                    options.names_other_db |= options.target != Db(0);
                     rest
                 }
                 _ => return Err(Error::Syntax),
