@@ -89,6 +89,14 @@ pub fn depends_on_wake_time(call: &Call, waker: &Call) -> bool {
         && matches!(waker.name(), "xclaim" | "xautoclaim" | "xsetid" | "xgroup|setid" | "xgroup|delconsumer")
 }
 
+/// Returns whether it takes a lexicographic range of a sorted set whose members are not in that order, which is unspecified.
+pub fn has_unspecified_range(call: &Call, data_before: impl FnOnce() -> Data) -> bool {
+    let is_unordered = |key: &Value| !key.items()[0].pairs().map(|(member, _)| member).is_sorted();
+    call.command.group == "sorted-set"
+        && (call.name().contains("lex") || call.has("BYLEX"))
+        && data_before().values().filter(|key| key.texts().any(|kind| kind == "zset")).any(is_unordered)
+}
+
 /// What a call did on coreslot and on one reference.
 pub struct Outcome<'a> {
     pub topology: Topology,

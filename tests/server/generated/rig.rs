@@ -147,12 +147,13 @@ impl Rig {
             touched.extend(self.primary.all_keys());
             touched.extend(self.references.iter().flat_map(|reference| reference.diverged.clone()));
         }
+        let mut is_conclusive = !mode.wakers().iter().any(|waker| differences::depends_on_wake_time(call, waker))
+            && !differences::has_unspecified_range(call, || self.primary.data(&touched));
         let reply = self.primary.run(call, mode, resp3, &keys);
         let data = self.primary.data(&touched);
         let is_old = call.is_known_to(&self.references[2].grammar);
         // A reference counts if it documents the options, and had the same data before.
         let mut expected: Vec<(&str, Value, Data)> = Vec::new();
-        let mut is_conclusive = !mode.wakers().iter().any(|waker| differences::depends_on_wake_time(call, waker));
         for reference in &mut self.references {
             let their_reply = reference.server.run(call, mode, resp3, &keys);
             let their_data = reference.server.data(&touched);
