@@ -49,6 +49,11 @@ pub fn is_excluded(call: &Call) -> bool {
             "hsetex" => call.is_mutated() && (call.has("NX") || call.has("XX")),
             "client|list" => call.is_mutated() && (call.has("ID") || call.has("NOT-ID")),
             "cluster|migration" => call.args.len() == 3,
+            // Redis merges ranges before it checks them, and so accepts some that end before they start.
+            "trimslots" => {
+                call.args.len() > 5
+                    && (3..call.args.len() - 1).step_by(2).any(|at| call.number(at) > call.number(at + 1))
+            }
             // The references let the expiry time overflow.
             "restore" | "restore-asking" => call.has("9223372036854775807"),
             // Redis ignores CLAIM for every stream after one that is read from its history.
@@ -123,6 +128,8 @@ pub fn is_intended(call: &Call, outcome: &Outcome<'_>) -> bool {
         || matches!(call.name(), "xadd" | "xtrim") && call.has("ACKED") && outcome.ours == outcome.theirs
         // Valkey ignores an invalid TTL if the condition of HSETEX fails. coreslot rejects it, as Redis does.
         || call.name() == "hsetex" && outcome.ours.text().starts_with("ERR invalid expire") && outcome.theirs.text() == "0"
+        // Valkey sometimes checks the keys of a script against the wrong slot.
+        || outcome.theirs.text().starts_with("ERR Attempted to access a non local key") && call.possible_keys().iter().all(|key| key.starts_with('{'))
         // XNACK drops a pending entry that is no longer in the stream.
         || call.name() == "xnack" && outcome.their_data.values().any(|key| has_released_deleted_entry(&key.items()[0]))
 }

@@ -70,7 +70,7 @@ enum Condition {
 }
 
 /// Letters of flags that there can be in CLIENT LIST, and of capabilities.
-const FLAGS: &[u8] = b"AbBcdeiIMNOPrRStTuUx";
+const FLAGS: &[u8] = b"AbBcdeEiIMNOPrRStTuUx";
 const CAPABILITIES: &[u8] = b"r";
 
 impl Condition {
