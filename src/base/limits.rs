@@ -261,6 +261,9 @@ pub const MAX_LINK_OUTPUT: usize = 2 * MAX_BUS_PACKET;
 /// Links of the cluster bus, of both directions.
 pub const MAX_LINKS: usize = 8192;
 
+/// TCP retransmits after 0.2, 0.6, 1.4, 3 and 6.2 s. Replacing a connection that has stalled for this long avoids the long gaps.
+pub const STALL_TIMEOUT_MS: u64 = 1500;
+
 /// How long a link of the cluster bus may take to be connected, where the control plane is not quicker to give it up.
 pub const DIALING: Duration = Duration::from_secs(3);
 

@@ -14,16 +14,18 @@
 //! # What it is used for
 //!
 //! - Replies under `ack-policy` and `read-policy` are confirmed while it is held ([`Cluster::tenure`]).
-//! - A primary that has heirs stops serving when neither all of these nor a majority have answered for a lease time. It says so
-//!   ([`Terms::lapses`]), and the others suspect it after that much silence. The bus core answers, so busy data cores do not matter.
+//! - With a [short lease](super::options::Options::has_short_lease), a primary that has heirs stops serving when neither all of
+//!   these nor a majority have answered for a lease time. It says so ([`Terms::lapses`]), and the others suspect it after that much
+//!   silence. An heir starts no election while its own promise lasts. The bus core answers, so busy data cores do not matter.
+//! - A primary that was in the minority serves again as soon as it holds one.
 //!
-//! Voters are asked only while the first is wanted, or an heir is late: otherwise the cost does not grow with the cluster.
+//! Voters are asked only when needed for these: otherwise the cost does not grow with the cluster.
 //!
 //! # Limits
 //!
-//! With `cluster-fast-failure-detection`, a port that refuses connections counts as a dead process, which holds no lease. Behind a
-//! firewall that rejects, reads can be stale for a lease time. So they can after `CLUSTER FAILOVER FORCE` or `TAKEOVER`. With a node
-//! of Redis or Valkey in the cluster there are no leases.
+//! A crashed process (`gossip/crash.rs`) holds no lease. If a proxy closes all connections of a primary without the primary
+//! noticing, reads can be stale for a lease time. So they can after `CLUSTER FAILOVER FORCE` or `TAKEOVER`. With a node of Redis or
+//! Valkey in the cluster there are no leases.
 
 use super::nodes::{Node, NodeIx};
 use super::now::Now;
@@ -33,6 +35,9 @@ use crate::contract::topology::NodeId;
 
 /// A lease is renewed so often within its time.
 const RENEWALS: u64 = 6;
+
+/// How often it is requested while clients wait for it.
+const RETRY_MS: u64 = 90;
 
 /// How long voters are asked after a reply last had to be confirmed.
 const WANTED_MS: u64 = 60_000;
@@ -84,6 +89,11 @@ impl Lease {
     /// Takes note that another node has taken this one's place.
     pub fn depose(&mut self) {
         self.deposed_at = self.clocks.map(|now| now.mono_ms);
+    }
+
+    /// Returns the time of the last tick or packet.
+    pub fn last_clock(&self) -> Now {
+        self.clocks.unwrap_or_default()
     }
 
     fn lasts(&self, from: u64, now: Now) -> bool {
@@ -163,12 +173,17 @@ impl Cluster {
 
     /// Has the state follow the lease.
     pub(super) fn notice_lapse(&mut self, now: Now) {
-        let has_lapsed = self.lease.lapses && self.is_voter(self.me) && !self.lease.lasts(self.lease.safe_at, now);
+        let has_expired = self.lease.lapses && !self.lease.lasts(self.lease.safe_at, now);
+        let has_lapsed = self.is_voter(self.me) && (has_expired || self.looks_crashed_to_others());
+        if has_lapsed && !has_expired {
+            self.lease.held_from = None;
+            self.pending.publish |= self.state.rejoin(now);
+        }
         if std::mem::replace(&mut self.state.has_lapsed, has_lapsed) != has_lapsed {
             self.pending.look = true;
             if has_lapsed {
                 log::warn!(
-                    "Neither my replicas nor a majority of the masters have renewed my lease: I serve nothing until then."
+                    "The lease has expired: rejecting commands until the other nodes are reachable. Check the cluster bus port."
                 );
             }
         }
@@ -179,8 +194,9 @@ impl Cluster {
         self.count_foreign_nodes();
         self.tell_heirship();
         let is_voter = self.is_voter(self.me);
-        let is_short = self.options.fast_failure_detection && self.lease.time_ms < self.options.node_timeout_ms;
-        let lapses = is_voter && is_short && self.lease.foreign_nodes == 0 && self.live_heirs().next().is_some();
+        let may_be_replaced = self.state.has_lapsed || self.eligible_replicas().any(|node| !node.has_failed());
+        let lapses = is_voter && self.options.has_short_lease() && self.lease.foreign_nodes == 0 && may_be_replaced;
+        let is_down = self.state.has_lapsed || self.is_rejoining(now);
         let lease = &mut self.lease;
         lease.voter_since = is_voter.then(|| lease.voter_since.unwrap_or(now.mono_ms));
         // Others suspect it early for as long as they have not heard otherwise.
@@ -189,7 +205,7 @@ impl Cluster {
             lease.safe_at = now.mono_ms;
         }
         let is_missed = now.mono_ms < lease.wanted_until && lease.held_from.is_none_or(|from| !lease.lasts(from, now));
-        let period = if is_missed { lease.time_ms / RENEWALS / 4 } else { lease.time_ms / RENEWALS };
+        let period = if is_missed || is_down { RETRY_MS } else { lease.time_ms / RENEWALS };
         if now.mono_ms >= lease.asked_at + period {
             self.renew_lease(now);
         }
@@ -220,20 +236,26 @@ impl Cluster {
         }
     }
 
-    fn live_heirs(&self) -> impl Iterator<Item = &Node> {
-        self.nodes.replicas_of(self.me).map(|(_, node)| node).filter(|node| node.terms().is_heir && !node.has_failed())
+    fn eligible_replicas(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.replicas_of(self.me).map(|(_, node)| node).filter(|node| node.terms().is_heir)
+    }
+
+    fn is_rejoining(&self, now: Now) -> bool {
+        self.options.fast_failure_detection && self.state.must_wait_to_rejoin(&self.options, now)
     }
 
     fn renew_lease(&mut self, now: Now) {
         let lease = &self.lease;
         let is_late = lease.lapses && now.mono_ms > lease.safe_at + 3 * lease.time_ms / RENEWALS / 2;
-        let asks_voters = is_late || now.mono_ms < lease.wanted_until;
+        let asks_voters = is_late || now.mono_ms < lease.wanted_until || self.is_rejoining(now);
         if !self.is_voter(self.me) || lease.foreign_nodes > 0 || !lease.lapses && !asks_voters {
             return;
         }
         let is_asked = |ix: NodeIx, node: &Node| node.replicaof == Some(self.me) || asks_voters && self.is_voter(ix);
         let asked = self.nodes.iter().filter(|(ix, node)| is_asked(*ix, node) && !node.has_failed());
-        let links: Vec<LinkId> = asked.filter_map(|(_, node)| Some(node.link?.id)).collect();
+        let (asked, links): (Vec<NodeIx>, Vec<LinkId>) =
+            asked.filter_map(|(ix, node)| Some((ix, node.link?.id))).unzip();
+        asked.into_iter().for_each(|node| _ = self.nodes[node].ping_sent.get_or_insert(now));
         self.lease.asked_at = now.mono_ms;
         self.send_lease(&links, GossipKind::Ping, now.mono_ms);
         self.lease_granted(self.me, now.mono_ms, now);
@@ -242,9 +264,10 @@ impl Cluster {
     /// Answers a primary that asks for a lease.
     pub(super) fn grant_lease(&mut self, primary: NodeIx, link: LinkId, header: &Header, now: Now) {
         let extras = header.extras.unwrap_or_default();
-        let is_granted =
-            self.is_voter(primary) && !self.nodes[primary].has_failed() && !self.has_voted_against(primary, now);
-        if is_granted {
+        // One that was cut off may have lost only some of its slots.
+        let is_current = self.is_voter(primary) && (!header.down || self.newer_owners(primary, header).is_empty());
+        let is_granted = is_current && !self.nodes[primary].has_failed() && !self.has_voted_against(primary, now);
+        if is_granted && (extras.terms.lapses || !self.is_replica()) {
             let promised = &mut self.nodes[primary].lease.promised_until;
             *promised = (now.mono_ms + u64::from(extras.terms.lease_ms)).max(*promised);
         }
@@ -261,16 +284,30 @@ impl Cluster {
         let voters = self.slots.owners().filter(|voter| has_granted(&self.nodes[*voter]));
         if self.is_voter(node) && self.lease.held_from < Some(stamp) && voters.count() >= self.quorum() {
             self.lease.held_from = Some(stamp);
+            self.state.lease_granted(stamp);
+            self.pending.look |= self.state.down().is_some();
         }
-        if self.lease.safe_at < stamp && (self.lease.held_from >= Some(stamp) || self.live_heirs().all(has_granted)) {
+        // Without a quorum such a primary confirms no write, so its replicas must be free to replace it.
+        let needs_quorum = self.options.ack_replicas > 0 && now.mono_ms < self.lease.wanted_until;
+        let by_heirs = || !needs_quorum && self.eligible_replicas().map(has_granted).min() == Some(true);
+        if self.lease.safe_at < stamp && (self.lease.held_from >= Some(stamp) || by_heirs()) {
             self.lease.safe_at = stamp;
         }
+    }
+
+    /// Returns until when this node has promised not to help replace `primary`.
+    pub(super) fn promised_until(&self, primary: NodeIx) -> u64 {
+        if self.has_forfeited_lease(primary) { 0 } else { self.nodes[primary].lease.promised_until }
+    }
+
+    fn has_forfeited_lease(&self, primary: NodeIx) -> bool {
+        self.options.fast_failure_detection && self.looks_crashed(primary)
     }
 
     /// Returns for how long this voter must not elect `candidate` in the place of `primary`.
     pub(super) fn promised_for(&self, primary: NodeIx, candidate: NodeIx, now: Now) -> u64 {
         let node = &self.nodes[primary];
-        if self.options.fast_failure_detection && node.dialing.refused.is_some() {
+        if self.has_forfeited_lease(primary) {
             return 0;
         }
         let strict = [node.terms(), self.nodes[candidate].terms()].into_iter().find(|terms| terms.is_strict);

@@ -134,9 +134,11 @@ impl LinkId {
 /// Why a link is gone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkEnd {
-    /// The other side refused the connection: nothing listens on its bus port, so its process is most likely dead.
+    /// The connection was refused: nothing listens on the bus port, or a firewall rejects it.
     Refused,
-    /// Anything else: closed, reset, unreachable, too much to send, a malformed packet.
+    /// The other side closed it with a FIN.
+    Closed,
+    /// Anything else: reset, unreachable, too much to send, a malformed packet.
     Lost,
 }
 
@@ -149,7 +151,7 @@ pub struct Replication {
     pub data_missing: bool,
     /// A replica's: milliseconds since its primary was last heard, `None` if it never was since the start.
     pub primary_silent_ms: Option<u64>,
-    /// Whether a replica's link to its primary is up and it has the primary's data.
+    /// Whether a replica's link to its primary is up and it has the primary's data; whether a primary has a replica online.
     pub link_up: bool,
     /// A primary's, after [`Action::PauseWrites`]: whether every data core holds its writes back, and `offset` counts
     /// all that were executed before.
@@ -559,7 +561,11 @@ impl Cluster {
         }
         if std::mem::take(&mut self.pending.look) {
             let am_primary = self.myself().is_primary();
-            self.pending.publish |= self.state.look(&self.nodes, &self.slots, &self.options, am_primary, now);
+            let has_changed = self.state.look(&self.nodes, &self.slots, &self.options, am_primary, now);
+            self.pending.publish |= has_changed;
+            if has_changed {
+                self.report_state_to_replicas();
+            }
         }
         if std::mem::take(&mut self.pending.announce) {
             self.pong_everybody();

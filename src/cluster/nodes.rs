@@ -93,6 +93,16 @@ pub struct Node {
     pub replication_offset: u64,
     /// When this node first heard of it; `None`: before the start.
     pub created: Option<Now>,
+    /// Whether it was heard within the node timeout. Until then, PFAIL and FAIL do not affect the cluster state.
+    pub is_within_timeout: bool,
+    /// Whether its last packet had `cluster_state:fail`.
+    pub reports_down: bool,
+    /// Whether its process may be gone.
+    pub crash: CrashEvidence,
+    /// Its last reply whose age is known.
+    pub reply: Reply,
+    /// When a FAIL message about it arrived that is not verified yet.
+    pub fail_received: Option<Now>,
     /// Since when it is marked FAIL.
     pub failed_at: Option<Now>,
     /// Since when it is a primary that had replicas and has none left; only replicas keep this.
@@ -108,6 +118,26 @@ pub struct NodeLease {
     pub granted_from: u64,
     /// Until when this node has promised it to elect no successor.
     pub promised_until: u64,
+}
+
+/// What was observed of a peer since its last packet: see `gossip/crash.rs`.
+#[derive(Clone, Debug, Default)]
+pub struct CrashEvidence {
+    /// Whether it closed a connection with this node or with a witness.
+    pub(super) has_closed: bool,
+    /// The witnesses that are still connected to it.
+    pub(super) connected: Vec<NodeId>,
+}
+
+/// A pong. Any other packet may have waited in a TCP buffer for an unknown time.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Reply {
+    /// The number, among all pings of this node, of one that was sent before the pong.
+    pub ping: u64,
+    /// The terms in its header.
+    pub terms: Terms,
+    /// The replication offset in its header.
+    pub offset: u64,
 }
 
 /// What a replica knows for sure: see `failover/successors.rs`.
@@ -165,6 +195,8 @@ pub struct Link {
     /// How many pings had been sent over it when something was learnt that the node may not have known as it answered them:
     /// its configuration epoch, or that a slot has come from it.
     pub doubtful_pings: u64,
+    /// The ping whose pong becomes [`Node::reply`]: its number on this link, and among all pings.
+    pub tracked_ping: Option<(u64, u64)>,
     /// The number of the last briefing that was sent over it.
     pub told_open: Option<u64>,
     /// Whether it is read from.
@@ -186,6 +218,7 @@ impl Link {
             pings: 0,
             answers: 0,
             doubtful_pings: 0,
+            tracked_ping: None,
             told_open: None,
             reading: true,
             writing: false,
@@ -224,6 +257,11 @@ impl Node {
             data_received: None,
             demoted_in: 0,
             spared_in: None,
+            is_within_timeout: false,
+            reports_down: false,
+            crash: CrashEvidence::default(),
+            reply: Reply::default(),
+            fail_received: None,
             failed_at: None,
             orphaned_since: None,
             replication_offset: 0,
@@ -293,6 +331,22 @@ impl Node {
     /// Returns whether this node alone believes that it is down.
     pub fn is_suspected(&self) -> bool {
         self.flags.any(NodeFlags::PFAIL)
+    }
+
+    /// Returns whether it is suspected or failed, and has been silent for the node timeout.
+    pub fn has_timed_out(&self) -> bool {
+        (self.is_suspected() || self.has_failed()) && (!self.is_within_timeout || self.has_no_address())
+    }
+
+    /// Returns for how long it has owed a reply without sending anything.
+    pub fn silence_ms(&self, now: Now) -> u64 {
+        let unanswered = self.ping_sent.or(self.dialing.since).map_or(0, |since| now.since(since));
+        self.data_received.map_or(unanswered, |at| now.since(at).min(unanswered))
+    }
+
+    /// Returns whether this replica may run for election.
+    pub fn is_electable(&self) -> bool {
+        !self.flags.any(NodeFlags::NO_FAILOVER) && !self.has_failed()
     }
 
     /// Returns whether its name is a placeholder still.

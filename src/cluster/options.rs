@@ -1,5 +1,6 @@
 //! The directives of the configuration that the control plane obeys.
 
+use crate::base::limits::STALL_TIMEOUT_MS;
 use crate::slot::owner::{CorePorts, OwnerMap};
 
 /// How far the bus port is above the client port. Source: the cluster specification.
@@ -11,7 +12,7 @@ pub const MAX_IP_LENGTH: usize = 45;
 /// The longest host name. Source: Redis 7.0 `NET_HOST_STR_LEN`, 256 with the ending zero.
 pub const MAX_HOSTNAME_LENGTH: usize = 255;
 
-/// The default of `cluster-node-timeout`, and the lease that goes with it.
+/// The default of `cluster-node-timeout`, and the short lease that goes with it.
 const DEFAULT_TIMEOUT_MS: u64 = 15_000;
 const DEFAULT_LEASE_MS: u64 = 3000;
 
@@ -57,8 +58,10 @@ pub struct Options {
     pub endpoint: EndpointType,
     /// `cluster-node-timeout`, milliseconds.
     pub node_timeout_ms: u64,
-    /// `cluster-lease-time`, milliseconds; 0: by the node timeout.
+    /// `cluster-lease-time`, milliseconds; 0: see [`lease_ms`](Self::lease_ms).
     pub lease_time_ms: u64,
+    /// How many replicas the node's `ack-policy` waits for.
+    pub ack_replicas: u8,
     /// A hash of `availability-zone`; 0: none.
     pub zone: u32,
     /// `cluster-require-full-coverage`.
@@ -102,6 +105,7 @@ impl Default for Options {
             endpoint: EndpointType::Ip,
             node_timeout_ms: DEFAULT_TIMEOUT_MS,
             lease_time_ms: 0,
+            ack_replicas: 0,
             zone: 0,
             require_full_coverage: true,
             allow_replica_migration: true,
@@ -171,14 +175,26 @@ impl Options {
         Ok(())
     }
 
-    /// Returns how long a lease lasts. Who has chosen a node timeout is not given a shorter time unasked.
+    /// Returns how long a lease lasts. Unless configured, it is shorter than the node timeout only if an early failover
+    /// cannot lose acknowledged writes, and the node timeout has its default value.
     pub fn lease_ms(&self) -> u64 {
         let wanted = match (self.lease_time_ms, self.node_timeout_ms) {
-            (0, DEFAULT_TIMEOUT_MS) => DEFAULT_LEASE_MS,
+            (0, DEFAULT_TIMEOUT_MS) if self.ack_replicas > 0 => DEFAULT_LEASE_MS,
             (0, timeout) => timeout,
             (lease, timeout) => lease.min(timeout),
         };
         wanted.clamp(SHORTEST_LEASE_MS, u32::MAX.into())
+    }
+
+    /// Returns whether a primary stops serving, and may be replaced, before the node timeout.
+    pub fn has_short_lease(&self) -> bool {
+        self.fast_failure_detection && self.lease_ms() < self.node_timeout_ms
+    }
+
+    /// Returns after how long a bus connection with unacknowledged data is replaced. None if no client waits for the bus before
+    /// the node timeout: then it is better to keep the published messages that the connection holds.
+    pub fn stall_timeout_ms(&self) -> Option<u64> {
+        (self.has_short_lease() || self.ack_replicas > 0).then(|| STALL_TIMEOUT_MS.max(self.lease_ms() / 2))
     }
 
     /// The port that this node is known by.
@@ -267,6 +283,16 @@ mod tests {
         let ip = |ip: &str| Options { announce_ip: Some(ip.into()), ..Options::default() }.check();
         assert_eq!(ip("2001:db8::1"), Ok(()));
         assert_eq!(ip("10.0.0.1 x"), Err(OptionsError::AnnounceIp));
+    }
+
+    #[test]
+    fn the_lease_is_short_only_if_configured_or_writes_wait_for_replicas() {
+        let lease = |lease_time_ms, ack_replicas, node_timeout_ms| {
+            let options = Options { lease_time_ms, ack_replicas, node_timeout_ms, ..Options::default() };
+            options.has_short_lease().then(|| options.lease_ms())
+        };
+        assert_eq!([lease(0, 0, 15_000), lease(0, 1, 5000), lease(9000, 0, 5000)], [None; 3]);
+        assert_eq!([lease(3000, 0, 15_000), lease(0, 1, 15_000)], [Some(3000); 2]);
     }
 
     #[test]

@@ -11,7 +11,10 @@
 //!
 //! The waits are a primary's only: it gives the cluster the time to tell it that it lost its slots, before it takes
 //! writes that would be lost. One that learns that it was replaced, and has slots left, waits as one that rejoins. All waits
-//! are by the monotonic clock, so that a clock jump cannot shorten one.
+//! are by the monotonic clock, so that a clock jump cannot shorten one. A lease from a quorum ends the wait to rejoin at once.
+//!
+//! A failed or suspected node counts only when it has been silent for the node timeout. Earlier suspicion starts a failover, but
+//! does not stop other shards.
 //!
 //! A process that was stopped for long (SIGSTOP, a virtual machine that was moved) may have been replaced meanwhile, and
 //! what it knows looks as good as ever. It counts as in the minority until a majority has answered it again.
@@ -21,7 +24,7 @@ use super::now::Now;
 use super::options::Options;
 use super::slots::SlotMap;
 use crate::base::limits::SLOTS;
-use crate::contract::topology::{DownReason, NodeFlags};
+use crate::contract::topology::DownReason;
 
 /// How long a primary stays down after its first look. Source: Redis 7.0 `CLUSTER_WRITABLE_DELAY`.
 const WRITABLE_DELAY_MS: u64 = 2000;
@@ -42,6 +45,8 @@ pub struct State {
     last_awake: Option<Now>,
     /// When the process went on after a long stop; until a majority has answered since.
     resumed: Option<Now>,
+    /// When the last lease that a quorum granted was requested, by the monotonic clock.
+    leased_at: u64,
     /// Whether this primary's lease has lapsed.
     pub(super) has_lapsed: bool,
 }
@@ -56,6 +61,7 @@ impl Default for State {
             last_in_minority: None,
             last_awake: None,
             resumed: None,
+            leased_at: 0,
             has_lapsed: false,
         }
     }
@@ -93,11 +99,20 @@ impl State {
         self.turn(self.down.or(Some(DownReason::Rejoining)))
     }
 
-    /// Returns whether this node can know if it still is what it takes itself for. One that cannot must not vote: together
-    /// with its successor it would have two votes.
-    pub fn is_in_touch(&self, options: &Options, now: Now) -> bool {
+    /// Records that a quorum has confirmed this primary's slots after that time.
+    pub fn lease_granted(&mut self, requested_at: u64) {
+        self.leased_at = requested_at;
+    }
+
+    /// Returns whether this node knows that it was not replaced. Otherwise it and its successor could both vote.
+    pub fn knows_its_role(&self, options: &Options, now: Now) -> bool {
         let has_started = self.first_look.is_some_and(|first| now.since(first) >= WRITABLE_DELAY_MS);
         has_started && !self.has_lapsed && self.resumed.is_none() && !self.must_wait_to_rejoin(options, now)
+    }
+
+    /// Returns whether this node has also had time to hear from nodes outside the quorum, as it must before taking an epoch.
+    pub fn is_in_touch(&self, options: &Options, now: Now) -> bool {
+        self.knows_its_role(options, now) && !self.was_recently_in_minority(options, now)
     }
 
     /// Looks again. Returns whether the state, or the reason for it, has changed.
@@ -138,11 +153,17 @@ impl State {
     fn majority_reachable(&mut self, nodes: &NodeTable, slots: &SlotMap) -> bool {
         let voters = || slots.owners().map(|owner| &nodes[owner]).filter(|node| node.is_primary());
         self.size = voters().count();
-        let reachable = voters().filter(|node| !node.flags.any(NodeFlags::PFAIL.with(NodeFlags::FAIL))).count();
+        let reachable = voters().filter(|node| !node.has_timed_out()).count();
         reachable > self.size / 2
     }
 
-    fn must_wait_to_rejoin(&self, options: &Options, now: Now) -> bool {
+    /// Returns whether this node was in the minority, and has neither waited long enough nor obtained a lease since.
+    pub fn must_wait_to_rejoin(&self, options: &Options, now: Now) -> bool {
+        self.was_recently_in_minority(options, now)
+            && self.last_in_minority.is_some_and(|last| last.mono_ms >= self.leased_at)
+    }
+
+    fn was_recently_in_minority(&self, options: &Options, now: Now) -> bool {
         let delay = options.node_timeout_ms.clamp(MIN_REJOIN_DELAY_MS, MAX_REJOIN_DELAY_MS);
         self.last_in_minority.is_some_and(|last| now.since(last) < delay)
     }
@@ -160,7 +181,8 @@ fn majority_answered_since(nodes: &NodeTable, slots: &SlotMap, moment: Now) -> b
 }
 
 fn all_covered(nodes: &NodeTable, slots: &SlotMap) -> bool {
-    slots.assigned() == SLOTS && slots.owners().all(|owner| !nodes[owner].has_failed())
+    slots.assigned() == SLOTS
+        && slots.owners().all(|owner| !(nodes[owner].has_failed() && nodes[owner].has_timed_out()))
 }
 
 #[cfg(test)]
@@ -168,7 +190,7 @@ mod tests {
     use super::super::LinkId;
     use super::super::nodes::{Link, NodeIx};
     use super::*;
-    use crate::contract::topology::NodeId;
+    use crate::contract::topology::{NodeFlags, NodeId};
     use crate::slot::Slot;
 
     struct World {

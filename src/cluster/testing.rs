@@ -185,6 +185,10 @@ impl Network {
         if machine == Machine::Dead {
             let own: Vec<_> = self.links.keys().filter(|(end, _)| *end == member).copied().collect();
             own.into_iter().for_each(|(_, link)| self.close(member, link));
+            let id = self.id(member);
+            for Member { cluster, .. } in &mut self.members {
+                cluster.replication.link_up &= cluster.myself().replicaof != cluster.nodes.find(id);
+            }
             // What was on its way to it is gone with it.
             self.events.retain(
                 |(_, event)| !matches!(event, Event::Packet { to, .. } | Event::Closed { to, .. } if *to == member),
@@ -265,7 +269,7 @@ impl Network {
     fn close(&mut self, member: usize, link: LinkId) {
         let Some((to, end)) = self.links.remove(&(member, link)) else { return };
         self.links.remove(&(to, end));
-        self.later(Event::Closed { to, link: end, end: LinkEnd::Lost });
+        self.later(Event::Closed { to, link: end, end: LinkEnd::Closed });
     }
 
     fn happen(&mut self, event: Event) {

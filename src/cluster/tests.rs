@@ -139,10 +139,8 @@ fn a_node_that_was_long_without_slots_is_as_one_back_from_the_minority() {
     node.tick(10_000);
     node.says("CLUSTER ADDSLOTSRANGE 0 16383");
     assert_eq!(node.published().unwrap().down, Some(DownReason::Rejoining));
-    node.tick(14_999);
-    assert!(!node.cluster.topology().cluster_ok());
-    node.tick(15_000);
-    assert!(node.published().unwrap().cluster_ok());
+    node.tick(10_100);
+    assert!(node.published().unwrap().cluster_ok(), "it is its own quorum");
 }
 
 #[test]
@@ -399,6 +397,7 @@ fn links_are_told_by_their_direction() {
     let mut node = Node::with_peer();
     let peer = node.cluster.nodes.find(NodeId::parse(PEER.as_bytes()).unwrap()).unwrap();
     let link = nodes::Link {
+        tracked_ping: None,
         id: LinkId(LinkId::INBOUND),
         created: Now { unix_ms: 5, mono_ms: 0 },
         pings: 0,

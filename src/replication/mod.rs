@@ -83,6 +83,8 @@ pub enum Action {
     HearOut(LinkId),
     /// Stop reading from it, or go on.
     Pause(LinkId, bool),
+    /// Apply [`Options::stall_timeout`] to it.
+    SetStallTimeout(LinkId, Option<u64>),
     /// Delete all keys, and go on with the snapshot that was kept, if one was.
     Empty,
     /// Bytes of a snapshot to load begin to come. They are kept in a file until they are all there, or loaded at once.
@@ -153,6 +155,8 @@ pub struct Replication {
     node_state: NodeState,
     states_unconfirmed: usize,
     links: u64,
+    /// The offset from which disconnected replicas would continue, and until when it is kept.
+    resume: Option<(u64, u64)>,
     /// Since when there is no replica.
     alone_since: u64,
     /// What this node's own disk means for the data cores.
@@ -250,6 +254,7 @@ impl Replication {
             node_state: NodeState::of_start(),
             states_unconfirmed: 0,
             links: 0,
+            resume: None,
             alone_since: 0,
             loads_since: None,
             disk: NodeState::of_start().disk,
@@ -274,7 +279,9 @@ impl Replication {
 
     /// Directives changed.
     pub fn configure(&mut self, options: Options) {
-        self.options = options;
+        if std::mem::replace(&mut self.options, options).stall_timeout != self.options.stall_timeout {
+            self.apply_stall_timeout();
+        }
         self.trim();
         self.stand();
     }
@@ -404,7 +411,7 @@ impl Replication {
     /// Lets go of what no replica needs and the backlog is too small for.
     fn trim(&mut self) {
         let needed = self.replicas.iter().filter_map(Replica::needs).min().unwrap_or(u64::MAX);
-        self.stream.trim(self.options.backlog_size, needed);
+        self.stream.trim(self.options.backlog_size, needed.min(self.kept_for_reconnects()));
     }
 
     /// This node's own disk means this for the data cores from now on.

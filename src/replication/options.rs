@@ -57,4 +57,7 @@ pub struct Options {
     pub max_lag: u64,
     /// `client-output-buffer-limit replica`.
     pub output_limit: OutputLimit,
+    /// Set if `ack-policy` waits for replicas: a replica replaces a stalled connection after so many milliseconds, instead of
+    /// waiting out TCP's backoff, and a primary keeps what it needs to continue.
+    pub stall_timeout: Option<u64>,
 }

@@ -8,6 +8,7 @@
 //! Replicas that wait at the same time share a snapshot. One that does not know the end mark (`capa eof`) is told the
 //! length first, so its snapshot is kept in a file until it is whole.
 
+mod reconnect;
 mod snapshot;
 mod wait;
 
@@ -172,6 +173,7 @@ impl Replication {
                 }
             }
         }
+        self.supersede_old_connections();
         self.replica_received(link, rest);
         self.stand();
         self.advance();
@@ -339,6 +341,7 @@ impl Replication {
     pub(super) fn replica_gone(&mut self, link: LinkId, reason: &str) {
         let Some(at) = self.replicas.iter().position(|replica| replica.link == link) else { return };
         let replica = self.replicas.remove(at);
+        self.await_reconnect(&replica);
         log::info!("Connection with replica {} lost: {reason}", replica.name());
         if self.replicas.is_empty() {
             self.alone_since = self.now;

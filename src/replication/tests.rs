@@ -2,6 +2,7 @@
 
 mod divergence;
 mod loading;
+mod reconnect;
 mod refusal;
 
 use super::*;
@@ -30,6 +31,7 @@ fn primary(sync_delay: u64) -> Replication {
         announced: true,
         min_replicas: 0,
         max_lag: 10,
+        stall_timeout: None,
         output_limit: crate::contract::settings::Settings::default().output_limit_replica,
     };
     let random = Xoshiro256PlusPlus::seed_from_u64(1);

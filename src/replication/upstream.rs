@@ -362,7 +362,15 @@ impl Replication {
         if self.options.load == Load::DirectIfEmpty {
             self.actions.push(Action::CountKeys);
         }
+        if self.options.stall_timeout.is_some() {
+            self.apply_stall_timeout();
+        }
         self.say(&[b"PING"]);
+    }
+
+    pub(super) fn apply_stall_timeout(&mut self) {
+        let link = self.upstream.as_ref().and_then(|upstream| upstream.link);
+        self.actions.extend(link.map(|link| Action::SetStallTimeout(link, self.options.stall_timeout)));
     }
 
     /// Notes how many keys there are.

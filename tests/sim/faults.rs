@@ -1,7 +1,7 @@
 //! Faults: what goes wrong in a simulation, drawn by chance, and healed some time later.
 
 use crate::host::Condition;
-use crate::net::HostIx;
+use crate::net::{HostIx, Verdict};
 use crate::world::World;
 use coreslot::contract::topology::NodeId;
 
@@ -162,8 +162,10 @@ impl Faults {
     }
 
     fn block(&mut self, world: &mut World, ways: Vec<(HostIx, HostIx)>, until: u64) {
+        let rejects = world.chance.once_in(4);
         for (from, to) in &ways {
             world.net.block(*from, *to);
+            world.net.firewall.extend(rejects.then_some(((*from, *to), Verdict::Reject)));
         }
         self.until(world, until, Cure::Unblock(ways));
     }
@@ -277,7 +279,6 @@ impl Faults {
             (host.driver.dies, host.driver.fails) = (false, false);
         }
         world.net.unblock_all();
-        world.release();
         self.opened.drain(..).for_each(|slot| world.close_slot(slot));
         for _ in 0..EMPLOYED_WITHIN {
             self.employ(world);
@@ -298,7 +299,6 @@ impl Faults {
                 }
                 Cure::Unblock(ways) => {
                     ways.into_iter().for_each(|(from, to)| world.net.unblock(from, to));
-                    world.release();
                 }
                 Cure::Hurry(delays) => world.net.delays = delays,
                 Cure::Close(slot) => {

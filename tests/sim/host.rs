@@ -82,11 +82,6 @@ impl Host {
         matches!(self.condition, Condition::Running | Condition::Stopped)
     }
 
-    /// Returns whether packets get to its kernel.
-    pub fn is_reachable(&self) -> bool {
-        self.condition != Condition::Gone
-    }
-
     /// The time as this host has it.
     pub fn now(&self, time: u64) -> Now {
         const START: u64 = 1_700_000_000_000;

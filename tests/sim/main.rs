@@ -4,6 +4,7 @@
 //! says how many cluster-hours of faults are simulated; `scripts/test sim` asks for a thousand. `SIM_FIRST` is the seed
 //! to begin with, for hours that nobody has seen. How clusters of a thousand nodes fare: `large.rs`.
 
+mod availability;
 mod chance;
 mod checker;
 mod clients;
@@ -123,6 +124,7 @@ fn bad_hour(seed: u64) -> Outcome {
         node_timeout_ms: chance.pick(&[5000, 15_000, 15_000, 15_000]),
         fast_failover: !chance.once_in(4),
         fast_failure_detection: !chance.once_in(4),
+        ack_replicas: chance.once_in(2).into(),
         ..Options::default()
     };
     let settled = 10 * options.node_timeout_ms;
@@ -276,7 +278,12 @@ fn a_slot_that_moves_as_a_whole_loses_no_key_and_takes_writes_again() {
 fn strict_clients(seed: u64) -> Outcome {
     let mut chance = chance::Chance::new(seed);
     let node_timeout_ms = chance.pick(&[2000, 15_000]);
-    let options = Options { node_timeout_ms, allow_replica_migration: false, ..Options::default() };
+    let options = Options {
+        node_timeout_ms,
+        ack_replicas: chance.pick(&[0, 1, 1, 1]),
+        allow_replica_migration: false,
+        ..Options::default()
+    };
     let (replicas, wanted) = chance.pick(&[(1, 1), (2, 1), (2, 1), (2, 2), (3, 2)]);
     let mut world =
         World::new(&Shape { primaries: 3, replicas, spares: 0, options, delays: QUICK, slow_once_in: 0 }, seed);
@@ -314,8 +321,8 @@ fn strict_clients_lose_no_write_and_read_nothing_stale() {
 #[test]
 fn a_silent_primary_is_replaced_within_five_seconds_and_a_slow_one_is_not() {
     for seed in 1..=number("SIM_HOURS").map_or(3, |_| 200) {
-        let shape =
-            Shape { primaries: 3, replicas: 1, spares: 0, options: Options::default(), delays: QUICK, slow_once_in: 0 };
+        let options = Options { ack_replicas: 1, ..Options::default() };
+        let shape = Shape { primaries: 3, replicas: 1, spares: 0, options, delays: QUICK, slow_once_in: 0 };
         let mut world = World::new(&shape, seed);
         world.run_for(10_000 + 37 * seed);
         world.stop(0);

@@ -1,13 +1,13 @@
 //! The network: connections between hosts that deliver in order, late, or not at all.
 //!
-//! A connection behaves as TCP does. While the way to the other side is blocked, what was sent waits, and arrives when
-//! the way is free again and the sender has tried again. The end of a process closes its connections; the end of a
-//! machine tells nobody. Worse than TCP, packets can get lost one by one: what a receiver does that drops packets.
+//! A connection behaves as TCP does. Data that is not acknowledged waits, and is retransmitted with exponential backoff, so it
+//! can arrive long after a partition has healed. A process that exits closes its connections; a machine that loses power does
+//! not. Unlike in TCP, single packets can also be lost, as if the receiver dropped them.
 
 use crate::chance::Chance;
 use coreslot::cluster::LinkId;
 use coreslot::cluster::wire::Packet;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A host's number.
@@ -17,8 +17,30 @@ pub type HostIx = usize;
 #[derive(Clone, Debug)]
 pub enum Item {
     Packet(Arc<Packet>),
-    /// The sender has closed its side, or there is no such connection.
-    End,
+    /// The sender has closed its side.
+    Fin,
+    /// There is no such connection.
+    Reset,
+}
+
+/// What a firewall does with a packet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Drop,
+    /// Answers with a TCP reset.
+    Reject,
+}
+
+/// Linux's retransmission timeouts, and when it gives up.
+const MIN_RTO_MS: u64 = 200;
+const MAX_RTO_MS: u64 = 120_000;
+const GIVE_UP_MS: u64 = 924_000;
+
+/// One direction of a connection that has unacknowledged data.
+#[derive(Debug)]
+struct Stall {
+    since: u64,
+    waiting: Vec<Item>,
 }
 
 /// One side of a connection.
@@ -39,7 +61,7 @@ pub struct Side {
 pub struct Conn {
     pub sides: [Side; 2],
     /// What waits for the way from side 0 to side 1, and back.
-    stalled: [Vec<Item>; 2],
+    stalled: [Option<Stall>; 2],
 }
 
 /// A connection's number, which is never used again.
@@ -49,13 +71,14 @@ pub struct ConnIx {
     serial: u32,
 }
 
-/// Something on its way: it arrives at `side` of `conn` at `at`.
+/// What happens to one side of a connection, and when.
 #[derive(Debug)]
 pub struct Travelling {
     pub at: u64,
     pub conn: ConnIx,
     pub side: usize,
-    pub item: Item,
+    /// What arrives; none: its retransmission timer expires.
+    pub item: Option<Item>,
 }
 
 /// How long things take, in milliseconds.
@@ -76,6 +99,10 @@ pub struct Net {
     conns: Vec<(u32, Option<Conn>)>,
     free: Vec<u32>,
     blocked: BTreeSet<(HostIx, HostIx)>,
+    /// Rules for the bus connections that one host makes to another.
+    pub firewall: BTreeMap<(HostIx, HostIx), Verdict>,
+    /// Machines without power.
+    pub unplugged: BTreeSet<HostIx>,
     pub delays: Delays,
     /// Once in so many packets, one is lost; 0: never.
     pub loses_once_in: u64,
@@ -84,7 +111,16 @@ pub struct Net {
 
 impl Net {
     pub fn new(delays: Delays) -> Net {
-        Net { conns: Vec::new(), free: Vec::new(), blocked: BTreeSet::new(), delays, loses_once_in: 0, packets: 0 }
+        Net {
+            conns: Vec::new(),
+            free: Vec::new(),
+            blocked: BTreeSet::new(),
+            firewall: BTreeMap::new(),
+            unplugged: BTreeSet::new(),
+            delays,
+            loses_once_in: 0,
+            packets: 0,
+        }
     }
 
     pub fn conn(&mut self, ix: ConnIx) -> Option<&mut Conn> {
@@ -102,10 +138,12 @@ impl Net {
 
     pub fn unblock_all(&mut self) {
         self.blocked.clear();
+        self.firewall.clear();
     }
 
     pub fn unblock(&mut self, from: HostIx, to: HostIx) {
         self.blocked.remove(&(from, to));
+        self.firewall.remove(&(from, to));
     }
 
     /// A connection of which only the asking side exists so far.
@@ -127,20 +165,64 @@ impl Net {
         }
     }
 
-    /// Sends from a side. What can go arrives some time; the rest waits.
-    pub fn send(&mut self, ix: ConnIx, from: usize, item: Item, now: u64, chance: &mut Chance) -> Option<Travelling> {
+    /// Returns what stops a round trip on a connection, if anything does.
+    pub fn obstacle(&self, dialer: HostIx, listener: HostIx) -> Option<Verdict> {
+        let is_cut = self.is_blocked(dialer, listener) || self.is_blocked(listener, dialer);
+        let is_gone = self.unplugged.contains(&dialer) || self.unplugged.contains(&listener);
+        self.firewall.get(&(dialer, listener)).copied().or((is_cut || is_gone).then_some(Verdict::Drop))
+    }
+
+    /// Sends from a side. Returns the arrival and the timer that this causes.
+    pub fn send(
+        &mut self,
+        ix: ConnIx,
+        from: usize,
+        item: Item,
+        now: u64,
+        chance: &mut Chance,
+    ) -> [Option<Travelling>; 2] {
         self.packets += 1;
-        if self.loses_once_in > 0 && matches!(item, Item::Packet(_)) && chance.once_in(self.loses_once_in) {
-            return None;
+        let is_lost = self.loses_once_in > 0 && matches!(item, Item::Packet(_)) && chance.once_in(self.loses_once_in);
+        let Some(hosts) = self.conn(ix).filter(|_| !is_lost).map(|conn| conn.sides.map(|side| side.host)) else {
+            return [None, None];
+        };
+        let (obstacle, arrival) = (self.obstacle(hosts[0], hosts[1]), now + self.delay(chance));
+        let loses_only_acks =
+            self.is_blocked(hosts[1 - from], hosts[from]) && !self.is_blocked(hosts[from], hosts[1 - from]);
+        let stalled = &mut self.conn(ix).expect("it was just there").stalled[from];
+        match (stalled.as_mut(), obstacle) {
+            (Some(stall), _) => {
+                stall.waiting.push(item);
+                [None, None]
+            }
+            (None, None) => [self.arrive(ix, from, item, arrival), None],
+            (None, Some(Verdict::Reject)) => [self.arrive(ix, 1 - from, Item::Reset, now), None],
+            (None, Some(Verdict::Drop)) => {
+                let (delivered, waiting) = if loses_only_acks { (Some(item), Vec::new()) } else { (None, vec![item]) };
+                *stalled = Some(Stall { since: now, waiting });
+                let timer = Travelling { at: now + MIN_RTO_MS, conn: ix, side: from, item: None };
+                [delivered.and_then(|item| self.arrive(ix, from, item, arrival)), Some(timer)]
+            }
         }
-        let conn = self.conn(ix)?;
-        let way = (conn.sides[from].host, conn.sides[1 - from].host);
-        if self.is_blocked(way.0, way.1) {
-            self.conn(ix)?.stalled[from].push(item);
-            return None;
+    }
+
+    /// Handles an expired retransmission timer. `user_timeout` is the socket's TCP_USER_TIMEOUT.
+    pub fn retransmit(&mut self, ix: ConnIx, from: usize, now: u64, user_timeout: Option<u64>) -> Vec<Travelling> {
+        let Some(conn) = self.conn(ix) else { return Vec::new() };
+        let (sides, stall) = (conn.sides, conn.stalled[from].take().expect("a timer belongs to a stall"));
+        let deadline = stall.since + user_timeout.unwrap_or(GIVE_UP_MS);
+        match self.obstacle(sides[0].host, sides[1].host) {
+            None if now < deadline => {
+                let arrival = now + self.delays.usual;
+                stall.waiting.into_iter().filter_map(|item| self.arrive(ix, from, item, arrival)).collect()
+            }
+            Some(Verdict::Drop) if now < deadline => {
+                let at = deadline.min(now + MAX_RTO_MS.min(now - stall.since + MIN_RTO_MS));
+                self.conn(ix).expect("it was just there").stalled[from] = Some(stall);
+                vec![Travelling { at, conn: ix, side: from, item: None }]
+            }
+            _ => vec![Travelling { at: now, conn: ix, side: from, item: Some(Item::Reset) }],
         }
-        let delay = self.delay(chance);
-        self.arrive(ix, from, item, now + delay)
     }
 
     fn arrive(&mut self, ix: ConnIx, from: usize, item: Item, earliest: u64) -> Option<Travelling> {
@@ -148,7 +230,7 @@ impl Net {
         let receiver = &mut self.conn(ix)?.sides[side];
         let at = earliest.max(receiver.last_arrival);
         receiver.last_arrival = at;
-        Some(Travelling { at, conn: ix, side, item })
+        Some(Travelling { at, conn: ix, side, item: Some(item) })
     }
 
     pub fn delay(&self, chance: &mut Chance) -> u64 {
@@ -162,29 +244,6 @@ impl Net {
         let Delays { disk, slow_disk_once_in, .. } = self.delays;
         let slow = slow_disk_once_in > 0 && chance.once_in(slow_disk_once_in);
         chance.below(if slow { 20 * disk } else { disk } + 1)
-    }
-
-    /// Returns what waited for a way that is free now.
-    pub fn release(&mut self, now: u64, chance: &mut Chance) -> Vec<Travelling> {
-        let mut released = Vec::new();
-        for place in 0..self.conns.len() {
-            let (serial, Some(conn)) = &mut self.conns[place] else { continue };
-            let ix = ConnIx { place: place as u32, serial: *serial };
-            for from in 0..2 {
-                let way = (conn.sides[from].host, conn.sides[1 - from].host);
-                if conn.stalled[from].is_empty() || self.blocked.contains(&way) {
-                    continue;
-                }
-                // The next retransmission is up to a second away.
-                let resent = now + 1 + chance.below(1000);
-                for item in std::mem::take(&mut conn.stalled[from]) {
-                    let side = &mut conn.sides[1 - from];
-                    side.last_arrival = side.last_arrival.max(resent);
-                    released.push(Travelling { at: side.last_arrival, conn: ix, side: 1 - from, item });
-                }
-            }
-        }
-        released
     }
 
     /// Forgets a connection both of whose sides are closed.

@@ -4,9 +4,10 @@
 use crate::chance::Chance;
 use crate::checker::Checker;
 use crate::clients::Ledger;
+use crate::data::Data;
 use crate::host::{Condition, Host, PORT, address, host_at};
 use crate::meter::Meter;
-use crate::net::{ConnIx, Delays, HostIx, Item, Net, Travelling};
+use crate::net::{ConnIx, Delays, HostIx, Item, Net, Travelling, Verdict};
 use coreslot::cluster::command::Facts;
 use coreslot::cluster::failover::successors::{CONFIRMED_WITHIN_MS, awaits_successors};
 use coreslot::cluster::now::Now;
@@ -19,6 +20,9 @@ use std::sync::Arc;
 
 /// How often a node is ticked.
 const TICK_MS: u64 = 100;
+
+/// How often a SYN is repeated, as `cores/bus/socket.rs` arranges.
+const SYN_INTERVAL_MS: u64 = 1000;
 
 /// Something that happens to a host.
 #[derive(Debug)]
@@ -35,6 +39,10 @@ pub enum Event {
     Dialed(ConnIx),
     /// A connection of its own is there, or refused.
     Answer(ConnIx, bool),
+    /// Its kernel repeats a SYN.
+    Redial(ConnIx),
+    /// A retransmission timer of its kernel expires.
+    Retransmit(ConnIx, usize),
     /// Something arrives over a connection.
     Arrival(ConnIx, usize, Item),
 }
@@ -42,7 +50,7 @@ pub enum Event {
 impl Event {
     /// Returns whether it is of one life of the process and means nothing to the next.
     fn is_its_own(&self) -> bool {
-        matches!(self, Event::Tick | Event::Wake | Event::Saved | Event::Synced)
+        matches!(self, Event::Tick | Event::Wake | Event::Saved | Event::Synced | Event::Redial(_))
     }
 }
 
@@ -153,6 +161,7 @@ impl World {
         crate::trace::set(self.time, host);
         let random = self.chance.fork();
         let at = self.time + self.chance.below(TICK_MS);
+        self.net.unplugged.remove(&host);
         self.hosts[host].postponed.clear();
         self.hosts[host].start(random, self.time);
         self.schedule(at, host, Event::Tick);
@@ -168,6 +177,7 @@ impl World {
 
     /// Ends a machine: nobody is told.
     pub fn unplug(&mut self, host: HostIx) {
+        self.net.unplugged.insert(host);
         self.hosts[host].end(Condition::Gone, &mut self.chance);
     }
 
@@ -186,8 +196,8 @@ impl World {
     /// Cuts the connections that a host made.
     pub fn cut_links(&mut self, host: HostIx) {
         for (conn, side) in self.hosts[host].outbound() {
-            self.send(conn, 1 - side, Item::End);
-            self.send(conn, side, Item::End);
+            self.send(conn, 1 - side, Item::Reset);
+            self.send(conn, side, Item::Reset);
         }
     }
 
@@ -195,25 +205,32 @@ impl World {
     /// host, and what is on its way over the old one comes late.
     pub fn leave_links_half_open(&mut self, host: HostIx) {
         for (conn, side) in self.hosts[host].outbound() {
-            self.happen(host, Event::Arrival(conn, side, Item::End));
+            self.happen(host, Event::Arrival(conn, side, Item::Reset));
         }
     }
 
-    /// Lets go on what waited for blocked ways that are free now.
-    pub fn release(&mut self) {
-        for travelling in self.net.release(self.time, &mut self.chance) {
-            self.travel(travelling);
+    /// Closes, at both ends, the bus connections that the firewall rejects, as a proxy does when it exits.
+    pub fn close_rejected(&mut self) {
+        for (conn, _) in self.hosts.iter().flat_map(Host::outbound).collect::<Vec<_>>() {
+            let sides = self.net.conn(conn).expect("a link has a connection").sides;
+            if self.net.obstacle(sides[0].host, sides[1].host) == Some(Verdict::Reject) {
+                (0..2).for_each(|side| self.travel(Travelling { at: self.time, conn, side, item: Some(Item::Fin) }));
+            }
         }
     }
 
     fn travel(&mut self, Travelling { at, conn, side, item }: Travelling) {
         if let Some(receiver) = self.net.conn(conn).map(|conn| conn.sides[side].host) {
-            self.schedule(at, receiver, Event::Arrival(conn, side, item));
+            self.schedule(
+                at,
+                receiver,
+                item.map_or(Event::Retransmit(conn, side), |item| Event::Arrival(conn, side, item)),
+            );
         }
     }
 
     fn send(&mut self, conn: ConnIx, side: usize, item: Item) {
-        if let Some(travelling) = self.net.send(conn, side, item, self.time, &mut self.chance) {
+        for travelling in self.net.send(conn, side, item, self.time, &mut self.chance).into_iter().flatten() {
             self.travel(travelling);
         }
     }
@@ -221,7 +238,7 @@ impl World {
     fn close_side(&mut self, conn: ConnIx, side: usize) {
         let Some(open) = self.net.conn(conn).map(|conn| &mut conn.sides[side].open) else { return };
         if std::mem::replace(open, false) {
-            self.send(conn, side, Item::End);
+            self.send(conn, side, Item::Fin);
         }
         self.net.reap(conn);
     }
@@ -229,6 +246,11 @@ impl World {
     fn happen(&mut self, host: HostIx, event: Event) {
         crate::trace::set(self.time, host);
         match (self.hosts[host].condition, event) {
+            (_, Event::Retransmit(conn, side)) => {
+                let timeout = self.hosts[host].options.stall_timeout_ms();
+                self.net.retransmit(conn, side, self.time, timeout).into_iter().for_each(|next| self.travel(next));
+            }
+            (_, Event::Redial(conn)) => self.send_syn(conn),
             (Condition::Gone, _) => {}
             (Condition::Dead, Event::Dialed(conn)) => self.refuse(conn),
             (Condition::Dead, Event::Arrival(conn, side, Item::Packet(_))) => self.reset(conn, side),
@@ -259,11 +281,15 @@ impl World {
         self.schedule(self.time + TICK_MS, host, Event::Tick);
         self.replicate(host);
         let data = &self.hosts[host].data;
+        let is_replica_online = |replica: &HostIx| {
+            let Data { following, link_up, .. } = self.hosts[*replica].data;
+            self.hosts[*replica].is_up() && link_up && following.is_some_and(|following| following.primary == host)
+        };
         let replication = Replication {
             offset: data.offset,
             data_missing: data.offset == 0,
             primary_silent_ms: data.heard_primary.map(|at| self.time - at),
-            link_up: data.link_up,
+            link_up: data.link_up || data.following.is_none() && data.acks.keys().any(is_replica_online),
             writes_paused: data.paused,
         };
         let copied = data.following.map(|following| following.primary);
@@ -324,7 +350,7 @@ impl World {
 
     /// Tells the other side that there is no such connection any more.
     fn reset(&mut self, conn: ConnIx, side: usize) {
-        self.send(conn, side, Item::End);
+        self.send(conn, side, Item::Reset);
     }
 
     fn answered(&mut self, host: HostIx, conn: ConnIx, is_open: bool) {
@@ -365,7 +391,11 @@ impl World {
                 let (packet, ip) = (Arc::unwrap_or_clone(packet), address(other.host));
                 self.feed(host, |cluster, now| cluster.received(link, packet, &ip, now));
             }
-            Item::End => {
+            Item::Fin => {
+                self.lose(host, conn, side, link);
+                self.feed(host, |cluster, now| cluster.closed(link, LinkEnd::Closed, now));
+            }
+            Item::Reset => {
                 self.lose(host, conn, side, link);
                 self.feed(host, |cluster, now| cluster.closed(link, LinkEnd::Lost, now));
             }
@@ -376,10 +406,15 @@ impl World {
         let to = host_at(ip);
         let conn = self.net.dial(host, self.hosts[host].life, link, to);
         self.hosts[host].links.insert(link, (conn, 0));
-        // Without an answer the node gives up by itself.
-        let is_blocked = self.net.is_blocked(host, to) || self.net.is_blocked(to, host);
-        if is_blocked || !self.hosts[to].is_reachable() {
-            return;
+        self.send_syn(conn);
+    }
+
+    fn send_syn(&mut self, conn: ConnIx) {
+        let Some([host, to]) = self.net.conn(conn).map(|conn| conn.sides.map(|side| side.host)) else { return };
+        match self.net.obstacle(host, to) {
+            Some(Verdict::Drop) => return self.schedule(self.time + SYN_INTERVAL_MS, host, Event::Redial(conn)),
+            Some(Verdict::Reject) => return self.refuse(conn),
+            None => {}
         }
         let there = self.time + self.net.delay(&mut self.chance);
         let back = there + self.net.delay(&mut self.chance);

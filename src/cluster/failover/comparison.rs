@@ -17,7 +17,6 @@
 //! by the time that a manual failover may take. Replicas of Redis pass over the request: who does not ask for votes soon is
 //! not waited for.
 
-use super::delay::may_stand;
 use super::manual::{How, TIMEOUT_MS};
 use crate::cluster::nodes::{Node, NodeIx};
 use crate::cluster::now::Now;
@@ -102,7 +101,7 @@ impl Cluster {
     }
 
     fn heirs(&self) -> impl Iterator<Item = (NodeIx, &Node)> {
-        self.nodes.replicas_of(self.me).filter(|(_, node)| may_stand(node))
+        self.nodes.replicas_of(self.me).filter(|(_, node)| node.is_electable())
     }
 
     /// Takes the place of this node's primary, which has less data than this node.

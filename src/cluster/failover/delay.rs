@@ -6,7 +6,7 @@
 //! Redis waits half a second to one second, plus one for each rank. Valkey 9 scales that with the node timeout. We
 //! need not wait for the word at all: FAIL is sent to every voter over the same link just before the request. What is
 //! left is the doubt whether the primary is dead, or only out of reach and still takes writes until its own timeout is
-//! over. Where its machine refuses connections the process is gone, nothing can be lost by hurrying, and
+//! over. If its process has crashed (`gossip/crash.rs`) or its lease has lapsed, nothing can be lost by hurrying, and
 //! [`ElectionDelay::DEAD`] waits only for the other replicas to tell their offsets: they are asked, and one that has
 //! not answered yet is waited for a little longer.
 //!
@@ -23,7 +23,7 @@
 use crate::cluster::Cluster;
 use crate::cluster::nodes::{Node, NodeIx};
 use crate::cluster::now::Now;
-use crate::contract::topology::{NodeFlags, NodeId};
+use crate::contract::topology::NodeId;
 use std::collections::BTreeSet;
 
 /// How long one waits whose turn it would be if another did not go first: the other's request is saved, and has reached
@@ -67,7 +67,7 @@ struct ElectionDelay {
 impl ElectionDelay {
     /// Source: Redis 7.0 `clusterHandleSlaveFailover`.
     const REDIS: ElectionDelay = ElectionDelay { fixed: 500, random: 500, rank: 1000, tie: 0, turn: 0, silence: 0 };
-    /// The primary's process is known to be gone.
+    /// The primary is known to have stopped serving.
     const DEAD: ElectionDelay =
         ElectionDelay { fixed: 15, random: 35, rank: 200, tie: 100, turn: TURN_MS, silence: 150 };
 
@@ -116,7 +116,7 @@ impl Cluster {
             Some(last) => last.at.mono_ms,
         };
         // Who comes behind another replica does so in its primary's turn, too.
-        own.max(turn)
+        own.max(turn).max(self.promised_until(primary))
             + if self.stands_back(primary, earlier) { 2 * self.retry_ms(earlier) } else { 0 }
             + pace.turn * self.turns_before(primary, pace.fixed, now)
             + pace.tie * self.place_among_equals(primary)
@@ -147,7 +147,11 @@ impl Cluster {
             return ElectionDelay::REDIS;
         }
         let scaled = ElectionDelay::scaled(self.options.node_timeout_ms);
-        if self.nodes[primary].dialing.refused.is_some() { ElectionDelay::DEAD.at_most(scaled) } else { scaled }
+        if self.looks_crashed(primary) || self.nodes[primary].terms().lapses {
+            ElectionDelay::DEAD.at_most(scaled)
+        } else {
+            scaled
+        }
     }
 
     /// Returns how many replicas of `primary` that could take over have more of its data than this one.
@@ -172,7 +176,7 @@ impl Cluster {
     /// The other replicas of `primary` that could take over.
     fn rivals(&self, primary: NodeIx) -> impl Iterator<Item = &Node> {
         let replicas = self.nodes.replicas_of(primary).map(|(_, node)| node);
-        replicas.filter(|node| !node.is_myself() && may_stand(node))
+        replicas.filter(|node| !node.is_myself() && node.is_electable())
     }
 
     /// Returns how many other primaries have failed whose replicas go first: those that can ask by now, and come before
@@ -189,15 +193,10 @@ impl Cluster {
             let waits = node.has_failed() && node.failed_at.is_some_and(|at| recent.contains(&now.since(at)));
             waits && self.slots.count(*ix) > 0 && place(*ix) < place(primary)
         };
-        let candidates = self.nodes.iter().map(|(_, node)| node).filter(|node| may_stand(node));
+        let candidates = self.nodes.iter().map(|(_, node)| node).filter(|node| node.is_electable());
         let primaries: BTreeSet<NodeIx> = candidates.filter_map(|node| node.replicaof).filter(goes_first).collect();
         primaries.len() as u64
     }
-}
-
-/// Returns whether a replica could stand for election.
-pub(super) fn may_stand(node: &Node) -> bool {
-    !node.flags.any(NodeFlags::NO_FAILOVER) && !node.has_failed()
 }
 
 #[cfg(test)]

@@ -35,7 +35,9 @@ pub(super) struct Election {
     /// Whom to succeed.
     primary: NodeId,
     /// When the wait began.
-    pub(super) began: Now,
+    began: Now,
+    /// The last ping that was sent before.
+    pub(super) last_ping: u64,
     /// What chance added to the wait.
     dice: u64,
     /// How many tries went before.
@@ -99,6 +101,8 @@ impl Cluster {
     /// Goes on with the election as far as it can go now.
     pub(super) fn stand_for_election(&mut self, now: Now) {
         let Some(primary) = self.primary_to_succeed() else {
+            // Voters grant the primary no lease until they learn that their votes are void.
+            self.pending.announce |= self.asks_for_votes();
             self.failover.election = None;
             self.failover.complaint = None;
             return;
@@ -210,6 +214,11 @@ impl Cluster {
         self.failover.election.as_ref().is_some_and(|election| election.starts_at().is_none())
     }
 
+    /// Retries soon, because the voters are reachable again.
+    pub(in crate::cluster) fn reset_election_backoff(&mut self) {
+        self.failover.election.iter_mut().for_each(|election| election.earlier = 0);
+    }
+
     pub(super) fn retry_ms(&self, earlier: u32) -> u64 {
         let slow = self.vote_timeout_ms().saturating_mul(2);
         let fast = FIRST_RETRY_MS.saturating_mul(1 << earlier.min(32));
@@ -231,7 +240,8 @@ impl Cluster {
         // That sets its voters free, and tells its role to those who have denied it for not knowing that.
         self.pending.announce |= earlier > 0;
         let stage = Stage::Waiting { until };
-        self.failover.election = Some(Election { primary: id, began: now, dice, earlier, rank, stage });
+        self.failover.election =
+            Some(Election { primary: id, began: now, last_ping: self.last_ping(), dice, earlier, rank, stage });
         if !manual {
             // Their rank depends on this one's offset, and this one's on theirs.
             self.gossip_with(GossipKind::Ping, |node| node.replicaof == Some(primary) && !node.is_myself());

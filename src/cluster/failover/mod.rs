@@ -50,6 +50,7 @@ const VOTE_TIMEOUTS: u64 = 2;
 pub(super) struct Failover {
     /// This replica's candidacy.
     election: Option<Election>,
+    unfencing: Option<heir::Unfencing>,
     /// The manual failover under way.
     manual: Option<Manual>,
     /// This primary's recent votes, at most one for each failed primary.
@@ -76,6 +77,7 @@ impl Cluster {
         self.manual_failover_tick(now);
         self.briefing_tick(now);
         self.compare_further(now);
+        self.finish_unfencing(now);
         if self.myself().is_replica() {
             // Its primary can have become a replica without a slot changing hands in this node's view.
             self.follow_grand_primary();
@@ -88,6 +90,7 @@ impl Cluster {
     /// Goes on with a failover where that depends on events rather than on time. Called when a packet has been dealt with.
     pub(super) fn failover_step(&mut self, now: Now) {
         self.compare_further(now);
+        self.finish_unfencing(now);
         if self.myself().is_replica() {
             self.stand_for_election(now);
         }

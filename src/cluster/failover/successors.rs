@@ -16,7 +16,7 @@
 //!
 //! # Limits
 //!
-//! A replica is no successor if it says that it does not stand, if its port refuses connections (after its next start it must
+//! A replica is no successor if it says that it does not stand, if its process has crashed (after its next start it must
 //! reach its primary before it stands), or if it has been silent for longer than `cluster-replica-validity-factor` allows. Where
 //! that is 0, it is given up when it is marked as failed. Redis, Valkey and older releases confirm nothing, and are not waited for.
 //! They are told of each slot that has arrived at once, and before any other node.
@@ -69,17 +69,19 @@ pub fn awaits_successors(error: &Error) -> bool {
 
 impl Cluster {
     /// Returns whether a replica could be elected without hearing its primary again.
-    pub(in crate::cluster) fn may_succeed(&self, replica: &Node, now: Now) -> bool {
+    pub(in crate::cluster) fn may_succeed(&self, node: NodeIx, now: Now) -> bool {
+        let replica = &self.nodes[node];
         let is_silent_for = |ms: u64| replica.waiting_since().is_some_and(|since| now.since(since) >= ms);
         let is_too_old = replica.has_failed() && is_silent_for(self.longest_silence_ms().unwrap_or(0));
-        let is_dead = replica.dialing.refused.is_some() || replica.has_no_address();
+        let is_dead = self.looks_crashed(node) || replica.has_no_address();
         !replica.flags.any(NodeFlags::NO_FAILOVER) && !is_dead && !is_too_old
     }
 
     /// Returns a successor of this node that has not confirmed what `is_enough`.
     fn unconfirmed(&self, is_enough: impl Fn(Confirmed) -> bool, now: Now) -> Option<&Node> {
-        let replicas = self.nodes.replicas_of(self.me).map(|(_, node)| node).filter(|_| self.is_voter(self.me));
-        replicas.filter(|node| may_confirm(node) && self.may_succeed(node, now)).find(|node| !is_enough(node.confirmed))
+        let replicas = self.nodes.replicas_of(self.me).filter(|_| self.is_voter(self.me));
+        let successors = replicas.filter(|(ix, node)| may_confirm(node) && self.may_succeed(*ix, now));
+        successors.map(|(_, node)| node).find(|node| !is_enough(node.confirmed))
     }
 
     /// Checks that all successors have confirmed the briefing with this number, or a later one.

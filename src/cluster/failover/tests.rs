@@ -89,7 +89,7 @@ fn a_primary_that_is_replaced_tells_all_at_once_unless_redis_is_among_them() {
 
 #[test]
 fn a_silent_primary_is_found_by_its_lease_as_soon_as_its_replica_has_the_data() {
-    let mut network = Network::cluster(3, 1, Options::default());
+    let mut network = Network::cluster(3, 1, Options { lease_time_ms: 3000, ..Options::default() });
     for (primary, replica) in [(0, 3), (1, 4), (2, 5)] {
         network.run(3000);
         tell(&mut network, replica, 100, 0);

@@ -79,7 +79,7 @@ impl Cluster {
         if !self.myself().is_primary() || self.slots.count(self.me) == 0 {
             return Err(Denial::NoVoter);
         }
-        if !self.state.is_in_touch(&self.options, now) {
+        if !self.state.knows_its_role(&self.options, now) {
             return Err(Denial::OutOfTouch);
         }
         let (request, current) = (header.current_epoch, self.epochs.current);

@@ -76,7 +76,7 @@ impl Cluster {
     /// Asks nodes from which slots have arrived whether they have let go of them.
     pub(in crate::cluster) fn ask_sources(&mut self, now: Now) {
         for source in self.slots.sources() {
-            if self.nodes[source].is_replica() && !self.may_succeed(&self.nodes[source], now) {
+            if self.nodes[source].is_replica() && !self.may_succeed(source, now) {
                 self.pass_on_arrivals(source, |_| true, now);
             } else {
                 self.ask_source(source, now);
@@ -111,7 +111,7 @@ impl Cluster {
     fn pass_on_arrivals(&mut self, source: NodeIx, is_let_go: impl Fn(Slot) -> bool, now: Now) {
         let primary = self.nodes[source].replicaof.filter(|primary| *primary != self.me).unwrap_or(source);
         let is_next = |ix: NodeIx| ix != self.me && (primary == source || ix > source);
-        let next = self.nodes.replicas_of(primary).find(|(ix, node)| is_next(*ix) && self.may_succeed(node, now));
+        let next = self.nodes.replicas_of(primary).find(|(ix, _)| is_next(*ix) && self.may_succeed(*ix, now));
         let next = next.map(|(ix, _)| ix);
         let all = self.slots.arrivals().filter(|(slot, its)| *its == source && is_let_go(*slot));
         for slot in all.map(|(slot, _)| slot).collect::<Vec<_>>() {

@@ -145,7 +145,9 @@ impl Cluster {
         let (other, myself) = (&self.nodes[sender], self.myself());
         let collide = other.is_primary() && myself.is_primary() && header.config_epoch == myself.config_epoch;
         let may_take_epoch = || self.state.is_in_touch(&self.options, now) && self.check_next_epoch(now).is_ok();
-        if !collide || other.id <= myself.id || !may_take_epoch() {
+        // One that gets no lease, because the voters assign its slots to this node, would never take its turn.
+        let is_stuck = || header.down && other.terms().lapses && overlap(self.slots.bits(self.me), &header.slots);
+        if !collide || other.id <= myself.id && !is_stuck() || !may_take_epoch() {
             return;
         }
         self.epochs.current = self.epochs.current.saturating_add(1);
@@ -258,20 +260,23 @@ impl Cluster {
         true
     }
 
-    /// Tells a sender who has, under a newer epoch, the slots that it claims. Or under the same, if that one has failed and can't
-    /// tell it that it was elected in its place.
-    fn correct_stale_claim(&mut self, sender: NodeIx, header: &Header) {
+    /// Returns who owns, under a newer epoch, slots that a sender claims. The same epoch suffices for a failed owner, which cannot
+    /// announce that it was elected in the sender's place.
+    pub(in crate::cluster) fn newer_owners(&self, sender: NodeIx, header: &Header) -> BTreeSet<NodeIx> {
         let mut of_others = *header.slots;
         of_others.iter_mut().zip(self.slots.bits(sender)).for_each(|(claimed, own)| *claimed &= !own);
         let is_newer = |owner: &Node| match owner.has_failed() && header.replicaof.is_none() {
             true => owner.config_epoch >= header.config_epoch,
             false => owner.config_epoch > header.config_epoch,
         };
-        let newer: BTreeSet<NodeIx> = slots_in(&of_others)
+        slots_in(&of_others)
             .filter_map(|slot| self.slots.claimed_owner(slot))
             .filter(|owner| is_newer(&self.nodes[*owner]))
-            .collect();
-        for owner in newer {
+            .collect()
+    }
+
+    fn correct_stale_claim(&mut self, sender: NodeIx, header: &Header) {
+        for owner in self.newer_owners(sender, header) {
             let node = &self.nodes[owner];
             log::info!(
                 "Node {} has old slots configuration, sending an UPDATE message about {}",

@@ -14,6 +14,7 @@ impl Cluster {
     pub(in crate::cluster) fn converse(&mut self, now: Now) {
         let nodes: Vec<NodeIx> = self.nodes.iter().map(|(ix, _)| ix).filter(|ix| *ix != self.me).collect();
         self.ping_a_random_node(&nodes, now);
+        self.check_quorum_contact(now);
         // All of a node at once: a thousand of them are more than a core's nearest cache holds.
         for node in nodes {
             self.look_after(node, now);
@@ -74,13 +75,14 @@ impl Cluster {
         }
         let pong_is_old = self.nodes[node].pong_received.is_none_or(|pong| now.since(pong) > half_timeout);
         // Only a pong of its own takes the word back, however often it answers others.
-        let may_be_back = self.nodes[node].has_failed() && !self.is_voter(node);
+        let may_be_back = self.nodes[node].has_failed() && !self.holds_failure(node, now);
         if self.is_idle(node) && (pong_is_old || may_be_back) {
             self.ping(node, now);
         }
         self.note_if_overdue(node, now);
         self.suspect_if_silent(node, now);
         self.fail_if_agreed(node, now);
+        self.fail_if_verified(node, now);
     }
 
     /// Returns whether there is a link to the node, and no ping waits for its pong.

@@ -73,6 +73,10 @@ impl Cluster {
         let is_up = !entry.flags.any(DOWN);
         if self.nodes[sender].is_primary() && sender != node {
             self.note_report(sender, node, is_up, now);
+            if entry.flags.any(NodeFlags::FAIL) && self.myself().replicaof == Some(node) {
+                // This replica may have missed the FAIL message, or still reached its primary then.
+                self.nodes[node].fail_received = Some(now);
+            }
         }
         if entry.ping_sent != 0 {
             self.look_into(node, now);

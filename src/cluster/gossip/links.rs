@@ -9,7 +9,7 @@
 //!
 //! What a node says goes out over the links it made, but for answers, which go back where the question came from.
 
-use crate::base::limits::MAX_STRANGER_LINKS;
+use crate::base::limits::{MAX_STRANGER_LINKS, STALL_TIMEOUT_MS};
 use crate::cluster::nodes::{Dialing, Link, NodeIx};
 use crate::cluster::now::Now;
 use crate::cluster::wire::GossipKind;
@@ -125,7 +125,11 @@ impl Cluster {
 
     /// A link is gone, or could not be made.
     pub fn closed(&mut self, link: LinkId, end: LinkEnd, now: Now) -> Vec<Action> {
-        match self.bus.links.remove(link) {
+        let peer = self.bus.links.remove(link);
+        if let (LinkEnd::Closed, Some(Peer::Outbound(node) | Peer::Inbound { node: Some(node), .. })) = (end, &peer) {
+            self.peer_closed(*node);
+        }
+        match peer {
             Some(Peer::Outbound(node)) => self.lost(node, end, now),
             Some(Peer::Inbound { node: Some(node), .. }) => self.nodes[node].inbound_link = None,
             Some(Peer::Inbound { node: None, .. }) | None => {}
@@ -220,6 +224,10 @@ impl Cluster {
         // It is up: no reason to wait until it is tried again.
         self.nodes[node].dialing.in_vain = 0;
         self.connect_if_due(node, now);
+        // It may have dropped the other connection too, which only sending reveals.
+        if self.nodes[node].ping_sent.is_some_and(|sent| now.since(sent) >= STALL_TIMEOUT_MS) {
+            self.ask_again(node, now);
+        }
     }
 
     /// Closes the links with the node of this name (DEBUG CLUSTERLINK): the one to it, the one from it, or all.
@@ -281,8 +289,8 @@ impl Cluster {
         match (end, &mut dialing.refused) {
             (LinkEnd::Refused, Some((times, _))) => *times = times.saturating_add(1),
             (LinkEnd::Refused, refused) => *refused = Some((1, now)),
-            (LinkEnd::Lost, refused) => *refused = None,
+            (LinkEnd::Closed | LinkEnd::Lost, refused) => return *refused = None,
         }
-        self.suspect_if_refused(node, now);
+        self.connection_refused(node, now);
     }
 }

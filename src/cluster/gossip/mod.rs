@@ -2,7 +2,7 @@
 //! publishers. Part of the sans-I/O control plane; the facts are Redis 7.0's (`cluster.c`).
 //!
 //! ```text
-//! opened, closed -> links     connecting, the first packet of a link, trying again
+//! opened, closed -> links     connecting, the first packet of a link, trying again; crash: why it fails
 //! received       -> receive   who sends; then by kind: handshake, claims (roles, epochs, slots), failure, learn
 //! tick           -> cron      whom to ping, who is silent for too long; inquiry: who asks when one is not answered
 //! all of them    -> send      headers, gossip sections, broadcasts
@@ -18,6 +18,7 @@
 mod arrivals;
 mod bans;
 mod claims;
+mod crash;
 mod cron;
 mod failure;
 mod handshake;
@@ -63,6 +64,10 @@ pub(super) struct Bus {
     spreading: arrivals::Spreading,
     /// Whom this node suspects since the last tick.
     new_suspects: Vec<NodeIx>,
+    /// When this node last could not reach a quorum.
+    cut_off_at: Option<Now>,
+    /// How many pings were sent, over all links.
+    pings: u64,
 }
 
 impl Bus {

@@ -1,7 +1,7 @@
 //! What this node hears: who says it, and to whom in here it is of interest.
 
 use super::links::Peer;
-use crate::cluster::nodes::NodeIx;
+use crate::cluster::nodes::{CrashEvidence, NodeIx};
 use crate::cluster::now::Now;
 use crate::cluster::stats::MessageKind;
 use crate::cluster::wire::{Body, Extras, GossipEntry, GossipKind, Header, Packet};
@@ -50,7 +50,7 @@ impl Cluster {
             Body::Gossip { kind, entries, hostname } => {
                 return self.hear_gossip(sender, heard, kind, &entries, hostname);
             }
-            Body::Fail(failed) => self.obey_fail(sender?, failed, heard.now),
+            Body::Fail(failed) => self.fail_received(sender?, failed, heard.now),
             Body::Publish { sharded, channel, message } => {
                 sender?;
                 self.pending.outgoing.push(Action::Deliver { sharded, channel, message });
@@ -80,6 +80,13 @@ impl Cluster {
             Body::TakeOver => {
                 let primary = sender.filter(|sender| self.myself().replicaof == Some(*sender))?;
                 self.take_over_on_request(primary, heard.now);
+            }
+            Body::ContactRequest(node) => {
+                sender?;
+                self.contact_requested(heard.link, node);
+            }
+            Body::ContactReply(node, contact) => {
+                self.contact_replied(sender?, self.nodes.find(node)?, contact, heard.now)
             }
         }
         Some(())
@@ -124,6 +131,7 @@ impl Cluster {
         let node = &mut self.nodes[sender];
         let was_foreign = node.is_foreign();
         node.data_received = Some(heard.now);
+        (node.crash, node.reports_down) = (CrashEvidence::default(), header.down);
         node.replication_offset = header.offset;
         let is_newer = node.learn_epoch(header.config_epoch);
         // nodes.conf does not have this port, and the node is where it was.
@@ -183,7 +191,7 @@ impl Cluster {
                 self.note_sender(sender?, heard);
             }
             if kind == GossipKind::Pong {
-                is_fresh = self.answered(node, now);
+                is_fresh = self.answered(node, header, now);
                 self.note_primary_offset(node, header.offset);
                 self.lease_granted(node, stamp, now);
             }

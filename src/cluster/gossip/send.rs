@@ -144,7 +144,14 @@ impl Cluster {
             && let Some(link) = &mut self.nodes[*node].link
         {
             link.pings += 1;
+            self.bus.pings += 1;
+            link.tracked_ping.get_or_insert((link.pings, self.bus.pings));
         }
+    }
+
+    /// Returns the number of the last ping. A [`Node::reply`] with a higher number was sent after this call.
+    pub(in crate::cluster) fn last_ping(&self) -> u64 {
+        self.bus.pings
     }
 
     /// A host name goes to everybody, as from Redis 7.0: who tells none of its own does not say that it would understand

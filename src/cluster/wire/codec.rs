@@ -14,7 +14,8 @@
 //! Invariant: nothing is read or kept that was not checked: lengths, counts, names, addresses.
 
 use super::{
-    Body, Extras, GossipEntry, GossipKind, Header, Ip, MessageFlags, OpenSlot, OpenSlots, Packet, SlotBits, Terms,
+    Body, Contact, Extras, GossipEntry, GossipKind, Header, Ip, MessageFlags, OpenSlot, OpenSlots, Packet, SlotBits,
+    Terms,
 };
 use crate::base::limits;
 use crate::cluster::options::{MAX_HOSTNAME_LENGTH, is_hostname, is_ip_text};
@@ -45,6 +46,9 @@ const TAKE_OVER: u8 = 1;
 const OPEN_SLOTS_KNOWN: u8 = 2;
 /// Open slots behind an offer: its target's name, and its slots.
 const OFFER_AND_OPEN_SLOTS: u8 = 3;
+/// A node's name, followed in the reply by one byte of [`Contact`].
+const CONTACT_REQUEST: u8 = 4;
+const CONTACT_REPLY: u8 = 5;
 const OFFER: usize = NodeId::LENGTH + size_of::<SlotBits>();
 
 /// What the extras of a header begin with.
@@ -310,7 +314,7 @@ impl<'p> Reader<'p> {
     /// Returns what nodes of this project say.
     fn module(&mut self) -> Result<Body, Malformed> {
         let (module, length, [kind]) = (self.array::<8>()?, self.u32()? as usize, self.array()?);
-        if &module != MODULE || kind > OFFER_AND_OPEN_SLOTS {
+        if &module != MODULE || kind > CONTACT_REPLY {
             return Err(Malformed::Kind(MessageKind::Module as u16));
         }
         if length != self.0.len() {
@@ -319,11 +323,19 @@ impl<'p> Reader<'p> {
         let offer = match kind {
             TAKE_OVER => return Ok(Body::TakeOver),
             OPEN_SLOTS_KNOWN => return Ok(Body::OpenSlotsKnown),
+            CONTACT_REQUEST => return Ok(Body::ContactRequest(self.name()?)),
+            CONTACT_REPLY => return Ok(Body::ContactReply(self.name()?, self.contact()?)),
             OPEN_SLOTS => None,
             _ => Some((self.name()?, self.slots()?)),
         };
         let by_hand = (0..self.0.len() / OPEN_SLOT).map(|_| self.open_slot()).collect::<Result<_, _>>()?;
         Ok(Body::OpenSlots(OpenSlots { by_hand, offer }))
+    }
+
+    fn contact(&mut self) -> Result<Contact, Malformed> {
+        let [code] = self.array()?;
+        let known = [Contact::Connected, Contact::Closed, Contact::Lost].into_iter().find(|known| *known as u8 == code);
+        known.ok_or(Malformed::Kind(MessageKind::Module as u16))
     }
 
     fn open_slot(&mut self) -> Result<OpenSlot, Malformed> {
@@ -430,6 +442,15 @@ fn put_body(out: &mut Vec<u8>, body: &Body) {
         Body::OpenSlots(open) => put_open_slots(out, open),
         Body::OpenSlotsKnown => put_module(out, OPEN_SLOTS_KNOWN, 0),
         Body::TakeOver => put_module(out, TAKE_OVER, 0),
+        Body::ContactRequest(node) => {
+            put_module(out, CONTACT_REQUEST, NodeId::LENGTH);
+            out.extend_from_slice(node.as_bytes());
+        }
+        Body::ContactReply(node, contact) => {
+            put_module(out, CONTACT_REPLY, NodeId::LENGTH + 1);
+            out.extend_from_slice(node.as_bytes());
+            out.push(*contact as u8);
+        }
         Body::AuthRequest | Body::AuthAck | Body::ManualFailoverStart => {}
     }
 }

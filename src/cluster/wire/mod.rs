@@ -160,6 +160,21 @@ pub enum Body {
     /// A primary asks its replica to take its place: the replica has more of the data. Travels as
     /// [`OpenSlots`](Self::OpenSlots) does.
     TakeOver,
+    /// Asks whether the receiver is still connected to this node (`gossip/crash.rs`). Also a module packet.
+    ContactRequest(NodeId),
+    /// The reply to that.
+    ContactReply(NodeId, Contact),
+}
+
+/// The state of one node's connections with another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Contact {
+    /// At least one is open.
+    Connected = 0,
+    /// None is open, and the other node closed one.
+    Closed = 1,
+    /// None is open.
+    Lost = 2,
 }
 
 /// The slots that are on their way from or to a primary, or about to be.
@@ -240,7 +255,11 @@ impl Body {
             Body::AuthAck => MessageKind::FailoverAuthAck,
             Body::Update { .. } => MessageKind::Update,
             Body::ManualFailoverStart => MessageKind::ManualFailoverStart,
-            Body::OpenSlots(_) | Body::OpenSlotsKnown | Body::TakeOver => MessageKind::Module,
+            Body::OpenSlots(_)
+            | Body::OpenSlotsKnown
+            | Body::TakeOver
+            | Body::ContactRequest(_)
+            | Body::ContactReply(..) => MessageKind::Module,
         }
     }
 }

@@ -19,7 +19,7 @@ use crate::tls::{Error, Identity, Session};
 use futures_lite::future::{or, yield_now};
 use glommio::net::{TcpListener, TcpStream};
 use glommio::timer::sleep;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
@@ -56,6 +56,8 @@ pub struct LinkSettings {
     pub source: Option<IpAddr>,
     /// Bytes that may wait to be sent over one link; 0: as many as [`limits::MAX_LINK_OUTPUT`].
     pub output_limit: usize,
+    /// See [`Options::stall_timeout_ms`](crate::cluster::options::Options::stall_timeout_ms).
+    pub stall_timeout_ms: Option<u64>,
 }
 
 /// What links tell.
@@ -77,6 +79,7 @@ pub(crate) struct Link {
     tls: Tls,
     /// The connection, while the link's task has it open.
     stream: RefCell<Weak<SharedStream>>,
+    stall_timeout_ms: Cell<Option<u64>>,
 }
 
 /// All links there are.
@@ -97,11 +100,20 @@ impl Links {
     /// Does what the control plane wants done.
     pub fn carry_out(&mut self, command: LinkCommand, listener: &impl Listener) {
         match command {
-            LinkCommand::Configure(settings) => self.settings = settings,
+            LinkCommand::Configure(settings) => self.configure(settings),
             LinkCommand::Connect { link, ip, port } => self.connect(link, ip, port, listener.clone()),
             LinkCommand::Send(link, packet) => self.send(link, packet),
             LinkCommand::Close(link) => self.close(link),
         }
+    }
+
+    fn configure(&mut self, settings: LinkSettings) {
+        let timeout = settings.stall_timeout_ms;
+        for link in self.links.values().filter(|link| link.stall_timeout_ms.get() != timeout) {
+            link.stall_timeout_ms.set(timeout);
+            link.stream.borrow().upgrade().inspect(|stream| stream.set_stall_timeout(timeout));
+        }
+        self.settings = settings;
     }
 
     /// Closes the links that have more to send than they may.
@@ -135,6 +147,7 @@ impl Links {
     /// A new link, with the session that `begin` makes if links have TLS.
     fn add(&mut self, id: LinkId, begin: impl FnOnce(&Identity) -> Result<Session, Error>) -> Rc<Link> {
         let link = Rc::new(Link { tls: Tls::new(self.settings.tls.as_ref().map(begin)), ..Link::default() });
+        link.stall_timeout_ms.set(self.settings.stall_timeout_ms);
         self.links.insert(id, link.clone());
         link
     }
@@ -261,12 +274,13 @@ async fn converse(mut stream: TcpStream, id: LinkId, ip: &str, link: &Link, list
     };
     let local = stream.local_addr().map(|address| address.ip().to_canonical().to_string()).unwrap_or_default();
     let stream = Rc::new(SharedStream::new(stream));
+    stream.set_stall_timeout(link.stall_timeout_ms.get());
     link.stream.replace(Rc::downgrade(&stream));
     listener.opened(id, ip, &local);
     let read = async {
-        if let Err(error) = read(&stream, said, id, ip, link, listener).await {
-            report(ip, &error);
-        }
+        let result = read(&stream, said, id, ip, link, listener).await.inspect_err(|error| report(ip, error));
+        // That is how a TLS close_notify is reported.
+        result.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionAborted)
     };
     let write = async {
         while let Some(frame) = link.send_queue.next().await {
@@ -275,9 +289,9 @@ async fn converse(mut stream: TcpStream, id: LinkId, ip: &str, link: &Link, list
             }
             link.send_queue.sent(frame.len());
         }
+        false
     };
-    or(read, write).await;
-    LinkEnd::Lost
+    if or(read, write).await || stream.was_closed_by_peer() { LinkEnd::Closed } else { LinkEnd::Lost }
 }
 
 /// Says why a link has ended. That the other side makes no sense, or has no good certificate, is for the operator to know.
@@ -314,9 +328,6 @@ async fn read(
         }
         glommio::yield_if_needed().await;
         let count = stream.read(&mut chunk).await?;
-        if count == 0 {
-            return Ok(());
-        }
         input.extend_from_slice(&link.tls.open(&chunk[..count])?);
     }
 }

@@ -10,7 +10,7 @@
 
 use crate::base::limits;
 use crate::cores::bus::send_queue::SendQueue;
-use crate::cores::bus::socket::{adopt, dial, send_at_once};
+use crate::cores::bus::socket::{adopt, borrow_descriptor, dial, send_at_once, set_stall_timeout};
 use crate::cores::bus::tls::Tls;
 use crate::replication::LinkId;
 use crate::tls::{Identity, Session};
@@ -19,7 +19,7 @@ use futures_lite::{AsyncReadExt, AsyncWriteExt};
 use glommio::net::TcpStream;
 use glommio::timer::sleep;
 use socket2::Socket;
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::io;
@@ -48,6 +48,8 @@ pub enum StreamCommand {
     Send(LinkId, Vec<u8>),
     /// Stop reading, or go on.
     Pause(LinkId, bool),
+    /// End an open outgoing connection when sent data stays unacknowledged for so many milliseconds.
+    SetStallTimeout(LinkId, Option<u64>),
     /// Stop reading from all that there are, or go on with those that are not paused besides.
     HoldAll(bool),
     /// Close it, if it is still there.
@@ -85,6 +87,8 @@ struct Stream {
     waker: RefCell<Option<Waker>>,
     /// The socket, if what is to be sent may leave at once.
     socket: Option<Socket>,
+    /// The socket of an outgoing connection, for setting options.
+    dialed: OnceCell<OwnedFd>,
 }
 
 /// Bytes for the wire, and how many they stand for: what TLS adds does not count.
@@ -170,6 +174,11 @@ impl Streams {
                     stream.set(&stream.paused, paused);
                 }
             }
+            StreamCommand::SetStallTimeout(link, ms) => {
+                if let Some(socket) = self.0.get(&link).and_then(|stream| stream.dialed.get()) {
+                    set_stall_timeout(socket, ms);
+                }
+            }
             StreamCommand::HoldAll(paused) => {
                 self.0.values().for_each(|stream| stream.set(&stream.held, paused));
             }
@@ -215,6 +224,9 @@ impl Streams {
             let life = async {
                 let connected = async {
                     let mut connection = connect.await?;
+                    if stream.socket.is_none() {
+                        let _ = borrow_descriptor(&connection).try_clone_to_owned().map(|fd| stream.dialed.set(fd));
+                    }
                     let said = stream.tls.shake_hands(&mut connection).await?;
                     io::Result::Ok((connection, said))
                 };

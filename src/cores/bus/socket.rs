@@ -1,11 +1,12 @@
 //! Sockets of the bus core: how they are made, given to glommio, and written beside it.
 
 use super::nap;
+use super::tls::within;
 use crate::base::limits;
 use futures_lite::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use glommio::net::TcpStream;
 use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -27,42 +28,77 @@ pub(super) fn note_accepted(stream: &TcpStream) {
 }
 
 #[allow(unsafe_code)] // glommio shows its descriptors only as numbers.
-fn borrow_descriptor(stream: &TcpStream) -> BorrowedFd<'_> {
+pub(super) fn borrow_descriptor(stream: &TcpStream) -> BorrowedFd<'_> {
     // SAFETY: the stream owns this descriptor, and is borrowed for as long as the result lives.
     unsafe { BorrowedFd::borrow_raw(stream.as_raw_fd()) }
 }
 
 /// Gives a socket what it takes without waiting; returns how much that is. If it fails, so will the task that gets the rest.
 pub(super) fn send_at_once(socket: impl AsFd, bytes: &[u8]) -> usize {
+    try_send(socket, bytes).unwrap_or(0)
+}
+
+fn try_send(socket: impl AsFd, bytes: &[u8]) -> io::Result<usize> {
     if bytes.len() > limits::SENT_AT_ONCE {
-        return 0;
+        return Ok(0);
     }
-    SockRef::from(&socket).send_with_flags(bytes, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL).unwrap_or(0)
+    SockRef::from(&socket).send_with_flags(bytes, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL)
+}
+
+/// Makes a connection fail when sent data stays unacknowledged for this long.
+pub(super) fn set_stall_timeout(socket: impl AsFd, ms: Option<u64>) {
+    if let Err(error) = SockRef::from(&socket).set_tcp_user_timeout(ms.map(Duration::from_millis)) {
+        log::debug!("Setting TCP_USER_TIMEOUT failed: {error}");
+    }
 }
 
 /// A connection that one task reads and writes, and over which others of this thread may send at once. A second descriptor
 /// for that would cost two thousand in a large cluster.
-pub(super) struct SharedStream(RefCell<TcpStream>);
+pub(super) struct SharedStream {
+    stream: RefCell<TcpStream>,
+    /// How the connection ended. The kernel reports an error once, to a read or a write, and then end of file.
+    end: OnceCell<io::ErrorKind>,
+}
 
 impl SharedStream {
     pub fn new(stream: TcpStream) -> SharedStream {
-        SharedStream(RefCell::new(stream))
+        SharedStream { stream: RefCell::new(stream), end: OnceCell::new() }
     }
 
     /// See [`send_at_once`].
     pub fn send_at_once(&self, bytes: &[u8]) -> usize {
-        send_at_once(borrow_descriptor(&self.0.borrow()), bytes)
+        self.record_error(try_send(borrow_descriptor(&self.stream.borrow()), bytes)).unwrap_or(0)
     }
 
-    /// Reads what has come, when something has.
+    /// Returns whether the connection ended with a FIN from the peer. Writing after that gives EPIPE, not ECONNRESET.
+    pub fn was_closed_by_peer(&self) -> bool {
+        matches!(self.end.get(), Some(io::ErrorKind::UnexpectedEof | io::ErrorKind::BrokenPipe))
+    }
+
+    fn record_error(&self, result: io::Result<usize>) -> io::Result<usize> {
+        result.inspect_err(|error| {
+            if error.kind() != io::ErrorKind::WouldBlock {
+                self.end.get_or_init(|| error.kind());
+            }
+        })
+    }
+
+    /// See [`set_stall_timeout`].
+    pub fn set_stall_timeout(&self, ms: Option<u64>) {
+        set_stall_timeout(borrow_descriptor(&self.stream.borrow()), ms);
+    }
+
+    /// Reads what has come, when something has. End of file is an error.
     pub async fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
-        poll_fn(|context| Pin::new(&mut *self.0.borrow_mut()).poll_read(context, buffer)).await
+        let result = poll_fn(|context| Pin::new(&mut *self.stream.borrow_mut()).poll_read(context, buffer)).await;
+        self.record_error(if let Ok(0) = result { Err(io::ErrorKind::UnexpectedEof.into()) } else { result })
     }
 
     /// Writes all, as there is room.
     pub async fn write_all(&self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
-            match poll_fn(|context| Pin::new(&mut *self.0.borrow_mut()).poll_write(context, bytes)).await? {
+            let result = poll_fn(|context| Pin::new(&mut *self.stream.borrow_mut()).poll_write(context, bytes)).await;
+            match self.record_error(result)? {
                 0 => return Err(io::ErrorKind::WriteZero.into()),
                 count => bytes = &bytes[count..],
             }
@@ -85,13 +121,25 @@ async fn resolve(host: String, port: u16) -> io::Result<IpAddr> {
 /// Connects to a host: nodes may announce a name in place of their address. Where the source address can't be had, it
 /// goes without, as in Redis.
 pub(crate) async fn dial(host: String, port: u16, source: Option<IpAddr>) -> io::Result<TcpStream> {
-    let ip = resolve(host, port).await?;
-    let address = SocketAddr::new(ip, port);
+    // The kernel repeats a SYN after a second and then backs off. New sockets keep the attempts a second apart.
+    const ATTEMPT: Duration = Duration::from_secs(2);
+    const ATTEMPTS: usize = 60;
+    let address = SocketAddr::new(resolve(host, port).await?, port);
+    for _ in 0..ATTEMPTS {
+        match within(ATTEMPT, connect(address, source)).await {
+            Err(error) if error.kind() == io::ErrorKind::TimedOut => {}
+            result => return result,
+        }
+    }
+    Err(io::ErrorKind::TimedOut.into())
+}
+
+async fn connect(address: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpStream> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     socket.set_nonblocking(true)?;
     socket.set_tcp_nodelay(true)?;
     socket.set_tcp_keepalive(&keepalive())?;
-    if let Some(source) = source.filter(|source| source.is_ipv4() == ip.is_ipv4())
+    if let Some(source) = source.filter(|source| source.is_ipv4() == address.is_ipv4())
         && let Err(error) = socket.bind(&SocketAddr::new(source, 0).into())
     {
         log::warn!("Connecting to a cluster node from {source}: {error}");

@@ -26,6 +26,7 @@ pub fn cluster_options(config: &Config, cores: OwnerMap) -> Options {
         },
         node_timeout_ms: config.number("cluster-node-timeout"),
         lease_time_ms: config.number("cluster-lease-time"),
+        ack_replicas: config.ack_policy().replicas.max(config.ack_policy().replica_disks),
         zone: text("availability-zone").map_or(0, |zone| (xxh3_64(zone.as_bytes()) as u32).max(1)),
         require_full_coverage: config.flag("cluster-require-full-coverage"),
         allow_replica_migration: config.flag("cluster-allow-replica-migration"),

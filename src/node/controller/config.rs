@@ -11,6 +11,7 @@ use crate::node::config::{Caller, Changes, Config, reply_help, set_failed};
 use crate::node::controller::{Controller, Then, answer, log_names, now};
 use crate::node::start_error::StartError;
 use crate::resp::Error;
+use crate::slot::owner::OwnerMap;
 use crate::tls::Identity;
 use std::sync::Arc;
 
@@ -189,6 +190,7 @@ impl Controller {
 pub fn link_settings(config: &Config, identity: &Identity) -> LinkSettings {
     LinkSettings {
         source: String::from_utf8_lossy(config.text("bind-source-addr")).parse().ok(),
+        stall_timeout_ms: cluster_options(config, OwnerMap::even(1)).stall_timeout_ms(),
         output_limit: config.number("cluster-link-sendbuf-limit"),
         tls: config.flag("tls-cluster").then(|| identity.clone()),
     }

@@ -213,6 +213,7 @@ pub fn options(config: &Config) -> Options {
         read_only: config.flag("replica-read-only"),
         announced: config.flag("replica-announced"),
         min_replicas: config.number("min-replicas-to-write"),
+        stall_timeout: config.ack_policy().needs_replicas().then_some(crate::base::limits::STALL_TIMEOUT_MS),
         max_lag: config.number("min-replicas-max-lag"),
         output_limit: config.settings().output_limit_replica,
     }
@@ -372,6 +373,7 @@ impl Controller {
             }
             Action::HearOut(link) => outgoing.streams.push(StreamCommand::HearOut(link)),
             Action::Pause(link, pause) => outgoing.streams.push(StreamCommand::Pause(link, pause)),
+            Action::SetStallTimeout(link, ms) => outgoing.streams.push(StreamCommand::SetStallTimeout(link, ms)),
             Action::Empty => self.make_room(outgoing),
             Action::BeginLoad { spooled } => self.begin_load(spooled, outgoing),
             Action::CountKeys => self.ask_all(&Query::Store(StoreQuery::Size(Scope::All)), Then::Counted, outgoing),
@@ -532,7 +534,7 @@ impl ReplicationDriver {
             offset: if accepts_loss { self.replication.offset() } else { self.replication.offset_of_data() },
             data_missing: !self.replication.has_data(),
             primary_silent_ms: upstream.and_then(|upstream| upstream.silent_for(now().mono_ms)),
-            link_up: upstream.is_some_and(|upstream| upstream.is_up()),
+            link_up: upstream.map_or_else(|| self.replication.online_replicas() > 0, |upstream| upstream.is_up()),
             writes_paused,
         }
     }

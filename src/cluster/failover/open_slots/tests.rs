@@ -113,10 +113,10 @@ fn a_replica_that_was_cut_off_is_told_when_it_is_back() {
     let mut network = three_shards(Options::default());
     network.bar(0, 3);
     let target = network.id(1);
-    ok(&mut network, 0, &format!("CLUSTER SETSLOT 0 MIGRATING {target}"));
-    network.run(1000);
+    let command = format!("CLUSTER SETSLOT 0 MIGRATING {target}");
+    assert!(network.says(0, &command).starts_with("-NOREPLICAS"), "it refuses connections, but could be elected");
     network.unbar();
-    network.run(1500);
+    ok(&mut network, 0, &command);
     kill(&mut network, 0, 3);
     assert_eq!(open(&mut network, 3), format!("0->-{target}"));
 }

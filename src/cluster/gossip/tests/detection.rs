@@ -5,6 +5,7 @@ use crate::cluster::failover::tests::settle;
 use crate::cluster::options::Options;
 use crate::cluster::stats::MessageKind;
 use crate::cluster::testing::{Machine, Network};
+use crate::cluster::wire::Body;
 use crate::contract::topology::{DownReason, NodeFlags};
 
 fn has(network: &Network, member: usize, other: usize, flag: NodeFlags) -> bool {
@@ -141,18 +142,35 @@ fn a_quick_restart_is_no_failure() {
 }
 
 #[test]
-fn one_nodes_refused_connections_fail_nobody() {
+fn a_node_that_refuses_connections_but_still_sends_is_not_suspected() {
     let mut network = Network::cluster(3, 0, quick());
     network.bar(1, 0);
-    network.run_until(1000, |network| has(network, 1, 0, NodeFlags::PFAIL));
-    network.run(1500);
-    assert!(!has(&network, 1, 0, NodeFlags::FAIL) && !has(&network, 2, 0, NodeFlags::PFAIL));
-    let id = network.id(0);
-    assert_eq!(network.says(2, &format!("CLUSTER COUNT-FAILURE-REPORTS {id}")), ":1|");
-    network.unbar();
-    network.run_until(1000, |network| !has(network, 1, 0, NodeFlags::PFAIL));
-    network.run(3000);
-    assert_eq!(network.says(2, &format!("CLUSTER COUNT-FAILURE-REPORTS {id}")), ":0|");
+    for _ in 0..19 {
+        network.run(100);
+        assert!(!has(&network, 1, 0, NodeFlags::PFAIL));
+    }
+}
+
+#[test]
+fn a_fail_message_about_a_node_that_answers_is_ignored() {
+    let mut network = with_data(Network::cluster(3, 1, Options::default()));
+    let (packet, ip) = (network.members[1].cluster.packet(Body::Fail(network.id(0))), network.members[1].ip.clone());
+    (2..6).for_each(|member| _ = network.inject(member, packet.clone(), &ip));
+    for _ in 0..6000 {
+        assert!((1..6).all(|member| !has(&network, member, 0, NodeFlags::FAIL)));
+        network.run(1);
+    }
+}
+
+#[test]
+fn crashes_stop_other_shards_only_after_the_node_timeout() {
+    for (dead, reason) in [(&[0][..], DownReason::SlotsUncovered), (&[0, 1], DownReason::Minority)] {
+        let mut network = Network::cluster(3, 0, Options::default());
+        dead.iter().for_each(|member| network.set(*member, Machine::Dead));
+        let took = network.run_until(15_500, |network| network.members[2].cluster.state.down().is_some());
+        assert!(took > 14_900, "{took} ms");
+        assert_eq!(network.members[2].cluster.state.down(), Some(reason));
+    }
 }
 
 #[test]
@@ -196,12 +214,12 @@ fn with_data(mut network: Network) -> Network {
 }
 
 #[test]
-fn a_failed_primary_that_nobody_replaced_is_back_after_two_timeouts() {
-    let mut network = with_data(Network::cluster(3, 1, quick()));
+fn by_redis_rules_a_failed_primary_that_nobody_replaced_is_back_after_two_timeouts() {
+    let mut network = with_data(Network::cluster(3, 1, patient()));
     // Its replica could take over, but nobody hears it ask.
     (1..3).for_each(|voter| network.members[voter].cluster.drop_kind(Some(MessageKind::FailoverAuthRequest)));
     network.set(0, Machine::Dead);
-    network.run_until(1000, |network| all_say(network, 0, NodeFlags::FAIL));
+    network.run_until(6000, |network| all_say(network, 0, NodeFlags::FAIL));
     network.set(0, Machine::Up);
     network.run(3500);
     assert!(all_say(&network, 0, NodeFlags::FAIL));

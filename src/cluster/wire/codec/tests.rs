@@ -196,6 +196,11 @@ fn any_body() -> impl Strategy<Value = Body> {
         Just(Body::AuthAck),
         Just(Body::ManualFailoverStart),
         Just(Body::TakeOver),
+        prop::sample::select(vec![None, Some(Contact::Connected), Some(Contact::Closed), Some(Contact::Lost)])
+            .prop_map(|contact| {
+                let node = NodeId::parse(&[b'a'; 40]).unwrap();
+                contact.map_or(Body::ContactRequest(node), |contact| Body::ContactReply(node, contact))
+            }),
         Just(Body::OpenSlotsKnown),
         (vec(any_open_slot(), 0..5), proptest::option::of((any_id(), any_slots())))
             .prop_map(|(by_hand, offer)| Body::OpenSlots(OpenSlots { by_hand, offer })),

@@ -51,7 +51,7 @@ pub(super) const ROWS: &[Directive] = &[
         "Replicas a primary must keep before one may leave for an orphan.",
     ),
     flag("cluster-allow-replica-migration", "yes", "Let this node's replicas move to orphaned primaries."),
-    flag("cluster-fast-failure-detection", "yes", "Suspect a node that refuses connections without further delay."),
+    flag("cluster-fast-failure-detection", "yes", "Detect a crashed node before the node timeout."),
     number("cluster-slot-migration-log-max-len", 0, LONG, "1000", "Moves of slots that are remembered.").hidden(),
     number(
         "slot-migration-max-failover-repl-bytes",
@@ -68,7 +68,7 @@ pub(super) const ROWS: &[Directive] = &[
         3_600_000,
         "0",
         "Milliseconds of silence after which a primary that has a replica is replaced, where all nodes are coreslot; 0 means \
-         3000, or cluster-node-timeout if that is not the default.",
+         cluster-node-timeout, or 3000 if ack-policy waits for replicas and the node timeout has its default.",
     ),
 ];
 

@@ -1,0 +1,47 @@
+//! A replica that replaces a stalled connection.
+
+use super::*;
+
+/// Connects the same replica each time, continuing from a one-digit `offset`.
+fn connect(replication: &mut Replication, offset: u64) -> LinkId {
+    let who = ReplicaInfo { port: 7001, psync2: true, ..ReplicaInfo::default() };
+    let (link, id) = (replication.new_link(), replication.history.id.clone());
+    let ack = format!("*3\r\n$8\r\nREPLCONF\r\n$3\r\nACK\r\n$1\r\n{offset}\r\n");
+    replication.synchronise(link, who, Some((id.as_bytes(), offset as i64 + 1)), ack.as_bytes());
+    carry_out(replication);
+    link
+}
+
+fn strict_primary() -> Replication {
+    let mut replication = primary(0);
+    replication.options.stall_timeout = Some(1500);
+    replication.stream.activate();
+    replication.stream.append(b"first");
+    replication
+}
+
+#[test]
+fn a_replica_with_a_half_open_connection_counts_once() {
+    for (silence, connections) in [(100, 2), (2000, 1)] {
+        let mut replication = strict_primary();
+        connect(&mut replication, 5);
+        replication.tick(silence);
+        connect(&mut replication, 5);
+        assert_eq!((replication.count_acks(5, false).0, replication.replicas().len()), (1, connections));
+    }
+}
+
+#[test]
+fn unacknowledged_writes_beyond_the_backlog_are_kept_for_a_few_seconds() {
+    for (delay, full_syncs) in [(4000, 0), (6000, 1)] {
+        let mut replication = strict_primary();
+        let link = connect(&mut replication, 5);
+        replication.stream.append(&vec![b'x'; 3 << 20]);
+        replication.feed_replicas();
+        carry_out(&mut replication);
+        replication.closed(link, "reset");
+        replication.tick(delay);
+        connect(&mut replication, 5);
+        assert_eq!(replication.counters.full, full_syncs);
+    }
+}

@@ -1,0 +1,299 @@
+//! Availability under one network fault: who may stop serving, who may be replaced, and how soon every shard is back.
+
+use crate::chance::Chance;
+use crate::net::{HostIx, Verdict};
+use crate::world::{Shape, World, share};
+use crate::{Outcome, QUICK, Sum, failed, number, trials};
+use coreslot::cluster::lease::Tenure;
+use coreslot::cluster::options::Options;
+
+/// Every shard accepts writes this soon after the network has healed.
+const RECOVERY_MS: u64 = 2000;
+/// A fault can look this much longer than it is, until the next retransmission or connection attempt.
+const RETRY_MS: u64 = 1100;
+/// A primary that the quorum cannot reach is replaced this soon after its lease or the node timeout. Most of it is the wait for
+/// the first ping, which is up to half a node timeout without a short lease.
+const REPLACEMENT_MS: u64 = 10_000;
+const STEP_MS: u64 = 50;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Mode {
+    Default,
+    /// `cluster-lease-time 3000`
+    Lease,
+    /// `ack-policy "replicas 1"` and `read-policy lease`, with two replicas.
+    Strict,
+    /// Only some nodes have `cluster-lease-time 3000`, as during a rolling change.
+    Mixed,
+}
+
+/// Which connections fail. "The primary" is host 0.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Cut {
+    Everything,
+    BetweenShards,
+    /// The primary and the replicas of the other shards are on one side.
+    TwoSites,
+    Primary,
+    Replica,
+    Shard,
+    /// With two replicas, the other one may lack confirmed writes.
+    PrimaryAndReplica,
+    PrimaryFromVoters,
+    PrimaryFromOneVoter,
+    PacketsToPrimary,
+    PacketsFromPrimary,
+    /// Bus connections to the primary. Its own work.
+    BusPort,
+    /// A proxy for all of the primary's bus connections exits. Replication works.
+    BusProxy,
+}
+
+const CUTS: [Cut; 13] = {
+    use Cut::*;
+    [
+        Everything,
+        BetweenShards,
+        TwoSites,
+        Primary,
+        Replica,
+        Shard,
+        PrimaryAndReplica,
+        PrimaryFromVoters,
+        PrimaryFromOneVoter,
+        PacketsToPrimary,
+        PacketsFromPrimary,
+        BusPort,
+        BusProxy,
+    ]
+};
+
+#[derive(Clone, Copy, Debug)]
+struct Scenario {
+    mode: Mode,
+    cut: Cut,
+    verdict: Verdict,
+    primaries: usize,
+    lasts_ms: u64,
+    repeats: u64,
+}
+
+impl Scenario {
+    fn random(chance: &mut Chance) -> Scenario {
+        let (cut, longest) = (chance.pick(&CUTS), chance.pick(&[6000, 20_000, 40_000]));
+        Scenario {
+            mode: chance.pick(&[Mode::Default, Mode::Default, Mode::Lease, Mode::Strict, Mode::Strict, Mode::Mixed]),
+            cut,
+            verdict: if cut == Cut::BusProxy || chance.once_in(3) { Verdict::Reject } else { Verdict::Drop },
+            primaries: chance.pick(&[3, 3, 3, 5]),
+            lasts_ms: chance.within(500..=longest),
+            repeats: if longest == 6000 { chance.pick(&[1, 4]) } else { 1 },
+        }
+    }
+
+    fn start(self, seed: u64) -> World {
+        let options = Options {
+            ack_replicas: (self.mode == Mode::Strict).into(),
+            allow_replica_migration: false,
+            ..Options::default()
+        };
+        let replicas = if self.mode == Mode::Strict { 2 } else { 1 };
+        let shape = Shape { primaries: self.primaries, replicas, spares: 0, options, delays: QUICK, slow_once_in: 0 };
+        let mut world = World::new(&shape, seed);
+        for host in 0..world.hosts.len() {
+            if self.mode == Mode::Lease || self.mode == Mode::Mixed && world.chance.once_in(2) {
+                world.hosts[host].options.lease_time_ms = 3000;
+                let options = world.hosts[host].options.clone();
+                world.feed(host, |cluster, now| cluster.reconfigure(options, now).unwrap());
+            }
+        }
+        world
+    }
+
+    fn blocks(self, from: HostIx, to: HostIx) -> bool {
+        let shard = |host: HostIx| host % self.primaries;
+        let site = |host: HostIx| (shard(host) == 0) == (host < self.primaries) && host < 2 * self.primaries;
+        match self.cut {
+            Cut::Everything => true,
+            Cut::BetweenShards => shard(from) != shard(to),
+            Cut::TwoSites => site(from) != site(to),
+            Cut::Primary | Cut::BusProxy => from == 0 || to == 0,
+            Cut::Replica => from == self.primaries || to == self.primaries,
+            Cut::Shard => (shard(from) == 0) != (shard(to) == 0),
+            Cut::PrimaryAndReplica => [0, self.primaries].contains(&from) != [0, self.primaries].contains(&to),
+            Cut::PrimaryFromVoters => from.min(to) == 0 && from.max(to) < self.primaries,
+            Cut::PrimaryFromOneVoter => from + to == 1,
+            Cut::PacketsToPrimary | Cut::BusPort => to == 0,
+            Cut::PacketsFromPrimary => from == 0,
+        }
+    }
+
+    fn inject(self, world: &mut World) {
+        let (hosts, is_bus_only) = (world.hosts.len(), matches!(self.cut, Cut::BusPort | Cut::BusProxy));
+        let pairs = (0..hosts).flat_map(|from| (0..hosts).map(move |to| (from, to)));
+        for (from, to) in pairs.filter(|(from, to)| from != to && self.blocks(*from, *to)) {
+            if !is_bus_only {
+                world.net.block(from, to);
+            }
+            if is_bus_only || self.verdict == Verdict::Reject {
+                world.net.firewall.insert((from, to), self.verdict);
+            }
+        }
+        if is_bus_only {
+            world.close_rejected();
+        }
+    }
+
+    /// Returns how long a fault must last to have any effect.
+    fn tolerance_ms(self) -> u64 {
+        // A lease is renewed every 0.6 s at worst, and held for 2.7 s.
+        if self.mode == Mode::Default { 15_000 - RETRY_MS } else { 2100 - RETRY_MS }
+    }
+
+    /// Returns whether the quorum loses the primary, but reaches its replicas.
+    fn calls_for_failover(self) -> bool {
+        use Cut::*;
+        matches!(self.cut, TwoSites | Primary | PrimaryFromVoters | PacketsToPrimary | PacketsFromPrimary | BusProxy)
+    }
+
+    /// Returns whether `shard` may reject writes because of a fault that has lasted so long.
+    fn may_be_down(self, shard: usize, elapsed_ms: u64) -> bool {
+        match self.cut {
+            Cut::Replica | Cut::PrimaryFromOneVoter => false,
+            // Past the node timeout, `cluster-require-full-coverage` applies.
+            _ if elapsed_ms + RETRY_MS > 15_000 => true,
+            Cut::BusPort => false,
+            Cut::Everything | Cut::BetweenShards => elapsed_ms > self.tolerance_ms(),
+            _ => shard == 0 && elapsed_ms > self.tolerance_ms(),
+        }
+    }
+
+    /// Returns the hosts that accept writes for `shard`. With `confirmed`, a strict client also needs a replica's acknowledgement.
+    fn writable(self, world: &mut World, shard: usize, confirmed: bool) -> Vec<HostIx> {
+        let mut hosts = world.owners(share(shard, self.primaries).0 as u16);
+        hosts.retain(|host| world.hosts[*host].takes_writes());
+        hosts.retain(|host| {
+            self.mode != Mode::Strict || holds_lease(world, *host) && (!confirmed || is_acknowledged(world, *host))
+        });
+        hosts
+    }
+
+    /// Runs for `ms`, during which each shard must accept writes unless it is `excused` after so many of them.
+    fn observe(
+        self,
+        world: &mut World,
+        ms: u64,
+        is_healed: bool,
+        excused: impl Fn(usize, u64) -> bool,
+    ) -> Result<(), String> {
+        for elapsed in (STEP_MS..=ms).step_by(STEP_MS as usize) {
+            world.run_for(STEP_MS);
+            for shard in 0..self.primaries {
+                match self.writable(world, shard, is_healed)[..] {
+                    [] if !excused(shard, elapsed) => return Err(format!("shard {shard} is down")),
+                    [_, _, ..] if is_healed || matches!(self.mode, Mode::Lease | Mode::Strict) => {
+                        return Err(format!("shard {shard} has two primaries"));
+                    }
+                    _ => {}
+                }
+            }
+        }
+        world.checker.violation.clone().map_or(Ok(()), Err)
+    }
+
+    fn play(self, world: &mut World) -> Result<(), String> {
+        let warm_up = world.chance.within(8000..=18_000);
+        self.observe(world, warm_up, false, |_, _| true)?;
+        for _ in 0..self.repeats {
+            crate::trace::fault(world.time, format_args!("{self:?}"));
+            self.inject(world);
+            self.observe(world, self.lasts_ms, false, |shard, elapsed| self.may_be_down(shard, elapsed))?;
+            if self.calls_for_failover() && self.lasts_ms > 15_000 + REPLACEMENT_MS && world.checker.failovers == 0 {
+                return Err("the primary was not replaced".into());
+            }
+            if !self.calls_for_failover() && world.checker.failovers > 0 {
+                return Err("unjustified failover during the fault".into());
+            }
+            crate::trace::fault(world.time, format_args!("healed"));
+            world.net.unblock_all();
+            self.observe(world, RECOVERY_MS, false, |shard, _| self.may_be_down(shard, self.lasts_ms))?;
+            let calm = if self.repeats > 1 { world.chance.within(100..=2000) } else { self.lasts_ms + 5000 };
+            self.observe(world, calm, true, |_, _| false)
+                .map_err(|problem| format!("{problem} after the recovery time"))?;
+            if world.checker.failovers > 0 {
+                break;
+            }
+        }
+        // The voters can reconnect to a replica up to a second before they reconnect to its primary.
+        let may_race = matches!(self.cut, Cut::Shard | Cut::PrimaryAndReplica);
+        let is_justified = (self.calls_for_failover() || may_race) && self.lasts_ms > self.tolerance_ms();
+        if world.checker.failovers > u64::from(is_justified) { Err("unjustified failover".into()) } else { Ok(()) }
+    }
+
+    fn run(self, seed: u64) -> Outcome {
+        let mut world = self.start(seed);
+        match self.play(&mut world) {
+            Ok(()) => Ok(Sum {
+                time: world.time,
+                faults: self.repeats,
+                failovers: world.checker.failovers,
+                packets: world.net.packets,
+            }),
+            Err(problem) => failed(&world, &format!("{problem}: {self:?}")),
+        }
+    }
+}
+
+fn holds_lease(world: &mut World, host: HostIx) -> bool {
+    world.feed(host, |cluster, now| if cluster.want_lease(now) { cluster.renew_lease_now(now) } else { Vec::new() });
+    let now = world.hosts[host].now(world.time);
+    world.hosts[host].cluster.as_mut().is_some_and(|cluster| cluster.tenure(now) == Tenure::Held)
+}
+
+fn is_acknowledged(world: &World, primary: HostIx) -> bool {
+    let mut replicas = world.hosts.iter().filter(|host| host.data.following.is_some_and(|it| it.primary == primary));
+    replicas.any(|host| host.cluster.as_ref().is_some_and(|cluster| cluster.acknowledges_as_heir()))
+}
+
+#[test]
+fn shards_stop_and_fail_over_only_when_they_must_and_recover_promptly() {
+    let minutes = number("SIM_HOURS").map_or(40, |hours| hours * 10);
+    trials(minutes * 60_000, |seed| Scenario::random(&mut Chance::new(seed)).run(seed));
+}
+
+#[test]
+fn failure_reports_delayed_by_a_four_second_partition_have_no_effect() {
+    for mode in [Mode::Default, Mode::Lease, Mode::Strict] {
+        let scenario =
+            Scenario { mode, cut: Cut::Everything, verdict: Verdict::Drop, primaries: 3, lasts_ms: 4000, repeats: 1 };
+        trials(120_000, |seed| scenario.run(seed));
+    }
+}
+
+#[test]
+fn a_killed_primary_is_replaced_within_half_a_second_while_other_shards_serve() {
+    trials(number("SIM_HOURS").map_or(10, |_| 500) * 10_000, |seed| {
+        let scenario = Scenario::random(&mut Chance::new(seed));
+        let mut world = scenario.start(seed);
+        (world.net.delays.slow_disk_once_in, world.net.delays.long) = (0, 0);
+        scenario.observe(&mut world, 9000, false, |_, _| true)?;
+        world.kill(0);
+        // The first check of a strict primary requests its lease.
+        let limit = if scenario.mode == Mode::Strict { 500 + STEP_MS } else { 500 };
+        scenario.observe(&mut world, 1000, false, |shard, elapsed| shard == 0 && elapsed < limit)?;
+        Ok(Sum { time: world.time, ..Sum::default() })
+    });
+}
+
+#[test]
+fn the_last_replica_takes_over_if_the_primary_and_its_sibling_stay_lost() {
+    let mut world = Scenario { mode: Mode::Strict, primaries: 3, ..Scenario::random(&mut Chance::new(1)) }.start(1);
+    world.run_for(10_000);
+    holds_lease(&mut world, 0);
+    world.run_for(1000);
+    [0, 3].into_iter().for_each(|host| world.unplug(host));
+    world.run_for(44_000);
+    assert_eq!(world.checker.failovers, 0);
+    world.run_for(6000);
+    assert!(world.hosts[6].takes_writes());
+}
