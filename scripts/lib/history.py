@@ -15,6 +15,7 @@ from lib.cluster import Cluster, fields, slot_of, wait_until
 from lib.node import SLOTS, Connection, Node
 
 VALUES_AT_ONCE = 4
+IDLE_SECONDS = 0.05
 
 
 @dataclass
@@ -27,6 +28,7 @@ class Account:
     stale: int = 0
     reads: int = 0
     written_at: dict[int, float] = field(default_factory=dict)  # by port
+    write_times: list[float] = field(default_factory=list)
 
     def judge(self, reply: object, least: int) -> None:
         if not isinstance(reply, RuntimeError):
@@ -39,11 +41,13 @@ def work(port: int, accounts: list[Account], pause: float) -> None:
     numbers = itertools.count()
     while True:
         with suppress(OSError, RuntimeError), closing(Connection(port, 60)) as connection:
-            while connection.call("ROLE")[0] == "master":
-                served = accounts
+            while True:
+                served = accounts if connection.call("ROLE")[0] == "master" else []
                 for _ in range(10):
                     served = [one for one in served if visit(connection, port, one, f"{port}:{next(numbers)}")]
-                    time.sleep(pause)
+                    time.sleep(pause if served else IDLE_SECONDS)
+                    if not served:
+                        break
         time.sleep(0.1)
 
 
@@ -57,6 +61,7 @@ def visit(connection: Connection, port: int, account: Account, name: str) -> boo
     if isinstance(counted, int):
         account.judge(counted, least + 1)
         account.count, account.written_at[port] = max(account.count, counted), time.monotonic()
+        account.write_times.append(account.written_at[port])
     return isinstance(counted, int)
 
 
@@ -122,6 +127,14 @@ class Trial:
             self.heal(kind, node, account)
         self.settle()
         self.lost[kind] += map(self.audit, accounts)
+
+    def upgrade(self, node: Node, program: str) -> None:
+        """Restarts a node with another binary."""
+        node.process.terminate()
+        node.process.wait()
+        node.command[0] = program
+        node.start()
+        self.settle()
 
     def move(self, kind: str, chance: random.Random) -> None:
         """Strikes one end of a move, for a shorter or a longer time than a failover takes."""

@@ -36,6 +36,16 @@ def cut(number: int, is_cut: bool = True) -> None:
     run_ip("".join(f"rule {'add' if is_cut else 'del'} pref 10 from {one} to {other} blackhole\n" for one, other in ways))
 
 
+def set_firewall(rules: list[str]) -> None:
+    """Replaces the nftables rules for packets between nodes. They apply on input, so a sender gets no local error."""
+    assert os.environ.get(INSIDE) == str(os.getpid()), "only in the script's own namespace"
+    lines = ["flush ruleset", "add table ip faults", "add chain ip faults input { type filter hook input priority 0; }"]
+    # The resets that a rule generates have to reach the sender.
+    lines += ["add rule ip faults input tcp flags rst accept"] * any("reset" in rule for rule in rules)
+    lines += [f"add rule ip faults input ip saddr {NODES} ip daddr {NODES} ip protocol tcp {rule}" for rule in rules]
+    subprocess.run(["nft", "-f", "-"], input="\n".join([*lines, ""]), text=True, check=True)
+
+
 def address(number: int) -> str:
     return f"127.0.1.{number + 1}"
 

@@ -67,6 +67,10 @@ install_for() {
       apt_install iproute2
       if can_cut_power; then apt_install btrfs-progs; fi
       ;;
+    network* | upgrade)
+      install_redis
+      apt_install iproute2 nftables
+      ;;
     suite* | cluster*)
       install_redis
       apt_install tcl dpkg-dev
