@@ -119,7 +119,7 @@
 //! | who may use which command? | [`data::acl`]; where that is asked: `data/plane/commands/acl.rs`; who changes it: `node/controller/acl.rs` |
 //! | what does MONITOR see? | [`data::plane::push::monitor`] |
 //! | who is told that a key it has read has changed (CLIENT TRACKING)? | [`data::plane::push::invalidation`] |
-//! | where is a vote cast? | `cluster/failover/vote.rs`; where a node is suspected: `cluster/gossip/failure.rs` |
+//! | where is a vote cast? | `cluster/failover/vote.rs`; where a node is suspected: `cluster/gossip/failure.rs`, `crash.rs` |
 //! | how does a write reach the disk? | [`node::aof`], `node/controller/aof.rs`; whole data: `node/controller/rdb.rs` |
 //! | how is data loaded at the start? | `node/controller/loading.rs`, then `loading/start.rs` |
 //! | how does what cores change reach replicas? | [`data::plane::replication::write_log`], then [`replication`]; if one falls behind: `replication/primary.rs` |

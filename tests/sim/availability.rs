@@ -11,9 +11,9 @@ use coreslot::cluster::options::Options;
 const RECOVERY_MS: u64 = 2000;
 /// A fault can look this much longer than it is, until the next retransmission or connection attempt.
 const RETRY_MS: u64 = 1100;
-/// A primary that the quorum cannot reach is replaced this soon after its lease or the node timeout. Most of it is the wait for
-/// the first ping, which is up to half a node timeout without a short lease.
-const REPLACEMENT_MS: u64 = 10_000;
+/// A primary that the quorum cannot reach is replaced this soon after the node timeout. Most of it is the wait for the first
+/// ping, which gossip from nodes that do reach the primary postpones.
+const REPLACEMENT_MS: u64 = 15_000;
 const STEP_MS: u64 = 50;
 
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -97,9 +97,8 @@ impl Cluster {
     fn awaits_lost_siblings(&self, primary: NodeIx) -> bool {
         let heard = self.nodes[primary].data_received.map_or(0, |at| at.mono_ms);
         let is_recent = |at: Now| at.mono_ms > heard && self.lease.last_clock().since(at) < self.vote_timeout_ms();
-        let may_have_writes = |(ix, node): &(NodeIx, &Node)| {
-            node.terms().is_heir && node.failed_at.is_some_and(is_recent) && !self.looks_crashed(*ix)
-        };
+        let may_have_writes =
+            |(ix, node): &(NodeIx, &Node)| node.failed_at.is_some_and(is_recent) && !self.looks_crashed(*ix);
         (1..=self.nodes.replicas_of(primary).filter(may_have_writes).count())
             .contains(&self.options.ack_replicas.into())
     }

@@ -9,6 +9,8 @@
 //! been a little later anyway.
 //!
 //! The other side of a partition has to find out as soon: a node that hears nothing from anybody asks everybody.
+//!
+//! This is off with default settings: failing over seconds before Redis would loses writes in partitions that Redis survives.
 
 use super::failure::DOWN;
 use crate::cluster::Cluster;
@@ -30,14 +32,20 @@ const ASKED_A_TICK: usize = 32;
 const TOLD: usize = 4;
 
 impl Cluster {
+    fn may_inquire(&self, node: NodeIx) -> bool {
+        let is_requested = self.options.lease_time_ms > 0 || self.options.ack_replicas > 0;
+        self.options.fast_failure_detection && (is_requested || self.nodes[node].terms().lapses)
+    }
+
     fn overdue_ms(&self) -> u64 {
         (self.options.node_timeout_ms / OVERDUE_PART).clamp(*OVERDUE_MS.start(), *OVERDUE_MS.end())
     }
 
     /// Takes note of an answer that is overdue.
     pub(super) fn note_if_overdue(&mut self, node: NodeIx, now: Now) {
-        let is_wanted = self.options.fast_failure_detection;
-        if is_wanted && self.nodes[node].waiting_since().is_some_and(|since| now.since(since) > self.overdue_ms()) {
+        if self.may_inquire(node)
+            && self.nodes[node].waiting_since().is_some_and(|since| now.since(since) > self.overdue_ms())
+        {
             self.inquire(node);
         }
     }
@@ -45,7 +53,7 @@ impl Cluster {
     /// Another node waits for an answer of `node`. If this one has a say, it asks as well.
     pub(super) fn look_into(&mut self, node: NodeIx, now: Now) {
         let is_quiet = self.nodes[node].data_received.is_none_or(|at| now.since(at) > self.overdue_ms());
-        let may_ask = self.options.fast_failure_detection && self.bus.asked < ASKED_A_TICK;
+        let may_ask = self.may_inquire(node) && self.bus.asked < ASKED_A_TICK;
         if may_ask && is_quiet && self.is_idle(node) && self.is_voter(self.me) {
             self.bus.asked += 1;
             self.ping(node, now);

@@ -60,7 +60,7 @@ fn who_refuses_connections_has_failed_within_half_a_second() {
 #[test]
 fn a_lost_machine_is_found_out_by_all_soon_after_the_node_timeout_and_finds_itself_out() {
     for lost in 0..3 {
-        let mut network = Network::cluster(12, 1, Options { node_timeout_ms: 15_000, ..Options::default() });
+        let mut network = Network::cluster(12, 1, Options { lease_time_ms: 15_000, ..Options::default() });
         network.run(2500 * lost as u64);
         network.set(lost, Machine::Deaf);
         let took = network.run_until(19_500, |network| all_say(network, lost, NodeFlags::FAIL));
@@ -89,7 +89,7 @@ fn an_interruption_that_ends_before_the_node_timeout_is_no_failure() {
 
 #[test]
 fn who_does_not_answer_one_node_is_asked_by_the_others_and_fails_no_sooner_for_it() {
-    let mut network = Network::cluster(5, 0, Options { node_timeout_ms: 15_000, ..Options::default() });
+    let mut network = Network::cluster(5, 0, Options { lease_time_ms: 15_000, ..Options::default() });
     network.set(0, Machine::Stopped);
     let asked = |network: &Network| (1..5).all(|member| network.view(member, 0).unwrap().ping_sent.is_some());
     network.run_until(4000, asked);
