@@ -1,4 +1,4 @@
-//! The log: what the commands of a data core changed, on its way to the bus core, which merges the logs of all cores into
+//! The log: what the commands of a data core changed, on its way to being merged with the logs of the other cores into
 //! the one stream that replicas and the append-only log get.
 //!
 //! A core sends one batch a turn. Batches of one core keep their order. Where a store was lent, [`after`](LogBatch::after) says
@@ -23,6 +23,28 @@ pub struct LogBatch {
     pub bytes: Vec<u8>,
     /// What `bytes` are, in order.
     pub parts: Vec<LogPart>,
+}
+
+impl LogBatch {
+    /// Returns how many snapshots have their point in time here.
+    pub fn cuts(&self) -> usize {
+        self.parts.iter().filter(|part| matches!(part, LogPart::Cut(_))).count()
+    }
+
+    /// Passes the commands for `audience` to `append`, with a SELECT wherever the `selected` database changes.
+    pub fn encode(&self, audience: Audience, selected: &mut Option<Db>, mut append: impl FnMut(&[u8])) {
+        let mut start = 0;
+        for part in &self.parts {
+            let LogPart::Commands { db, to, end } = *part else { continue };
+            if to == Audience::All || to == audience {
+                if selected.replace(db) != Some(db) {
+                    append(&select(db));
+                }
+                append(&self.bytes[start..end]);
+            }
+            start = end;
+        }
+    }
 }
 
 /// A place in the log of a core: behind the batch with this number.

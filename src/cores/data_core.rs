@@ -11,6 +11,7 @@ use super::sockets::{Sockets, client_of, socket_of};
 use super::wake::{WakeSocket, Waker};
 use crate::base::limits;
 use crate::cores::acceptor::Acceptor;
+use crate::cores::commit::GroupCommit;
 use crate::cores::log_barrier;
 use crate::data::plane::Plane;
 use crate::data::plane::message::{ClientListener, Message, Notice, ThreadId};
@@ -22,6 +23,7 @@ use bumpalo::Bump;
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::RawFd;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The watch number of the bell.
@@ -59,6 +61,9 @@ pub struct DataCore {
     /// Whether the append-only log is far behind.
     log_full: bool,
     reply_gate: ReplyGate,
+    group_commit: Arc<GroupCommit>,
+    /// Whether batches may be waiting for this core to commit them.
+    may_lead: bool,
     next_tick_ns: u64,
     /// When the last turn's work was done.
     rests_since: u64,
@@ -84,6 +89,8 @@ pub struct Parts {
     pub plane: Plane,
     /// This thread's ring.
     pub ring: Ring,
+    /// Shared with the other cores.
+    pub group_commit: Arc<GroupCommit>,
     /// Its ends of the mesh.
     pub port: Endpoint<Message>,
     /// The listeners it accepts on.
@@ -127,6 +134,8 @@ impl DataCore {
             has_round: false,
             log_full: false,
             reply_gate: ReplyGate::default(),
+            group_commit: parts.group_commit,
+            may_lead: false,
             next_tick_ns: 0,
             rests_since: u64::MAX,
             logged_by: u64::MAX,
@@ -344,6 +353,7 @@ impl DataCore {
             match &message {
                 Message::Hop(batch) | Message::HopDone(batch) if batch.is_short() => {}
                 Message::Hop(_) | Message::HopDone(_) => self.busy.had_long_batch(),
+                Message::Tell(Notice::Logged(_) | Notice::LeadCommit) => {}
                 _ if from != ThreadId::BUS => self.busy.was_asked(),
                 _ => {}
             }
@@ -363,6 +373,7 @@ impl DataCore {
                 Message::Listen(share) => self.listen(share),
                 Message::Tell(Notice::Stop) => self.stopping = true,
                 Message::Tell(Notice::Logged(number)) => self.reply_gate.logged(number),
+                Message::Tell(Notice::LeadCommit) => self.may_lead = true,
                 Message::Tell(Notice::Written(number)) => self.reply_gate.written(number),
                 Message::Tell(Notice::HoldWrites(full)) => self.log_full = full,
                 Message::Tell(Notice::Clients(count)) => self.connections[usize::from(from.0)] = count,
@@ -453,6 +464,7 @@ impl DataCore {
     fn hand_over(&mut self) {
         self.heed_words();
         self.has_round |= self.plane.end_turn();
+        self.commit();
         if self.reply_gate.must_wait(self.plane.awaited_batch()) {
             self.plane.pass_on_awaited();
         }
@@ -513,6 +525,7 @@ impl DataCore {
 }
 
 mod admission;
+mod commit;
 mod gathering;
 mod intake;
 mod landing;

@@ -4,6 +4,7 @@
 pub mod acceptor;
 pub mod bus;
 pub mod clock;
+pub mod commit;
 pub mod data_core;
 pub mod log_barrier;
 pub mod sockets;

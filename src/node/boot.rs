@@ -97,7 +97,9 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
     };
     let signals = signals()?;
     let (bus_cpu, (threads, started)) = (pinning.bus, mpsc::channel());
+    let group_commit = Arc::default();
     let blueprint = Blueprint {
+        group_commit: Arc::clone(&group_commit),
         options,
         registry,
         identity: identity.clone(),
@@ -126,6 +128,7 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
     let controller = Controller::new(config, users, parts, listeners, owners, drain, title);
     let parts = driver::Parts {
         controller: Box::new(controller),
+        group_commit,
         port: bus_port,
         wakers,
         waker: bus_waker,

@@ -6,8 +6,11 @@ use crate::contract::log::LogBatch;
 use std::collections::VecDeque;
 
 /// The logs of all cores, as far as they wait for each other.
+#[derive(Default)]
 pub struct Merge {
     cores: Vec<Log>,
+    /// The cores that have a batch waiting, in the order of arrival.
+    waiting: Vec<usize>,
 }
 
 #[derive(Default)]
@@ -20,7 +23,7 @@ struct Log {
 impl Merge {
     /// The logs of `cores` cores.
     pub fn new(cores: usize) -> Merge {
-        Merge { cores: (0..cores).map(|_| Log::default()).collect() }
+        Merge { cores: (0..cores).map(|_| Log::default()).collect(), waiting: Vec::new() }
     }
 
     /// Sets how many cores there are.
@@ -41,12 +44,19 @@ impl Merge {
 
     /// Returns whether no batch waits for another.
     pub fn is_empty(&self) -> bool {
-        self.cores.iter().all(|log| log.waiting.is_empty())
+        self.waiting.is_empty()
     }
 
     /// Takes a batch.
     pub fn push(&mut self, batch: Box<LogBatch>) {
-        self.cores[batch.core.index()].waiting.push_back(batch);
+        let log = &mut self.cores[batch.core.index()];
+        self.waiting.extend(log.waiting.is_empty().then_some(batch.core.index()));
+        log.waiting.push_back(batch);
+    }
+
+    /// Returns the number of the last batch taken from each core.
+    pub fn received(&self) -> Vec<u64> {
+        self.cores.iter().map(|log| log.waiting.back().map_or(log.done, |batch| batch.number)).collect()
     }
 
     /// The next batch in the one order, if it is known.
@@ -56,10 +66,14 @@ impl Merge {
             let batch = log.waiting.front()?;
             batch.after.iter().all(|mark| self.cores[mark.core.index()].done >= mark.number).then_some(batch.core)
         };
-        let core = self.cores.iter().find_map(ready)?;
+        let core = self.waiting.iter().find_map(|core| ready(&self.cores[*core]))?;
         let log = &mut self.cores[core.index()];
         let batch = log.waiting.pop_front()?;
+        debug_assert!(batch.number > log.done, "a core's batches arrive in order");
         log.done = batch.number;
+        if log.waiting.is_empty() {
+            self.waiting.retain(|other| *other != core.index());
+        }
         Some(batch)
     }
 }

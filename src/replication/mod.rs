@@ -20,6 +20,7 @@
 //! - What a replica does not take is bounded by `client-output-buffer-limit`, what the cores do not take by
 //!   [`limits::PIECES_UNDER_WAY`].
 
+pub mod commit;
 pub mod divergence;
 pub mod failover;
 pub mod merge;
@@ -128,6 +129,8 @@ pub struct Replication {
     stream: Stream,
     merge: Merge,
     sequencer: Sequencer,
+    /// How many cuts wait in the merge or the sequencer.
+    unordered_cuts: usize,
     /// Whether the data cores are being told to log in another way: all that they have logged before must leave then.
     log_changes: bool,
     moments: OffsetTimeline,
@@ -235,6 +238,7 @@ impl Replication {
             stream: Stream::default(),
             merge: Merge::new(cores),
             sequencer: Sequencer::default(),
+            unordered_cuts: 0,
             log_changes: false,
             moments: OffsetTimeline::default(),
             selected: None,
@@ -274,6 +278,7 @@ impl Replication {
 
     /// Returns what is to be done.
     pub fn take_actions(&mut self) -> Vec<Action> {
+        debug_assert!(!self.is_log_detached());
         std::mem::take(&mut self.actions)
     }
 
@@ -344,11 +349,17 @@ impl Replication {
 
     /// A data core logged something.
     pub fn logged(&mut self, batch: Box<LogBatch>) {
+        self.unordered_cuts += batch.cuts();
         self.merge.push(batch);
         while let Some(batch) = self.merge.next() {
             self.sequencer.push(batch);
         }
         self.pass_log_on();
+    }
+
+    /// Returns the number of the last batch received from each core.
+    pub fn received_batches(&self) -> Vec<u64> {
+        self.merge.received()
     }
 
     /// Returns the sequencer, to see how far it is.
@@ -384,7 +395,10 @@ impl Replication {
                         }
                         start = end;
                     }
-                    LogPart::Cut(number) => self.cut_made(number),
+                    LogPart::Cut(number) => {
+                        self.unordered_cuts -= 1;
+                        self.cut_made(number);
+                    }
                     LogPart::At(_) | LogPart::Begin(..) | LogPart::End(_) => {}
                 }
             }

@@ -69,6 +69,15 @@ impl Replica {
         (!matches!(self.state, State::Waiting | State::Done) && !self.who.snapshot_only).then_some(self.place)
     }
 
+    /// Returns whether its socket has taken the whole stream, which ends at `end`.
+    pub(super) fn has_caught_up(&self, end: u64) -> bool {
+        self.state == State::Online && self.place == end && self.in_flight == 0
+    }
+
+    pub(super) fn was_sent(&mut self, offset: u64) {
+        self.place = offset;
+    }
+
     pub(super) fn taken(&mut self, count: usize, now: u64) {
         self.in_flight = self.in_flight.saturating_sub(count);
         // While it waits for a snapshot, that is the time it asked, from which the delay of the snapshot counts.

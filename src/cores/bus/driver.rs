@@ -14,6 +14,7 @@ use crate::cores::bus::replica_links::{StreamCommand, Streams};
 use crate::cores::bus::socket::adopt;
 use crate::cores::bus::{nap, replica_links};
 use crate::cores::clock;
+use crate::cores::commit::{GroupCommit, WritePath};
 use crate::cores::wake::{WakeSocket, Waker};
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::mesh::{self, Endpoint};
@@ -27,6 +28,7 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::os::fd::AsRawFd;
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// What the controller wants done, in order.
@@ -80,6 +82,9 @@ pub enum Signal {
     Reload,
 }
 
+/// Returns the socket of a replica, if a data core may send on it.
+pub type SocketOf<'a> = &'a dyn Fn(replication::LinkId) -> Option<Arc<socket2::Socket>>;
+
 /// What the bus core works for.
 pub trait ControlPlane {
     /// A message from a data core.
@@ -94,6 +99,10 @@ pub trait ControlPlane {
     fn woken(&mut self, outgoing: &mut Outgoing);
     /// Does what follows from any event. Writes the log before anything leaves: whoever sees that may look there for the reason.
     fn before_sending(&mut self, outgoing: &mut Outgoing);
+    /// After an event: gives up the write path, if the data cores may run it.
+    fn delegate(&mut self, socket_of: SocketOf<'_>) -> Option<WritePath>;
+    /// Before the next event: takes it back.
+    fn reclaimed(&mut self, path: WritePath, outgoing: &mut Outgoing);
     /// A link of the bus is open between the node at `ip` and our address `local`.
     fn opened(&mut self, link: LinkId, ip: &str, local: &str, outgoing: &mut Outgoing);
     /// A link has ended, or could not be made.
@@ -122,6 +131,8 @@ pub trait ControlPlane {
 pub struct Parts {
     /// What to work for.
     pub controller: Box<dyn ControlPlane>,
+    /// Shared with the data cores.
+    pub group_commit: Arc<GroupCommit>,
     /// This thread's ends of the mesh.
     pub port: Endpoint<Message>,
     /// Wakes the data cores, in their order.
@@ -157,6 +168,7 @@ const FILE_BUFFERS: usize = 64 * 1024;
 
 struct Bus {
     controller: Box<dyn ControlPlane>,
+    group_commit: Arc<GroupCommit>,
     port: Endpoint<Message>,
     wakers: Vec<Waker>,
     /// Wakes this thread's own mesh task.
@@ -195,6 +207,7 @@ pub fn run(parts: Parts, started: impl FnOnce()) -> Result<(), Unavailable> {
         let bus = Rc::new_cyclic(|me| {
             RefCell::new(Bus {
                 controller: parts.controller,
+                group_commit: parts.group_commit,
                 port: parts.port,
                 wakers: parts.wakers,
                 own_waker: waker.clone(),
@@ -266,6 +279,7 @@ impl Handle {
     fn tell(&self, work: impl FnOnce(&mut Bus)) {
         if let Some(bus) = self.0.upgrade() {
             let mut bus = bus.borrow_mut();
+            bus.reclaim();
             work(&mut bus);
             bus.send();
         }
@@ -323,8 +337,12 @@ impl Bus {
     /// Takes messages and sends what follows; whether the thread may sleep now.
     fn work(&mut self) -> bool {
         self.port.look();
+        self.reclaim();
         for _ in 0..limits::MESSAGES_PER_TURN * self.port.nodes() {
             let Some((peer, message)) = self.port.take() else { break };
+            if matches!(message, Message::Log(_)) {
+                self.group_commit.received();
+            }
             self.controller.message(ThreadId::at(peer), message, &mut self.outgoing);
         }
         self.controller.woken(&mut self.outgoing);
@@ -332,7 +350,35 @@ impl Bus {
         self.backlog.is_empty() && self.port.prepare_park()
     }
 
+    /// Starts an event: catches up with the writes so far.
+    fn reclaim(&mut self) {
+        let (path, batches) = self.group_commit.reclaim();
+        if let Some(path) = path {
+            self.controller.reclaimed(path, &mut self.outgoing);
+        }
+        if !batches.is_empty() {
+            for batch in batches {
+                self.controller.message(batch.core.into(), Message::Log(batch), &mut self.outgoing);
+            }
+            self.controller.woken(&mut self.outgoing);
+        }
+    }
+
+    /// Ends an event: lets the data cores commit their writes, or has them sent here.
+    fn delegate(&mut self) {
+        match self.controller.delegate(&|link| self.streams.idle_socket(link)) {
+            Some(path) => {
+                if let Some(core) = self.group_commit.delegate(path) {
+                    self.send_messages([(core.into(), Message::Tell(Notice::LeadCommit))].into_iter());
+                }
+            }
+            None if self.group_commit.close() => self.own_waker.ring(),
+            None => {}
+        }
+    }
+
     fn tick(&mut self) {
+        self.reclaim();
         for link in self.links.close_overfull() {
             self.controller.overfull(link, &mut self.outgoing);
         }
@@ -342,6 +388,7 @@ impl Bus {
     }
 
     fn signalled(&mut self, signal: Signal) {
+        self.reclaim();
         self.controller.signalled(signal, &mut self.outgoing);
         self.send();
     }
@@ -354,6 +401,7 @@ impl Bus {
         }
         self.send_streams();
         self.send_in_order();
+        self.delegate();
         if !self.backlog.is_empty() {
             // Nobody signals that a queue has room again, so the mesh task must poll.
             self.own_waker.ring();
@@ -426,6 +474,7 @@ impl Bus {
     }
 
     fn stop_everybody(&mut self) {
+        self.reclaim();
         self.links.close_all();
         self.streams.close_all();
         for core in 0..self.wakers.len() as u16 {

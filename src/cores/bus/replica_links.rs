@@ -26,6 +26,7 @@ use std::io;
 use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
@@ -86,7 +87,7 @@ struct Stream {
     /// Its reader, which waits for the end of a pause, or for more.
     waker: RefCell<Option<Waker>>,
     /// The socket, if what is to be sent may leave at once.
-    socket: Option<Socket>,
+    socket: Option<Arc<Socket>>,
     /// The socket of an outgoing connection, for setting options.
     dialed: OnceCell<OwnedFd>,
 }
@@ -160,7 +161,7 @@ impl Streams {
                 let connection = Socket::from(fd);
                 let _ = connection.set_tcp_nodelay(nodelay);
                 let tls = Tls::new(session.map(|session| Ok(*session)));
-                let stream = Stream { socket: connection.try_clone().ok(), tls, ..Stream::default() };
+                let stream = Stream { socket: connection.try_clone().ok().map(Arc::new), tls, ..Stream::default() };
                 self.begin(link, stream, listener, async move { Ok(adopt(connection)) });
             }
             StreamCommand::Send(link, bytes) => {
@@ -195,6 +196,11 @@ impl Streams {
             }
         }
         None
+    }
+
+    /// Returns the socket of a replica, if it has no TLS and nothing waits to be sent.
+    pub fn idle_socket(&self, link: LinkId) -> Option<Arc<Socket>> {
+        self.0.get(&link).filter(|stream| !stream.tls.is_on() && stream.send_queue.bytes() == 0)?.socket.clone()
     }
 
     /// A stream has ended by itself; whether it was still there.

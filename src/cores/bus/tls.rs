@@ -19,6 +19,10 @@ use std::time::Duration;
 pub(crate) struct Tls(Option<Result<RefCell<Session>, Error>>);
 
 impl Tls {
+    pub fn is_on(&self) -> bool {
+        self.0.is_some()
+    }
+
     /// See the type.
     pub fn new(session: Option<Result<Session, Error>>) -> Tls {
         Tls(session.map(|session| session.map(RefCell::new)))

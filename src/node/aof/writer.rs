@@ -11,16 +11,20 @@
 //! Invariant: a base gets into the log only if the files behind it begin exactly at its cut. The thread sees to that itself: the
 //! bus core may hear of a failure after it has handed over the base.
 
+mod shared;
 mod thread;
 
 use super::directory::{Directory, Names, Outcome};
 use crate::contract::log::LogMark;
 use crate::contract::settings::Fsync;
+use crate::cores::commit::AofAppender;
 use crate::cores::wake::Waker;
+use shared::Shared;
 use std::fs::File;
 use std::io;
 use std::path::PathBuf;
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use thread::Thread;
@@ -77,8 +81,8 @@ pub enum Incr {
 pub enum Event {
     /// The log is open, with these sizes; or it can't be had.
     Started(Outcome<Sizes>),
-    /// Replies that waited for these places may leave; so many bytes are off the bus core's account.
-    Taken(usize, Vec<LogMark>, Sizes),
+    /// Replies that waited for these places may leave.
+    Taken(Vec<LogMark>, Sizes),
     /// Writing fails, for this reason; none: no longer.
     Failing(Option<String>),
     /// The disk has lost something of the log: only a rewrite brings it back.
@@ -114,7 +118,7 @@ pub struct Sizes {
 
 /// The bus core's end. Dropping it ends the thread, which first writes what it was handed.
 pub struct LogWriter {
-    tasks: Sender<Task>,
+    shared: Arc<Shared>,
     events: Receiver<Event>,
     thread: Option<JoinHandle<()>>,
 }
@@ -128,24 +132,37 @@ impl LogWriter {
         let (tasks, incoming) = channel();
         let (outgoing, events) = channel();
         let (files, to_sync) = channel::<(File, Vec<u64>)>();
-        let synced = tasks.clone();
+        let shared = Arc::new(Shared::new(Thread::new(directory, files, outgoing, waker), tasks));
+        let (synced, worker) = (Arc::downgrade(&shared), shared.clone());
         std::thread::Builder::new().name("aof-sync".into()).spawn(move || {
             for (file, tickets) in to_sync {
-                if synced.send(Task::Synced(file.sync_data(), tickets)).is_err() {
-                    break;
-                }
+                let result = file.sync_data();
+                let Some(shared) = synced.upgrade() else { break };
+                shared.give(Task::Synced(result, tickets));
             }
         })?;
-        let thread = std::thread::Builder::new()
-            .name("aof".into())
-            .spawn(move || Thread::new(directory, files, outgoing, waker).run(&incoming))?;
-        Ok(LogWriter { tasks, events, thread: Some(thread) })
+        let thread = std::thread::Builder::new().name("aof".into()).spawn(move || worker.run(&incoming))?;
+        Ok(LogWriter { shared, events, thread: Some(thread) })
     }
 
     /// Has something done.
     pub fn give(&self, task: Task) {
-        // Without the thread there is no event either, which nobody takes for success.
-        let _ = self.tasks.send(task);
+        self.shared.give(task);
+    }
+
+    /// Returns the end of the file, for data cores.
+    pub fn appender(&self) -> Arc<dyn AofAppender> {
+        self.shared.clone()
+    }
+
+    /// Returns how many bytes the thread has not taken yet.
+    pub fn queued_bytes(&self) -> usize {
+        self.shared.queued_bytes()
+    }
+
+    /// Returns the current sizes, unless the file is in use.
+    pub fn sizes(&self) -> Option<Sizes> {
+        self.shared.sizes()
     }
 
     /// Returns what has happened, if there is something new.

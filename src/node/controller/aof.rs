@@ -14,6 +14,7 @@ use crate::contract::node_state::{Disk, DiskError};
 use crate::contract::settings::Fsync;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::clock;
+use crate::cores::commit::AofAppender;
 use crate::data::plane::message::stats::LogFacts;
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::node::aof::directory::{Directory, Names};
@@ -23,6 +24,7 @@ use crate::node::controller::{Controller, FOR_SLOTS};
 use crate::replication::primary::DiskWait;
 use std::collections::HashMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Whether there is a log.
@@ -51,8 +53,7 @@ pub struct AofState {
     marks: Vec<LogMark>,
     /// For each core, the last batch that came.
     pub(super) recorded: Vec<u64>,
-    /// Bytes that the writer has not taken yet, and whether the cores were told that they are too many.
-    untaken: usize,
+    /// Whether the cores were told that too many bytes wait for the writer.
     pub(super) holds: bool,
     /// Why writing fails, if it does.
     failing: Option<String>,
@@ -92,7 +93,6 @@ impl AofState {
             pending: Vec::new(),
             marks: Vec::new(),
             recorded: vec![0; cores],
-            untaken: 0,
             holds: false,
             failing: None,
             damaged: false,
@@ -163,6 +163,25 @@ impl AofState {
         self.writer.give(Task::Keep(path));
     }
 
+    /// Returns whether data cores may append. With `appendfsync always` the AOF thread groups the syncs.
+    pub(super) fn may_be_delegated(&self, config: &Config) -> bool {
+        let is_plain =
+            || !matches!(self.configured, Some((Fsync::Always, ..))) && !config.flag("aof-timestamp-enabled");
+        !self.closed && !self.holds && (self.is_off() || self.state == State::On && self.accepts && is_plain())
+    }
+
+    /// Returns the end of the AOF, if it is on, and the database that is selected there.
+    pub(super) fn delegate(&mut self) -> (Option<Arc<dyn AofAppender>>, Option<Db>) {
+        self.hand_over();
+        ((!self.is_off()).then(|| self.writer.appender()), self.selected)
+    }
+
+    /// Catches up with what data cores have appended.
+    pub(super) fn reclaim(&mut self, selected: Option<Db>) {
+        self.selected = selected;
+        self.sizes = self.writer.sizes().filter(|_| !self.is_off()).unwrap_or(self.sizes);
+    }
+
     /// Adds commands on a database.
     fn append(&mut self, db: Db, commands: &[u8], stamps: bool) {
         if stamps {
@@ -184,7 +203,6 @@ impl AofState {
 
     fn take_pending(&mut self) -> Option<Task> {
         let (bytes, marks) = (std::mem::take(&mut self.pending), std::mem::take(&mut self.marks));
-        self.untaken += bytes.len();
         (!bytes.is_empty() || !marks.is_empty()).then_some(Task::Append(bytes, marks))
     }
 
@@ -325,7 +343,7 @@ impl Controller {
         self.aof.hand_over();
         while let Some(event) = self.aof.writer.event() {
             match event {
-                Event::Taken(bytes, marks, sizes) => self.taken(bytes, &marks, sizes, outgoing),
+                Event::Taken(marks, sizes) => self.taken(&marks, sizes, outgoing),
                 Event::Sizes(sizes) => self.aof.sizes = sizes,
                 Event::Failing(reason) => {
                     self.aof.failing = reason.filter(|_| self.aof.state != State::Off);
@@ -358,10 +376,9 @@ impl Controller {
         }
     }
 
-    fn taken(&mut self, bytes: usize, marks: &[LogMark], sizes: Sizes, outgoing: &mut Outgoing) {
+    fn taken(&mut self, marks: &[LogMark], sizes: Sizes, outgoing: &mut Outgoing) {
         let part = &mut self.aof;
         part.sizes = sizes;
-        part.untaken -= bytes.min(part.untaken);
         let mut last = vec![0; self.cores];
         for mark in marks {
             last[mark.core.index()] = mark.number;
@@ -369,7 +386,7 @@ impl Controller {
         for (core, number) in last.into_iter().enumerate().filter(|(_, number)| *number > 0) {
             outgoing.push((ThreadId(core as u16), Message::Tell(Notice::Logged(number))));
         }
-        let waiting = part.untaken + part.sizes.waiting as usize;
+        let waiting = part.writer.queued_bytes() + part.sizes.waiting as usize;
         let holds = waiting > if part.holds { limits::LOG_UNWRITTEN / 2 } else { limits::LOG_UNWRITTEN };
         if holds != part.holds {
             part.holds = holds;

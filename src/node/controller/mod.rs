@@ -7,7 +7,7 @@
 //! - Commands: `config`, `acl`, `failover`, `connections`, `shutdown`.
 //! - Other nodes: `cluster`, `slot_migration`, `replication`, `obeying`.
 //! - The disk: `rdb`, `aof`, `loading`, `working_dir`.
-//! - Work with all data cores: `steps`, `pause`, `parts`, `data_cores`.
+//! - Work with all data cores: `steps`, `pause`, `parts`, `data_cores`, `write_path`.
 //! - The process: `memory`, `oom_score`, `endpoint`.
 
 mod acl;
@@ -30,6 +30,7 @@ mod shutdown;
 mod slot_migration;
 mod steps;
 mod working_dir;
+mod write_path;
 
 use crate::base::ids::QueryId;
 use crate::cluster::command::Query as Wanted;
@@ -37,9 +38,10 @@ use crate::cluster::now::Now;
 use crate::cluster::stats::MessageKind;
 use crate::cluster::wire::{Packet, codec};
 use crate::cluster::{LinkEnd, LinkId};
-use crate::cores::bus::driver::{ControlPlane, Outgoing, Signal};
+use crate::cores::bus::driver::{ControlPlane, Outgoing, Signal, SocketOf};
 use crate::cores::bus::replica_links::StreamCommand;
 use crate::cores::clock;
+use crate::cores::commit::WritePath;
 use crate::data::acl::Users;
 use crate::data::plane::message::query::{Answer, BusCommand, DebugAction, Query, Scope, StatsQuery, StoreQuery};
 use crate::data::plane::message::stats::SaveFacts;
@@ -326,10 +328,7 @@ impl ControlPlane for Controller {
                 self.ask_all(&Query::Debug(DebugAction::Sleep(time)), Then::Slept(from, number), outgoing);
                 outgoing.sleep = Some(time);
             }
-            Message::Log(batch) => {
-                self.confirmer.note(&batch);
-                self.with_replication(outgoing, |replication| replication.logged(batch));
-            }
+            Message::Log(batch) => self.with_replication(outgoing, |replication| replication.logged(batch)),
             Message::Tell(Notice::Confirm(ticket, policy)) => self.confirm(from, ticket, policy, outgoing),
             Message::Resolve(number, target) => self.resolver.resolve(from, number, *target),
             Message::Reassign(step) => self.halt_answered(from, step, outgoing),
@@ -415,6 +414,14 @@ impl ControlPlane for Controller {
         self.answer_confirmations(outgoing);
         self.data_cores.note_sent(outgoing);
         self.drain.drain();
+    }
+
+    fn delegate(&mut self, socket_of: SocketOf<'_>) -> Option<WritePath> {
+        self.detach_write_path(socket_of)
+    }
+
+    fn reclaimed(&mut self, path: WritePath, outgoing: &mut Outgoing) {
+        self.attach_write_path(path, outgoing);
     }
 
     fn stream_opened(&mut self, link: StreamId, outgoing: &mut Outgoing) {

@@ -366,6 +366,7 @@ impl Plane {
             Notice::Load(_) | Notice::Confirm(..) | Notice::Said(_) | Notice::Written(_) | Notice::WasStopped(_) => {}
             Notice::Logged(_) | Notice::HoldWrites(_) | Notice::FlushedAll | Notice::PauseCron(_) => {}
             Notice::Stop
+            | Notice::LeadCommit
             | Notice::WaitNoMore(_)
             | Notice::CannotApply(..)
             | Notice::SkippedWrite(_)

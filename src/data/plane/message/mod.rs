@@ -299,6 +299,8 @@ pub enum Notice {
     },
     /// The append-only log has what the receiver logged up to the batch with this number.
     Logged(u64),
+    /// Log batches wait for this core to commit them.
+    LeadCommit,
     /// This replica has all that its primary had at this time, in ms of the monotonic clock.
     LevelAt(u64),
     /// The sender wants to hear under this ticket when all that was logged so far meets a policy, for the bus core.

@@ -29,7 +29,7 @@ fn what_is_appended_is_in_the_file_when_it_is_said_to_be() {
     writer.give(Task::Start(true, b"empty".to_vec()));
     assert!(matches!(next(&writer), Event::Started(Ok(Sizes { base: 5, incr: 0, .. }))));
     writer.give(Task::Append(b"one".to_vec(), mark(1)));
-    assert!(matches!(next(&writer), Event::Taken(3, marks, Sizes { incr: 3, .. }) if marks == mark(1)));
+    assert!(matches!(next(&writer), Event::Taken(marks, Sizes { incr: 3, .. }) if marks == mark(1)));
     assert_eq!(std::fs::read(dir.path().join("logs/a.1.incr.aof")).unwrap(), b"one");
     writer.give(Task::Cut(1, Incr::Listed, names(dir.path())));
     let base = dir.path().join("temp");
@@ -51,7 +51,7 @@ fn what_comes_while_the_log_is_closed_is_nobodys() {
     let dir = tempfile::tempdir().unwrap();
     let writer = writer(dir.path());
     writer.give(Task::Append(b"one".to_vec(), vec![LogMark { core: CoreId(0), number: 1 }]));
-    assert!(matches!(next(&writer), Event::Taken(3, ..)));
+    assert!(matches!(next(&writer), Event::Taken(..)));
     writer.give(Task::Cut(1, Incr::Temporary, names(dir.path())));
     writer.give(Task::GiveUp);
     writer.give(Task::Close);

@@ -1,6 +1,7 @@
 //! The thread that owns the append-only file: it writes, syncs and replaces it, task by task.
 
 use super::{Event, Incr, Sizes, Task};
+use crate::base::limits;
 use crate::contract::log::LogMark;
 use crate::contract::settings::Fsync;
 use crate::cores::wake::Waker;
@@ -11,18 +12,13 @@ use crate::node::folder;
 use crate::node::log::last_words;
 use std::fs::File;
 use std::io::{self, Write};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
+use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
 /// How long what is written may wait for a sync that is under way. Source: Redis 7.0 `flushAppendOnlyFile`.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// How often it looks whether something is due, while something is.
-const TICK: Duration = Duration::from_millis(100);
 /// Seconds between two lines of the log about failures. Source: Redis 7.0 `AOF_WRITE_LOG_ERROR_RATE`.
 const QUIET: Duration = Duration::from_secs(30);
-
-/// Tasks that are done together.
-const TOGETHER: usize = 64;
 
 /// What becomes of the base of the rewrite under way.
 #[derive(Default)]
@@ -111,39 +107,44 @@ impl Thread {
         }
     }
 
-    /// Does tasks until the last one.
-    pub(super) fn run(mut self, tasks: &Receiver<Task>) {
-        loop {
-            let task = if self.has_something_due() {
-                match tasks.recv_timeout(TICK) {
-                    Err(RecvTimeoutError::Timeout) => None,
-                    Ok(task) => Some(task),
-                    Err(RecvTimeoutError::Disconnected) => return,
-                }
-            } else {
-                match tasks.recv() {
-                    Ok(task) => Some(task),
-                    Err(_) => return,
-                }
-            };
-            // What else has come is written together with it.
-            for task in task.into_iter().chain(std::iter::from_fn(|| tasks.try_recv().ok()).take(TOGETHER)) {
-                if matches!(task, Task::End) {
-                    return self.close();
-                }
-                self.carry_out(task);
-            }
-            self.flush(false);
-            self.sync_if_due();
-            self.serve_tickets();
-            self.tell_sizes();
-            if std::mem::take(&mut self.has_news) {
-                self.waker.ring();
-            }
+    /// Writes and syncs what is due after some tasks, and reports it.
+    pub(super) fn finish_round(&mut self) {
+        self.flush(false);
+        self.sync_if_due();
+        self.serve_tickets();
+        self.tell_sizes();
+        if std::mem::take(&mut self.has_news) {
+            self.waker.ring();
         }
     }
 
-    fn has_something_due(&self) -> bool {
+    /// Returns whether an append needs no more than one write(2) that no sync holds up, and no timer that is not running yet.
+    pub(super) fn may_append_directly(&self) -> bool {
+        let is_plain =
+            self.file.is_some() && !self.failing && self.sleep.is_zero() && !matches!(self.rewrite, Rewrite::Moving(_));
+        let is_prompt = match self.postponed_since {
+            Some(since) => since.elapsed() < PATIENCE / 2 && self.buffer.len() < limits::LOG_UNWRITTEN / 2,
+            None => self.syncing == 0 && self.buffer.is_empty(),
+        };
+        is_plain
+            && is_prompt
+            && (self.policy == Fsync::No || self.policy == Fsync::EverySecond && self.has_something_due())
+    }
+
+    /// Appends on the caller's thread. Returns false if the write failed.
+    pub(super) fn append_directly(&mut self, bytes: Vec<u8>) -> bool {
+        if self.buffer.is_empty() {
+            self.buffer = bytes
+        } else {
+            self.buffer.extend(bytes)
+        }
+        if !self.postpones() {
+            self.write();
+        }
+        !self.failing
+    }
+
+    pub(super) fn has_something_due(&self) -> bool {
         let to_sync = self.policy == Fsync::EverySecond && self.synced != self.size;
         self.file.is_some() && (!self.buffer.is_empty() || to_sync)
     }
@@ -159,7 +160,7 @@ impl Thread {
         self.has_news |= self.events.send(event).is_ok();
     }
 
-    fn carry_out(&mut self, task: Task) {
+    pub(super) fn carry_out(&mut self, task: Task) {
         match task {
             Task::Configure(policy, spared) => (self.policy, self.spared) = (policy, spared),
             Task::Start(snapshot, empty) => self.start(snapshot, &empty),
@@ -236,7 +237,7 @@ impl Thread {
                     self.tell(Event::Damaged);
                 }
             }
-            Task::End => {}
+            Task::End => self.close(),
         }
     }
 
@@ -337,9 +338,9 @@ impl Thread {
         }
         let marks = std::mem::take(&mut self.marks);
         if !marks.is_empty() || self.came > 0 {
-            let came = std::mem::take(&mut self.came);
+            self.came = 0;
             self.told = self.sizes();
-            self.tell_soon(Event::Taken(came, marks, self.told));
+            self.tell_soon(Event::Taken(marks, self.told));
         }
     }
 
@@ -483,7 +484,7 @@ impl Thread {
         }
     }
 
-    fn sizes(&self) -> Sizes {
+    pub(super) fn sizes(&self) -> Sizes {
         let waiting = self.buffer.len() as u64;
         Sizes { base: self.base, incr: self.size, delayed: self.delayed, waiting, syncing: self.syncing > 0 }
     }

@@ -6,6 +6,7 @@ use crate::base::ids::CoreId;
 use crate::base::limits;
 use crate::cores::acceptor::Acceptor;
 use crate::cores::clock;
+use crate::cores::commit::GroupCommit;
 use crate::cores::data_core::{DataCore, Parts};
 use crate::cores::wake::{self, Waker};
 use crate::data::plane::memory_limit::usage::SharedState;
@@ -22,6 +23,7 @@ use crate::slot::owner::OwnerMap;
 use crate::tls::Identity;
 use std::collections::VecDeque;
 use std::os::fd::RawFd;
+use std::sync::Arc;
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 
@@ -40,6 +42,8 @@ pub struct Blueprint {
     pub sockets: u32,
     /// Whether queues and buffers are tiny (`debug-tiny-io`).
     pub tiny_io: bool,
+    /// Where they commit their writes.
+    pub group_commit: Arc<GroupCommit>,
     /// Their CPUs.
     pub pinning: Pinning,
     /// Wakes the bus core.
@@ -104,6 +108,7 @@ impl Starter {
 
     fn spawn(&mut self, core: usize, cores: usize) -> Result<(), StartError> {
         let Blueprint { registry, sockets, tiny_io, .. } = self.blueprint;
+        let group_commit = self.blueprint.group_commit.clone();
         let (cpu, identity) = (self.blueprint.pinning.cpu_of(core), self.blueprint.identity.clone());
         let ((waker, wake_socket), bus_waker) = (wake::waker()?, self.blueprint.bus_waker.try_clone()?);
         let mut doors = Acceptor::new()?;
@@ -126,7 +131,19 @@ impl Starter {
                 log::warn!("Accepting client connections: {error}");
             }
             let plane = Plane::briefed(options, registry, briefing);
-            let parts = Parts { plane, ring, port, doors, rings, bus_waker, wake_socket, sockets, identity, tiny_io };
+            let parts = Parts {
+                plane,
+                ring,
+                group_commit,
+                port,
+                doors,
+                rings,
+                bus_waker,
+                wake_socket,
+                sockets,
+                identity,
+                tiny_io,
+            };
             DataCore::new(parts).run().map_err(|error| format!("data core {core} stopped: {error}"))
         })?;
         self.rings.push(told_ring.recv()??);

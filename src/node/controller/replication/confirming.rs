@@ -6,7 +6,6 @@
 
 use crate::cluster::lease::Tenure;
 use crate::contract::ack_policy::{AckPolicy, Shortfall};
-use crate::contract::log::LogBatch;
 use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::node::controller::{Controller, now};
@@ -15,11 +14,13 @@ use std::collections::VecDeque;
 /// The mark of the numbers under which the log's writer is asked for these; no client has it.
 pub(super) const FOR_POLICY: u64 = 1 << 58;
 
+const ACTIVE_MS: u64 = 10;
+
 /// The questions that are open.
 #[derive(Default)]
 pub struct Confirmer {
-    /// The last batch that each core has sent.
-    came: Vec<u64>,
+    /// Until when more questions are expected.
+    active_until: u64,
     /// Those whose batches, up to these, wait for their places.
     unplaced: VecDeque<(Vec<u64>, Question)>,
     /// The others, by policy: of each, earlier ones are met first.
@@ -40,10 +41,9 @@ struct Question {
 }
 
 impl Confirmer {
-    /// Takes note of a batch that has come.
-    pub fn note(&mut self, batch: &LogBatch) {
-        self.came.resize(self.came.len().max(batch.core.index() + 1), 0);
-        self.came[batch.core.index()] = batch.number;
+    /// Returns whether no client has waited lately. While some do, writes and the request for acknowledgements share one send.
+    pub fn is_idle(&self) -> bool {
+        self.unplaced.is_empty() && now().mono_ms >= self.active_until
     }
 }
 
@@ -56,7 +56,8 @@ impl Controller {
         }
         let deadline = now.mono_ms + self.config.number::<u64>("ack-timeout");
         let question = Question { core, ticket, policy, deadline, offset: 0, sync: 0 };
-        self.confirmer.unplaced.push_back((self.confirmer.came.clone(), question));
+        self.confirmer.unplaced.push_back((self.replication_driver.replication.received_batches(), question));
+        self.confirmer.active_until = now.mono_ms + ACTIVE_MS;
     }
 
     /// Answers the questions that are met, or have waited long enough.
