@@ -252,8 +252,8 @@ pub const SENT_AT_ONCE: usize = 64 * 1024;
 /// Times at which the replication offset is known, for WAIT: a few seconds of a busy node.
 pub const TIMELINE: usize = 4096;
 
-/// Bytes of published messages that a data core hands to the bus core before it waits until they are taken.
-pub const BROADCAST_AHEAD: usize = 64 * 1024;
+/// Bytes of published messages that a core sends before its publishers wait for the receiving threads.
+pub const PUBLISH_AHEAD: usize = 256 * 1024;
 
 /// Bytes that can wait to be sent over one link of the cluster bus, whatever `cluster-link-sendbuf-limit` allows.
 pub const MAX_LINK_OUTPUT: usize = 2 * MAX_BUS_PACKET;

@@ -38,6 +38,7 @@ pub mod stats;
 pub mod strays;
 pub mod wire;
 
+use crate::contract::publications::Publications;
 use crate::contract::topology::DownReason;
 use crate::contract::topology::{Direction, NodeFlags, NodeId, Topology};
 use crate::slot::Slot;
@@ -105,15 +106,8 @@ pub enum Action {
     HandoverIsLate,
     /// A replica, or the source of a slot, has confirmed what it was told: try again what was refused for lack of that.
     Confirmed,
-    /// Hand a message to the subscribers on this node.
-    Deliver {
-        /// Whether the channel is a shard's.
-        sharded: bool,
-        /// The channel.
-        channel: Vec<u8>,
-        /// The message.
-        message: Vec<u8>,
-    },
+    /// Hand messages to the subscribers on this node.
+    Deliver(Publications),
 }
 
 /// A connection of the bus. Links that others made to this node are numbered by the owner of the sockets from

@@ -199,6 +199,8 @@ pub struct Link {
     pub tracked_ping: Option<(u64, u64)>,
     /// The number of the last briefing that was sent over it.
     pub told_open: Option<u64>,
+    /// Whether a reply on it has announced support for batches of published messages.
+    pub takes_batches: bool,
     /// Whether it is read from.
     pub reading: bool,
     /// Whether something waits to be written.
@@ -219,6 +221,7 @@ impl Link {
             answers: 0,
             doubtful_pings: 0,
             tracked_ping: None,
+            takes_batches: false,
             told_open: None,
             reading: true,
             writing: false,

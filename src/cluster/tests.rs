@@ -398,6 +398,7 @@ fn links_are_told_by_their_direction() {
     let peer = node.cluster.nodes.find(NodeId::parse(PEER.as_bytes()).unwrap()).unwrap();
     let link = nodes::Link {
         tracked_ping: None,
+        takes_batches: false,
         id: LinkId(LinkId::INBOUND),
         created: Now { unix_ms: 5, mono_ms: 0 },
         pings: 0,

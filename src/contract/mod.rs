@@ -3,6 +3,7 @@
 pub mod ack_policy;
 pub mod log;
 pub mod node_state;
+pub mod publications;
 pub mod replica_info;
 pub mod settings;
 pub mod topology;

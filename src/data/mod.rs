@@ -12,6 +12,7 @@ pub mod rewritten;
 pub mod route;
 pub mod script;
 pub mod store;
+pub mod subscribers;
 pub mod types;
 pub mod waiter;
 pub mod write_log;

@@ -6,6 +6,7 @@ use crate::cluster::now::Now;
 use crate::cluster::stats::MessageKind;
 use crate::cluster::wire::{Body, Extras, GossipEntry, GossipKind, Header, Packet};
 use crate::cluster::{Action, Cluster, LinkId};
+use crate::contract::publications::Published;
 use crate::contract::topology::NodeFlags;
 
 /// One packet on its way through.
@@ -22,7 +23,7 @@ impl Cluster {
     pub fn received(&mut self, link: LinkId, packet: Packet, ip: &str, now: Now) -> Vec<Action> {
         self.notice_stop(now);
         let kind = packet.body.kind();
-        self.stats.received.count(kind);
+        packet.body.count(|kind| self.stats.received.count(kind));
         let Packet { header, body } = packet;
         let is_dropped = self.bus.dropped_kind == Some(kind);
         if is_dropped || self.hear(&Heard { link, ip, header: &header, now }, body).is_none() {
@@ -53,7 +54,12 @@ impl Cluster {
             Body::Fail(failed) => self.fail_received(sender?, failed, heard.now),
             Body::Publish { sharded, channel, message } => {
                 sender?;
-                self.pending.outgoing.push(Action::Deliver { sharded, channel, message });
+                let published = Published { sharded, channel: &channel, message: &message };
+                self.pending.outgoing.push(Action::Deliver([published].into_iter().collect()));
+            }
+            Body::PublishBatch(batch) => {
+                sender?;
+                self.pending.outgoing.push(Action::Deliver(batch));
             }
             Body::AuthRequest => self.auth_requested(sender?, heard.header, heard.now),
             Body::AuthAck => self.auth_granted(sender?, heard.header, heard.now),
@@ -192,6 +198,8 @@ impl Cluster {
             }
             if kind == GossipKind::Pong {
                 is_fresh = self.answered(node, header, now);
+                let takes_batches = header.extras.is_some() && header.message_flags.batches;
+                self.nodes[node].link.iter_mut().for_each(|link| link.takes_batches = takes_batches);
                 self.note_primary_offset(node, header.offset);
                 self.lease_granted(node, stamp, now);
             }

@@ -44,7 +44,7 @@ impl Cluster {
             slots: self.slots.claimed_bits(owner),
             replicaof: myself.replicaof.map(|primary| self.nodes[primary].id),
             down: self.state.down().is_some(),
-            message_flags: MessageFlags { extensions: true, ..self.failover_flags() },
+            message_flags: MessageFlags { extensions: true, batches: true, ..self.failover_flags() },
             extras: Some(Extras {
                 secondary_port: myself.secondary_port,
                 core_ports: myself.core_ports,
@@ -57,7 +57,7 @@ impl Cluster {
 
     /// Sends over a link.
     pub(in crate::cluster) fn send(&mut self, link: LinkId, packet: Arc<Packet>) {
-        self.stats.sent.count(packet.body.kind());
+        packet.body.count(|kind| self.stats.sent.count(kind));
         let packet = self.with_tls_ports(link, packet);
         self.pending.outgoing.push(Action::Send(link, packet));
     }

@@ -20,6 +20,7 @@ use super::{
 use crate::base::limits;
 use crate::cluster::options::{MAX_HOSTNAME_LENGTH, is_hostname, is_ip_text};
 use crate::cluster::stats::MessageKind;
+use crate::contract::publications::Publications;
 use crate::contract::topology::{Direction, NodeFlags, NodeId};
 use crate::slot::Slot;
 use crate::slot::owner::CorePorts;
@@ -49,6 +50,7 @@ const OFFER_AND_OPEN_SLOTS: u8 = 3;
 /// A node's name, followed in the reply by one byte of [`Contact`].
 const CONTACT_REQUEST: u8 = 4;
 const CONTACT_REPLY: u8 = 5;
+const PUBLISH_BATCH: u8 = 6;
 const OFFER: usize = NodeId::LENGTH + size_of::<SlotBits>();
 
 /// What the extras of a header begin with.
@@ -153,11 +155,12 @@ pub fn decode(frame: &[u8]) -> Result<Packet, Malformed> {
     let extras = reader.extras()?;
     let (secondary_port, bus_port) = (reader.u16()?, reader.u16()?);
     let flags = reader.flags()?;
-    let [state, message_flags, _, _] = reader.array()?;
+    let [state, message_flags, _, own_flags] = reader.array()?;
     let message_flags = MessageFlags {
         paused: message_flags & PAUSED != 0,
         force_ack: message_flags & FORCE_ACK != 0,
         extensions: message_flags & EXTENSIONS != 0,
+        batches: own_flags & 1 != 0,
     };
     if bus_port == 0 {
         return Err(Malformed::Port);
@@ -314,7 +317,7 @@ impl<'p> Reader<'p> {
     /// Returns what nodes of this project say.
     fn module(&mut self) -> Result<Body, Malformed> {
         let (module, length, [kind]) = (self.array::<8>()?, self.u32()? as usize, self.array()?);
-        if &module != MODULE || kind > CONTACT_REPLY {
+        if &module != MODULE || kind > PUBLISH_BATCH {
             return Err(Malformed::Kind(MessageKind::Module as u16));
         }
         if length != self.0.len() {
@@ -325,6 +328,9 @@ impl<'p> Reader<'p> {
             OPEN_SLOTS_KNOWN => return Ok(Body::OpenSlotsKnown),
             CONTACT_REQUEST => return Ok(Body::ContactRequest(self.name()?)),
             CONTACT_REPLY => return Ok(Body::ContactReply(self.name()?, self.contact()?)),
+            PUBLISH_BATCH => {
+                return Publications::parse(self.take(length)?).map(Body::PublishBatch).ok_or(Malformed::Length);
+            }
             OPEN_SLOTS => None,
             _ => Some((self.name()?, self.slots()?)),
         };
@@ -389,7 +395,12 @@ pub fn encode(packet: &Packet, out: &mut Vec<u8>) {
     out.extend_from_slice(&[0; 4]);
     put_extras(out, header.extras);
     put_u16s(out, [header.secondary_port, header.bus_port, header.flags.0]);
-    out.extend_from_slice(&[u8::from(header.down), message_flags(header, extensions), 0, 0]);
+    out.extend_from_slice(&[
+        u8::from(header.down),
+        message_flags(header, extensions),
+        0,
+        header.message_flags.batches.into(),
+    ]);
     debug_assert_eq!(out.len() - start, HEADER);
     put_body(out, body);
     let length = u32::try_from(out.len() - start).expect("commands are shorter than 4 GiB");
@@ -412,7 +423,7 @@ fn put_extras(out: &mut Vec<u8>, extras: Option<Extras>) {
 }
 
 fn message_flags(header: &Header, extensions: u16) -> u8 {
-    let MessageFlags { paused, force_ack, extensions: understood } = header.message_flags;
+    let MessageFlags { paused, force_ack, extensions: understood, .. } = header.message_flags;
     let bits = [(PAUSED, paused), (FORCE_ACK, force_ack), (EXTENSIONS, understood || extensions > 0)];
     bits.into_iter().filter(|(_, set)| *set).map(|(bit, _)| bit).sum()
 }
@@ -442,6 +453,10 @@ fn put_body(out: &mut Vec<u8>, body: &Body) {
         Body::OpenSlots(open) => put_open_slots(out, open),
         Body::OpenSlotsKnown => put_module(out, OPEN_SLOTS_KNOWN, 0),
         Body::TakeOver => put_module(out, TAKE_OVER, 0),
+        Body::PublishBatch(batch) => {
+            put_module(out, PUBLISH_BATCH, batch.as_bytes().len());
+            out.extend_from_slice(batch.as_bytes());
+        }
         Body::ContactRequest(node) => {
             put_module(out, CONTACT_REQUEST, NodeId::LENGTH);
             out.extend_from_slice(node.as_bytes());
@@ -465,7 +480,7 @@ fn put_gossip_entry(out: &mut Vec<u8>, entry: &GossipEntry) {
 
 /// The beginning of what nodes of this project say, with so many bytes to follow.
 fn put_module(out: &mut Vec<u8>, kind: u8, length: usize) {
-    let length = u32::try_from(length).expect("there are few slots");
+    let length = u32::try_from(length).expect("slots and batches are bounded");
     out.extend_from_slice(MODULE);
     out.extend_from_slice(&length.to_be_bytes());
     out.push(kind);

@@ -7,6 +7,7 @@ pub mod codec;
 
 use super::options::MAX_IP_LENGTH;
 use super::stats::MessageKind;
+use crate::contract::publications::Publications;
 use crate::contract::topology::{Direction, NodeFlags, NodeId};
 use crate::slot::Slot;
 use crate::slot::owner::CorePorts;
@@ -103,7 +104,7 @@ pub struct Terms {
     pub confirms: bool,
 }
 
-/// `mflags[0]` of a packet.
+/// `mflags` of a packet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MessageFlags {
     /// The sender's clients are paused for a manual failover (1).
@@ -112,6 +113,8 @@ pub struct MessageFlags {
     pub force_ack: bool,
     /// The sender understands ping extensions (4).
     pub extensions: bool,
+    /// The sender understands [`Body::PublishBatch`]: bit 0 of `mflags[2]`, valid only together with [`Extras`].
+    pub batches: bool,
 }
 
 /// What a packet says.
@@ -137,6 +140,8 @@ pub enum Body {
         /// The message.
         message: Vec<u8>,
     },
+    /// Several of those, for a peer with [`MessageFlags::batches`]. Travels as a module packet.
+    PublishBatch(Publications),
     /// A replica asks for votes.
     AuthRequest,
     /// A vote.
@@ -242,7 +247,13 @@ impl Packet {
 }
 
 impl Body {
-    /// Its kind, for the counters.
+    /// Passes its kind to `count`; for a batch, that of each message.
+    pub fn count(&self, mut count: impl FnMut(MessageKind)) {
+        let Body::PublishBatch(batch) = self else { return count(self.kind()) };
+        batch.iter().for_each(|one| count(if one.sharded { MessageKind::PublishShard } else { MessageKind::Publish }));
+    }
+
+    /// Its kind on the wire.
     pub fn kind(&self) -> MessageKind {
         match self {
             Body::Gossip { kind: GossipKind::Ping, .. } => MessageKind::Ping,
@@ -258,6 +269,7 @@ impl Body {
             Body::OpenSlots(_)
             | Body::OpenSlotsKnown
             | Body::TakeOver
+            | Body::PublishBatch(_)
             | Body::ContactRequest(_)
             | Body::ContactReply(..) => MessageKind::Module,
         }

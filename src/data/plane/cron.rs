@@ -324,6 +324,7 @@ impl Plane {
 
     /// Messages for others, if there are any.
     pub fn take_outgoing(&mut self) -> Vec<(ThreadId, Message)> {
+        self.flush_publications();
         std::mem::take(&mut self.output.messages)
     }
 }

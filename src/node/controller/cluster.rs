@@ -15,10 +15,12 @@ use crate::cluster::command::{Facts, awaits_confirmation};
 use crate::cluster::failover::successors::CONFIRMED_WITHIN_MS;
 use crate::cluster::gossip::LinkStats;
 use crate::cluster::{Action, Cluster, LinkId, Replication};
+use crate::contract::publications::Publications;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::links::LinkCommand;
 use crate::data::plane::message::query::{Answer, BusCommand, Query, Scope, StoreQuery};
 use crate::data::plane::message::{Message, Notice, ThreadId};
+use crate::data::subscribers::cores_in;
 use crate::node::controller::pause::Holder;
 use crate::node::controller::{Controller, Then, answer, now};
 use crate::node::saver::{Outlives, Saver};
@@ -212,12 +214,6 @@ impl Controller {
         Ok(())
     }
 
-    /// A client's message goes to other nodes as well.
-    pub(crate) fn broadcast(&mut self, sharded: bool, channel: &[u8], message: &[u8], outgoing: &mut Outgoing) {
-        let (channel, message) = (channel.to_vec(), message.to_vec());
-        self.with_cluster(outgoing, |cluster| cluster.publish(sharded, channel, message, now()));
-    }
-
     /// The data's state, for the control plane.
     fn replication(&self) -> Replication {
         let manual_failover = self.part.as_ref().is_some_and(|part| part.cluster.is_in_manual_failover());
@@ -378,7 +374,7 @@ impl Controller {
             Action::HandedOver(number, moved) => self.handed_over(number, moved, outgoing),
             Action::HandoverIsLate => self.handover_is_late(outgoing),
             Action::Confirmed => self.retry_unconfirmed(outgoing),
-            Action::Deliver { sharded, channel, message } => self.deliver(sharded, &channel, &message, outgoing),
+            Action::Deliver(batch) => self.deliver(batch, outgoing),
         }
     }
 
@@ -389,11 +385,9 @@ impl Controller {
         self.with_replication(outgoing, |replication| replication.discard_data());
     }
 
-    fn deliver(&mut self, sharded: bool, channel: &[u8], message: &[u8], outgoing: &mut Outgoing) {
-        let (channel, message): (Arc<[u8]>, Arc<[u8]>) = (channel.into(), message.into());
-        for core in 0..self.cores as u16 {
-            let notice = Notice::Publish { channel: channel.clone(), message: message.clone(), sharded };
-            outgoing.push((ThreadId(core), Message::Tell(notice)));
-        }
+    fn deliver(&self, batch: Publications, outgoing: &mut Outgoing) {
+        let (batch, subscribers) = (Arc::new(batch), self.data_cores.subscribers());
+        let cores = batch.iter().fold(0, |cores, one| cores | subscribers.of(one.channel, one.sharded).cores);
+        cores_in(cores).for_each(|core| outgoing.push((core.into(), Message::Tell(Notice::Publish(batch.clone())))));
     }
 }

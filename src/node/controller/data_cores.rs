@@ -13,6 +13,7 @@ use crate::data::plane::message::reassign::{Briefing, Step};
 use crate::data::plane::message::{Message, ThreadId};
 use crate::data::plane::reassign::balancer::Balancer;
 use crate::data::plane::reassign::halt::{Halt, Halted, Progress};
+use crate::data::subscribers::Subscribers;
 use crate::node::controller::replication::target_by;
 use crate::node::controller::{Controller, now};
 use crate::node::start_error::StartError;
@@ -51,6 +52,10 @@ pub struct DataCores {
 }
 
 impl DataCores {
+    pub(super) fn subscribers(&self) -> &Subscribers {
+        &self.starter.shared_state().subscribers
+    }
+
     /// The state of a node that has just started its cores, on a machine with so many CPUs.
     pub fn new(starter: Starter, cpus: usize) -> DataCores {
         DataCores {

@@ -359,12 +359,9 @@ impl ControlPlane for Controller {
                 self.refused(number, &error, outgoing);
                 self.placed(number, Err(&error), outgoing);
             }
-            Message::Ask(number, Query::Publish { channel, message, sharded }) => {
-                self.broadcast(sharded, &channel, &message, outgoing);
-                outgoing.push((from, Message::Answer(number, Answer::Count(0))));
-            }
-            Message::Tell(Notice::Broadcast { channel, message, sharded }) => {
-                self.broadcast(sharded, &channel, &message, outgoing);
+            Message::Ask(number, Query::Ping) => outgoing.push((from, Message::Answer(number, Answer::Done))),
+            Message::Tell(Notice::Broadcast(batch)) => {
+                self.with_cluster(outgoing, |cluster| cluster.publish(&batch, now()))
             }
             Message::Answer(number, answer) => self.core_answered(from, number, answer, outgoing),
             _ => {}

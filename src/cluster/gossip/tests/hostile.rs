@@ -214,7 +214,7 @@ fn packets(ids: Vec<NodeId>) -> impl Strategy<Value = Packet> {
                     bus_port,
                     slots: slots.clone(),
                     extras: None,
-                    message_flags: MessageFlags { paused, force_ack, extensions },
+                    message_flags: MessageFlags { batches: true, paused, force_ack, extensions },
                     ..header(sender)
                 })
             }

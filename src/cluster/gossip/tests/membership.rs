@@ -266,15 +266,13 @@ fn messages_of_publishers_reach_all_nodes_or_those_of_the_shard() {
     let mut network = Network::cluster(2, 1, quick());
     let received = |network: &mut Network, sharded: bool| -> Vec<usize> {
         network.members.iter_mut().for_each(|member| member.data.clear());
-        let actions = network.members[0].cluster.publish(sharded, b"c".to_vec(), b"m".to_vec(), network.now);
+        let batch = [crate::contract::publications::Published { sharded, channel: b"c", message: b"m" }; 2]
+            .into_iter()
+            .collect();
+        let actions = network.members[0].cluster.publish(&batch, network.now);
         network.act(0, actions);
         network.run(10);
-        let got = |data: &[Action]| {
-            data.iter().any(|action| {
-                matches!(action, Action::Deliver { sharded: s, channel, message }
-                if *s == sharded && channel == b"c" && message == b"m")
-            })
-        };
+        let got = |data: &[Action]| data.iter().any(|action| matches!(action, Action::Deliver(got) if *got == batch));
         (0..4).filter(|member| got(&network.members[*member].data)).collect()
     };
     assert_eq!(received(&mut network, false), [1, 2, 3]);

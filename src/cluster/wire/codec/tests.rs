@@ -196,6 +196,10 @@ fn any_body() -> impl Strategy<Value = Body> {
         Just(Body::AuthAck),
         Just(Body::ManualFailoverStart),
         Just(Body::TakeOver),
+        any::<(bool, Vec<u8>, Vec<u8>)>().prop_map(|(sharded, channel, message)| {
+            let one = crate::contract::publications::Published { sharded, channel: &channel, message: &message };
+            Body::PublishBatch([one; 2].into_iter().collect())
+        }),
         prop::sample::select(vec![None, Some(Contact::Connected), Some(Contact::Closed), Some(Contact::Lost)])
             .prop_map(|contact| {
                 let node = NodeId::parse(&[b'a'; 40]).unwrap();
@@ -228,7 +232,8 @@ fn any_packet() -> impl Strategy<Value = Packet> {
             let (current_epoch, config_epoch, offset) = numbers;
             let (down, paused, force_ack, extensions) = bits;
             let with_hostname = matches!(body, Body::Gossip { hostname: Some(_), .. });
-            let message_flags = MessageFlags { paused, force_ack, extensions: extensions || with_hostname };
+            let message_flags =
+                MessageFlags { paused, force_ack, extensions: extensions || with_hostname, batches: extensions };
             let header = Header {
                 sender,
                 flags,

@@ -15,10 +15,7 @@ impl Plane {
             Query::Store(query) => self.answer_from_store(self.core(), query),
             Query::Stats(query) => self.answer_from_stats(query),
             Query::Debug(order) => self.obey_debug(order),
-            Query::Publish { channel, message, sharded } => {
-                Answer::Count(self.deliver_message(channel, message, *sharded) as u64)
-            }
-            Query::Receivers { channel, sharded } => Answer::Count(self.count_receivers(channel, *sharded) as u64),
+            Query::Ping => Answer::Done,
             Query::PubSub(question) => self.push.pubsub.answer(question),
             Query::ClientList(filter) => Answer::Clients(self.client_lines(filter)),
             Query::ClientKill(filter) => Answer::Counts(self.kill_clients(filter)),

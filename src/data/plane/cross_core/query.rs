@@ -1,4 +1,4 @@
-//! Questions that several cores answer: DBSIZE, KEYS, PUBLISH, INFO, CLIENT LIST ...
+//! Questions that several cores answer: DBSIZE, KEYS, PUBSUB, INFO, CLIENT LIST ...
 //!
 //! The core that received the command asks, puts the answers in the order of the cores and finishes the
 //! command; its client waits meanwhile. What this core can answer itself it answers on the spot, so a
@@ -324,8 +324,8 @@ impl Plane {
         match notice {
             // Their slots may have gone to another core meanwhile.
             Notice::Unwatch(keys) => self.unwatch(keys.into_iter()),
-            Notice::Publish { channel, message, sharded } => {
-                self.deliver_message(&channel, &message, sharded);
+            Notice::Publish(batch) => {
+                batch.iter().for_each(|one| _ = self.deliver_message(one.channel, one.message, one.sharded))
             }
             Notice::Unconfirmed(seen) => self.replication.log.learn(&seen),
             Notice::Clients(count) => self.stats.node_clients = count,
@@ -371,7 +371,7 @@ impl Plane {
             | Notice::CannotApply(..)
             | Notice::SkippedWrite(_)
             | Notice::EndWait(..)
-            | Notice::Broadcast { .. } => {}
+            | Notice::Broadcast(_) => {}
         }
     }
 }

@@ -91,6 +91,7 @@ impl Plane {
         self.tell_changes();
         self.flush_hops();
         self.flush_log();
+        self.flush_publications();
         if self.replication.confirmations.is_used {
             self.confirm_replies();
         }

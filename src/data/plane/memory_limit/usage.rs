@@ -9,6 +9,7 @@ use crate::base::ids::CoreId;
 use crate::base::limits::MAX_CORES;
 use crate::data::plane::Plane;
 use crate::data::plane::client::awaited::AwaitedSlots;
+use crate::data::subscribers::Subscribers;
 use crate::mesh::shared_stats::Counts;
 use crate::mesh::shared_stats::{Sequence, SharedStats};
 use std::ops::Add;
@@ -24,6 +25,8 @@ pub struct SharedState {
     pub awaited: AwaitedSlots,
     /// How many clients each core has, about.
     pub clients: Counts,
+    /// Which cores have subscribers for what.
+    pub subscribers: Subscribers,
     /// What each core has taken.
     taken: SharedStats<FIGURES>,
 }
@@ -35,6 +38,7 @@ impl Default for SharedState {
             log_numbers,
             waiters,
             awaited,
+            subscribers: Subscribers::default(),
             clients: Counts::new(MAX_CORES),
             taken: SharedStats::new(MAX_CORES),
         }

@@ -12,6 +12,7 @@ pub mod stats;
 use crate::base::ids::{BorrowId, ClientId, ClientRef, CoreId, Db, QueryId};
 use crate::contract::ack_policy::{AckPolicy, Shortfall};
 use crate::contract::log::{LogBatch, LogEnd};
+use crate::contract::publications::Publications;
 use crate::data::acl::Denied;
 use crate::data::origin::Origin;
 use crate::data::plane::message::hop::{HopBatch, SlowCommand};
@@ -224,15 +225,8 @@ pub enum GlobalOp {
 pub enum Notice {
     /// Reference counts of watched keys to take back.
     Unwatch(Vec<(Db, Box<[u8]>)>),
-    /// A message for subscribers: keyspace events, and what clients of other nodes published.
-    Publish {
-        /// The channel.
-        channel: Arc<[u8]>,
-        /// The message.
-        message: Arc<[u8]>,
-        /// SPUBLISH.
-        sharded: bool,
-    },
+    /// Messages of which some have subscribers on the receiver.
+    Publish(Arc<Publications>),
     /// What clients of the receiver are to be told of keys that have changed.
     Invalidate(Box<Invalidation>),
     /// Keys (none: all) have changed of which another client is to be told in the place of one of the sender's.
@@ -288,15 +282,8 @@ pub enum Notice {
     MultiCoreScript(Box<[u8]>),
     /// One that has kept to the keys that it names.
     NarrowScript(Box<[u8]>),
-    /// A message that a client of the sender published, for the other nodes of the cluster.
-    Broadcast {
-        /// The channel.
-        channel: Arc<[u8]>,
-        /// The message.
-        message: Arc<[u8]>,
-        /// SPUBLISH.
-        sharded: bool,
-    },
+    /// Messages that clients of the sender published, for the other nodes of the cluster.
+    Broadcast(Publications),
     /// The append-only log has what the receiver logged up to the batch with this number.
     Logged(u64),
     /// Log batches wait for this core to commit them.

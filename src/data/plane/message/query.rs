@@ -37,22 +37,8 @@ pub enum Query {
     Stats(StatsQuery),
     /// DEBUG.
     Debug(DebugAction),
-    /// Deliver a message; the answer is the number of receivers.
-    Publish {
-        /// The channel.
-        channel: Arc<[u8]>,
-        /// The message.
-        message: Arc<[u8]>,
-        /// SPUBLISH.
-        sharded: bool,
-    },
-    /// How many would get a message on a channel.
-    Receivers {
-        /// The channel.
-        channel: Arc<[u8]>,
-        /// SPUBLISH.
-        sharded: bool,
-    },
+    /// Answered at once: the receiver has taken all earlier messages.
+    Ping,
     /// PUBSUB CHANNELS, NUMSUB, NUMPAT and their sharded forms.
     PubSub(PubSubQuestion),
     /// CLIENT LIST: the lines of the clients that match.

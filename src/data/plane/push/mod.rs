@@ -3,6 +3,7 @@
 
 pub mod invalidation;
 pub mod monitor;
+mod publish;
 pub mod pubsub;
 pub mod tracking;
 
@@ -13,8 +14,7 @@ mod tracking_tests;
 pub struct Push {
     /// Subscribers of this core.
     pub pubsub: pubsub::PubSub,
-    /// Bytes that were sent to the bus core for other nodes since it last said that it has them.
-    pub(crate) broadcast_bytes: usize,
+    outbox: publish::Outbox,
     /// Clients who see all commands.
     pub monitors: monitor::Monitors,
     /// Clients that track keys, and what they are to be told.
@@ -26,7 +26,7 @@ impl Push {
     pub fn new(cores: usize) -> Push {
         Push {
             pubsub: pubsub::PubSub::default(),
-            broadcast_bytes: 0,
+            outbox: publish::Outbox::default(),
             monitors: monitor::Monitors::default(),
             invalidations: invalidation::Invalidations::new(cores),
         }

@@ -1,19 +1,15 @@
-//! Publish and subscribe. Each core knows the subscriptions of its own connections; a message visits all
-//! cores, and every core writes it to its subscribers. Owned by the data core.
+//! Subscriptions of a core's own connections, and delivery to them. `publish.rs` routes messages between cores.
 
+use super::publish::publish;
 use crate::base::glob::{self, Case};
 use crate::base::ids::ClientSlot;
 use crate::base::limits;
-use crate::base::notify::Class;
 use crate::data::command::help;
-use crate::data::exec::Event;
 use crate::data::plane::Plane;
 use crate::data::plane::client::subscriptions::Kind;
 use crate::data::plane::message::query::{Answer, PubSubQuestion, Query};
-use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::plane::request::{Command, Finish, Flow, Request, SessionHandler};
 use crate::data::route::SlotAccess;
-use crate::data::write_log::Publication;
 use crate::resp::{Error, Proto, Reply};
 use crate::slot::Slot;
 use std::collections::{BTreeSet, HashMap};
@@ -97,36 +93,6 @@ fn sunsubscribe(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Res
     plane.unsubscribe(at, request, Kind::Shard)
 }
 
-fn publish(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, sharded: bool) -> Result<Flow, Error> {
-    if sharded {
-        plane.check_channels(at, &request.args[1..2])?;
-    }
-    if !plane.settings.cluster_enabled {
-        // In a cluster it reaches replicas over the bus.
-        plane.log_as_sent(plane.clients[at].session.db, request.args);
-    }
-    let (channel, message): (Arc<[u8]>, Arc<[u8]>) = (request.args[1].into(), request.args[2].into());
-    let mut whom: Vec<ThreadId> = plane.data_cores().collect();
-    let waits_for_bus = plane.broadcast(&channel, &message, sharded);
-    if waits_for_bus {
-        whom.push(plane.bus());
-    }
-    let finish: Finish = Box::new(move |plane, at, answers| {
-        if waits_for_bus {
-            plane.push.broadcast_bytes = 0;
-        }
-        let receivers: u64 =
-            answers.iter().map(|answer| if let Answer::Count(count) = answer { *count } else { 0 }).sum();
-        plane.reply(at).int(receivers as i64);
-    });
-    if plane.replication.log.is_in_unit() && plane.replies_wait() && !waits_for_bus {
-        // Who hears of it must not know more than the log.
-        plane.replication.log.publish(Publication { channel: channel.clone(), message, sharded });
-        return plane.ask(at, whom.into_iter(), Query::Receivers { channel, sharded }, finish);
-    }
-    plane.ask(at, whom.into_iter(), Query::Publish { channel, message, sharded }, finish)
-}
-
 fn merged_strings(answers: Vec<Answer>) -> BTreeSet<Vec<u8>> {
     answers
         .into_iter()
@@ -207,7 +173,7 @@ fn write_subscription(reply: &mut Reply<'_>, word: &str, channel: Option<&[u8]>,
 
 impl Plane {
     /// Returns whether this node serves these shard channels.
-    fn check_channels(&self, at: ClientSlot, channels: &[&[u8]]) -> Result<(), Error> {
+    pub(super) fn check_channels(&self, at: ClientSlot, channels: &[&[u8]]) -> Result<(), Error> {
         if self.clients[at].session.ends.is_proxied {
             return Ok(());
         }
@@ -224,8 +190,9 @@ impl Plane {
             }
             if subscriptions.of(kind).insert(channel.clone()) {
                 self.push.pubsub.of(kind).entry(channel.clone()).or_default().insert(at);
+                self.count_subscription(kind, &channel, 1);
             }
-            let count = subscriptions.told(kind);
+            let count = self.clients[at].session.subscriptions.get_or_insert_default().told(kind);
             write_subscription(&mut self.message_to(at), kind.words().0, Some(&channel), count);
         }
         self.clients[at].refresh_fast_path();
@@ -256,11 +223,21 @@ impl Plane {
 
     fn remove_listener(&mut self, kind: Kind, channel: &Arc<[u8]>, at: ClientSlot) {
         let table = self.push.pubsub.of(kind);
-        if let Some(listeners) = table.get_mut(channel) {
-            listeners.remove(&at);
+        if let Some(listeners) = table.get_mut(channel)
+            && listeners.remove(&at)
+        {
             if listeners.is_empty() {
                 table.remove(channel);
             }
+            self.count_subscription(kind, channel, -1);
+        }
+    }
+
+    fn count_subscription(&self, kind: Kind, name: &Arc<[u8]>, change: i32) {
+        let subscribers = &self.options.common.subscribers;
+        match kind {
+            Kind::Pattern => subscribers.count_pattern(name, self.core(), change),
+            Kind::Channel | Kind::Shard => subscribers.count_channel(name, kind == Kind::Shard, self.core(), change),
         }
     }
 
@@ -269,11 +246,11 @@ impl Plane {
         let kept = |channel: &Arc<[u8]>| self.routes.has_channels(Slot::of_key(channel), &self.topology);
         let lost: Vec<Arc<[u8]>> = self.push.pubsub.shards.keys().filter(|channel| !kept(channel)).cloned().collect();
         for channel in lost {
-            for at in self.push.pubsub.shards.remove(&channel).unwrap_or_default() {
+            for at in self.push.pubsub.shards[&channel].clone() {
                 if self.clients[at].session.ends.is_proxied {
-                    self.push.pubsub.shards.entry(channel.clone()).or_default().insert(at);
                     continue;
                 }
+                self.remove_listener(Kind::Shard, &channel, at);
                 let Some(mut subscriptions) = self.clients[at].session.subscriptions.take() else { continue };
                 subscriptions.shards.remove(&channel);
                 write_subscription(
@@ -298,40 +275,6 @@ impl Plane {
                 self.remove_listener(kind, &channel, at);
             }
         }
-    }
-
-    /// Sends a message to the other nodes. Now and then, instead, the client is to wait until the bus core has taken it
-    /// and so all before it: that keeps what clients publish from piling up. Then this returns true.
-    fn broadcast(&mut self, channel: &Arc<[u8]>, message: &Arc<[u8]>, sharded: bool) -> bool {
-        const EACH: usize = 64;
-        if !self.settings.cluster_enabled || self.topology.nodes.len() < 2 {
-            return false;
-        }
-        self.push.broadcast_bytes += channel.len() + message.len() + EACH;
-        if self.push.broadcast_bytes > limits::BROADCAST_AHEAD {
-            return true;
-        }
-        let (channel, message) = (channel.clone(), message.clone());
-        self.send(self.bus(), Message::Tell(Notice::Broadcast { channel, message, sharded }));
-        false
-    }
-
-    /// Counts this core's subscribers who would get a message on this channel.
-    pub(crate) fn count_receivers(&self, channel: &[u8], sharded: bool) -> usize {
-        let table = if sharded { &self.push.pubsub.shards } else { &self.push.pubsub.channels };
-        let direct = table.get(channel).map_or(0, |listeners| listeners.len());
-        let patterns = self.push.pubsub.patterns.iter().filter(|_| !sharded);
-        let matching = patterns.filter(|(pattern, _)| glob::matches(pattern, channel, Case::Sensitive));
-        direct + matching.map(|(_, listeners)| listeners.len()).sum::<usize>()
-    }
-
-    /// Delivers a message to the subscribers of all cores.
-    pub(crate) fn deliver_everywhere(&mut self, channel: &Arc<[u8]>, message: &Arc<[u8]>, sharded: bool) {
-        for peer in self.data_cores().filter(|peer| *peer != self.core().into()).collect::<Vec<_>>() {
-            let notice = Notice::Publish { channel: channel.clone(), message: message.clone(), sharded };
-            self.send(peer, Message::Tell(notice));
-        }
-        self.deliver_message(channel, message, sharded);
     }
 
     /// Writes a message to this core's subscribers; how many there are.
@@ -398,23 +341,5 @@ impl Plane {
             "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
             command.spec.full_name()
         )))
-    }
-
-    /// Publishes keyspace events on all cores.
-    pub(crate) fn announce(&mut self, events: Vec<Event>) {
-        let notify = self.settings.notify;
-        for Event { class: _, event, key, db } in events {
-            if notify.contains(Class::KEYSPACE) {
-                let channel = [format!("__keyspace@{db}__:").as_bytes(), &key].concat();
-                self.announce_on(channel, event.as_bytes());
-            }
-            if notify.contains(Class::KEYEVENT) {
-                self.announce_on(format!("__keyevent@{db}__:{event}").into_bytes(), &key);
-            }
-        }
-    }
-
-    fn announce_on(&mut self, channel: Vec<u8>, message: &[u8]) {
-        self.deliver_everywhere(&channel.into(), &message.into(), false);
     }
 }

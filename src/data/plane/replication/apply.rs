@@ -215,12 +215,12 @@ impl Plane {
     fn apply_to_node(&mut self, db: Db, args: &[&[u8]], command: &Command) -> Result<(), Error> {
         match command.spec.full_name() {
             name @ ("publish" | "spublish") => {
-                let (channel, message, sharded) = (args[1].into(), args[2].into(), name == "spublish");
+                let (channel, message, sharded) = (args[1], args[2], name == "spublish");
                 if self.cross_core.locked {
                     // This core executes it for all.
-                    self.deliver_everywhere(&channel, &message, sharded);
+                    self.deliver_everywhere(channel, message, sharded);
                 } else {
-                    self.deliver_message(&channel, &message, sharded);
+                    self.deliver_message(channel, message, sharded);
                 }
                 return Ok(());
             }

@@ -1,0 +1,144 @@
+//! PUBLISH, SPUBLISH and keyspace events: routes messages, in batches, to the cores that have subscribers and to other nodes.
+//!
+//! A publisher does not wait for delivery. The mesh has a message arrive before anything that follows from its reply.
+
+use crate::base::ids::ClientSlot;
+use crate::base::limits;
+use crate::base::notify::Class;
+use crate::contract::publications::{Publications, Published};
+use crate::data::exec::Event;
+use crate::data::plane::Plane;
+use crate::data::plane::message::query::Query;
+use crate::data::plane::message::{Message, Notice, ThreadId};
+use crate::data::plane::request::{Finish, Flow, Request};
+use crate::data::subscribers::cores_in;
+use crate::data::write_log::Publication;
+use crate::resp::Error;
+use std::sync::Arc;
+
+/// What a message counts for backpressure, in addition to its bytes.
+const OVERHEAD: usize = 64;
+
+/// Messages that were published since the core last sent anything else.
+#[derive(Default)]
+pub struct Outbox {
+    for_cores: Publications,
+    cores: u128,
+    for_nodes: Publications,
+    /// Their place among the core's outgoing messages.
+    position: usize,
+    /// Bytes sent since a publisher last waited for the receivers, and the cores that got them.
+    unconfirmed: (usize, u128),
+}
+
+impl Outbox {
+    #[inline]
+    fn is_empty(&self) -> bool {
+        self.cores == 0 && self.for_nodes.as_bytes().is_empty()
+    }
+
+    fn close(&mut self, out: &mut Vec<(ThreadId, Message)>) {
+        let batch = (self.cores != 0).then(|| Arc::new(std::mem::take(&mut self.for_cores)));
+        let to_cores = cores_in(std::mem::take(&mut self.cores))
+            .filter_map(|core| Some((core.into(), Notice::Publish(batch.clone()?))));
+        let for_nodes = Some(std::mem::take(&mut self.for_nodes)).filter(|batch| !batch.as_bytes().is_empty());
+        let notices = to_cores.chain(for_nodes.map(|batch| (ThreadId::BUS, Notice::Broadcast(batch))));
+        out.splice(self.position..self.position, notices.map(|(to, notice)| (to, Message::Tell(notice))));
+    }
+}
+
+pub(super) fn publish(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, sharded: bool) -> Result<Flow, Error> {
+    if sharded {
+        plane.check_channels(at, &request.args[1..2])?;
+    }
+    let (channel, message) = (request.args[1], request.args[2]);
+    if u32::try_from(channel.len().max(message.len())).is_err() {
+        return Err(Error::new("ERR a published message must be shorter than 4 GiB"));
+    }
+    let published = Published { sharded, channel, message };
+    let has_peers = plane.settings.cluster_enabled && plane.topology.nodes.len() > 1;
+    if has_peers {
+        plane.open_outbox(published).for_nodes.push(published);
+    } else if !plane.settings.cluster_enabled {
+        plane.log_as_sent(plane.clients[at].session.db, request.args);
+    }
+    let log = &plane.replication.log;
+    let count = if log.is_in_unit() && plane.replies_wait() || !log.messages.is_empty() {
+        // Subscribers must not learn of writes that the log does not have yet, and later messages keep their order.
+        plane.replication.log.publish(Publication { channel: channel.into(), message: message.into(), sharded });
+        plane.options.common.subscribers.of(channel, sharded).count
+    } else {
+        plane.deliver_everywhere(channel, message, sharded)
+    } as i64;
+    let (bytes, cores) = plane.push.outbox.unconfirmed;
+    if bytes <= limits::PUBLISH_AHEAD {
+        plane.reply(at).int(count);
+        return Ok(Flow::Done);
+    }
+    // Backpressure: publishers wait until the receivers have taken everything so far.
+    let finish: Finish = Box::new(move |plane, at, _| {
+        plane.push.outbox.unconfirmed = (0, 0);
+        plane.reply(at).int(count);
+    });
+    plane.ask(at, cores_in(cores).map(ThreadId::from).chain(has_peers.then_some(ThreadId::BUS)), Query::Ping, finish)
+}
+
+impl Plane {
+    /// Returns the outbox, ready for a message that comes after all that this core has sent.
+    fn open_outbox(&mut self, next: Published<'_>) -> &mut Outbox {
+        if self.cross_core.has_hops {
+            self.flush_batches();
+        }
+        let (outbox, size) = (&self.push.outbox, next.channel.len() + next.message.len() + OVERHEAD);
+        if outbox.position != self.output.messages.len()
+            || outbox.for_nodes.as_bytes().len() + size > limits::PUBLISH_AHEAD
+        {
+            self.flush_publications();
+        }
+        let outbox = &mut self.push.outbox;
+        outbox.position = self.output.messages.len();
+        outbox.unconfirmed.0 += size;
+        outbox
+    }
+
+    /// Moves the open batches to the outgoing messages.
+    #[inline]
+    pub(crate) fn flush_publications(&mut self) {
+        if !self.push.outbox.is_empty() {
+            self.push.outbox.close(&mut self.output.messages);
+        }
+    }
+
+    /// Delivers a message to the subscribers of all cores. Returns how many there are.
+    pub(crate) fn deliver_everywhere(&mut self, channel: &[u8], message: &[u8], sharded: bool) -> u64 {
+        if self.options.cores == 1 {
+            return self.deliver_message(channel, message, sharded) as u64;
+        }
+        let (receivers, here) = (self.options.common.subscribers.of(channel, sharded), 1 << self.core().0);
+        if receivers.cores & !here != 0 {
+            let published = Published { sharded, channel, message };
+            let outbox = self.open_outbox(published);
+            outbox.for_cores.push(published);
+            outbox.cores |= receivers.cores & !here;
+            outbox.unconfirmed.1 |= outbox.cores;
+        }
+        if receivers.cores & here != 0 {
+            self.deliver_message(channel, message, sharded);
+        }
+        receivers.count
+    }
+
+    /// Publishes keyspace events.
+    pub(crate) fn announce(&mut self, events: Vec<Event>) {
+        let notify = self.settings.notify;
+        for Event { class: _, event, key, db } in events {
+            if notify.contains(Class::KEYSPACE) {
+                let channel = [format!("__keyspace@{db}__:").as_bytes(), &key].concat();
+                self.deliver_everywhere(&channel, event.as_bytes(), false);
+            }
+            if notify.contains(Class::KEYEVENT) {
+                self.deliver_everywhere(format!("__keyevent@{db}__:{event}").as_bytes(), &key, false);
+            }
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! How many subscribers each core has for each channel and pattern, shared by all cores. A publisher reads its reply here instead
+//! of asking the other cores, and sends the message only where it is needed.
+//!
+//! A subscription is entered before it is confirmed, so whatever is published after the confirmation finds it. A channel without
+//! subscribers usually takes no lock; any other takes a read lock.
+
+use crate::base::glob::{self, Case};
+use crate::base::ids::CoreId;
+use crate::base::limits::MAX_CORES;
+use crate::mesh::shared_stats::Counts;
+use hashbrown::HashMap;
+use smallvec::SmallVec;
+use std::sync::{Arc, PoisonError, RwLock};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Channels are spread over so many tables, shard channels over as many more, and the last table has the patterns.
+const TABLES: usize = 128;
+const PATTERNS: usize = 2 * TABLES;
+
+const _: () = assert!(MAX_CORES <= u128::BITS as usize);
+
+type Table = HashMap<Arc<[u8]>, SmallVec<[(CoreId, u32); 2]>>;
+
+/// Who gets a message.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Receivers {
+    /// How many subscriptions match.
+    pub count: u64,
+    /// One bit for each core that has any.
+    pub cores: u128,
+}
+
+/// Returns the cores whose bits are set.
+pub fn cores_in(mut bits: u128) -> impl Iterator<Item = CoreId> {
+    std::iter::from_fn(move || {
+        let core = CoreId(bits.trailing_zeros() as u8);
+        bits &= bits.checked_sub(1)?;
+        Some(core)
+    })
+}
+
+/// See the module's header.
+#[derive(Clone)]
+pub struct Subscribers {
+    tables: Arc<[RwLock<Table>]>,
+    /// The subscriptions in each table.
+    sizes: Counts,
+}
+
+impl Default for Subscribers {
+    fn default() -> Subscribers {
+        Subscribers { tables: (0..=PATTERNS).map(|_| RwLock::default()).collect(), sizes: Counts::new(PATTERNS + 1) }
+    }
+}
+
+impl Subscribers {
+    /// Adds `change` subscriptions of `core` to a channel.
+    pub fn count_channel(&self, channel: &Arc<[u8]>, sharded: bool, core: CoreId, change: i32) {
+        self.count(table_of(channel, sharded), channel, core, change);
+    }
+
+    /// Adds `change` subscriptions of `core` to a pattern.
+    pub fn count_pattern(&self, pattern: &Arc<[u8]>, core: CoreId, change: i32) {
+        self.count(PATTERNS, pattern, core, change);
+    }
+
+    fn count(&self, index: usize, name: &Arc<[u8]>, core: CoreId, change: i32) {
+        let mut table = self.tables[index].write().unwrap_or_else(PoisonError::into_inner);
+        let cores = table.entry(name.clone()).or_default();
+        let before = cores.iter().position(|(other, _)| *other == core).map_or(0, |at| cores.swap_remove(at).1);
+        debug_assert!(before.checked_add_signed(change).is_some(), "only subscriptions that were counted end");
+        cores.extend(Some((core, before.saturating_add_signed(change))).filter(|(_, count)| *count > 0));
+        if cores.is_empty() {
+            table.remove(name);
+        }
+        self.sizes.add(index, change.into());
+    }
+
+    /// Returns who gets a message on `channel`.
+    pub fn of(&self, channel: &[u8], sharded: bool) -> Receivers {
+        let mut receivers = Receivers::default();
+        let mut add = |(core, count): &(CoreId, u32)| {
+            receivers.count += u64::from(*count);
+            receivers.cores |= 1 << core.0;
+        };
+        let read = |index: usize| {
+            (self.sizes.get(index) > 0).then(|| self.tables[index].read().unwrap_or_else(PoisonError::into_inner))
+        };
+        if let Some(table) = read(table_of(channel, sharded)) {
+            table.get(channel).into_iter().flatten().for_each(&mut add);
+        }
+        if !sharded && let Some(table) = read(PATTERNS) {
+            let matching = table.iter().filter(|(pattern, _)| glob::matches(pattern, channel, Case::Sensitive));
+            matching.flat_map(|(_, cores)| cores).for_each(add);
+        }
+        receivers
+    }
+}
+
+fn table_of(channel: &[u8], sharded: bool) -> usize {
+    xxh3_64(channel) as usize % TABLES + usize::from(sharded) * TABLES
+}
