@@ -23,6 +23,33 @@ impl Sequence {
     }
 }
 
+/// A permit that at most one node holds. It guards no memory.
+#[derive(Clone)]
+pub struct Permit(Arc<Padded<AtomicU64>>);
+
+/// Holds a [`Permit`] until it is dropped.
+pub struct HeldPermit(Permit);
+
+impl Default for Permit {
+    fn default() -> Permit {
+        Permit(Arc::new(Padded(AtomicU64::new(0))))
+    }
+}
+
+impl Permit {
+    /// Takes it if it is free.
+    pub fn try_take(&self) -> Option<HeldPermit> {
+        let word = &self.0.0;
+        (word.load(Ordering::Relaxed) == 0 && word.swap(1, Ordering::Relaxed) == 0).then(|| HeldPermit(self.clone()))
+    }
+}
+
+impl Drop for HeldPermit {
+    fn drop(&mut self) {
+        self.0.0.0.store(0, Ordering::Relaxed);
+    }
+}
+
 /// Numbers that every node may count up and down. For what is read far more often than it changes.
 #[derive(Clone)]
 pub struct Counts(Arc<Box<[AtomicU64]>>);

@@ -32,7 +32,7 @@ impl Plane {
     /// Changes the libraries of this core.
     pub(crate) fn change_functions(&mut self, change: &Change) -> Result<Vec<u8>, Error> {
         // One of the same name may do something else now.
-        self.scripts.only_named = Default::default();
+        (self.scripts.only_named, self.scripts.unconfined) = Default::default();
         self.scripts.told_change = None;
         if let Change::Flush = change {
             self.scripts.libraries = Default::default();

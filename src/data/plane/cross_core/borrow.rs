@@ -283,9 +283,9 @@ impl Plane {
             };
             borrow.is_open &= borrow.here + 1 < borrow.cores.len() || core == self.options.core;
             if core != self.options.core {
-                let acted = self.scripts.job.as_ref().is_some_and(|job| job.progress.acted);
-                let is_late = matches!(borrow.purpose, Purpose::LateBorrow);
-                let wanted = if is_late { Message::LateBorrow { number, acted } } else { Message::Borrow(number) };
+                let late = self.scripts.job.as_ref().filter(|_| matches!(borrow.purpose, Purpose::LateBorrow));
+                let wanted = late
+                    .map_or(Message::Borrow(number), |job| Message::LateBorrow { number, priority: job.priority() });
                 self.send(core.into(), wanted);
                 return Flow::Wait;
             }

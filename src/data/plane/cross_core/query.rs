@@ -285,7 +285,7 @@ impl Plane {
             Message::Borrow(number) => self.cross_core.borrows.wait(from, number),
             Message::CatchUp(behind) => self.catch_up_and_lend(from, *behind, bump),
             Message::BeginAnew(number) => self.begin_anew(number, bump),
-            Message::LateBorrow { number, acted } => self.wanted_late(LateBorrow { from, number, acted }, bump),
+            Message::LateBorrow { number, priority } => self.wanted_late(LateBorrow { from, number, priority }, bump),
             Message::Recall { borrow, late } => self.recalled(borrow, late, bump),
             Message::Denied(number) => self.denied(number, bump),
             Message::Lent(number, store, mark, cut) => self.lent(from, (number, store, mark), cut, bump),

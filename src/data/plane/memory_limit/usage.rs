@@ -11,7 +11,7 @@ use crate::data::plane::Plane;
 use crate::data::plane::client::awaited::AwaitedSlots;
 use crate::data::subscribers::Subscribers;
 use crate::mesh::shared_stats::Counts;
-use crate::mesh::shared_stats::{Sequence, SharedStats};
+use crate::mesh::shared_stats::{Permit, Sequence, SharedStats};
 use std::ops::Add;
 
 /// What the data cores of a node have in common.
@@ -27,6 +27,8 @@ pub struct SharedState {
     pub clients: Counts,
     /// Which cores have subscribers for what.
     pub subscribers: Subscribers,
+    /// Lets a script write before it is known which stores it needs (`scripts/late_borrow.rs`).
+    pub script_permit: Permit,
     /// What each core has taken.
     taken: SharedStats<FIGURES>,
 }
@@ -38,6 +40,7 @@ impl Default for SharedState {
             log_numbers,
             waiters,
             awaited,
+            script_permit: Permit::default(),
             subscribers: Subscribers::default(),
             clients: Counts::new(MAX_CORES),
             taken: SharedStats::new(MAX_CORES),

@@ -72,8 +72,8 @@ pub enum Message {
     LateBorrow {
         /// The number under which it is asked for.
         number: BorrowId,
-        /// Whether the script has done something that can't be done again.
-        acted: bool,
+        /// Decides a conflict.
+        priority: script::Priority,
     },
     /// This late borrow waits for a store that the receiver has for the borrow of this number.
     Recall {

@@ -12,14 +12,25 @@ pub struct LateBorrow {
     pub from: ThreadId,
     /// The number there.
     pub number: BorrowId,
-    /// Whether it has done something that can't be done again.
-    pub acted: bool,
+    /// Decides a conflict.
+    pub priority: Priority,
+}
+
+/// Which of two scripts that need each other's stores goes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Priority {
+    /// It holds the node's script permit.
+    Permit,
+    /// It has done something that cannot be repeated.
+    Acted,
+    /// It can restart.
+    Restartable,
 }
 
 impl LateBorrow {
     /// Returns whether it is the other that gives way. While scripts wait nothing of this changes, so there is no ring of them.
     pub(crate) fn goes_before(self, other: LateBorrow) -> bool {
-        (!self.acted, self.from) < (!other.acted, other.from)
+        (self.priority, self.from) < (other.priority, other.from)
     }
 }
 

@@ -54,6 +54,7 @@ impl Plane {
         let args: &[&[u8]] =
             bump.alloc_slice_fill_iter(engine.arguments().iter().map(|arg| &*bump.alloc_slice_copy(arg)));
         let request = self.resolve(args, bump);
+        let waited = self.scripts.job.as_mut().map_or(0, |job| std::mem::take(&mut job.progress.permit_waits));
         if self.scripts.job.as_ref().is_some_and(|job| job.progress.begins_anew) {
             return Some(not_now());
         }
@@ -67,12 +68,12 @@ impl Plane {
             }
         };
         if self.options.cores > 1 {
-            let reaches_further = self.lacks_stores(&request, command);
-            if reaches_further {
+            if self.lacks_stores(&request, command) {
                 self.note_multi_core();
-            }
-            if reaches_further || self.must_borrow_first(command) {
                 self.borrow_late(bump);
+                return None;
+            }
+            if self.needs_permit(command) && !self.take_permit(waited, bump) {
                 return None;
             }
             self.note_reach(&request, command);

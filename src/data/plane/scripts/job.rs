@@ -9,7 +9,7 @@ use crate::data::plane::client::transaction::Shortages;
 use crate::data::plane::message::ThreadId;
 use crate::data::plane::message::hop::{HopBatch, RunAs};
 use crate::data::plane::message::query::Query;
-use crate::data::plane::message::script::{Change, SlowScript};
+use crate::data::plane::message::script::{Change, Priority, SlowScript};
 use crate::data::plane::request::Command;
 use crate::data::route::SlotAccess;
 use crate::data::script::Engine;
@@ -17,6 +17,7 @@ use crate::data::script::functions::Libraries;
 use crate::data::script::known::{Known, Sha};
 use crate::data::script::registration::{Defined, Flags};
 use crate::data::write_log::Unit;
+use crate::mesh::shared_stats::HeldPermit;
 use crate::resp::Proto;
 use crate::slot::Slot;
 use bumpalo::Bump;
@@ -101,6 +102,9 @@ pub(crate) struct Progress {
     pub(crate) awaits: Option<&'static Command>,
     /// The late borrow that it waits for.
     pub(crate) late_borrow: Option<BorrowId>,
+    pub(crate) permit: Option<HeldPermit>,
+    /// For how many turns its current call has waited for the permit.
+    pub(crate) permit_waits: u32,
 }
 
 /// A script that is running.
@@ -207,6 +211,14 @@ impl Job {
     /// Returns whether its flags let it use keys of several slots.
     pub(crate) fn may_cross_slots(&self) -> bool {
         self.script.flags.any(Flags::COMPATIBLE) || self.script.flags.any(Flags::ALLOW_CROSS_SLOT)
+    }
+
+    pub(crate) fn priority(&self) -> Priority {
+        match self.progress {
+            Progress { permit: Some(_), .. } => Priority::Permit,
+            Progress { acted: true, .. } => Priority::Acted,
+            _ => Priority::Restartable,
+        }
     }
 
     /// Returns whether it can be run again as if it never had been.

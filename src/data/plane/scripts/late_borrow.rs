@@ -13,13 +13,17 @@
 //!   <-- Lent(number) --- as soon as it is home, before anybody else
 //! ```
 //!
-//! Of two scripts that want each other's stores one that has done something already gets them, and of two such, or of two
-//! others, the one on the core with the lower number. A script that gives way before it has done anything begins anew,
-//! and borrows all stores, in their order, before it runs. Only if both have done something, the call of one fails, and what it
-//! has written stays. So a script has what it needs before it writes: one that was seen to borrow late is *multi-core*, and
-//! borrows all stores from the start; one that is not known yet borrows all before its first write; only one that can't leave the slot
-//! of its keys does without: by its flags, or as [its text shows](crate::data::script::reach). What is left are those of the
-//! first kind that have never looked at all keys (`DBSIZE`, `KEYS`) and suddenly do.
+//! Of two scripts that need each other's stores, the one with the higher [`Priority`](crate::data::plane::message::script::Priority)
+//! gets them, and on a tie the one on the lower core. The other restarts with all stores, which it can do only before its first
+//! write. So at most one script that may still need other stores has written:
+//!
+//! - A script that was seen to borrow late is *multi-core*, and borrows all stores before it runs.
+//! - A script that cannot leave its slot, by its flags or as [its text shows](crate::data::script::reach), needs nothing.
+//! - Any other takes the node's one *permit* before its first write. That involves no other core, and delays only scripts of this
+//!   kind. If the permit stays taken, it borrows all stores instead: the holder may be waiting for this core's store.
+//!
+//! The exception is a script that is confined by its flags, writes, and then for the first time reads all keys (`DBSIZE`, `KEYS`).
+//! If it has to give way, that call fails and its writes stay.
 //!
 //! Why late borrows end: one waits only for what executes, which ends by itself, or for another late borrow. Whoever is the
 //! last to wait in a ring of them makes its holder hear of it while that waits, and then one of the two gives up.
@@ -35,6 +39,9 @@ use crate::data::script::reach::{concerns_all_keys, keeps_to_keys};
 use crate::resp::{Error, Proto};
 use crate::slot::Slot;
 use bumpalo::Bump;
+
+/// For how many turns a script waits for the permit.
+const PERMIT_TURNS: u32 = 200;
 
 impl Plane {
     /// Returns whether a script's command needs a store that is not here.
@@ -65,14 +72,31 @@ impl Plane {
         if !matters || self.scripts.only_named.has(name) {
             return Reach::Known;
         }
+        if self.scripts.unconfined.has(name) {
+            return Reach::Further;
+        }
         Reach::Named(keys.iter().map(|key| Box::from(*key)).collect())
     }
 
-    /// Returns whether the running script is to have all stores before it calls this command, its first that writes.
-    pub(crate) fn must_borrow_first(&mut self, command: &Command) -> bool {
+    /// Returns whether the running script needs the permit before it calls this command, its first that writes.
+    pub(crate) fn needs_permit(&mut self, command: &Command) -> bool {
         let Some(job) = &self.scripts.job else { return false };
         let is_known = job.progress.reach == Reach::Known || job.progress.acted || job.script.in_transaction;
-        !is_known && !command.spec.is(flag::READONLY) && !self.cores_away().is_empty()
+        !is_known
+            && !command.spec.is(flag::READONLY)
+            && (0..self.options.cores).any(|core| self.stores.at(CoreId(core as u8)).is_none())
+    }
+
+    /// Takes the permit for a call that has `waited` so many turns. If it returns false, the call is repeated later.
+    pub(crate) fn take_permit(&mut self, waited: u32, bump: &Bump) -> bool {
+        let progress = &mut self.scripts.job.as_mut().expect("a script is running").progress;
+        progress.permit = self.options.common.script_permit.try_take();
+        match progress.permit {
+            Some(_) => return true,
+            None if waited < PERMIT_TURNS => progress.permit_waits = waited + 1,
+            None => self.borrow_late(bump),
+        }
+        false
     }
 
     /// Takes note of how far the running script reaches with this command, if that is not known.
@@ -88,6 +112,9 @@ impl Plane {
 
     /// Takes note of whether the script that is over keeps to the slot of the keys that it names.
     pub(crate) fn judge_reach(&mut self, job: &Job) {
+        if job.progress.reach == Reach::Further && job.may_cross_slots() && !self.scripts.unconfined.has(job.name()) {
+            self.scripts.unconfined.insert(job.name());
+        }
         if matches!(job.progress.reach, Reach::Named(_))
             && !job.progress.begins_anew
             && self.is_confined(job)
@@ -145,7 +172,7 @@ impl Plane {
     pub(crate) fn recalled(&mut self, borrow: BorrowId, late: LateBorrow, bump: &Bump) {
         let from = self.core().into();
         let own =
-            |job: &Job| job.progress.late_borrow.map(|number| LateBorrow { from, number, acted: job.progress.acted });
+            |job: &Job| job.progress.late_borrow.map(|number| LateBorrow { from, number, priority: job.priority() });
         match self.scripts.job.as_deref().and_then(own) {
             _ if self.may_begin_anew(borrow) => self.begin_anew(borrow, bump),
             Some(mine) if late.goes_before(mine) => self.denied(mine.number, bump),

@@ -154,3 +154,16 @@ fn scripts_that_kept_to_their_keys_so_far_are_not_left_half_done_when_they_reach
         }
     }
 }
+
+#[test]
+fn a_script_that_builds_keys_in_its_slot_sends_no_message_to_another_core() {
+    let mut node = Node::new(3, 1, Settings { cluster_enabled: true, ..Settings::default() });
+    let core = node.planes[0].routes.owners().of(crate::slot::Slot::of_key(b"q")).index();
+    let (client, call) = (node.connect(core), "EVAL return\tredis.call('incr',ARGV[1]..':id') 1 {q} {q}jobs");
+    assert_eq!(node.call(client, call), ":1\r\n");
+    let plane = &mut node.planes[core];
+    let at = plane.clients.iter().next().unwrap().reference.index;
+    plane.received(at, &encode(call), &bumpalo::Bump::new());
+    assert!(plane.take_outgoing().is_empty());
+    assert_eq!(plane.output.replies.bytes, b":2\r\n");
+}

@@ -263,6 +263,8 @@ impl Plane {
                 busy: false,
                 awaits: None,
                 late_borrow: None,
+                permit: None,
+                permit_waits: 0,
             },
             origin,
             tracked: tracks.then(|| keys.iter().map(|key| Box::from(*key)).collect()),
@@ -362,6 +364,7 @@ impl Plane {
                 }
             };
             let mut job = self.scripts.job.take()?;
+            job.progress.permit = None;
             let told = self.end_session(&mut job);
             self.judge_reach(&job);
             if !job.script.in_transaction {
@@ -414,8 +417,9 @@ impl Plane {
 
     /// Gives the running script another slice of time.
     pub(crate) fn continue_script(&mut self, bump: &Bump) {
-        if self.scripts.job.is_none() {
-            return;
+        let Some(job) = &self.scripts.job else { return };
+        if job.progress.permit_waits > 0 {
+            return self.call_again(bump);
         }
         self.warn_of_script(bump);
         let Some(engine) = self.scripts.engine.as_deref_mut() else { return };
@@ -479,7 +483,7 @@ impl Plane {
         self.go_on_with_script(step, bump);
     }
 
-    /// Tries the call again for whose sake the script stood still: it has all stores now.
+    /// Tries the call again for whose sake the script stood still.
     pub(crate) fn call_again(&mut self, bump: &Bump) {
         self.go_on_with_script(Step::Call, bump);
     }
