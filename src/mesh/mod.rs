@@ -34,8 +34,8 @@
 //! # One order for all
 //!
 //! Two flushes of which neither follows from the other can be taken in one order here and in the other there. Where that
-//! matters, they are *ordered* ([`Endpoint::order_next_flush`]): one is published before the other gets its stamp. So the first is
-//! a cause of the second, and every node takes them in that order.
+//! matters, they are *ordered* ([`Endpoint::order_next_flush`]): each reserves a stamp, stages its messages in parallel
+//! with the others, and is published after its predecessor. So the first is a cause of the second, and every node takes them in order.
 //!
 //! # Cuts
 //!
@@ -47,7 +47,7 @@
 //!   of [`shared_stats`], on which nobody waits.
 //! - Nothing waits here: a full queue gives the message back, an empty one gives `None`. Sleeping and
 //!   waking are system calls and the caller's; the mesh only says when they are needed. The one exception is an ordered
-//!   flush, which waits for the few stores of another one.
+//!   flush, which waits until its predecessor is published.
 //! - No wake-up is lost: see [`parker`].
 //!
 //! The orderings are checked by loom: `scripts/test loom`.
@@ -59,7 +59,8 @@ mod sync;
 
 use crate::mesh::parker::{Parker, Published, Unparker};
 use queue::{Receiver, Sender};
-use std::collections::VecDeque;
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
 use sync::{Arc, AtomicU64, Ordering, Padded, relax};
 
 /// The stamp of a message that is not there.
@@ -81,9 +82,15 @@ impl Cut {
 pub struct Mesh {
     /// Of each node so far: how far it has published, and what wakes it.
     nodes: Vec<(Arc<Padded<AtomicU64>>, Unparker)>,
-    last_ordered: Arc<Padded<AtomicU64>>,
+    ordered: Arc<Ordered>,
     capacity: usize,
     clock: fn() -> u64,
+}
+
+/// The stamps of the last ordered flushes of any node.
+struct Ordered {
+    reserved: Padded<AtomicU64>,
+    published: Padded<AtomicU64>,
 }
 
 /// The content of one queue slot.
@@ -104,7 +111,12 @@ impl Mesh {
     /// A mesh without nodes. Each queue holds `capacity` messages, rounded up to a power of two. `clock` is the same on all
     /// threads and never goes back.
     pub fn new(capacity: usize, clock: fn() -> u64) -> Mesh {
-        Mesh { nodes: Vec::new(), last_ordered: Arc::new(Padded(AtomicU64::new(0))), capacity, clock }
+        Mesh {
+            nodes: Vec::new(),
+            ordered: Arc::new(Ordered { reserved: Padded(AtomicU64::new(0)), published: Padded(AtomicU64::new(0)) }),
+            capacity,
+            clock,
+        }
     }
 
     /// Returns the ports of its first nodes.
@@ -127,18 +139,18 @@ impl Mesh {
             senders: Vec::new(),
             receivers: Vec::new(),
             published: Vec::new(),
-            last_ordered: self.last_ordered.clone(),
-            is_ordered: false,
+            ordered: self.ordered.clone(),
+            predecessor: None,
             clock: self.clock,
             stamp: None,
             latest: 0,
             seen: Vec::new(),
-            heads: Vec::new(),
+            heads: BinaryHeap::new(),
             horizon: 0,
             taken: 0,
             unparkers: Vec::new(),
             parker,
-            flushed: Vec::new(),
+            staged: Vec::new(),
             counts: Vec::new(),
         };
         let mut links = Vec::new();
@@ -163,10 +175,9 @@ pub struct Endpoint<T> {
     receivers: Vec<Receiver<(u64, Entry<T>)>>,
     /// The stamp of what each node published last.
     published: Vec<Arc<Padded<AtomicU64>>>,
-    /// The stamp of the last ordered flush of any node; [`NOTHING`] while one is being made.
-    last_ordered: Arc<Padded<AtomicU64>>,
-    /// Whether this node is making one.
-    is_ordered: bool,
+    ordered: Arc<Ordered>,
+    /// During an ordered flush: the stamp of the one before it.
+    predecessor: Option<u64>,
     clock: fn() -> u64,
     /// The stamp of what is staged.
     stamp: Option<u64>,
@@ -175,16 +186,16 @@ pub struct Endpoint<T> {
     /// What `published` was when last looked at.
     seen: Vec<u64>,
     /// The stamps of the oldest messages of each peer that may be taken.
-    heads: Vec<u64>,
+    heads: BinaryHeap<Reverse<(u64, usize)>>,
     /// Up to this stamp messages may be taken.
     horizon: u64,
     /// The stamp of the message that was taken last.
     taken: u64,
     unparkers: Vec<Unparker>,
     parker: Parker,
-    /// Whom the current flush has sent something: scratch, kept for its allocation.
-    flushed: Vec<usize>,
-    /// Messages per peer in [`Endpoint::push_all`]: scratch, too.
+    /// The peers for which something is staged.
+    staged: Vec<usize>,
+    /// Messages per peer in [`Endpoint::push_all`]: all zero between calls.
     counts: Vec<usize>,
 }
 
@@ -197,7 +208,6 @@ impl<T: Send> Endpoint<T> {
         self.unparkers.push(unparker);
         self.seen.push(0);
         self.counts.push(0);
-        self.heads.push(NOTHING);
     }
 
     /// Returns how many nodes there are, this one included.
@@ -226,17 +236,17 @@ impl<T: Send> Endpoint<T> {
         if messages.is_empty() {
             return true;
         }
-        self.counts.fill(0);
         messages.iter().for_each(|(peer, _)| self.counts[(*peer).into()] += 1);
-        let mut oversized = Vec::new();
-        for (peer, &count) in self.counts.iter().enumerate().filter(|(_, count)| **count > 0) {
-            let sender = &mut self.senders[peer];
-            if !sender.has_room(count.min(sender.capacity())) {
-                return false;
-            }
+        let (mut oversized, mut has_room) = (Vec::new(), true);
+        for peer in messages.iter().map(|(peer, _)| (*peer).into()) {
+            let (count, sender) = (std::mem::take(&mut self.counts[peer]), &mut self.senders[peer]);
+            has_room &= sender.has_room(count.min(sender.capacity()));
             if count > sender.capacity() {
                 oversized.push((peer, VecDeque::new()));
             }
+        }
+        if !has_room {
+            return false;
         }
         for (peer, message) in messages.drain(..) {
             match oversized.iter_mut().find(|(to, _)| *to == peer.into()) {
@@ -252,24 +262,23 @@ impl<T: Send> Endpoint<T> {
     #[inline]
     fn stage(&mut self, peer: usize, entry: Entry<T>) {
         let stamp = self.next_stamp();
+        if !self.senders[peer].has_staged() {
+            self.staged.push(peer);
+        }
         let pushed = self.senders[peer].push((stamp, entry));
         assert!(pushed.is_ok(), "the caller checked for room");
     }
 
-    /// Makes the next flush an ordered one. Nothing is staged yet, and nothing but staging is done until the flush: others who
-    /// want the same wait meanwhile.
+    /// Makes the next flush an ordered one. Nothing is staged yet, and nothing but staging is done until the flush: later ordered
+    /// flushes wait for it.
     pub fn order_next_flush(&mut self) {
-        debug_assert!(self.stamp.is_none() && !self.is_ordered);
-        let word = &self.last_ordered.0;
-        for attempt in 0.. {
-            let last = word.load(Ordering::Relaxed);
-            // Acquire: pairs with the store in `flush`: the ordered flush before this one is published.
-            if last != NOTHING && word.compare_exchange(last, NOTHING, Ordering::Acquire, Ordering::Relaxed).is_ok() {
-                (self.latest, self.is_ordered) = (self.latest.max(last), true);
-                return;
-            }
-            relax(attempt);
-        }
+        debug_assert!(self.stamp.is_none() && self.predecessor.is_none());
+        let earliest = self.next_stamp();
+        let after = |last: u64| earliest.max(last + 1);
+        // Relaxed: it only numbers the flushes. `ordered.published` orders them.
+        let (Ok(last) | Err(last)) =
+            self.ordered.reserved.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(after(last)));
+        (self.predecessor, self.stamp) = (Some(last), Some(after(last)));
     }
 
     /// Returns a stamp for what happens here after the clock has shown `time`: it is above all that were taken, and not
@@ -289,26 +298,28 @@ impl<T: Send> Endpoint<T> {
     /// Publishes all that is staged and calls `wake` for each peer that was sent something and sleeps.
     ///
     /// `wake` must end that peer's sleep in the kernel, also if that sleep is only about to begin. With
-    /// nothing staged this costs a look at each sender, no fence.
+    /// nothing staged this costs no fence.
     pub fn flush(&mut self, mut wake: impl FnMut(usize)) {
-        self.flushed.clear();
-        self.flushed
-            .extend(self.senders.iter_mut().enumerate().filter_map(|(peer, sender)| sender.flush().then_some(peer)));
+        self.staged.iter().for_each(|peer| _ = self.senders[*peer].flush());
+        if let Some(predecessor) = self.predecessor {
+            // Acquire: pairs with the store below.
+            (0..).take_while(|_| self.ordered.published.0.load(Ordering::Acquire) != predecessor).for_each(relax);
+        }
         if let Some(stamp) = self.stamp.take() {
             // Release: pairs with the loads in `look`: who sees the stamp sees all queues as they were published.
             self.published[self.me].0.store(stamp, Ordering::Release);
             self.latest = stamp;
         }
-        if std::mem::take(&mut self.is_ordered) {
-            self.last_ordered.0.store(self.latest, Ordering::Release);
+        if self.predecessor.take().is_some() {
+            self.ordered.published.0.store(self.latest, Ordering::Release);
         }
-        if self.flushed.is_empty() {
+        if self.staged.is_empty() {
             return;
         }
         let published = Published::now();
-        for peer in &self.flushed {
-            if self.unparkers[*peer].wake_needed(&published) {
-                wake(*peer);
+        for peer in self.staged.drain(..) {
+            if self.unparkers[peer].wake_needed(&published) {
+                wake(peer);
             }
         }
     }
@@ -346,9 +357,16 @@ impl<T: Send> Endpoint<T> {
     /// Reads again how far those have published that had not come as far as the horizon: it may be a cause of what was found
     /// behind them.
     fn see_causes(&mut self) {
-        while (0..self.nodes()).any(|peer| self.seen[peer] < self.horizon && self.see(peer)) {}
-        for peer in 0..self.nodes() {
-            self.heads[peer] = self.head(peer);
+        while (0..self.nodes()).filter(|peer| self.seen[*peer] < self.horizon && self.see(*peer)).count() > 0 {}
+        self.heads.clear();
+        (0..self.nodes()).for_each(|peer| self.push_head(peer));
+    }
+
+    #[inline]
+    fn push_head(&mut self, peer: usize) {
+        let stamp = self.head(peer);
+        if stamp <= self.horizon {
+            self.heads.push(Reverse((stamp, peer)));
         }
     }
 
@@ -371,10 +389,7 @@ impl<T: Send> Endpoint<T> {
         if self.horizon == 0 {
             return None;
         }
-        let (peer, stamp) = self.heads.iter().copied().enumerate().min_by_key(|(_, stamp)| *stamp)?;
-        if stamp > self.horizon {
-            return None;
-        }
+        let Reverse((stamp, peer)) = self.heads.pop()?;
         let receiver = &mut self.receivers[peer];
         let message = match receiver.peek_mut()? {
             (_, Entry::Many(messages)) if messages.len() > 1 => messages.pop_front()?,
@@ -385,7 +400,7 @@ impl<T: Send> Endpoint<T> {
         };
         self.latest = self.latest.max(stamp);
         self.taken = stamp;
-        self.heads[peer] = self.head(peer);
+        self.push_head(peer);
         Some((peer, message))
     }
 
