@@ -189,3 +189,20 @@ fn script_kill_waits_until_a_script_is_busy_or_over() {
         assert!(client.reply().contains("killed") && node.log().contains("Slow script detected"));
     }
 }
+
+#[test]
+fn a_pattern_with_a_hash_tag_scans_one_slot_and_misses_no_key() {
+    let nodes = [Node::start(&["--data-cores", "3"]), Node::redis(&[])];
+    let mut clients = nodes.each_ref().map(Node::connect);
+    for client in &mut clients {
+        client.call(&["EVAL", "for i=1,2000 do redis.call('set',i,1) end", "0"]);
+        client.run("MSET {a}1 1 {a}2 1 x{a}1 1 {b}{a}1 1 {}{a}1 1 {}{a}2 1 {ab}1 1 {a 1");
+    }
+    for pattern in ["{a}*", "x{a}?", "*{a}*", "{}{a}*", "{a*", "{a*}1", "{[ab]}*", "{\\a}*"] {
+        let [mut ours, mut theirs] = clients.each_mut().map(|client| client.call(&["KEYS", pattern]).strings());
+        let mut scanned = clients[0].call(&["SCAN", "0", "MATCH", pattern, "COUNT", "100000"]).strings().split_off(1);
+        [&mut ours, &mut theirs, &mut scanned].into_iter().for_each(|keys| keys.sort());
+        assert_eq!([&ours, &scanned], [&theirs; 2], "{pattern}");
+    }
+    assert_eq!(clients[0].run("SCAN 0 MATCH x{a}* COUNT 10").strings(), ["0", "x{a}1"]);
+}

@@ -8,7 +8,7 @@ use crate::base::glob::{Case, matches};
 use crate::base::ids::Db;
 use crate::base::number::parse_i64;
 use crate::contract::settings::Settings;
-use crate::data::store::{Store, Stretch};
+use crate::data::store::{Store, Stretch, cursor_at, slot_of_cursor};
 use crate::resp::{Error, Proto, Reply};
 use crate::slot::Slot;
 
@@ -66,12 +66,31 @@ impl KeyBatch {
 /// `KEYS pattern`: this store's keys that match.
 pub fn keys(store: &Store, db: Db, pattern: &[u8], now: u64) -> KeyBatch {
     let mut batch = KeyBatch::default();
-    store.keys(db, now, |key, _| {
+    let visit = |key: &[u8], _| {
         if matches(pattern, key, Case::Sensitive) {
             batch.push(key);
         }
-    });
+    };
+    match slot_of_pattern(pattern) {
+        Some(slot) => {
+            _ = store.scan(
+                db,
+                Stretch { cursor: cursor_at(slot), end: slot + 1, count: usize::MAX },
+                now,
+                &mut Vec::new(),
+                visit,
+            )
+        }
+        None => store.keys(db, now, visit),
+    }
     batch
+}
+
+/// Returns the slot of all keys that match, if a hash tag precedes the first special character.
+fn slot_of_pattern(pattern: &[u8]) -> Option<usize> {
+    let literal = pattern.split(|byte| b"*?[\\".contains(byte)).next()?;
+    let tag = &literal[memchr::memchr(b'{', literal)? + 1..];
+    (memchr::memchr(b'}', tag)? > 0).then(|| Slot::of_key(literal).index())
 }
 
 /// What SCAN was asked for beside its cursor.
@@ -149,6 +168,11 @@ pub fn scan(
     now: u64,
 ) -> (u64, KeyBatch) {
     let (mut batch, mut dead) = (KeyBatch::default(), Vec::new());
+    let (cursor, end) = match options.pattern.and_then(slot_of_pattern) {
+        Some(slot) if slot > slot_of_cursor(cursor) => (cursor_at(slot), end.min(slot + 1)),
+        Some(slot) => (cursor, end.min(slot + 1)),
+        None => (cursor, end),
+    };
     let stretch = Stretch { cursor, end, count: options.count };
     let cursor = store.scan(db, stretch, now, &mut dead, |key, handle| {
         if options.wants(key, || store.kind(handle).name()) {

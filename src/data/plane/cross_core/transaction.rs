@@ -24,6 +24,7 @@ use crate::resp::Error;
 use crate::slot::Slot;
 use arrayvec::ArrayVec;
 use bumpalo::Bump;
+use indexmap::IndexSet;
 use std::sync::Arc;
 
 pub(crate) const WATCH_INSIDE_MULTI: &str = "ERR WATCH inside MULTI is not allowed";
@@ -84,13 +85,9 @@ fn watch(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Result<Flo
 fn watch_keys(plane: &mut Plane, at: ClientSlot, named: Vec<Box<[u8]>>) -> Result<Flow, Error> {
     let session = &plane.clients[at].session;
     let db = session.db;
-    let known = |key: &[u8]| session.watches.iter().any(|watch| watch.db == db && *watch.key == *key);
-    let mut keys: Vec<Box<[u8]>> = Vec::new();
-    for key in named {
-        if !known(&key) && !keys.contains(&key) {
-            keys.push(key);
-        }
-    }
+    let mut new: IndexSet<Box<[u8]>> = named.into_iter().collect();
+    session.watches.iter().filter(|watch| watch.db == db).for_each(|watch| _ = new.swap_remove(&watch.key));
+    let keys = Vec::from_iter(new);
     if session.watches.len() + keys.len() > limits::MAX_WATCHES {
         return Err(Error::new("ERR too many watched keys"));
     }

@@ -77,11 +77,30 @@ impl Large {
 
     /// Removes the elements at these ranks.
     pub fn remove_ranks(&mut self, ranks: Range<usize>) {
+        if ranks.len() > self.len() / 3 {
+            return *self = self.without(ranks);
+        }
         for _ in ranks.clone() {
             let Some(element) = self.walk(ranks.start, 1, false).next() else { return };
             let member = element.member().to_vec();
             self.remove(&member);
         }
+    }
+
+    /// Copies the elements at all other ranks, which costs a fraction of removing as many. No number grows, as ZSCAN requires.
+    fn without(&self, ranks: Range<usize>) -> Large {
+        let kept = [0..ranks.start, ranks.end..self.len()].into_iter().filter(|kept| !kept.is_empty());
+        let elements = kept.flat_map(|kept| self.walk(kept.start, kept.len(), false));
+        let by_rank: Vec<Id> = elements.filter_map(|element| self.find(element.member())).collect();
+        let (mut copy, mut numbers) = (Large::default(), vec![Id::MAX; self.len()]);
+        by_rank.iter().for_each(|id| numbers[*id as usize] = *id);
+        for number in numbers.iter_mut().filter(|number| **number != Id::MAX) {
+            let element = self.elements.get(*number);
+            *number = copy.elements.push(Element::new(element.member(), element.score));
+            copy.index.insert(copy.index.hash(element.member()), *number, &copy.elements);
+        }
+        by_rank.iter().for_each(|id| copy.tree.insert(numbers[*id as usize], &copy.elements));
+        copy
     }
 
     /// Removes an element that is neither in the index nor in the tree any more; the last one takes its number.
@@ -264,6 +283,20 @@ mod tests {
         }
         assert!((70..200).contains(&steps), "{steps}");
         assert_eq!(large.len(), 0);
+    }
+
+    #[test]
+    fn removing_most_ranks_keeps_the_order_and_raises_no_number() {
+        let mut large = Large::default();
+        (0..3000u32).for_each(|number| _ = large.set(&number.to_le_bytes(), f64::from(number * 7 % 3000)));
+        let before = large.clone();
+        large.remove_ranks(500..2800);
+        assert!(large.walk(0, large.len(), false).map(|element| element.score as u32).eq((0..500).chain(2800..3000)));
+        assert!(
+            large
+                .walk(0, 700, false)
+                .all(|one| large.find(one.member()).unwrap() <= before.find(one.member()).unwrap())
+        );
     }
 
     #[test]
