@@ -3,7 +3,8 @@
 //! There one client sends in a turn, or many (`get_busy_hop`).
 //!
 //! `cargo bench --bench plane` tells wall time; `valgrind --tool=callgrind --toggle-collect='*measured*' BENCH get 100`
-//! counts instructions (BENCH: the program that `cargo bench --no-run` names).
+//! counts instructions (BENCH: the program that `cargo bench --no-run` names). `BENCH scaling set 64` runs 64 cores in cluster
+//! mode on one thread, each with the same load: see [`run_scaling`].
 
 use bumpalo::Bump;
 use coreslot::base::ids::{ClientRef, ClientSlot, CoreId};
@@ -37,7 +38,7 @@ fn clock() -> u64 {
 }
 
 /// The planes of a node with so many data cores.
-fn planes(cores: usize) -> Vec<Plane> {
+fn planes(cores: usize, cluster_enabled: bool) -> Vec<Plane> {
     let hasher = KeyHasher::new(1);
     let facts = NodeFacts {
         run_id: String::new(),
@@ -49,9 +50,12 @@ fn planes(cores: usize) -> Vec<Plane> {
         total_memory: 0,
     };
     let (facts, common) = (Arc::new(facts), SharedState::default());
-    let settings = Arc::new(Settings::default());
+    let settings = Arc::new(Settings { cluster_enabled, ..Settings::default() });
     let cluster = Cluster::new(Options::default(), Xoshiro256PlusPlus::seed_from_u64(1)).expect("defaults are valid");
-    let topology = Arc::new(cluster.topology());
+    let mut topology = cluster.topology();
+    topology.owners.fill(topology.me);
+    topology.down = None;
+    let topology = Arc::new(topology);
     let registry: &'static Registry = Box::leak(Box::new(Registry::new()));
     let plane = |core: usize| {
         let options = PlaneOptions {
@@ -92,13 +96,16 @@ impl Core {
         self.endpoint.flush(|_| {});
     }
 
-    /// Deals with what others have sent.
-    fn take_messages(&mut self, bump: &Bump) {
+    /// Deals with what others have sent. Returns the number of messages.
+    fn take_messages(&mut self, bump: &Bump) -> usize {
+        let mut count = 0;
         self.endpoint.look();
         while let Some((from, message)) = self.endpoint.take() {
             self.plane.set_stamp(self.endpoint.stamp());
             self.plane.message(ThreadId::at(from), message, bump);
+            count += 1;
         }
+        count
     }
 }
 
@@ -158,6 +165,7 @@ fn command(template: &str, key: u64, random: &mut Xoshiro256PlusPlus) -> Vec<u8>
     let number = random.next_u64() % 100_000;
     let words = template.split(' ').map(|word| match word {
         "K" => name_of(key),
+        "{K}" => format!("{{{}}}", name_of(key)),
         "R" => name_of(random.next_u64() % 100_000),
         "V" => "x".repeat(64),
         "N" => number.to_string(),
@@ -211,7 +219,7 @@ fn run_hops(scenario: &(&str, &str, &str, u64), depth: usize, commands: usize) {
     let owners = OwnerMap::even(2);
     let owner = |key: u64| owners.of(Slot::of_key(name_of(key).as_bytes())).index();
     let keys: Vec<u64> = (0..2 * HOP_KEYS).filter(|key| name.contains("half") || owner(*key) == 1).collect();
-    let mut cores: Vec<Core> = planes(2)
+    let mut cores: Vec<Core> = planes(2, false)
         .into_iter()
         .zip(Mesh::new(1024, clock).begin(3).into_iter().skip(1))
         .map(|(plane, endpoint)| Core { plane, endpoint })
@@ -239,13 +247,76 @@ fn run_hops(scenario: &(&str, &str, &str, u64), depth: usize, commands: usize) {
     println!("{name:10} pipeline {depth:3}: {each:8.1} ns a command");
 }
 
+const SCALING_REQUESTS: usize = 40_960;
+const CLIENTS_PER_CORE: usize = 10;
+
+/// Gives each client one pipeline, and runs all cores until everything is answered. Returns the number of messages.
+fn serve_wave(cores: &mut [Core], pipelines: &[Vec<u8>], bump: &mut Bump) -> usize {
+    let (mut messages, mut inputs) = (0, pipelines.chunks(CLIENTS_PER_CORE));
+    while inputs.len() > 0 || cores.iter_mut().any(|core| core.endpoint.has_messages()) {
+        for core in cores.iter_mut() {
+            messages += core.take_messages(bump);
+            inputs
+                .next()
+                .into_iter()
+                .flatten()
+                .zip(0..)
+                .for_each(|(bytes, at)| core.plane.received(ClientSlot(at), bytes, bump));
+            core.hand_over();
+            let Plane { output, clients, .. } = &mut core.plane;
+            assert!(!output.replies.bytes.starts_with(b"-"), "{}", output.replies.bytes.escape_ascii());
+            output.replies.close();
+            output.replies.segments.iter().for_each(|segment| clients[segment.client.index].segment = NO_SEGMENT);
+            output.replies.clear();
+            bump.reset();
+        }
+    }
+    assert!(cores.iter().all(|core| !core.plane.awaits_others()));
+    messages
+}
+
+#[inline(never)]
+fn measured_waves(cores: &mut [Core], pipelines: &[Vec<u8>], bump: &mut Bump) -> usize {
+    pipelines.chunks(cores.len() * CLIENTS_PER_CORE).map(|wave| serve_wave(cores, wave, bump)).sum()
+}
+
+/// Runs a command with random keys, one subscriber, and no replica or AOF. Prints the messages per request.
+fn run_scaling(name: &str, count: usize) {
+    let (template, depth) = match name {
+        "get" => ("GET K", 16),
+        "set" => ("SET K V", 16),
+        "script" => ("EVAL return\u{a0}redis.call('incr',KEYS[1]..':id') 1 {K}", 1),
+        "publish" => ("PUBLISH news V", 16),
+        _ => panic!("choose get, set, script or publish"),
+    };
+    let endpoints = Mesh::new(128, clock).begin(count + 1).into_iter().skip(1);
+    let mut cores: Vec<Core> =
+        planes(count, true).into_iter().zip(endpoints).map(|(plane, endpoint)| Core { plane, endpoint }).collect();
+    let (mut random, mut bump) = (Xoshiro256PlusPlus::seed_from_u64(7), Bump::new());
+    let client = |index: usize| ClientRef { index: ClientSlot(index as u32), generation: 1 };
+    for core in &mut cores {
+        (0..=CLIENTS_PER_CORE)
+            .for_each(|index| _ = core.plane.connected(client(index), Ends { local: true, ..Ends::default() }, 1));
+    }
+    prepared(&mut cores[0].plane, client(CLIENTS_PER_CORE), b"SUBSCRIBE news\r\n", &mut bump);
+    let mut pipelines = |template: &str| -> Vec<Vec<u8>> {
+        let mut each = || command(template, random.next_u64() % 10_000, &mut random);
+        (0..SCALING_REQUESTS / depth).map(|_| (0..depth).flat_map(|_| each()).collect()).collect()
+    };
+    for wave in pipelines(if name == "get" { "SET K V" } else { template }).chunks(count * CLIENTS_PER_CORE) {
+        serve_wave(&mut cores, wave, &mut bump);
+    }
+    let messages = measured_waves(&mut cores, &pipelines(template), &mut bump);
+    println!("{SCALING_REQUESTS} requests, {:.3} messages each", messages as f64 / SCALING_REQUESTS as f64);
+}
+
 fn run(scenario: &(&str, &str, &str, u64), depth: usize, commands: usize) {
     let (name, fill, template, keys) = *scenario;
     if name.ends_with("_hop") {
         return run_hops(scenario, depth, commands);
     }
     let mut random = Xoshiro256PlusPlus::seed_from_u64(7);
-    let mut plane = planes(1).remove(0);
+    let mut plane = planes(1, false).remove(0);
     let mut bump = Bump::new();
     let client = ClientRef { index: ClientSlot(0), generation: 1 };
     plane.connected(client, Ends { local: true, ..Ends::default() }, 1);
@@ -274,6 +345,11 @@ fn prepared(plane: &mut Plane, client: ClientRef, bytes: &[u8], bump: &mut Bump)
 
 fn main() {
     let args: Vec<String> = std::env::args().skip(1).filter(|arg| !arg.starts_with('-')).collect();
+    if let [mode, name, cores] = args.as_slice()
+        && mode == "scaling"
+    {
+        return run_scaling(name, cores.parse().expect("a number of cores"));
+    }
     if let [name, depth] = args.as_slice() {
         let scenario = SCENARIOS.iter().find(|each| each.0 == name).expect("a scenario of this file");
         return run(scenario, depth.parse().expect("a pipeline depth"), 20_000);

@@ -8,6 +8,7 @@ import time
 from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
+from math import isnan
 from pathlib import Path
 from statistics import median
 
@@ -94,7 +95,8 @@ def publish(table: Table, kind: str, args: argparse.Namespace) -> None:
     print(" " * 36, *(f"{what:>12}" for what in next(iter(table.values()))))
     for name, row in table.items():
         print(f"{name:36}", *(f"{figure:12.2f}" for figure in row.values()))
-    result = {**origin(), "rounds": args.rounds, "results": table}
+    measured = {name: {what: figure for what, figure in row.items() if not isnan(figure)} for name, row in table.items()}
+    result = {**origin(), "rounds": args.rounds, "results": measured}
     args.out.mkdir(parents=True, exist_ok=True)
     path = args.out / f"{result['date']}-{result['commit']}-{kind}.json"
     path.write_text(json.dumps(result, indent=1) + "\n")

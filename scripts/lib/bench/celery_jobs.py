@@ -1,0 +1,24 @@
+"""Starts a Celery worker, and prints the seconds in which it completes the given number of jobs."""
+
+import subprocess
+import sys
+import time
+
+from lib.jobs import job
+
+
+def main() -> None:
+    count = int(sys.argv[1])
+    with subprocess.Popen([sys.executable, "-m", "lib.jobs"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as worker:
+        try:
+            job.delay(0).get(timeout=60)
+            began = time.monotonic()
+            results = [job.delay(number) for number in range(count)]
+            assert [result.get(timeout=60) for result in results] == [2 * number for number in range(count)]
+            print(time.monotonic() - began)
+        finally:
+            worker.kill()
+
+
+if __name__ == "__main__":
+    main()
