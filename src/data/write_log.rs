@@ -9,6 +9,9 @@ use crate::contract::log::{Audience, LogBatch, LogEnd, LogMark, LogPart, Place, 
 use crate::resp::{Proto, Reply};
 use std::sync::Arc;
 
+/// The most memory that an empty batch starts with, for its commands and for its parts.
+const RESERVED_BYTES: usize = 16 * 1024;
+
 /// A message that a transaction or script publishes: it leaves with what the same one has logged.
 pub struct Publication {
     /// The channel.
@@ -285,7 +288,10 @@ impl Log {
         if !self.text.parts.is_empty() {
             self.seen[self.core.index()] = self.sent;
         }
-        let Text { bytes, parts } = std::mem::take(&mut self.text);
+        // The next batch is likely to be as large.
+        let bytes = Vec::with_capacity(self.text.bytes.len().min(RESERVED_BYTES).next_power_of_two());
+        let parts = Vec::with_capacity(self.text.parts.len().min(RESERVED_BYTES / size_of::<LogPart>()));
+        let Text { bytes, parts } = std::mem::replace(&mut self.text, Text { bytes, parts });
         let (core, number, after) = (self.core, self.sent, std::mem::take(&mut self.after));
         Some(Box::new(LogBatch { core, number, of_replica: self.of_replica, made_ns, after, bytes, parts }))
     }

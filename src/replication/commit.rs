@@ -1,4 +1,4 @@
-//! The state that a primary's write path needs, detached so that a data core can advance it (`cores/commit.rs`).
+//! The state that the write path needs, detached so that a data core can advance it (`cores/commit.rs`).
 
 use super::merge::Merge;
 use super::offset_timeline::OffsetTimeline;
@@ -71,11 +71,14 @@ impl<S> DetachedLog<S> {
 }
 
 impl Replication {
-    /// Detaches the write path, unless the node is a replica or in a transition, or `socket_of` has none for a replica. Nothing
+    /// Detaches the write path, unless the node is in a transition, or `socket_of` has none for a replica. Nothing
     /// else may be called before [`attach_log`](Self::attach_log).
     pub fn detach_log<S>(&mut self, socket_of: impl Fn(LinkId) -> Option<S>) -> Option<DetachedLog<S>> {
-        let is_steady =
-            self.upstream.is_none() && self.failover.is_none() && self.is_settled() && self.unordered_cuts == 0;
+        let is_steady = self.upstream.as_ref().is_none_or(|upstream| upstream.is_up())
+            && !self.is_leaving()
+            && self.failover.is_none()
+            && self.is_settled()
+            && self.unordered_cuts == 0;
         if !is_steady || !self.node_state.log || self.logs_for_slots || !self.actions.is_empty() {
             return None;
         }

@@ -30,6 +30,9 @@ const MISS: u8 = 3;
 /// The lead from which a client moves: a thousand commands, about.
 const LEAD: u8 = 32;
 
+/// A core takes this many clients whatever its share: a job queue has few connections, and they all use one slot.
+const FEW_CLIENTS: u64 = 8;
+
 /// Clients that may leave a core between two ticks.
 const PER_TICK: usize = 4;
 
@@ -51,7 +54,9 @@ impl Plane {
         counts.add(me.index(), self.clients.len() as i64 - counts.get(me.index()) as i64);
         let (all, active) =
             ((0..self.options.cores).map(|core| counts.get(core)).sum::<u64>(), self.routes.owners().active());
-        let has_room = |core: CoreId| core.index() < active && counts.get(core.index()) <= all * 5 / 4 / active as u64;
+        let has_room = |core: CoreId| {
+            core.index() < active && counts.get(core.index()) <= FEW_CLIENTS.max(all * 5 / 4 / active as u64)
+        };
         chosen.clear();
         for (reference, slot) in samples.iter().filter(|_| self.settings.core_balancing) {
             let Some(client) = reference.and_then(|reference| self.clients.get_mut(reference)) else { continue };
