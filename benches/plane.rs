@@ -296,7 +296,7 @@ fn run_scaling(name: &str, count: usize) {
     let client = |index: usize| ClientRef { index: ClientSlot(index as u32), generation: 1 };
     for core in &mut cores {
         (0..=CLIENTS_PER_CORE)
-            .for_each(|index| _ = core.plane.connected(client(index), Ends { local: true, ..Ends::default() }, 1));
+            .for_each(|index| core.plane.connected(client(index), Ends { local: true, ..Ends::default() }, 1));
     }
     prepared(&mut cores[0].plane, client(CLIENTS_PER_CORE), b"SUBSCRIBE news\r\n", &mut bump);
     let mut pipelines = |template: &str| -> Vec<Vec<u8>> {

@@ -4,6 +4,7 @@ use super::commands::Commands;
 use crate::base::glob::{self, Case};
 use crate::data::command::spec::{self, access, acl};
 use crate::resp::inline::split_args;
+use indexmap::{IndexMap, IndexSet};
 
 /// Why a rule is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -44,11 +45,10 @@ pub enum RuleError {
 }
 
 /// What may be done with keys that match a pattern.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct KeyPattern {
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct KeyPermissions {
     read: bool,
     write: bool,
-    pattern: Box<[u8]>,
 }
 
 /// See the module's header.
@@ -58,8 +58,8 @@ pub struct Selector {
     pub commands: Commands,
     all_keys: bool,
     all_channels: bool,
-    keys: Vec<KeyPattern>,
-    channels: Vec<Box<[u8]>>,
+    keys: IndexMap<Box<[u8]>, KeyPermissions>,
+    channels: IndexSet<Box<[u8]>>,
     /// [`Commands::describe`], once the selector is finished.
     rules: Vec<u8>,
 }
@@ -68,7 +68,7 @@ impl Selector {
     /// One that allows nothing, but for all channels if `all_channels`.
     pub fn new(all_channels: bool) -> Selector {
         let (commands, rules) = (Commands::new(false), Vec::new());
-        Selector { commands, all_keys: false, all_channels, keys: Vec::new(), channels: Vec::new(), rules }
+        Selector { commands, all_keys: false, all_channels, keys: IndexMap::new(), channels: IndexSet::new(), rules }
     }
 
     /// Returns what `(...)` says, `text` being what is between the parentheses.
@@ -143,13 +143,9 @@ impl Selector {
         if has_blanks(pattern) {
             return Err(RuleError::Syntax);
         }
-        match self.keys.iter_mut().find(|known| *known.pattern == *pattern) {
-            Some(known) => {
-                known.read |= read;
-                known.write |= write;
-            }
-            None => self.keys.push(KeyPattern { read, write, pattern: pattern.into() }),
-        }
+        let known = self.keys.entry(pattern.into()).or_default();
+        known.read |= read;
+        known.write |= write;
         Ok(())
     }
 
@@ -160,9 +156,7 @@ impl Selector {
         if has_blanks(pattern) {
             return Err(RuleError::Syntax);
         }
-        if !self.channels.iter().any(|known| **known == *pattern) {
-            self.channels.push(pattern.into());
-        }
+        self.channels.insert(pattern.into());
         Ok(())
     }
 
@@ -234,8 +228,8 @@ impl Selector {
     fn patterns_for(&self, access: u16) -> impl Iterator<Item = &[u8]> {
         let reads = access & access::ACCESS != 0;
         let writes = access & (access::INSERT | access::DELETE | access::UPDATE) != 0;
-        let fitting = self.keys.iter().filter(move |key| (key.read || !reads) && (key.write || !writes));
-        fitting.map(|key| &*key.pattern)
+        let fitting = self.keys.iter().filter(move |(_, key)| (key.read || !reads) && (key.write || !writes));
+        fitting.map(|(pattern, _)| &**pattern)
     }
 
     /// Returns whether a channel may be used; a pattern of channels only as it stands in a rule.
@@ -262,15 +256,15 @@ impl Selector {
         if self.all_keys {
             return b"~*".to_vec();
         }
-        let rule = |key: &KeyPattern| {
+        let rule = |pattern: &[u8], key: &KeyPermissions| {
             let prefix: &[u8] = match (key.read, key.write) {
                 (true, false) => b"%R~",
                 (false, true) => b"%W~",
                 _ => b"~",
             };
-            [prefix, &*key.pattern].concat()
+            [prefix, pattern].concat()
         };
-        self.keys.iter().map(rule).collect::<Vec<_>>().join(&b' ')
+        self.keys.iter().map(|(pattern, key)| rule(pattern, key)).collect::<Vec<_>>().join(&b' ')
     }
 
     /// The rules about channels.

@@ -2,6 +2,7 @@
 
 use super::selector::{RuleError, Selector};
 use crate::contract::ack_policy::AckPolicy;
+use indexmap::IndexSet;
 use sha2::{Digest, Sha256};
 use std::sync::{Arc, LazyLock};
 
@@ -27,7 +28,7 @@ pub struct User {
     without_password: bool,
     /// `sanitize-payload` or `skip-sanitize-payload`, if either was said.
     sanitize: Option<bool>,
-    passwords: Vec<Hash>,
+    passwords: IndexSet<Hash>,
     root: Selector,
     others: Vec<Selector>,
     unrestricted: bool,
@@ -43,7 +44,7 @@ impl User {
             enabled: false,
             without_password: false,
             sanitize: None,
-            passwords: Vec::new(),
+            passwords: IndexSet::new(),
             root: Selector::new(all_channels),
             others: Vec::new(),
             unrestricted: false,
@@ -124,16 +125,12 @@ impl User {
     }
 
     fn add_password(&mut self, password: Hash) {
-        if !self.passwords.contains(&password) {
-            self.passwords.push(password);
-        }
+        self.passwords.insert(password);
         self.without_password = false;
     }
 
     fn remove_password(&mut self, password: Hash) -> Result<(), RuleError> {
-        let place = self.passwords.iter().position(|known| *known == password).ok_or(RuleError::NoSuchPassword)?;
-        self.passwords.remove(place);
-        Ok(())
+        self.passwords.shift_remove(&password).then_some(()).ok_or(RuleError::NoSuchPassword)
     }
 
     /// Returns whether a connection may be this user with this password.

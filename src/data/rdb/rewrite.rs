@@ -127,7 +127,7 @@ fn put_stream(out: &mut Vec<u8>, key: &[u8], stream: &Stream) {
     }
     let (last, added, deleted) = (id(stream.last_id), number(stream.entries_added), id(stream.max_deleted_id));
     command(out, &[b"XSETID", key, &last, b"ENTRIESADDED", &added, b"MAXDELETEDID", &deleted]);
-    for (name, group) in &stream.groups {
+    for (name, group) in stream.groups.iter() {
         let read = group.entries_read.map_or(b"-1".to_vec(), number);
         command(out, &[b"XGROUP", b"CREATE", key, name, &id(group.last_id), b"ENTRIESREAD", &read]);
         put_consumers(out, key, name, group);

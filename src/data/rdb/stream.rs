@@ -255,7 +255,9 @@ impl Builder {
                 if !self.unclaimed.is_empty() {
                     return Err(Error::Corrupt("Stream CG PEL entry without consumer").into());
                 }
-                self.stream.groups.extend(self.group.take());
+                if let Some((name, group)) = self.group.take() {
+                    self.stream.groups.insert(name, group);
+                }
                 State::Groups(groups)
             }
             State::Consumers { groups, left } => self.consumer(input, groups, left - 1)?,

@@ -80,7 +80,7 @@ fn whole(stream: &Stream, count: usize, reply: &mut Reply<'_>) {
     write_array(reply, stream, ALL, count, false);
     reply.bulk(b"groups");
     reply.array(stream.groups.len());
-    for (name, group) in &stream.groups {
+    for (name, group) in stream.groups.iter() {
         reply.map(7);
         reply.bulk(b"name");
         reply.bulk(name);
@@ -139,7 +139,7 @@ fn progress(stream: &Stream, group: &Group, reply: &mut Reply<'_>) {
 pub fn groups(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     reply_of(exec, args, |stream, _, reply| {
         reply.array(stream.groups.len());
-        for (name, group) in &stream.groups {
+        for (name, group) in stream.groups.iter() {
             reply.map(6);
             reply.bulk(b"name");
             reply.bulk(name);

@@ -17,7 +17,7 @@ use crate::data::types::zset::Zset;
 use crate::resp::Error;
 use crate::slot::Slot;
 use bumpalo::Bump;
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashSet};
 use std::cmp::Ordering;
 
 /// `ZUNION numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]`
@@ -326,7 +326,15 @@ fn combine<'s>(
             if others.iter().any(|other| other.source.is(first.source)) {
                 return result;
             }
-            let is_alone = |member| !others.iter().any(|other| other.source.score(member).is_some());
+            // Each input costs the smaller of its size and the first input's.
+            let (small, large): (Vec<Source<'s>>, Vec<Source<'s>>) =
+                others.iter().map(|other| other.source).partition(|other| other.len() < first.source.len() / 4);
+            let excluded: HashSet<&[u8]> =
+                small.into_iter().flat_map(Source::iter).map(|(member, _)| text(member)).collect();
+            let is_alone = |member: Entry<'s>| {
+                !excluded.contains(member.text(&mut itoa::Buffer::new()))
+                    && !large.iter().any(|other| other.score(member).is_some())
+            };
             let alone = first.source.iter().filter(|(member, _)| is_alone(*member));
             result.extend(alone.map(|(member, score)| (text(member), score)));
         }

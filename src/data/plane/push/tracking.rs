@@ -16,6 +16,7 @@ use crate::data::plane::request::{Command, Flow, Next, Outcome, Request, Run, Se
 use crate::data::store::Prefixes;
 use crate::resp::Error;
 use std::collections::BTreeSet;
+use std::ops::Bound::{Included, Unbounded};
 
 /// Handlers of this file.
 pub const HANDLERS: &[(&str, SessionHandler)] =
@@ -99,7 +100,6 @@ impl TrackingArgs {
 
     /// No key may have two of a client's prefixes.
     fn check_prefixes(&self, current: Option<&BTreeSet<Box<[u8]>>>) -> Result<(), Error> {
-        let overlap = |a: &[u8], b: &[u8]| a.starts_with(b) || b.starts_with(a);
         let text = |prefix: &[u8]| String::from_utf8_lossy(prefix).into_owned();
         let refuse = |prefix: &[u8], what: &str, other: &[u8]| {
             let (prefix, other) = (text(prefix), text(other));
@@ -107,19 +107,29 @@ impl TrackingArgs {
                 "ERR Prefix '{prefix}' overlaps with {what} prefix '{other}'. Prefixes for a single client must not overlap."
             )))
         };
-        for (place, prefix) in self.prefixes.iter().enumerate() {
-            if let Some(other) = current.into_iter().flatten().find(|other| overlap(other, prefix)) {
-                return refuse(prefix, "an existing", other);
-            }
-            if let Some(other) = self.prefixes[place + 1..].iter().find(|other| overlap(other, prefix)) {
-                return refuse(prefix, "another provided", other);
-            }
-        }
         if current.map_or(0, BTreeSet::len) + self.prefixes.len() > limits::MAX_PREFIXES {
             return Err(Error::new("ERR too many prefixes"));
         }
+        let mut provided = BTreeSet::new();
+        for prefix in &self.prefixes {
+            if let Some(other) = current.and_then(|current| overlapping(current, prefix)) {
+                return refuse(prefix, "an existing", other);
+            }
+            if let Some(earlier) = overlapping(&provided, prefix) {
+                return refuse(earlier, "another provided", prefix);
+            }
+            provided.insert(prefix[..].into());
+        }
         Ok(())
     }
+}
+
+/// Finds a prefix that overlaps with `prefix`. Those in `set` do not overlap each other, so only its neighbours can.
+fn overlapping<'a>(set: &'a BTreeSet<Box<[u8]>>, prefix: &[u8]) -> Option<&'a [u8]> {
+    let shorter =
+        set.range::<[u8], _>((Unbounded, Included(prefix))).next_back().filter(|other| prefix.starts_with(other));
+    let longer = set.range::<[u8], _>((Included(prefix), Unbounded)).next().filter(|other| other.starts_with(prefix));
+    shorter.or(longer).map(|other| &**other)
 }
 
 fn tracking(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {

@@ -174,13 +174,14 @@ fn change_stream(stream: &mut Stream, text: &[u8], member: u16, is_in: bool) {
     let id = Id { ms: 1, seq: stream.last_id.seq + 1 };
     if is_in {
         stream.push(id, &[b"f", text], NodeLimits { bytes: 100, entries: 3 });
-        let group = stream.groups.entry(vec![member as u8 % 3]);
-        let group = group.or_insert_with(|| Group::new(Id::ZERO, None));
+        let name = vec![member as u8 % 3];
+        let mut group = stream.groups.remove(&name).unwrap_or_else(|| Group::new(Id::ZERO, None));
         let (consumer, _) = group.consumer_named(&[member as u8 % 5], 7);
         group.give(id, Pending { consumer, delivered: 1, count: 1 });
+        stream.groups.insert(name, group);
     } else {
         stream.delete(Id { ms: 1, seq: member.into() });
-        stream.groups.values_mut().for_each(|group| _ = group.acknowledge(Id { ms: 1, seq: member.into() }));
+        stream.groups.for_each_mut(|_, group| _ = group.acknowledge(Id { ms: 1, seq: member.into() }));
     }
 }
 

@@ -6,6 +6,7 @@
 //! first of them.
 
 mod group;
+mod groups;
 mod id;
 mod node;
 mod references;
@@ -14,12 +15,12 @@ mod references;
 mod tests;
 
 pub use group::{Consumer, ConsumerNumber, Group, Pending};
+pub use groups::Groups;
 pub use id::Id;
 pub use node::{Node, View};
 pub use references::References;
 
 use imbl::OrdMap;
-use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
@@ -54,7 +55,7 @@ pub struct Stream {
     /// Entries there ever were.
     pub entries_added: u64,
     /// The groups by name.
-    pub groups: BTreeMap<Vec<u8>, Group>,
+    pub groups: Groups,
     /// Bytes of the nodes.
     node_bytes: usize,
 }
@@ -76,9 +77,9 @@ impl Stream {
         self.length == 0
     }
 
-    /// Bytes it has on the heap, about. O(groups).
+    /// Bytes it has on the heap, about.
     pub fn heap_bytes(&self) -> usize {
-        self.node_bytes + self.groups.iter().map(|(name, group)| name.len() + group.heap_bytes()).sum::<usize>()
+        self.node_bytes + self.groups.heap_bytes()
     }
 
     /// The word OBJECT ENCODING answers with.
@@ -93,10 +94,10 @@ impl Stream {
             let Some(node) = self.nodes.remove(&key) else { break };
             self.node_bytes -= node.heap_bytes() + NODE_BYTES;
         }
-        if let Some(mut group) = self.groups.last_entry()
-            && !group.get_mut().release(budget)
+        if let Some(name) = self.groups.keys().next_back().cloned()
+            && self.groups.get_mut(&name).is_some_and(|group| !group.release(budget))
         {
-            group.remove();
+            self.groups.remove(&name);
         }
         !self.nodes.is_empty() || !self.groups.is_empty()
     }

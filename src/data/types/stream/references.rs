@@ -56,14 +56,17 @@ impl Stream {
         let trimmed = self.trim(keep, whole_nodes, limit);
         let end = if self.is_empty() { Bound::Unbounded } else { Bound::Excluded(self.first_id) };
         let mut forgotten = Vec::new();
-        for (name, group) in self.groups.iter_mut().filter(|_| trimmed > 0) {
+        if trimmed == 0 {
+            return (0, forgotten);
+        }
+        self.groups.for_each_mut(|name, group| {
             let pending = group.pending().range((Bound::Included(start), end));
             let ids: Vec<Id> = pending.map(|(id, _)| *id).filter(|id| before.has(*id)).collect();
             ids.iter().for_each(|id| _ = group.acknowledge(*id));
             if !ids.is_empty() {
-                forgotten.push((name.clone(), ids));
+                forgotten.push((name.to_vec(), ids));
             }
-        }
+        });
         (trimmed, forgotten)
     }
 }

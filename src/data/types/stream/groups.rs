@@ -1,0 +1,99 @@
+//! A stream's consumer groups by name. Every write asks for their total size, so it is kept up to date.
+
+use super::Group;
+use std::collections::BTreeMap;
+use std::ops::Deref;
+
+/// Dereferences to a map for reading.
+#[derive(Clone, Debug, Default)]
+pub struct Groups {
+    by_name: BTreeMap<Vec<u8>, Group>,
+    /// The group that was last open for changes. It need not exist.
+    edited: Vec<u8>,
+    /// The size of all other groups.
+    other_bytes: usize,
+}
+
+impl Groups {
+    /// Approximate bytes on the heap.
+    pub fn heap_bytes(&self) -> usize {
+        self.other_bytes + self.bytes_of(&self.edited)
+    }
+
+    /// Returns a group for changing.
+    pub fn get_mut(&mut self, name: &[u8]) -> Option<&mut Group> {
+        self.by_name.get(name)?;
+        self.edit(name).get_mut(name)
+    }
+
+    /// Adds or replaces a group.
+    pub fn insert(&mut self, name: Vec<u8>, group: Group) {
+        self.edit(&name).insert(name, group);
+    }
+
+    /// Removes a group.
+    pub fn remove(&mut self, name: &[u8]) -> Option<Group> {
+        self.get_mut(name)?;
+        self.by_name.remove(name)
+    }
+
+    /// Changes every group.
+    pub fn for_each_mut(&mut self, mut change: impl FnMut(&[u8], &mut Group)) {
+        for (name, group) in &mut self.by_name {
+            let before = group.heap_bytes();
+            change(name, group);
+            if *name != self.edited {
+                self.other_bytes = self.other_bytes + group.heap_bytes() - before;
+            }
+        }
+    }
+
+    fn edit(&mut self, name: &[u8]) -> &mut BTreeMap<Vec<u8>, Group> {
+        if name != self.edited {
+            self.other_bytes = self.heap_bytes() - self.bytes_of(name);
+            name.clone_into(&mut self.edited);
+        }
+        &mut self.by_name
+    }
+
+    fn bytes_of(&self, name: &[u8]) -> usize {
+        self.by_name.get(name).map_or(0, |group| name.len() + group.heap_bytes())
+    }
+}
+
+impl Deref for Groups {
+    type Target = BTreeMap<Vec<u8>, Group>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.by_name
+    }
+}
+
+impl PartialEq for Groups {
+    fn eq(&self, other: &Groups) -> bool {
+        self.by_name == other.by_name
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::types::stream::Id;
+
+    proptest::proptest! {
+        #[test]
+        fn the_total_is_the_sum_of_the_groups(steps: Vec<(u8, u8)>) {
+            let mut groups = Groups::default();
+            for (step, number) in steps {
+                let name = vec![b'g'; usize::from(number % 4)];
+                match step % 4 {
+                    0 => groups.insert(name, Group::new(Id::ZERO, None)),
+                    1 => _ = groups.remove(&name),
+                    2 => _ = groups.get_mut(&name).map(|group| group.consumer_named(&[number], 0)),
+                    _ => groups.for_each_mut(|_, group| _ = group.consumer_named(&[number], 0)),
+                }
+                assert_eq!(groups.heap_bytes(), groups.keys().map(|name| groups.bytes_of(name)).sum::<usize>());
+            }
+        }
+    }
+}
