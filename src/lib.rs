@@ -56,7 +56,7 @@
 //! | word | meaning |
 //! |---|---|
 //! | data core | a pinned thread that serves clients and owns a share of the slots |
-//! | bus core | the thread of the control plane: gossip, failover, CONFIG, replication's stream, files |
+//! | bus core | the thread of the control plane: gossip, failover, CONFIG, full syncs, parsing a primary's stream |
 //! | turn | one round of a core's loop: everything that has come is dealt with, then all replies leave in one system call |
 //! | plane | the state and code of a core without its sockets, threads and clocks |
 //! | store | the data of one core, as a value that can be lent |
@@ -90,7 +90,8 @@
 //! | which core owns a slot? | [`slot::owner`] |
 //! | how do slots change cores while they are served? | `data/plane/reassign`; when: `node/controller/data_cores.rs` |
 //! | why does a pipeline to several cores keep its order? | `data/plane/cross_core/round.rs`; in the log: `replication/sequencer.rs` |
-//! | how do several cores answer one command (DBSIZE, PUBLISH)? | [`data::plane::cross_core::query`] |
+//! | how do several cores answer one command (DBSIZE)? | [`data::plane::cross_core::query`] |
+//! | which cores receive a PUBLISH? | `data/subscribers.rs`, `data/plane/push/publish.rs` |
 //! | why does SCAN at a core port keep to its core (`core-port-shards`)? | `data/plane/commands/core_port.rs` |
 //! | how does MULTI span cores? | [`data::plane::cross_core::transaction`], [`data::plane::cross_core::borrow`] |
 //! | why does no packet come between DELSLOTS and ADDSLOTS in a MULTI? | `data/plane/cross_core/slot_changes.rs` |
@@ -120,9 +121,9 @@
 //! | what does MONITOR see? | [`data::plane::push::monitor`] |
 //! | who is told that a key it has read has changed (CLIENT TRACKING)? | [`data::plane::push::invalidation`] |
 //! | where is a vote cast? | `cluster/failover/vote.rs`; where a node is suspected: `cluster/gossip/failure.rs`, `crash.rs` |
-//! | how does a write reach the disk? | [`node::aof`], `node/controller/aof.rs`; whole data: `node/controller/rdb.rs` |
+//! | how does a write reach the disk? | [`cores::commit`], [`node::aof`], `node/controller/aof.rs`; whole data: `node/controller/rdb.rs` |
 //! | how is data loaded at the start? | `node/controller/loading.rs`, then `loading/start.rs` |
-//! | how does what cores change reach replicas? | [`data::plane::replication::write_log`], then [`replication`]; if one falls behind: `replication/primary.rs` |
+//! | how does what cores change reach replicas? | [`data::plane::replication::write_log`], [`cores::commit`], then [`replication`]; if one falls behind: `replication/primary.rs` |
 //! | what does a reply wait for under `ack-policy`? | [`data::plane::replication::confirm`]; why that is enough: [`cluster::lease`], `cluster/failover/heir.rs` |
 //! | how do many writes share one sync? | [`data::plane::replication::sync_group`], `cores/data_core/gathering.rs` |
 //! | how are commands sent on to other nodes? | [`data::plane::proxy`] |
@@ -151,18 +152,19 @@
 //!
 //! # Invariants: what there is not
 //!
-//! - No lock, no shared counter and no global on the way of a command. What two threads both know is immutable or moves,
-//!   but for a few figures that each core shows the others ([`mesh::shared_stats`]). The allocator ([`base::heap`]) has locks, each
-//!   core's its own; another core takes one when it frees what came from there. A round for several cores takes its
-//!   place among the others under a lock of the [`mesh`], once a turn, for as long as it takes to publish it.
-//! - No wait for another thread, but for that lock: a command that needs one leaves its client waiting, never its core.
+//! - No lock around a store. What two threads both know is immutable or moves, except for per-core statistics
+//!   ([`mesh::shared_stats`]), the directory of subscribers, the permit of scripts ([`data::plane::scripts::late_borrow`]) and the
+//!   queue of log batches, which a core locks once per turn ([`cores::commit`]). The allocator ([`base::heap`]) has a lock per
+//!   core, which another core takes when it frees memory from there.
+//! - A command that needs another core suspends its client, not its core. A core waits only for those locks, for the preceding
+//!   ordered flush of the [`mesh`], and for its own `write` to the AOF.
 //! - No clock, no socket, no random source in the planes: the same calls make the same replies, which is how
 //!   `data/plane/tests.rs` tries thousands of interleavings of several cores on one thread.
 //! - No reply out of order: each client has one queue of places, taken when its commands are read.
 //! - No unbounded queue: what is full pushes back, at last to the client's socket, which is not read.
 //! - No background step whose time grows with the data: tables grow slot by slot, memory is freed in small steps,
 //!   nothing forks.
-//! - No `unsafe` but in `ring` and a few small files (`base/pages.rs`, `base/prefetch.rs`, `base/environment.rs`,
+//! - No `unsafe` but in `ring` and a few small files (`base/pages.rs`, `base/prefetch.rs`, `base/environment.rs`, `mesh/queue.rs`,
 //!   `data/script/bridge.rs`, `data/script/stack.rs`, `tls/native.rs`, `node/log/crash.rs`,
 //!   two places in `cores/bus/socket.rs`); each says why,
 //!   and each block carries its proof.

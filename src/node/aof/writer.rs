@@ -5,6 +5,8 @@
 //! most: writing would wait for the sync. A write that fails is tried again; what comes meanwhile waits as well, and the
 //! node refuses writes. With `appendfsync always` there is no way on after a failure: the program ends.
 //!
+//! While that thread is idle, the data core that leads a commit appends directly (`shared`).
+//!
 //! A log whose folder is to be another one moves with a rewrite. Until the new one has its base, both get what changes: so
 //! there is a whole log at any time (`moving`).
 //!

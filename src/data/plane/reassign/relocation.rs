@@ -6,8 +6,8 @@
 //! ```
 //!
 //! Only plain connections move: no transaction, subscription or tracking, and nobody's target of invalidations. Nor does one move to
-//! a core that has a quarter more than its share of them: most of a request is its socket's work, and that stays spread when all
-//! clients want one key.
+//! a core that has more than `FEW_CLIENTS` and a quarter over its share:
+//! most of a request is its socket's work, and that stays spread when all clients want one key.
 //!
 //! A keeps the client until B has it, so that CLIENT LIST and CLIENT KILL miss nobody: a question that B has answered before the
 //! client came reaches A before B's word does. Both may count it, by the same id.
