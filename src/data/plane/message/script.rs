@@ -30,7 +30,8 @@ pub enum Priority {
 impl LateBorrow {
     /// Returns whether it is the other that gives way. While scripts wait nothing of this changes, so there is no ring of them.
     pub(crate) fn goes_before(self, other: LateBorrow) -> bool {
-        (self.priority, self.from) < (other.priority, other.from)
+        // There is one permit: a recall that claims it too was sent for a script that has ended since.
+        other.priority != Priority::Permit && (self.priority, self.from) < (other.priority, other.from)
     }
 }
 

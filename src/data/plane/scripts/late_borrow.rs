@@ -175,6 +175,8 @@ impl Plane {
             |job: &Job| job.progress.late_borrow.map(|number| LateBorrow { from, number, priority: job.priority() });
         match self.scripts.job.as_deref().and_then(own) {
             _ if self.may_begin_anew(borrow) => self.begin_anew(borrow, bump),
+            // The script's own recall, for a store that is already on its way home.
+            Some(_) if late.from == from => {}
             Some(mine) if late.goes_before(mine) => self.denied(mine.number, bump),
             Some(_) => self.send(late.from, Message::Denied(late.number)),
             None => {}
