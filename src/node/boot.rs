@@ -83,18 +83,7 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
     let settings = Arc::new(config.settings());
     let log = Directory::open(controller::log_names(&config))?;
 
-    let options = PlaneOptions {
-        core: CoreId(0),
-        cores,
-        owners: owners.clone(),
-        hasher,
-        seed: random.next_u64(),
-        clock: clock::monotonic_ns,
-        wall_clock: clock::unix_us,
-        cpu_clock: clock::thread_cpu_ns,
-        facts: Arc::new(facts(&config, &mut random)),
-        common: SharedState::default(),
-    };
+    let options = plane_options(&config, cores, owners.clone(), hasher, &mut random);
     let signals = signals()?;
     let (bus_cpu, (threads, started)) = (pinning.bus, mpsc::channel());
     let group_commit = Arc::default();
@@ -141,6 +130,27 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
     // The allocator's thread is made where the bus core runs, so that it runs there, too.
     driver::run(parts, || heap::give_back_in_background(gives_back))?;
     join(started.try_iter().collect())
+}
+
+fn plane_options(
+    config: &Config,
+    cores: usize,
+    owners: OwnerMap,
+    hasher: KeyHasher,
+    random: &mut Xoshiro256PlusPlus,
+) -> PlaneOptions {
+    PlaneOptions {
+        core: CoreId(0),
+        cores,
+        owners,
+        hasher,
+        seed: random.next_u64(),
+        clock: clock::monotonic_ns,
+        wall_clock: clock::unix_us,
+        cpu_clock: clock::thread_cpu_ns,
+        facts: Arc::new(facts(config, random)),
+        common: SharedState::default(),
+    }
 }
 
 /// Waits until all data cores have ended.
