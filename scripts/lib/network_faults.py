@@ -77,6 +77,8 @@ def atomic_migration(trial: Trial) -> Iterator[None]:
             yield
         return
     tag, _ = fill(trial)
+    # The export waits for this slow snapshot, and then sends its keys into the partition.
+    source.call("BGSAVE")
     source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot_of(tag), slot_of(tag), "NODE", target.call("CLUSTER", "MYID"))
     wait_until("the migration starts", lambda: target.call("CLUSTER", "GETSLOTMIGRATIONS"))
     assert has_keys(source, tag), "the migration ended before the fault"
