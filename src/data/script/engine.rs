@@ -163,10 +163,18 @@ impl Engine {
         })
     }
 
+    /// Runs Lua code that is not part of the suspended script, which may have been killed.
+    fn ignoring_kill<T>(&self, work: impl FnOnce() -> T) -> T {
+        let killed = self.bridge.killed.replace(false);
+        let result = work();
+        self.bridge.killed.set(killed);
+        result
+    }
+
     /// Compiles a script; what is wrong with it otherwise.
     pub fn compile(&self, text: &[u8], source: &str) -> Result<Function, Vec<u8>> {
         let text = self.lua.create_string(text).map_err(|error| error.to_string().into_bytes())?;
-        match self.compile.call::<(Value, Value)>((text, source)) {
+        match self.ignoring_kill(|| self.compile.call::<(Value, Value)>((text, source))) {
             Ok((Value::Function(function), _)) => Ok(function),
             Ok((_, Value::String(problem))) => Err(problem.as_bytes().to_vec()),
             Ok(_) => Err(b"not a script".to_vec()),
@@ -193,10 +201,8 @@ impl Engine {
     /// Runs a library's text, to the end; what it has registered until then, and what went wrong.
     pub(super) fn run_library(&self, library: Function) -> (Result<(), Vec<u8>>, Vec<Defined>) {
         *self.registering.borrow_mut() = Some(Vec::new());
-        // A script that stands still meanwhile may have been killed.
-        let killed = self.bridge.killed.replace(false);
         self.bridge.load_ends.set((self.bridge.clock)() + limits::LIBRARY_LOAD_NS);
-        let ended = match self.load_library.call::<(bool, Value)>(library) {
+        let ended = match self.ignoring_kill(|| self.load_library.call::<(bool, Value)>(library)) {
             Ok((true, _)) => Ok(()),
             Ok((false, problem)) => match error_of(&problem) {
                 Outcome::Error { text, .. } => Err(text.strip_prefix(b"ERR ").unwrap_or(&text).to_vec()),
@@ -205,7 +211,6 @@ impl Engine {
             Err(error) => Err(error.to_string().into_bytes()),
         };
         self.bridge.load_ends.set(u64::MAX);
-        self.bridge.killed.set(killed);
         (ended, self.registering.borrow_mut().take().unwrap_or_default())
     }
 
@@ -238,7 +243,6 @@ impl Engine {
             inputs.clear();
             words.iter().for_each(|word| inputs.push(word));
         }
-        self.bridge.killed.set(false);
         self.bridge.resp3.set(false);
         self.bridge.replicate.set(3);
         self.bridge.slice_ends.set(slice_ends);
@@ -277,7 +281,7 @@ impl Engine {
 
     /// Makes the running script end with an error when it goes on.
     pub fn kill(&mut self) {
-        self.bridge.killed.set(true);
+        self.bridge.killed.set(self.is_running());
     }
 
     pub(super) fn resume(&mut self, with: Resume) -> Step {
@@ -291,6 +295,7 @@ impl Engine {
             CoroutineResult::Yield(Suspend::Stop) => Step::Stop,
             CoroutineResult::Return(outcome) => {
                 self.stack = self.running.take().map(Coroutine::into_stack);
+                self.bridge.killed.set(false);
                 self.collect();
                 Step::Done(outcome)
             }
