@@ -48,6 +48,8 @@ pub fn is_excluded(call: &Call) -> bool {
             // coreslot accepts Redis's option order with Valkey's options, and a filter or STATUS that selects nothing.
             "hsetex" => call.is_mutated() && (call.has("NX") || call.has("XX")),
             "client|list" => call.is_mutated() && (call.has("ID") || call.has("NOT-ID")),
+            // Valkey accepts NOT-ID without an ID. coreslot rejects it.
+            "client|kill" => call.is_mutated() && call.has("NOT-ID"),
             "cluster|migration" => call.args.len() == 3,
             // Redis merges ranges before it checks them, and so accepts some that end before they start.
             "trimslots" => {
@@ -129,9 +131,14 @@ pub fn is_intended(call: &Call, outcome: &Outcome<'_>) -> bool {
         // Valkey ignores an invalid TTL if the condition of HSETEX fails. coreslot rejects it, as Redis does.
         || call.name() == "hsetex" && outcome.ours.text().starts_with("ERR invalid expire") && outcome.theirs.text() == "0"
         // Valkey sometimes checks the keys of a script against the wrong slot.
-        || outcome.theirs.text().starts_with("ERR Attempted to access a non local key") && call.possible_keys().iter().all(|key| key.starts_with('{'))
+        || outcome.theirs.text().starts_with("ERR Attempted to access a non local key") && is_in_one_slot(call)
         // XNACK drops a pending entry that is no longer in the stream.
         || call.name() == "xnack" && outcome.their_data.values().any(|key| has_released_deleted_entry(&key.items()[0]))
+}
+
+fn is_in_one_slot(call: &Call) -> bool {
+    let keys = call.possible_keys();
+    keys.len() == 1 || keys.iter().all(|key| key.starts_with('{'))
 }
 
 fn has_released_deleted_entry(stream: &Value) -> bool {

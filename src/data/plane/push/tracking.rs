@@ -110,18 +110,33 @@ impl TrackingArgs {
         if current.map_or(0, BTreeSet::len) + self.prefixes.len() > limits::MAX_PREFIXES {
             return Err(Error::new("ERR too many prefixes"));
         }
-        let mut provided = BTreeSet::new();
-        for prefix in &self.prefixes {
+        let conflict = first_overlap(&self.prefixes);
+        for (place, prefix) in self.prefixes.iter().enumerate() {
             if let Some(other) = current.and_then(|current| overlapping(current, prefix)) {
                 return refuse(prefix, "an existing", other);
             }
-            if let Some(earlier) = overlapping(&provided, prefix) {
-                return refuse(earlier, "another provided", prefix);
+            if let Some((_, other)) = conflict.filter(|(first, _)| *first == place) {
+                return refuse(prefix, "another provided", other);
             }
-            provided.insert(prefix[..].into());
         }
         Ok(())
     }
+}
+
+/// Returns the index of the first prefix that overlaps with another, and the first such other: the pair that Redis reports.
+fn first_overlap(prefixes: &[impl AsRef<[u8]>]) -> Option<(usize, &[u8])> {
+    let mut sorted: Vec<(&[u8], usize)> = prefixes.iter().map(AsRef::as_ref).zip(0..).collect();
+    sorted.sort_unstable();
+    let (mut shortest, mut first) = (*sorted.first()?, usize::MAX);
+    for &(prefix, place) in &sorted[1..] {
+        match prefix.starts_with(shortest.0) {
+            true => first = first.min(place).min(shortest.1),
+            false => shortest = (prefix, place),
+        }
+    }
+    let prefix = prefixes.get(first)?.as_ref();
+    let mut later = prefixes[first + 1..].iter().map(AsRef::as_ref);
+    Some((first, later.find(|other| other.starts_with(prefix) || prefix.starts_with(other))?))
 }
 
 /// Finds a prefix that overlaps with `prefix`. Those in `set` do not overlap each other, so only its neighbours can.
@@ -349,4 +364,16 @@ impl Plane {
 /// Returns whether the keys of a command are read by it, as client-side caching means it.
 pub(crate) fn reads(command: &Command) -> bool {
     command.spec.is(flag::READONLY) && matches!(command.run, Run::Keyed(_))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::first_overlap;
+
+    #[test]
+    fn the_earliest_overlapping_pair_is_reported() {
+        assert_eq!(first_overlap(&["a", "c", "b", "b", "a"]), Some((0, &b"a"[..])));
+        assert_eq!(first_overlap(&["x", "ac", "ab", "acd", "a"]), Some((1, &b"acd"[..])));
+        assert_eq!(first_overlap(&["ab", "ac", "b"]), None);
+    }
 }
