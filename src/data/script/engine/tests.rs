@@ -98,7 +98,7 @@ fn a_script_that_runs_for_too_long_steps_out_and_can_be_killed() {
     assert!(matches!(engine.go_on(0), Step::Slice));
     engine.kill();
     // Enough calls for the instruction hook to fire in one of them.
-    (0..crate::base::limits::SCRIPT_INSTRUCTIONS).for_each(|_| _ = engine.compile(b"return 1", "other").unwrap());
+    (0..limits::SCRIPT_INSTRUCTIONS).for_each(|_| _ = engine.compile(b"return 1", "other").unwrap());
     let Step::Done(Outcome::Error { text, .. }) = engine.go_on(0) else { panic!("it was killed") };
     assert!(text.starts_with(b"ERR Script killed by user"), "{}", text.escape_ascii());
 }
