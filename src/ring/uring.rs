@@ -1,0 +1,405 @@
+//! io_uring for one data core: the only module that talks to the kernel's ring.
+//!
+//! A [`Ring`] belongs to the thread that made it (`SINGLE_ISSUER`) and never leaves it. Each loop turn
+//! makes one `io_uring_enter`: it hands over all sends of the turn and waits for the next completions. A turn that only
+//! polls, and has nothing to hand over or to complete, makes none.
+//!
+//! Shapes worth knowing:
+//! - **Receiving**: one multishot receive a socket, into buffers that the kernel takes from a shared
+//!   pool (`buffers`) only when data is there. An idle connection holds no buffer. The rest of a long value
+//!   can be received into its own memory instead ([`Ring::receive_into`]).
+//! - **Sending**: all replies of a turn lie in one buffer ([`SendBuffer`]). Its sends are `MSG_DONTWAIT |
+//!   MSG_WAITALL` with `IOSQE_CQE_SKIP_SUCCESS`: the kernel either takes everything while it processes
+//!   the submission, and then says nothing, or reports at once how much it took. Either way nobody but
+//!   us holds the buffer when the enter returns, so the next turn reuses it. What a full socket left
+//!   over is sent from a buffer of its own ([`Ring::send_owned`]) that the ring keeps until it is done.
+//!   Long strings are not copied into the buffer: a send that has some is a `sendmsg` of its parts.
+//! - **Overflow**: a full submission queue is submitted early. Completions that do not fit the completion queue stay in
+//!   the kernel until another enter. A missing completion means "fully sent", so [`Ring::completions`] fetches them all.
+//! - **Sockets** are direct descriptors: slot `i` of the ring's file table is connection `i`.
+
+use super::buffers::BufferPool;
+use super::landing::Landings;
+use super::{BufferId, Completion, Overflows, RingOptions, SendBuffer, Socket, Unavailable, Wait, make_header, setup};
+use crate::base::parcel::Parcel;
+use io_uring::squeue::Flags;
+use io_uring::{IoUring, cqueue, opcode, squeue, types};
+use std::io;
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+
+/// One core's ring.
+pub struct Ring {
+    uring: IoUring,
+    buffers: BufferPool,
+    /// Buffers of owned sends in flight, by index; the kernel reads them until their completion.
+    owned: Vec<Option<(Socket, Parcel)>>,
+    owned_free: Vec<u32>,
+    landings: Landings,
+    can_install: bool,
+    overflows: Overflows,
+    /// A fatal error of an early submission, which the next [`Ring::turn`] returns.
+    failure: Option<io::Error>,
+}
+
+/// What a completion answers, in the top byte of its user data.
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+enum Op {
+    Ignore = 0,
+    Receive = 2,
+    Send = 3,
+    OwnedSend = 4,
+    Wake = 5,
+    Watch = 6,
+    Install = 7,
+}
+
+const GENERATION_BITS: u32 = 24;
+
+fn user_data(op: Op, generation: u32, low: u32) -> u64 {
+    (op as u64) << 56 | u64::from(generation & ((1 << GENERATION_BITS) - 1)) << 32 | u64::from(low)
+}
+
+impl Ring {
+    /// Sets up a ring for the calling thread.
+    ///
+    /// # Errors
+    /// [`Unavailable`] says why there is none and what helps (old kernel, seccomp, limits).
+    pub fn new(options: RingOptions) -> Result<Ring, Unavailable> {
+        let (uring, can_install) = setup::build(&options)?;
+        let buffers = BufferPool::register(&uring, options.buffers, options.buffer_size)?;
+        Ok(Ring {
+            uring,
+            buffers,
+            owned: Vec::new(),
+            owned_free: Vec::new(),
+            landings: Landings::default(),
+            can_install,
+            overflows: Overflows::default(),
+            failure: None,
+        })
+    }
+
+    /// The descriptor other rings ring at.
+    pub fn raw_fd(&self) -> RawFd {
+        self.uring.as_raw_fd()
+    }
+
+    /// Reports once when `fd` becomes readable.
+    pub fn watch(&mut self, fd: RawFd, number: u16) {
+        let entry = opcode::PollAdd::new(types::Fd(fd), libc::POLLIN as u32).build().user_data(user_data(
+            Op::Watch,
+            0,
+            u32::from(number),
+        ));
+        self.push(entry);
+    }
+
+    /// Puts `fd` into the file table as `socket`; the table then is its only owner.
+    pub fn adopt(&mut self, socket: Socket, fd: OwnedFd) -> io::Result<()> {
+        self.uring.submitter().register_files_update(socket.slot, &[fd.as_raw_fd()]).map(drop)
+    }
+
+    /// Receives from `socket` until [`Completion::ReceiveEnded`].
+    pub fn receive(&mut self, socket: Socket) {
+        self.push_receive(socket, opcode::RecvMulti::new(types::Fixed(socket.slot), BufferPool::GROUP).build());
+    }
+
+    /// Does the same, and ends after one buffer.
+    pub fn receive_once(&mut self, socket: Socket) {
+        let receive = opcode::Recv::new(types::Fixed(socket.slot), std::ptr::null_mut(), 0);
+        self.push_receive(socket, receive.buf_group(BufferPool::GROUP).build().flags(Flags::BUFFER_SELECT));
+    }
+
+    /// Receives once, up to `wanted` bytes behind those in `bytes`; [`Completion::Landed`] gives them back.
+    pub fn receive_into(&mut self, socket: Socket, bytes: Vec<u8>, wanted: usize) {
+        // The header and all that it points to are on the heap, and in `landings` until the completion.
+        let header = self.landings.begin(socket.slot, bytes, wanted);
+        self.push_receive(socket, opcode::RecvMsg::new(types::Fixed(socket.slot), header).build());
+    }
+
+    /// Returns how many bytes such receives are asking for now.
+    pub fn landing_bytes(&self) -> usize {
+        self.landings.wanted
+    }
+
+    /// Ends a receive early; its [`Completion::ReceiveEnded`] still comes.
+    pub fn stop_receiving(&mut self, socket: Socket) {
+        self.cancel(user_data(Op::Receive, socket.generation, socket.slot));
+    }
+
+    /// Sends all of `bytes`, however long it takes; [`Completion::Sent`] gives the buffer back.
+    pub fn send_owned(&mut self, socket: Socket, bytes: impl Into<Parcel>) {
+        let bytes = bytes.into();
+        let index = self.owned_free.pop().unwrap_or_else(|| {
+            self.owned.push(None);
+            self.owned.len() as u32 - 1
+        });
+        let entry = opcode::Send::new(types::Fixed(socket.slot), bytes.as_ptr(), bytes.len() as u32)
+            .flags(libc::MSG_WAITALL | libc::MSG_NOSIGNAL)
+            .build()
+            .user_data(user_data(Op::OwnedSend, socket.generation, index));
+        self.owned[index as usize] = Some((socket, bytes));
+        // The heap block of `bytes` stays where it is: a parcel lets nobody change it, and is in `owned` until the
+        // completion with this index, and `Ring`'s drop ends the kernel's use before `owned` is freed.
+        self.push(entry);
+    }
+
+    /// Ends an owned send early; its [`Completion::Sent`] still comes. (Shutting the socket down would end it, too. But the
+    /// kernel does that in a thread of its own, which looks the slot up when it gets there: it may find its next user.)
+    pub fn stop_sending(&mut self, socket: Socket) {
+        let is_its = |owned: &Option<(Socket, Parcel)>| owned.as_ref().is_some_and(|(to, _)| *to == socket);
+        if let Some(index) = self.owned.iter().position(is_its) {
+            self.cancel(user_data(Op::OwnedSend, socket.generation, index as u32));
+        }
+    }
+
+    /// Makes a descriptor of its own for the connection of `socket`: see [`Completion::Installed`]. The socket stays in
+    /// the file table until it is closed there. Needs Linux 6.8 ([`can_install`](Ring::can_install)).
+    pub fn install(&mut self, socket: Socket) {
+        let data = user_data(Op::Install, socket.generation, socket.slot);
+        self.push(opcode::FixedFdInstall::new(types::Fixed(socket.slot), 0).build().user_data(data));
+    }
+
+    /// Returns whether [`install`](Ring::install) works here.
+    pub fn can_install(&self) -> bool {
+        self.can_install
+    }
+
+    /// Closes `socket`. No receive or send of it may be in flight.
+    pub fn close(&mut self, socket: Socket) {
+        let entry = opcode::Close::new(types::Fixed(socket.slot)).build().user_data(user_data(Op::Ignore, 0, 0));
+        self.push(entry.flags(Flags::SKIP_SUCCESS));
+    }
+
+    /// Wakes the thread that sleeps in the ring `target`.
+    pub fn wake(&mut self, target: RawFd) {
+        let entry = opcode::MsgRingData::new(types::Fd(target), 0, user_data(Op::Wake, 0, 0), None)
+            .build()
+            .user_data(user_data(Op::Ignore, 0, 0));
+        self.push(entry.flags(Flags::SKIP_SUCCESS));
+    }
+
+    /// Writes the 8 bytes of `one` to `eventfd`: wakes a thread that sleeps on it.
+    pub fn signal(&mut self, eventfd: RawFd) {
+        static ONE: u64 = 1;
+        let entry = opcode::Write::new(types::Fd(eventfd), (&raw const ONE).cast(), 8).build().user_data(user_data(
+            Op::Ignore,
+            0,
+            0,
+        ));
+        self.push(entry.flags(Flags::SKIP_SUCCESS));
+    }
+
+    /// The bytes of a received buffer.
+    pub fn buffer(&self, buffer: &BufferId, length: usize) -> &[u8] {
+        self.buffers.bytes(buffer, length)
+    }
+
+    /// Returns how many bytes a receive buffer has room for.
+    pub fn buffer_size(&self) -> usize {
+        self.buffers.size
+    }
+
+    /// Gives a buffer back to the kernel.
+    pub fn release(&mut self, buffer: BufferId) {
+        self.buffers.release(buffer);
+    }
+
+    /// One turn: hands over everything pushed and the sends of `send_buffer`, then waits as told.
+    ///
+    /// When it returns, no send refers to `send_buffer` any more; short ones are among the completions.
+    ///
+    /// # Errors
+    /// Only what makes the ring unusable.
+    pub fn turn(&mut self, send_buffer: &SendBuffer, wait: Wait) -> io::Result<()> {
+        const FLAGS: i32 = libc::MSG_DONTWAIT | libc::MSG_WAITALL | libc::MSG_NOSIGNAL;
+        // There is room for all from the start, so none moves.
+        let mut messages = Vec::with_capacity(send_buffer.strings.len());
+        for (index, send) in send_buffer.sends.iter().enumerate() {
+            let target = types::Fixed(send.socket.slot);
+            let entry = if send_buffer.has_strings(index) {
+                let mut slices = send_buffer.slices_of(index);
+                messages.push((make_header(slices.as_mut_ptr().cast(), slices.len()), slices));
+                opcode::SendMsg::new(target, &raw const messages[messages.len() - 1].0).flags(FLAGS as u32).build()
+            } else {
+                let bytes = send_buffer.own_bytes(index);
+                opcode::Send::new(target, bytes.as_ptr(), bytes.len() as u32).flags(FLAGS).build()
+            };
+            // MSG_DONTWAIT makes the kernel finish with all addresses while it processes the submission, and
+            // this function does not return before the submission queue is empty (see `enter`).
+            let data = user_data(Op::Send, send.socket.generation, index as u32);
+            self.push(entry.flags(Flags::SKIP_SUCCESS).user_data(data));
+        }
+        self.buffers.publish();
+        self.failure.take().map_or_else(|| self.enter(wait), Err)
+    }
+
+    /// Takes all completions in order, including those that overflowed. Afterwards, every planned send of the last turn
+    /// that has no [`Completion::SendShort`] was sent in full.
+    ///
+    /// # Errors
+    /// When the ring is unusable, or the kernel dropped a completion for lack of memory.
+    pub fn completions(&mut self, out: &mut Vec<Completion>) -> io::Result<()> {
+        self.drain_queue(out);
+        // This terminates: the loop adds no requests and publishes no receive buffers.
+        while self.uring.submission().cq_overflow() {
+            self.overflows.completions += 1;
+            self.enter(Wait::Poll)?;
+            self.drain_queue(out);
+        }
+        self.buffers.offer_more_if_short();
+        match self.uring.completion().overflow() {
+            0 => Ok(()),
+            _ => Err(io::Error::other("the kernel ran out of memory and dropped I/O completions; lower maxmemory")),
+        }
+    }
+
+    /// Returns the overflows since the last call.
+    pub fn take_overflows(&mut self) -> Overflows {
+        std::mem::take(&mut self.overflows)
+    }
+
+    fn drain_queue(&mut self, out: &mut Vec<Completion>) {
+        // The queue borrows the ring; a completion's bookkeeping needs the rest of it. The buffer pool and
+        // the owned sends are separate fields, so split the borrow by hand.
+        let Ring { uring, buffers, owned, owned_free, landings, overflows, .. } = self;
+        for entry in uring.completion() {
+            overflows.buffers += u64::from(entry.result() == -libc::ENOBUFS);
+            decode(&entry, buffers, owned, owned_free, landings, out);
+        }
+    }
+
+    fn push(&mut self, entry: squeue::Entry) {
+        while self.failure.is_none() {
+            // SAFETY: every address in `entry` is valid until its completion:
+            // - planned sends: see `turn`; owned sends: see `send_owned`; `signal`: a static;
+            // - receives name the buffer group, whose memory lives as long as the ring, or see `receive_into`.
+            if unsafe { self.uring.submission().push(&entry) }.is_ok() {
+                return;
+            }
+            self.overflows.submissions += 1;
+            self.failure = self.enter(Wait::Poll).err();
+        }
+    }
+
+    fn push_receive(&mut self, socket: Socket, entry: squeue::Entry) {
+        self.push(entry.user_data(user_data(Op::Receive, socket.generation, socket.slot)));
+    }
+
+    fn cancel(&mut self, target: u64) {
+        let entry = opcode::AsyncCancel::new(target).build().user_data(user_data(Op::Ignore, 0, 0));
+        self.push(entry.flags(Flags::SKIP_SUCCESS));
+    }
+
+    /// Returns whether there is nothing to hand over, and the kernel tells of nothing to complete.
+    fn is_idle(&mut self) -> bool {
+        let queue = self.uring.submission();
+        queue.is_empty() && !queue.taskrun() && !queue.cq_overflow()
+    }
+
+    fn enter(&mut self, wait: Wait) -> io::Result<()> {
+        let mut wait = wait;
+        loop {
+            let result = match wait {
+                Wait::Poll if self.is_idle() => Ok(0),
+                Wait::Poll => self.uring.submit(),
+                Wait::AtMost(time) => {
+                    let time = types::Timespec::from(time);
+                    self.uring.submitter().submit_with_args(1, &types::SubmitArgs::new().timespec(&time))
+                }
+                Wait::Gather { events, patience, time } => {
+                    let events = if self.uring.params().is_feature_min_timeout() { events } else { 1 };
+                    let time = types::Timespec::from(time);
+                    let args = types::SubmitArgs::new().timespec(&time).min_wait_usec(patience.as_micros() as u32);
+                    self.uring.submitter().submit_with_args(events, &args)
+                }
+            };
+            match result {
+                Ok(_) => {}
+                Err(error) => match error.raw_os_error() {
+                    Some(libc::ETIME | libc::EINTR | libc::EAGAIN | libc::EBUSY) => {}
+                    _ => return Err(error),
+                },
+            }
+            if self.uring.submission().is_empty() {
+                return Ok(());
+            }
+            // A partial submission (the kernel could not allocate a request): submit the rest without sleeping.
+            wait = Wait::Poll;
+        }
+    }
+}
+
+impl Drop for Ring {
+    fn drop(&mut self) {
+        // Owned sends and landings may be in flight: their buffers must outlive the kernel's use of them.
+        let cancel = types::CancelBuilder::any();
+        let _ = self.uring.submitter().register_sync_cancel(None, cancel);
+    }
+}
+
+fn decode(
+    entry: &cqueue::Entry,
+    buffers: &mut BufferPool,
+    owned: &mut [Option<(Socket, Parcel)>],
+    owned_free: &mut Vec<u32>,
+    landings: &mut Landings,
+    out: &mut Vec<Completion>,
+) {
+    let data = entry.user_data();
+    let (op, low) = ((data >> 56) as u8, data as u32);
+    let socket = Socket { slot: low, generation: (data >> 32) as u32 & ((1 << GENERATION_BITS) - 1) };
+    let result = match entry.result() {
+        error if error < 0 => Err(io::Error::from_raw_os_error(-error)),
+        count => Ok(count as usize),
+    };
+    let more = cqueue::more(entry.flags());
+    match op {
+        op if op == Op::Receive as u8 => {
+            if let Some(id) = cqueue::buffer_select(entry.flags()) {
+                let id = buffers.take(id);
+                match result {
+                    Ok(length) if length > 0 => out.push(Completion::Received(socket, id, length)),
+                    _ => buffers.release(id),
+                }
+            }
+            if !more {
+                // SAFETY: this is the last completion of the socket's only receive, and has its count.
+                let landing = unsafe { landings.end(socket.slot, *result.as_ref().unwrap_or(&0)) };
+                out.extend(landing.map(|landing| Completion::Landed(socket, landing)));
+                let ended = match result {
+                    // Data came to a single receive, or the kernel stopped the multishot: as if buffers had run out.
+                    Ok(length) if length > 0 => Err(io::Error::from_raw_os_error(libc::ENOBUFS)),
+                    other => other.map(drop),
+                };
+                out.push(Completion::ReceiveEnded(socket, ended));
+            }
+        }
+        op if op == Op::Send as u8 => {
+            let result = match result {
+                Err(error) if error.raw_os_error() == Some(libc::EAGAIN) => Ok(0),
+                other => other,
+            };
+            out.push(Completion::SendShort(low, result));
+        }
+        op if op == Op::OwnedSend as u8 => {
+            let Some((socket, bytes)) = owned.get_mut(low as usize).and_then(Option::take) else { return };
+            owned_free.push(low);
+            let result = match result {
+                Ok(count) if count == bytes.len() => Ok(()),
+                Ok(_) => Err(io::ErrorKind::WriteZero.into()),
+                Err(error) => Err(error),
+            };
+            out.push(Completion::Sent(socket, bytes, result));
+        }
+        op if op == Op::Install as u8 => {
+            // SAFETY: a success is the number of a descriptor that the kernel just opened for us, and nobody else has.
+            let fd = result.map(|number| unsafe { OwnedFd::from_raw_fd(number as RawFd) });
+            out.push(Completion::Installed(socket, fd));
+        }
+        op if op == Op::Wake as u8 => out.push(Completion::Woken),
+        op if op == Op::Watch as u8 => out.push(Completion::Readable(low as u16)),
+        _ => {}
+    }
+}
