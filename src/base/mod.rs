@@ -3,6 +3,7 @@
 pub mod bytes;
 pub mod checksum;
 pub mod chunks;
+pub(crate) mod daemon;
 pub mod double;
 pub mod environment;
 pub mod escape;
@@ -16,4 +17,6 @@ pub mod pages;
 pub mod parcel;
 pub mod prefetch;
 pub mod random;
+pub mod shared_map;
+pub mod shared_vec;
 pub mod text_file;

@@ -5,11 +5,10 @@
 
 use super::config::Config;
 use crate::node::start_error::StartError;
-use daemonize::Daemonize;
-use rustix::fs::Mode;
-use rustix::process::umask;
-use sd_notify::NotifyState;
 use std::io;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::Arc;
 
 /// Makes SIGHUP and SIGALRM harmless, as in redis-server: a terminal that closes, or a "reload" of logrotate or systemd,
@@ -32,13 +31,9 @@ pub fn outlive_terminal() -> io::Result<()> {
 /// # Errors
 /// When there can't be another process.
 pub fn go_to_background(config: &Config) -> Result<(), StartError> {
-    if !is_background(config) {
-        return Ok(());
+    if is_background(config) {
+        crate::base::daemon::detach()?;
     }
-    // Files get the same modes as in the foreground.
-    let mask = umask(Mode::empty());
-    umask(mask);
-    Daemonize::new().working_directory(config.dir()).umask(mask.bits()).start()?;
     Ok(())
 }
 
@@ -49,12 +44,12 @@ pub fn is_background(config: &Config) -> bool {
 
 /// The node serves: whoever waits for that may go on.
 pub fn tell_ready(config: &Config) {
-    tell(config, &[NotifyState::Ready, NotifyState::Status("Ready to accept connections")]);
+    tell(config, "READY=1\nSTATUS=Ready to accept connections\n");
 }
 
 /// The node is about to end.
 pub fn tell_stopping(config: &Config) {
-    tell(config, &[NotifyState::Stopping]);
+    tell(config, "STOPPING=1\n");
 }
 
 /// Returns whether a service manager started the node and wants to hear from it.
@@ -66,10 +61,20 @@ fn is_supervised(config: &Config) -> bool {
     }
 }
 
-fn tell(config: &Config, state: &[NotifyState<'_>]) {
+fn tell(config: &Config, state: &str) {
     if is_supervised(config)
-        && let Err(error) = sd_notify::notify(state)
+        && let Err(error) = notify(state)
     {
-        log::warn!("The service manager can't be told: {error}");
+        log::warn!("Cannot notify the service manager at $NOTIFY_SOCKET: {error}");
     }
+}
+
+/// Implements sd_notify(3). A leading `@` names an abstract socket.
+fn notify(state: &str) -> io::Result<()> {
+    let Some(name) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
+    let address = match name.as_bytes().strip_prefix(b"@") {
+        Some(name) => SocketAddr::from_abstract_name(name)?,
+        None => SocketAddr::from_pathname(name)?,
+    };
+    UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address).map(drop)
 }

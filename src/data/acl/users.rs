@@ -2,13 +2,13 @@
 
 use super::selector::{RuleError, has_blanks};
 use super::user::{DEFAULT, User};
-use imbl::OrdMap;
+use crate::base::shared_map::SharedMap;
 use std::sync::Arc;
 
 /// See the module's header.
 #[derive(Clone, Debug)]
 pub struct Users {
-    by_name: OrdMap<Box<[u8]>, Arc<User>>,
+    by_name: SharedMap<Box<[u8]>, Arc<User>>,
     next_birth: u64,
 }
 
@@ -16,7 +16,9 @@ impl Users {
     /// The default user alone, who may do everything and has this password; an empty one is none.
     pub fn new(password: &[u8]) -> Users {
         let default = Arc::new(User::default_user(password));
-        Users { by_name: OrdMap::unit(default.name.clone(), default), next_birth: 1 }
+        let mut by_name = SharedMap::default();
+        by_name.insert(default.name.clone(), default);
+        Users { by_name, next_birth: 1 }
     }
 
     /// The user of this name.
@@ -109,7 +111,7 @@ impl Users {
     /// The users that the text of an ACL file called `file` defines, in the place of these; or all that is wrong with
     /// it. All but the default user are other users than those who had their names before.
     pub fn read(&self, file: &str, text: &[u8], all_channels: bool) -> Result<Users, String> {
-        let mut users = Users { by_name: OrdMap::new(), next_birth: self.next_birth };
+        let mut users = Users { by_name: SharedMap::default(), next_birth: self.next_birth };
         let mut errors = String::new();
         for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
             let line = line.trim_ascii();

@@ -5,7 +5,7 @@
 //! to the node that changes.
 
 use super::node::Node;
-use imbl::Vector;
+use crate::base::shared_vec::SharedVec;
 use std::ops::Range;
 
 /// The most nodes that are in a slice: what copying them costs is no matter beside what is in them.
@@ -17,7 +17,7 @@ pub enum Nodes {
     /// At most [`FEW`].
     Few(Box<[Node]>),
     /// Any number above a half of that.
-    Many(Box<Vector<Node>>),
+    Many(Box<SharedVec<Node>>),
 }
 
 impl Default for Nodes {
@@ -65,7 +65,7 @@ impl Nodes {
     pub fn range(&self, range: Range<usize>) -> impl DoubleEndedIterator<Item = &Node> {
         let (few, many) = match self {
             Nodes::Few(nodes) => (&nodes[range], None),
-            Nodes::Many(nodes) => (&[][..], Some(nodes.focus().narrow(range).into_iter())),
+            Nodes::Many(nodes) => (&[][..], Some(nodes.range(range))),
         };
         few.iter().chain(many.into_iter().flatten())
     }
@@ -100,7 +100,7 @@ impl Nodes {
     pub fn pop(&mut self) -> Option<Node> {
         match self {
             Nodes::Few(few) => change(few, Vec::pop),
-            Nodes::Many(nodes) => nodes.pop_back(),
+            Nodes::Many(nodes) => Some(nodes.remove(nodes.len().checked_sub(1)?)),
         }
     }
 
@@ -109,27 +109,20 @@ impl Nodes {
         if self.len() == 1 { self.pop() } else { None }
     }
 
-    /// Takes those in `range`, which there are, out. At the ends that needs no joining of what is left.
-    pub fn cut(&mut self, range: Range<usize>) -> Nodes {
-        let cut = match self {
-            Nodes::Few(few) => Nodes::Few(change(few, |nodes| nodes.drain(range).collect())),
-            Nodes::Many(nodes) if range.end == nodes.len() => Nodes::Many(Box::new(nodes.split_off(range.start))),
-            Nodes::Many(nodes) if range.start == 0 => {
-                let rest = nodes.split_off(range.end);
-                Nodes::Many(Box::new(std::mem::replace(nodes, rest)))
-            }
-            Nodes::Many(nodes) => Nodes::Many(Box::new(nodes.slice(range))),
-        };
+    /// Removes the nodes in `range`, which exist, and passes them to `removed`.
+    pub fn drain(&mut self, range: Range<usize>, removed: impl FnMut(Node)) {
+        match self {
+            Nodes::Few(few) => change(few, |nodes| nodes.drain(range).for_each(removed)),
+            Nodes::Many(nodes) => range.rev().map(|at| nodes.remove(at)).for_each(removed),
+        }
         self.settle();
-        cut
     }
 
     /// Takes out all but those that `stays` is true of.
     pub fn retain(&mut self, stays: impl FnMut(&Node) -> bool) {
         match self {
             Nodes::Few(few) => change(few, |nodes| nodes.retain(stays)),
-            // Not `Vector::retain`: see clippy.toml.
-            Nodes::Many(nodes) => **nodes = std::mem::take(&mut **nodes).into_iter().filter(stays).collect(),
+            Nodes::Many(nodes) => **nodes = nodes.range(0..nodes.len()).cloned().filter(stays).collect(),
         }
         self.settle();
     }
@@ -138,7 +131,7 @@ impl Nodes {
         if let Nodes::Many(nodes) = self
             && nodes.len() <= FEW / 2
         {
-            *self = Nodes::Few(std::mem::take(&mut **nodes).into_iter().collect());
+            *self = Nodes::Few(nodes.range(0..nodes.len()).cloned().collect());
         }
     }
 }
@@ -155,9 +148,6 @@ impl std::ops::Index<usize> for Nodes {
     type Output = Node;
 
     fn index(&self, at: usize) -> &Node {
-        match self {
-            Nodes::Few(nodes) => &nodes[at],
-            Nodes::Many(nodes) => &nodes[at],
-        }
+        self.get(at).expect("the index is in bounds")
     }
 }

@@ -174,8 +174,7 @@ impl Quicklist {
             at += 1;
         }
         self.len -= whole;
-        let mut cut = self.nodes.cut(first..at);
-        std::iter::from_fn(|| cut.pop()).for_each(dead);
+        self.nodes.drain(first..at, dead);
         if count > 0 {
             self.change(first, |node| node.delete(inside, count));
         }

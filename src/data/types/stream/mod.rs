@@ -20,7 +20,7 @@ pub use id::Id;
 pub use node::{Node, View};
 pub use references::References;
 
-use imbl::OrdMap;
+use crate::base::shared_map::SharedMap;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
@@ -45,7 +45,7 @@ pub enum Keep {
 /// A stream.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Stream {
-    nodes: OrdMap<Id, Arc<Node>>,
+    nodes: SharedMap<Id, Arc<Node>>,
     length: u64,
     first_id: Id,
     /// The last id that was given to an entry.
@@ -90,7 +90,7 @@ impl Stream {
     /// Frees at most about `budget` nodes and pending entries; whether any are left.
     pub fn release(&mut self, budget: usize) -> bool {
         for _ in 0..budget {
-            let Some(&(key, _)) = self.nodes.get_max() else { break };
+            let Some(&(key, _)) = self.nodes.last() else { break };
             let Some(node) = self.nodes.remove(&key) else { break };
             self.node_bytes -= node.heap_bytes() + NODE_BYTES;
         }
@@ -109,7 +109,7 @@ impl Stream {
 
     /// The id of its last entry.
     pub fn last_entry_id(&self) -> Option<Id> {
-        let (key, node) = self.nodes.get_max()?;
+        let (key, node) = self.nodes.last()?;
         node.entries_backwards(*key).next().map(|view| view.id)
     }
 
@@ -128,7 +128,7 @@ impl Stream {
     pub fn from_nodes(nodes: Vec<(Id, Node)>, length: u64) -> Option<Stream> {
         let mut stream = Stream::default();
         for (key, node) in nodes {
-            let follows = stream.nodes.get_max().is_none_or(|(last, _)| *last < key);
+            let follows = stream.nodes.last().is_none_or(|(last, _)| *last < key);
             if !follows || node.live() == 0 {
                 return None;
             }
@@ -143,7 +143,7 @@ impl Stream {
     /// Adds an entry with an id greater than `last_id`; `pairs`: names and values in turn.
     pub fn push(&mut self, id: Id, pairs: &[&[u8]], limits: NodeLimits) {
         let bytes: usize = pairs.iter().map(|text| text.len()).sum();
-        let last = self.nodes.get_max().filter(|(_, node)| {
+        let last = self.nodes.last().filter(|(_, node)| {
             let (entries, size) = (node.all(), node.listpack().as_bytes().len());
             (limits.entries == 0 || entries < limits.entries)
                 && (limits.bytes == 0 || size + bytes < limits.bytes)
@@ -176,7 +176,7 @@ impl Stream {
 
     /// Takes the spare room from the last node, which gets no more entries. Returns its size.
     fn close_last_node(&mut self) -> usize {
-        let Some((_, node)) = self.nodes.get_prev_mut(&Id::MAX) else { return 0 };
+        let Some((_, node)) = self.nodes.floor_mut(&Id::MAX) else { return 0 };
         if let Some(node) = Arc::get_mut(node) {
             self.node_bytes -= node.heap_bytes();
             node.set_room(0);
@@ -203,8 +203,8 @@ impl Stream {
     /// Returns the nodes that may have entries from `start` on. The entries of a node are at or after its key.
     fn nodes_from(&self, start: Id) -> impl Iterator<Item = (&Id, &Arc<Node>)> {
         // Most readers are in the last node, which is found without a search.
-        let last = self.nodes.get_max().filter(|(key, _)| *key <= start || self.nodes.len() == 1);
-        let first = || self.nodes.get_prev(&start).map_or(start, |(key, _)| *key);
+        let last = self.nodes.last().filter(|(key, _)| *key <= start || self.nodes.len() == 1);
+        let first = || self.nodes.floor(&start).map_or(start, |(key, _)| *key);
         let others = last.is_none().then(|| self.nodes.range(first()..));
         last.map(|(key, node)| (key, node)).into_iter().chain(others.into_iter().flatten())
     }
@@ -221,7 +221,7 @@ impl Stream {
 
     /// Deletes an entry; false: there is none with this id.
     pub fn delete(&mut self, id: Id) -> bool {
-        let Some((&key, node)) = self.nodes.get_prev_mut(&id) else { return false };
+        let Some((&key, node)) = self.nodes.floor_mut(&id) else { return false };
         let before = node.heap_bytes();
         let node = Arc::make_mut(node);
         if !node.delete(key, id) {
@@ -241,7 +241,7 @@ impl Stream {
     }
 
     fn find_first(&mut self) {
-        let first = self.nodes.get_min().and_then(|(key, node)| node.entries(*key).next());
+        let first = self.nodes.first().and_then(|(key, node)| node.entries(*key).next());
         self.first_id = first.map_or(Id::ZERO, |view| view.id);
     }
 
@@ -250,7 +250,7 @@ impl Stream {
     /// ones they leave `max_deleted_id` as it is.
     pub fn trim(&mut self, keep: Keep, whole_nodes: bool, limit: u64) -> u64 {
         let mut deleted = 0;
-        while let Some((key, first)) = self.nodes.get_min() {
+        while let Some((key, first)) = self.nodes.first() {
             let (key, count) = (*key, first.live() as u64);
             let excess = match keep {
                 Keep::Length(length) => self.length.saturating_sub(length),

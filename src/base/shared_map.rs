@@ -1,0 +1,143 @@
+//! A copy-on-write ordered map: a [`SharedVec`] that is sorted by key.
+
+use super::shared_vec::SharedVec;
+use std::borrow::Borrow;
+use std::ops::{Bound, RangeBounds};
+
+/// See the module's description.
+#[derive(Clone, Debug, PartialEq)]
+pub struct SharedMap<K, V>(SharedVec<(K, V)>);
+
+impl<K, V> Default for SharedMap<K, V> {
+    fn default() -> Self {
+        SharedMap(SharedVec::default())
+    }
+}
+
+impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
+    /// Returns the number of entries.
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Returns whether there are none.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the entry with the smallest key.
+    pub fn first(&self) -> Option<&(K, V)> {
+        self.0.get(0)
+    }
+
+    /// Returns the entry with the largest key.
+    pub fn last(&self) -> Option<&(K, V)> {
+        self.0.get(self.len().checked_sub(1)?)
+    }
+
+    /// Returns the value of `key`.
+    pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
+    where
+        K: Borrow<Q>,
+    {
+        Some(&self.0.get(self.search(key).ok()?)?.1)
+    }
+
+    /// Returns the value of `key` for modification.
+    pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+        Some(&mut self.0.get_mut(self.search(key).ok()?)?.1)
+    }
+
+    /// Returns the last entry at or before `key`.
+    pub fn floor(&self, key: &K) -> Option<&(K, V)> {
+        self.0.get(self.upper_bound(key).checked_sub(1)?)
+    }
+
+    /// Returns the last entry at or before `key` for modification.
+    pub fn floor_mut(&mut self, key: &K) -> Option<(&K, &mut V)> {
+        self.0.get_mut(self.upper_bound(key).checked_sub(1)?).map(|(key, value)| (&*key, value))
+    }
+
+    /// Adds or replaces an entry.
+    pub fn insert(&mut self, key: K, value: V) {
+        match self.search(&key) {
+            Ok(index) => *self.0.get_mut(index).expect("it was just found") = (key, value),
+            Err(index) => self.0.insert(index, (key, value)),
+        }
+    }
+
+    /// Removes an entry.
+    pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
+    where
+        K: Borrow<Q>,
+    {
+        Some(self.0.remove(self.search(key).ok()?).1)
+    }
+
+    /// Iterates over the values in key order.
+    pub fn values(&self) -> impl ExactSizeIterator<Item = &V> {
+        (0..self.len()).map(|index| &self.0.get(index).expect("it is in bounds").1)
+    }
+
+    /// Iterates over the entries in a range of keys.
+    pub fn range(&self, keys: impl RangeBounds<K>) -> impl DoubleEndedIterator<Item = (&K, &V)> {
+        let lower_bound = |key: &K| self.search(key).unwrap_or_else(|index| index);
+        let start = match keys.start_bound() {
+            Bound::Included(key) => lower_bound(key),
+            Bound::Excluded(key) => self.upper_bound(key),
+            Bound::Unbounded => 0,
+        };
+        let end = match keys.end_bound() {
+            Bound::Included(key) => self.upper_bound(key),
+            Bound::Excluded(key) => lower_bound(key),
+            Bound::Unbounded => self.len(),
+        };
+        self.0.range(start..end).map(|(key, value)| (key, value))
+    }
+
+    fn search<Q: Ord + ?Sized>(&self, key: &Q) -> Result<usize, usize>
+    where
+        K: Borrow<Q>,
+    {
+        let after = self.upper_bound(key);
+        after
+            .checked_sub(1)
+            .filter(|index| self.0.get(*index).is_some_and(|found| found.0.borrow() == key))
+            .ok_or(after)
+    }
+
+    fn upper_bound<Q: Ord + ?Sized>(&self, key: &Q) -> usize
+    where
+        K: Borrow<Q>,
+    {
+        let is_before = |entry: &(K, V)| entry.0.borrow() <= key;
+        // Streams mostly access their last entry.
+        if self.last().is_none_or(is_before) { self.len() } else { self.0.partition_point(is_before) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use std::collections::BTreeMap;
+
+    proptest! {
+        #[test]
+        fn it_behaves_like_a_btree_map(steps in prop::collection::vec((any::<bool>(), 0..80_u8, 0..80_u8), 0..200)) {
+            let (mut map, mut model) = (SharedMap::default(), BTreeMap::new());
+            for (inserts, key, probe) in steps {
+                if inserts {
+                    map.insert(key, probe);
+                    model.insert(key, probe);
+                } else {
+                    prop_assert_eq!(map.remove(&key), model.remove(&key));
+                }
+                prop_assert_eq!(map.get(&probe), model.get(&probe));
+                prop_assert_eq!(map.floor_mut(&probe), model.range_mut(..=probe).next_back());
+                let other = (Bound::Excluded(probe / 2), Bound::Included(probe));
+                prop_assert!(map.range(probe / 2..probe).eq(model.range(probe / 2..probe)) && map.range(other).eq(model.range(other)));
+            }
+        }
+    }
+}

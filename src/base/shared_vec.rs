@@ -1,0 +1,261 @@
+//! A copy-on-write sequence: cloning is O(1), and indexing, insertion and removal are O(log n).
+//!
+//! It is a B-tree whose nodes count their elements and are shared between clones. Invariants: all leaves have the same depth,
+//! only the root can be empty, and no node has more than `FANOUT` entries.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+const FANOUT: usize = if cfg!(test) { 4 } else { 32 };
+
+/// See the module's description.
+#[derive(Clone, Debug)]
+pub struct SharedVec<T> {
+    len: usize,
+    node: Arc<Node<T>>,
+}
+
+#[derive(Clone, Debug)]
+enum Node<T> {
+    Leaf(Vec<T>),
+    Branch(Vec<SharedVec<T>>),
+}
+
+impl<T> Default for SharedVec<T> {
+    fn default() -> Self {
+        SharedVec::from_node(Node::Leaf(Vec::new()))
+    }
+}
+
+/// Returns the child that holds `index`, and the index within it. `len` maps to the end of the last child.
+fn locate<T>(children: &[SharedVec<T>], len: usize, mut index: usize) -> (usize, usize) {
+    let last = children.len() - 1;
+    if let Some(inside) = index.checked_sub(len - children[last].len) {
+        return (last, inside);
+    }
+    let mut child = 0;
+    while index >= children[child].len {
+        index -= children[child].len;
+        child += 1;
+    }
+    (child, index)
+}
+
+/// Inserts an entry. If `entries` is full, returns the upper part. Appending leaves full nodes behind.
+fn insert_or_split<E>(entries: &mut Vec<E>, index: usize, entry: E) -> Option<Vec<E>> {
+    if entries.len() < FANOUT {
+        entries.insert(index, entry);
+        return None;
+    }
+    let middle = if index == FANOUT { FANOUT } else { FANOUT / 2 };
+    let mut upper = entries.split_off(middle);
+    match index.checked_sub(middle) {
+        Some(index) => upper.insert(index, entry),
+        None => entries.insert(index, entry),
+    }
+    Some(upper)
+}
+
+impl<T> SharedVec<T> {
+    fn from_node(node: Node<T>) -> Self {
+        let len = match &node {
+            Node::Leaf(items) => items.len(),
+            Node::Branch(children) => children.iter().map(SharedVec::len).sum(),
+        };
+        SharedVec { len, node: Arc::new(node) }
+    }
+
+    /// Returns the number of elements.
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Returns whether there are none.
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// Returns the element at `index`.
+    pub fn get(&self, index: usize) -> Option<&T> {
+        let (leaf, inside) = self.leaf(index);
+        leaf.get(inside)
+    }
+
+    /// Iterates over the elements in `range`, which must be in bounds.
+    pub fn range(&self, range: Range<usize>) -> impl DoubleEndedIterator<Item = &T> {
+        assert!(range.end <= self.len);
+        Leaves { tree: self, range }.flatten()
+    }
+
+    /// Works like [`slice::partition_point`].
+    pub fn partition_point(&self, is_before: impl Fn(&T) -> bool) -> usize {
+        match &*self.node {
+            Node::Leaf(items) => items.partition_point(is_before),
+            Node::Branch(children) => {
+                let child = children[1..].partition_point(|child| child.get(0).is_some_and(&is_before));
+                children[..child].iter().map(SharedVec::len).sum::<usize>() + children[child].partition_point(is_before)
+            }
+        }
+    }
+
+    fn leaf(&self, index: usize) -> (&[T], usize) {
+        match &*self.node {
+            Node::Leaf(items) => (items, index),
+            Node::Branch(children) => {
+                let (child, inside) = locate(children, self.len, index);
+                children[child].leaf(inside)
+            }
+        }
+    }
+
+    fn width(&self) -> usize {
+        match &*self.node {
+            Node::Leaf(items) => items.len(),
+            Node::Branch(children) => children.len(),
+        }
+    }
+}
+
+impl<T: Clone> SharedVec<T> {
+    /// Returns the element at `index`, after copying the shared nodes on its path.
+    pub fn get_mut(&mut self, index: usize) -> Option<&mut T> {
+        match Arc::make_mut(&mut self.node) {
+            Node::Leaf(items) => items.get_mut(index),
+            Node::Branch(children) => {
+                let (child, inside) = locate(children, self.len, index);
+                children[child].get_mut(inside)
+            }
+        }
+    }
+
+    /// Inserts an element before `index`, which may be the length.
+    pub fn insert(&mut self, index: usize, item: T) {
+        if let Some(upper) = self.insert_below(index, item) {
+            *self = SharedVec::from_node(Node::Branch(vec![std::mem::take(self), upper]));
+        }
+    }
+
+    /// Removes the element at `index`, which must exist.
+    pub fn remove(&mut self, index: usize) -> T {
+        let item = self.remove_below(index);
+        while let Node::Branch(children) = &*self.node
+            && let [only] = &children[..]
+        {
+            *self = only.clone();
+        }
+        item
+    }
+
+    fn insert_below(&mut self, index: usize, item: T) -> Option<Self> {
+        self.len += 1;
+        let upper = SharedVec::from_node(match Arc::make_mut(&mut self.node) {
+            Node::Leaf(items) => Node::Leaf(insert_or_split(items, index, item)?),
+            Node::Branch(children) => {
+                let (child, inside) = locate(children, self.len - 1, index);
+                let sibling = children[child].insert_below(inside, item)?;
+                Node::Branch(insert_or_split(children, child + 1, sibling)?)
+            }
+        });
+        self.len -= upper.len;
+        Some(upper)
+    }
+
+    fn remove_below(&mut self, index: usize) -> T {
+        self.len -= 1;
+        let children = match Arc::make_mut(&mut self.node) {
+            Node::Leaf(items) => return items.remove(index),
+            Node::Branch(children) => children,
+        };
+        let (child, inside) = locate(children, self.len + 1, index);
+        let item = children[child].remove_below(inside);
+        let is_sparse = |left: &usize| children[*left].width() + children[left + 1].width() <= FANOUT * 3 / 4;
+        if children[child].is_empty() {
+            children.remove(child);
+        } else if let Some(left) = (child.saturating_sub(1)..(child + 1).min(children.len() - 1)).find(is_sparse) {
+            let right = children.remove(left + 1);
+            children[left].merge(right);
+        }
+        item
+    }
+
+    fn merge(&mut self, right: Self) {
+        self.len += right.len;
+        match (Arc::make_mut(&mut self.node), Arc::unwrap_or_clone(right.node)) {
+            (Node::Leaf(items), Node::Leaf(more)) => items.extend(more),
+            (Node::Branch(children), Node::Branch(more)) => children.extend(more),
+            _ => unreachable!("siblings have the same height"),
+        }
+    }
+}
+
+impl<T: Clone> FromIterator<T> for SharedVec<T> {
+    fn from_iter<I: IntoIterator<Item = T>>(items: I) -> Self {
+        let mut tree = SharedVec::default();
+        items.into_iter().for_each(|item| tree.insert(tree.len, item));
+        tree
+    }
+}
+
+impl<T: PartialEq> PartialEq for SharedVec<T> {
+    fn eq(&self, other: &Self) -> bool {
+        self.range(0..self.len).eq(other.range(0..other.len))
+    }
+}
+
+/// The parts of the leaves that lie in a range.
+struct Leaves<'a, T> {
+    tree: &'a SharedVec<T>,
+    range: Range<usize>,
+}
+
+impl<'a, T> Iterator for Leaves<'a, T> {
+    type Item = &'a [T];
+
+    fn next(&mut self) -> Option<&'a [T]> {
+        let (leaf, first) = self.tree.leaf(self.range.clone().next()?);
+        let part = &leaf[first..leaf.len().min(first + self.range.len())];
+        self.range.start += part.len();
+        Some(part)
+    }
+}
+
+impl<'a, T> DoubleEndedIterator for Leaves<'a, T> {
+    fn next_back(&mut self) -> Option<&'a [T]> {
+        let (leaf, last) = self.tree.leaf(self.range.clone().next_back()?);
+        let part = &leaf[(last + 1).saturating_sub(self.range.len())..=last];
+        self.range.end -= part.len();
+        Some(part)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn it_behaves_like_a_vector_and_clones_do_not_change(
+            length in 0..100_usize, steps in prop::collection::vec((0..5_u8, 0..1000_usize), 0..300)
+        ) {
+            let (mut tree, mut model): (SharedVec<_>, Vec<_>) = ((0..length).collect(), (0..length).collect());
+            let clone = tree.clone();
+            for (kind, value) in steps {
+                let at = value % (model.len() + 1);
+                if kind < 2 || at == model.len() {
+                    tree.insert(at, value);
+                    model.insert(at, value);
+                } else if kind < 4 {
+                    prop_assert_eq!(tree.remove(at), model.remove(at));
+                } else {
+                    (*tree.get_mut(at).unwrap(), model[at]) = (value, value);
+                }
+                prop_assert!(tree.range(0..tree.len()).eq(&model) && tree.get(model.len()).is_none());
+                prop_assert!(tree.range(at / 2..at).rev().eq(model[at / 2..at].iter().rev()));
+                prop_assert_eq!(clone.partition_point(|item| *item < at), at.min(length));
+            }
+            prop_assert!(model.into_iter().all(|item| tree.remove(0) == item) && tree.is_empty());
+            prop_assert!(clone.range(0..length).copied().eq(0..length));
+        }
+    }
+}
