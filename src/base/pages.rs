@@ -7,6 +7,19 @@
 use std::io;
 use std::ops::{Deref, DerefMut, Range};
 
+/// Returns the size of a memory page: 4 KiB on x86-64, and up to 64 KiB on aarch64.
+pub fn page_size() -> usize {
+    // SAFETY: `sysconf` has no preconditions.
+    usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).expect("Linux reports its page size")
+}
+
+/// Returns whether unused address space counts against a limit: `ulimit -v`, or strict overcommit.
+pub fn address_space_is_limited() -> bool {
+    !cfg!(miri)
+        && (rlimit::Resource::AS.get_soft().is_ok_and(|limit| limit != rlimit::INFINITY)
+            || std::fs::read("/proc/sys/vm/overcommit_memory").is_ok_and(|mode| mode.starts_with(b"2")))
+}
+
 /// Anonymous private memory, seen as bytes.
 pub struct Pages(#[cfg(not(miri))] memmap2::MmapMut, #[cfg(miri)] Vec<u8>);
 
@@ -35,6 +48,20 @@ impl Pages {
         Ok(Pages(vec![0; most.min(1 << 20)]))
     }
 
+    /// Extends the mapping to `length` bytes. It may move, but no data is copied.
+    #[cfg(not(miri))]
+    pub fn grow(&mut self, length: usize) -> io::Result<()> {
+        // SAFETY: the mapping is anonymous, so all of it is backed, and `&mut self` proves that nothing refers into it.
+        unsafe { self.0.remap(length, memmap2::RemapOptions::new().may_move(true)) }
+    }
+
+    /// Extends the vector to `length` bytes.
+    #[cfg(miri)]
+    pub fn grow(&mut self, length: usize) -> io::Result<()> {
+        self.0.resize(length, 0);
+        Ok(())
+    }
+
     /// Has the system provide the memory behind `range`, as far as that lies inside: one call costs less than a fault for each
     /// page. Only a hint.
     #[cfg_attr(miri, allow(unused_variables))]
@@ -45,10 +72,20 @@ impl Pages {
     }
 
     /// Gives the memory behind `range` back to the system; the range reads as zeroes afterwards.
-    /// Both ends are page aligned, or less is given back.
+    /// Partial pages at its ends are cleared, and stay resident.
     #[cfg(not(miri))]
     pub fn release(&mut self, range: Range<usize>) {
         assert!(range.start <= range.end && range.end <= self.0.len());
+        // The kernel would round outward, and erase the neighbours.
+        let page = page_size();
+        let start = range.start.next_multiple_of(page).min(range.end);
+        let end = (range.end / page * page).max(start);
+        self.0[range.start..start].fill(0);
+        self.0[end..range.end].fill(0);
+        let range = start..end;
+        if range.is_empty() {
+            return;
+        }
         // SAFETY:
         // - the mapping is anonymous and private, so dropped pages read as zeroes, and zeroes are valid bytes;
         // - `&mut self` proves that no reference into the mapping is alive that could see the change;
@@ -89,12 +126,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn released_memory_reads_as_zeroes() {
-        let mut pages = Pages::reserve(1 << 20, 1 << 16).unwrap();
-        pages[4096..8192].fill(7);
-        pages[8192] = 8;
-        pages.release(4096..8192);
-        assert!(pages[4096..8192].iter().all(|&byte| byte == 0));
-        assert_eq!(pages[8192], 8);
+    fn releasing_clears_exactly_the_range_whatever_its_alignment() {
+        let (mut pages, page) = (Pages::reserve(1 << 20, 1 << 20).unwrap(), page_size());
+        for range in [page..2 * page, page / 4..page / 2, page - 1..3 * page + 1, 0..page / 4] {
+            pages[..4 * page].fill(7);
+            pages.release(range.clone());
+            assert!((0..4 * page).all(|at| (pages[at] == 0) == range.contains(&at)), "{range:?}");
+        }
     }
 }

@@ -39,7 +39,8 @@ pub(crate) fn process_facts() -> ProcessFacts {
 
 fn resident() -> u64 {
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    statm.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0) * 4096
+    statm.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0)
+        * crate::base::pages::page_size() as u64
 }
 
 /// Reads how long a process or thread has run, in the kernel and in its own code.

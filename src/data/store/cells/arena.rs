@@ -14,7 +14,7 @@
 //! Invariants: a run in a class's list has at least one cell to give; a run without live cells is in no list but in
 //! `warm` (its pages may be resident) or `cold` (they are not); handle 0 is never given.
 
-use crate::base::pages::Pages;
+use crate::base::pages::{self, Pages};
 
 /// Bytes in a unit of a handle.
 pub const GRANULE: usize = 8;
@@ -40,10 +40,12 @@ const POPULATED_AHEAD: usize = 4 * RUN;
 const TRIM_STEP: usize = 256 << 10;
 const NONE: u32 = u32::MAX;
 const NO_CELL: u16 = u16::MAX;
+/// The class of a run in `cold`.
+const COLD: u16 = u16::MAX;
 
 /// The address space asked for, and the least that will do.
 const MOST: usize = GRANULE << 32;
-const LEAST: usize = 64 << 20;
+const LEAST: usize = 16 << 20;
 /// Address space that is kept from ordinary writes: more than one command can fill, or a quarter if there is less.
 const RESERVE: usize = 2 << 30;
 
@@ -96,6 +98,10 @@ struct Run {
 /// See the module's description.
 pub struct Arena {
     pages: Pages,
+    /// The size to which the mapping can grow, as far as is known.
+    capacity: usize,
+    /// More than 1 where pages are larger than runs.
+    runs_per_page: usize,
     runs: Vec<Run>,
     /// For each class, the first of its runs with room.
     rooms: [u32; CLASSES],
@@ -108,22 +114,31 @@ pub struct Arena {
 }
 
 impl Arena {
-    /// An arena over as much address space as the system will reserve.
+    /// Reserves all address space at once, or grows on demand where that is limited.
     ///
     /// # Panics
     /// When the system refuses even the least: nothing could be stored.
     pub fn new() -> Arena {
-        Arena::within(MOST)
+        Arena::within(if pages::address_space_is_limited() { LEAST } else { MOST }, MOST)
     }
 
-    /// The same, over at most `most` bytes.
-    fn within(most: usize) -> Arena {
-        let pages = Pages::reserve(most, LEAST.min(most)).expect("the system refuses to reserve memory for the data");
+    fn within(initial: usize, capacity: usize) -> Arena {
+        let pages =
+            Pages::reserve(initial, LEAST.min(initial)).expect("the system refuses to reserve memory for the data");
         // Room for all runs there can be: pages that are not written cost nothing, and growing would copy megabytes.
         let mut runs = Vec::new();
         let _ = runs.try_reserve_exact(pages.len() / RUN);
-        let mut arena =
-            Arena { pages, runs, rooms: [NONE; CLASSES], warm: Vec::new(), cold: Vec::new(), live: 0, touched: 0 };
+        let mut arena = Arena {
+            pages,
+            capacity,
+            runs_per_page: pages::page_size().div_ceil(RUN),
+            runs,
+            rooms: [NONE; CLASSES],
+            warm: Vec::new(),
+            cold: Vec::new(),
+            live: 0,
+            touched: 0,
+        };
         arena.clear();
         arena
     }
@@ -148,12 +163,12 @@ impl Arena {
     /// Returns whether the address space is used up but for a reserve that one command can't exhaust.
     #[inline]
     pub fn is_nearly_full(&self) -> bool {
-        self.room() < RESERVE.min(self.pages.len() / 4)
+        self.room() < RESERVE.min(self.capacity / 4)
     }
 
     /// Bytes that can still be handed out before the address space is used up, at least.
     fn room(&self) -> usize {
-        self.pages.len() - (self.runs.len() - self.warm.len() - self.cold.len()) * RUN
+        self.capacity - (self.runs.len() - self.warm.len() - self.cold.len()) * RUN
     }
 
     /// A cell of `class`; what it holds is unspecified.
@@ -237,6 +252,7 @@ impl Arena {
                 let taken = row[0]..row[0] + count as u32;
                 self.warm.retain(|number| !taken.contains(number));
                 self.cold.retain(|number| !taken.contains(number));
+                taken.clone().for_each(|number| self.runs[number as usize].class = 0);
                 taken.start
             }
             None => {
@@ -269,9 +285,10 @@ impl Arena {
 
     /// Gives a little of the memory that is not needed back to the system: true if there is more of it.
     pub fn trim(&mut self) -> bool {
-        let keep = self.runs.len() * RUN + KEEP_ABOVE;
+        let page = self.runs_per_page * RUN;
+        let keep = (self.runs.len() * RUN + KEEP_ABOVE).next_multiple_of(page);
         if self.touched > keep {
-            let start = keep.max(self.touched - TRIM_STEP);
+            let start = keep.max((self.touched - TRIM_STEP).next_multiple_of(page));
             self.pages.release(start..self.touched);
             self.touched = start;
             return true;
@@ -281,9 +298,12 @@ impl Arena {
                 return false;
             }
             let number = self.warm.swap_remove(0);
-            let start = number as usize * RUN;
-            self.pages.release(start..start + RUN);
+            self.runs[number as usize].class = COLD;
             self.cold.push(number);
+            let first = number as usize / self.runs_per_page * self.runs_per_page;
+            if self.runs[first..].iter().take(self.runs_per_page).all(|run| run.class == COLD) {
+                self.pages.release(first * RUN..(first + self.runs_per_page) * RUN);
+            }
         }
         true
     }
@@ -320,6 +340,14 @@ impl Arena {
     /// Moves the frontier by one run.
     fn extend(&mut self) -> u32 {
         let number = self.runs.len();
+        let mapped = self.pages.len();
+        // Growing early leaves a reserve if it fails.
+        if mapped < self.capacity
+            && number * RUN >= mapped - mapped / 8
+            && self.pages.grow((mapped + mapped / 8).next_multiple_of(TRIM_STEP).min(self.capacity)).is_err()
+        {
+            self.capacity = mapped;
+        }
         assert!((number + 1) * RUN <= self.pages.len(), "out of memory: the data has used up its address space");
         self.runs.push(Run { previous: NONE, next: NONE, live: 0, free: NO_CELL, fresh: 0, class: 0 });
         number as u32
@@ -362,7 +390,7 @@ mod tests {
 
     #[test]
     fn an_arena_says_that_it_is_nearly_full_while_a_quarter_is_left() {
-        let mut arena = Arena::within(64 * RUN);
+        let mut arena = Arena::within(8 * RUN, 64 * RUN);
         let mut handles = Vec::new();
         while !arena.is_nearly_full() {
             handles.push(arena.allocate(class_of(1024)));
@@ -383,6 +411,19 @@ mod tests {
             assert!(if bytes <= FINE { waste < GRANULE } else { bytes > LARGEST_ENTRY || waste <= bytes / 6 });
         }
         assert_eq!(class_of(RUN), CLASSES - 1);
+    }
+
+    #[test]
+    fn a_large_page_is_released_only_when_all_its_runs_are_empty() {
+        let mut arena = Arena { runs_per_page: 4, ..Arena::new() };
+        let cells: Vec<u32> = (0..800).map(|_| arena.allocate(class_of(RUN))).collect();
+        cells.iter().for_each(|&cell| arena.memory_mut()[offset(cell) + 8] = 1);
+        let (kept, freed): (Vec<u32>, Vec<u32>) = cells.iter().partition(|&cell| cell / RUN_GRANULES % 8 == 1);
+        freed.iter().for_each(|&cell| arena.free(cell, class_of(RUN)));
+        while arena.trim() {}
+        let cleared = |cells: &[u32]| cells.iter().filter(|&&cell| arena.memory()[offset(cell) + 8] == 0).count();
+        assert_eq!(cleared(&kept), 0);
+        assert!((300..=401).contains(&cleared(&freed)), "{}", cleared(&freed));
     }
 
     #[test]
@@ -407,7 +448,7 @@ mod tests {
         arena.clear();
         assert_eq!(arena.live(), 0);
         while arena.trim() {}
-        assert!(arena.touched <= RUN + KEEP_ABOVE);
+        assert!(arena.touched <= arena.runs_per_page * RUN + KEEP_ABOVE);
         assert_eq!(arena.allocate(0), RUN_GRANULES);
     }
 
