@@ -65,7 +65,7 @@ pub fn init(config: &Config) -> Result<LogDrain, SetLoggerError> {
     drain.configure(config);
     match Syslog::open(config) {
         Ok(syslog) => drain.sink().syslog = syslog,
-        Err(error) => log::warn!("There is no syslog here (/dev/log): {error}"),
+        Err(error) => log::warn!("Cannot create a socket for syslog: {error}"),
     }
     SINK.get_or_init(|| Arc::clone(&drain.sink));
     std::panic::set_hook(Box::new(tell_panic));

@@ -7,7 +7,7 @@ use crate::base::escape;
 use jiff::Zoned;
 use std::io;
 use std::os::unix::net::UnixDatagram;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Where the machine's log listens.
 const SOCKET: &str = "/dev/log";
@@ -15,6 +15,8 @@ const SOCKET: &str = "/dev/log";
 /// The way to the machine's log.
 pub struct Syslog {
     socket: UnixDatagram,
+    /// Looked up for every record, so that the daemon may start late or restart.
+    path: PathBuf,
     /// The name its records carry.
     name: String,
     /// The part of the machine they come from. Source: RFC 3164, 4.1.1.
@@ -25,7 +27,7 @@ impl Syslog {
     /// The way there, if `config` wants it.
     ///
     /// # Errors
-    /// When nobody listens there.
+    /// When no socket can be created.
     pub fn open(config: &Config) -> io::Result<Option<Syslog>> {
         if !config.flag("syslog-enabled") {
             return Ok(None);
@@ -34,15 +36,17 @@ impl Syslog {
             Some(number) => 16 + number.parse().unwrap_or(0),
             None => 1,
         };
+        if !Path::new(SOCKET).exists() {
+            log::warn!("There is no syslog here ({SOCKET}). Start a syslog daemon, or set syslog-enabled no.");
+        }
         let name = escape::line(config.text("syslog-ident")).into_owned();
         Syslog::connect(Path::new(SOCKET), name, facility).map(Some)
     }
 
     fn connect(path: &Path, name: String, facility: u8) -> io::Result<Syslog> {
         let socket = UnixDatagram::unbound()?;
-        socket.connect(path)?;
         socket.set_nonblocking(true)?;
-        Ok(Syslog { socket, name, facility })
+        Ok(Syslog { socket, path: path.into(), name, facility })
     }
 
     /// Passes a record on. `mark` is that of its level in the log.
@@ -56,7 +60,7 @@ impl Syslog {
         let (priority, time) = (self.facility * 8 + severity, time.strftime("%b %e %H:%M:%S"));
         let record = format!("<{priority}>{time} {}[{}]: {}", self.name, std::process::id(), escape::line(text));
         // What is lost here is in the node's own log.
-        let _ = self.socket.send(record.as_bytes());
+        let _ = self.socket.send_to(record.as_bytes(), &self.path);
     }
 }
 
@@ -64,17 +68,17 @@ impl Syslog {
 mod tests {
     use super::*;
 
-    fn connected() -> (UnixDatagram, Syslog) {
+    fn connected() -> (UnixDatagram, Syslog, tempfile::TempDir) {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("log");
         let machine = UnixDatagram::bind(&path).unwrap();
         let syslog = Syslog::connect(&path, "node".to_owned(), 19).unwrap();
-        (machine, syslog)
+        (machine, syslog, folder)
     }
 
     #[test]
     fn a_record_arrives_with_its_facility_level_time_name_and_process() {
-        let (machine, syslog) = connected();
+        let (machine, syslog, _folder) = connected();
         syslog.tell(&"2026-12-08T03:04:05+02[+02]".parse().unwrap(), '#', "trouble");
         let mut bytes = [0; 200];
         let length = machine.recv(&mut bytes).unwrap();
@@ -83,8 +87,22 @@ mod tests {
     }
 
     #[test]
+    fn records_reach_a_restarted_daemon() {
+        let (daemon, syslog, _folder) = connected();
+        drop(daemon);
+        std::fs::remove_file(&syslog.path).unwrap();
+        syslog.tell(&Zoned::now(), '*', "lost");
+        let daemon = UnixDatagram::bind(&syslog.path).unwrap();
+        daemon.set_nonblocking(true).unwrap();
+        syslog.tell(&Zoned::now(), '*', "delivered");
+        let mut bytes = [0; 200];
+        let length = daemon.recv(&mut bytes).unwrap();
+        assert!(bytes[..length].ends_with(b"delivered"));
+    }
+
+    #[test]
     fn a_machine_that_does_not_read_holds_nobody_up() {
-        let (_machine, syslog) = connected();
+        let (_machine, syslog, _folder) = connected();
         let now = Zoned::now();
         (0..10_000).for_each(|_| syslog.tell(&now, '*', "more than a socket takes"));
     }
