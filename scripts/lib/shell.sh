@@ -149,13 +149,7 @@ cluster_is_ok() {
   [[ $(cluster_info "$1" cluster_state) == ok ]]
 }
 
-# check_limits: says what of this shell's limits would keep a node from starting or from serving many clients.
+# check_limits: raises the limit of open files as far as permitted.
 check_limits() {
-  local memlock
-  memlock=$(ulimit -l)
-  if [[ $memlock != unlimited ]] && ((memlock < 512)); then
-    ulimit -l 512 2>/dev/null || die "the limit of locked memory is $memlock KiB, 512 are needed, and only root may raise it:" \
-      "prlimit --pid $PPID --memlock=524288:524288 for this shell; for good: tuning/README.md"
-  fi
   ulimit -n "$(ulimit -Hn)" 2>/dev/null || true
 }

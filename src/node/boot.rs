@@ -34,6 +34,7 @@ use crate::node::controller::{AofState, ClusterDriver, Controller, LoadState, Pa
 use crate::node::http::HttpServer;
 use crate::node::resolver::Resolver;
 use crate::node::start_error::StartError;
+use crate::ring::{self, Backend};
 use crate::slot::owner::OwnerMap;
 use crate::tls::Identity;
 use rand_xoshiro::Xoshiro256PlusPlus;
@@ -86,13 +87,15 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
     let options = plane_options(&config, cores, owners.clone(), hasher, &mut random);
     let signals = signals()?;
     let (bus_cpu, (threads, started)) = (pinning.bus, mpsc::channel());
-    let group_commit = Arc::default();
+    let (group_commit, may_fall_back) = (Arc::default(), config.choice("io-backend") == "auto");
     let blueprint = Blueprint {
         group_commit: Arc::clone(&group_commit),
         options,
         registry,
         identity: identity.clone(),
         sockets: config.number::<u32>("maxclients").saturating_add(open_files::RESERVED as u32),
+        backend: preferred_backend(&config),
+        may_fall_back,
         tiny_io: config.flag("debug-tiny-io"),
         pinning,
         bus_waker: bus_waker.try_clone()?,
@@ -100,7 +103,7 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
     };
     let briefing = || Briefing::of_start(settings.clone(), topology.clone(), users.clone());
     let (starter, bus_port, wakers) = Starter::begin(blueprint, shares, briefing)?;
-    let data_cores = DataCores::new(starter, usable);
+    let (backend, data_cores) = (starter.backend(), DataCores::new(starter, usable));
     let seed = Xoshiro256PlusPlus::seed_from_u64(random.next_u64());
     let replication = ReplicationDriver::new(&config, owners.clone(), registry, hasher, seed, bus_waker.try_clone()?);
     node_log::wake_by(bus_waker.try_clone()?);
@@ -110,7 +113,7 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
     let aof = AofState::new(LogWriter::start(log, bus_waker.try_clone()?)?, cores);
     let loading = LoadState::new(has_data(&config));
     let gives_back = config.flag("jemalloc-bg-thread");
-    let cpu = bus_cpu.filter(|cpu| pin_bus_core(*cpu));
+    bus_cpu.into_iter().for_each(pin_bus_core);
     http.serve()?;
     let parts = Parts { cluster: part, replication, rdb, aof, loading, resolver, http, identity, data_cores };
     title.show(&config);
@@ -125,7 +128,8 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
         doors: bus_doors,
         links,
         signals,
-        cpu,
+        backend,
+        may_fall_back,
     };
     // The allocator's thread is made where the bus core runs, so that it runs there, too.
     driver::run(parts, || heap::give_back_in_background(gives_back))?;
@@ -177,13 +181,19 @@ fn registry(config: &Config) -> &'static Registry {
     Box::leak(Box::new(registry))
 }
 
-/// Pins this thread, which becomes the bus core's. Returns whether that is allowed: its executor would not start otherwise.
-fn pin_bus_core(cpu: usize) -> bool {
-    let pinned = core_affinity::set_for_current(core_affinity::CoreId { id: cpu });
-    if !pinned {
+/// Pins this thread, which becomes the bus core.
+fn pin_bus_core(cpu: usize) {
+    if !core_affinity::set_for_current(core_affinity::CoreId { id: cpu }) {
         log::warn!("The bus core can't be pinned to CPU {cpu}: this process may not do that. It runs unpinned.");
     }
-    pinned
+}
+
+fn preferred_backend(config: &Config) -> Backend {
+    match (config.choice("io-backend"), config.choice("io-uring-multishot")) {
+        ("epoll", _) => Backend::Epoll,
+        (_, "auto") => Backend::IoUring { multishot: ring::has_reliable_multishot() },
+        (_, choice) => Backend::IoUring { multishot: choice == "yes" },
+    }
 }
 
 /// Returns whether there is something on the disk that the node has to load.

@@ -85,6 +85,10 @@ impl Pinning {
         if std::thread::available_parallelism().is_ok_and(|time| time.get() < cpus.len()) {
             return Err("this process has a quota of CPU time");
         }
+        // Containers cannot see each other's claims, and would all choose the first CPUs.
+        if std::process::id() == 1 && cores + 1 < cpus.len() {
+            return Err("this container may share its CPUs with others");
+        }
         if is_filtered() && !may_pin() {
             return Err("a filter of system calls forbids it (sched_setaffinity; systemd: SystemCallFilter)");
         }

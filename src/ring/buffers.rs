@@ -43,7 +43,7 @@ impl BufferPool {
         let ring = map(count as usize * size_of::<BufRingEntry>())?;
         let memory = map(count as usize * size)?;
         // SAFETY: `ring` is page-aligned, holds `count` entries, and is unmapped only after the ring that
-        // reads it (fields of `Ring` drop in order, the io_uring first).
+        // reads it (fields of `Uring` drop in order, the io_uring first).
         unsafe { uring.submitter().register_buf_ring_with_flags(ring.as_ptr() as u64, count, Self::GROUP, 0) }
             .map_err(Unavailable::BufferRing)?;
         let mut pool = BufferPool { ring, memory, size, count, tail: 0, offered: 0, taken: 0 };

@@ -57,6 +57,11 @@ impl Landings {
         &raw mut landing.header
     }
 
+    /// Returns the header of the receive of `slot`, if it is of this kind.
+    pub(super) fn header(&mut self, slot: u32) -> Option<*mut libc::msghdr> {
+        self.all.get_mut(&slot).map(|landing| &raw mut landing.header)
+    }
+
     /// Takes the memory back, if the receive of `slot` was of this kind.
     ///
     /// # Safety

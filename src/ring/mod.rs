@@ -1,21 +1,26 @@
-//! Socket I/O for one data core.
+//! Socket I/O for one data core: one completion-based interface, [`Ring`], over io_uring (`uring`) or epoll (`epoll`).
+//!
+//! The caller queues operations, calls [`Ring::turn`] once per event loop iteration, and then takes the [`Completion`]s. A
+//! socket has at most one receive and one owned send in flight. A ring never leaves the thread that created it.
 #![allow(unsafe_code)] // Submission entries carry raw addresses; every one is proved where it is pushed.
 
 mod buffers;
+mod epoll;
+mod errata;
 mod landing;
 mod send_buffer;
 mod setup;
 mod uring;
 
 pub use buffers::BufferId;
+pub use errata::has_reliable_multishot;
 pub use landing::Landing;
 pub use send_buffer::{PlannedSend, SendBuffer};
 pub use setup::{RingOptions, Unavailable, locked_kib};
-pub use uring::Ring;
 
 use crate::base::parcel::Parcel;
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{OwnedFd, RawFd};
 use std::time::Duration;
 
 /// A connection as the ring knows it: its slot in the file table and a generation that tells it from
@@ -58,7 +63,7 @@ pub enum Wait {
     /// Until something completes or this much time has passed.
     AtMost(Duration),
     /// The same, but while fewer than `events` have completed, sleep on for `patience`: fewer and fuller turns.
-    /// On kernels before 6.12, which can't, the same as `AtMost`.
+    /// With io_uring before Linux 6.12, the same as `AtMost`.
     Gather {
         /// How many completions end the sleep at once.
         events: usize,
@@ -78,6 +83,199 @@ pub struct Overflows {
     pub completions: u64,
     /// Receives that ended because no buffer was free.
     pub buffers: u64,
+}
+
+/// The kernel interface behind a [`Ring`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Backend {
+    /// Needs Linux 6.1.
+    IoUring {
+        /// Whether to use multishot receives: see [`has_reliable_multishot`].
+        multishot: bool,
+    },
+    /// Works everywhere.
+    Epoll,
+}
+
+impl Backend {
+    /// Returns its name in the configuration and in INFO.
+    pub fn name(self) -> &'static str {
+        match self {
+            Backend::IoUring { .. } => "io_uring",
+            Backend::Epoll => "epoll",
+        }
+    }
+}
+
+/// One core's sockets.
+pub struct Ring(Driver);
+
+#[allow(clippy::large_enum_variant)] // There is one per thread, and it never moves.
+enum Driver {
+    Uring(uring::Uring),
+    Epoll(epoll::Epoll),
+}
+
+macro_rules! dispatch {
+    ($driver:expr, $($call:tt)*) => {
+        match $driver {
+            Driver::Uring(driver) => driver.$($call)*,
+            Driver::Epoll(driver) => driver.$($call)*,
+        }
+    };
+}
+
+impl Ring {
+    /// Creates an io_uring ring for the calling thread.
+    ///
+    /// # Errors
+    /// [`Unavailable`] names the cause and the fix.
+    pub fn new(options: RingOptions) -> Result<Ring, Unavailable> {
+        Ring::with_backend(Backend::IoUring { multishot: has_reliable_multishot() }, options)
+    }
+
+    /// Creates a ring for the calling thread.
+    ///
+    /// # Errors
+    /// [`Unavailable`] names the cause and the fix.
+    pub fn with_backend(backend: Backend, options: RingOptions) -> Result<Ring, Unavailable> {
+        Ok(Ring(match backend {
+            Backend::IoUring { multishot } => Driver::Uring(uring::Uring::new(options, multishot)?),
+            Backend::Epoll => Driver::Epoll(epoll::Epoll::new(options).map_err(Unavailable::Epoll)?),
+        }))
+    }
+
+    /// Returns the descriptor that other rings pass to [`wake`](Ring::wake).
+    #[inline]
+    pub fn raw_fd(&self) -> RawFd {
+        dispatch!(&self.0, raw_fd())
+    }
+
+    /// Reports once when `fd` is readable.
+    #[inline]
+    pub fn watch(&mut self, fd: RawFd, number: u16) {
+        dispatch!(&mut self.0, watch(fd, number))
+    }
+
+    /// Takes ownership of a connection.
+    #[inline]
+    pub fn adopt(&mut self, socket: Socket, fd: OwnedFd) -> io::Result<()> {
+        dispatch!(&mut self.0, adopt(socket, fd))
+    }
+
+    /// Receives until [`Completion::ReceiveEnded`].
+    #[inline]
+    pub fn receive(&mut self, socket: Socket) {
+        dispatch!(&mut self.0, receive(socket))
+    }
+
+    /// Receives one buffer.
+    #[inline]
+    pub fn receive_once(&mut self, socket: Socket) {
+        dispatch!(&mut self.0, receive_once(socket))
+    }
+
+    /// Appends up to `wanted` received bytes to `bytes`, which [`Completion::Landed`] returns.
+    #[inline]
+    pub fn receive_into(&mut self, socket: Socket, bytes: Vec<u8>, wanted: usize) {
+        dispatch!(&mut self.0, receive_into(socket, bytes, wanted))
+    }
+
+    /// Returns the total `wanted` of such receives in flight.
+    #[inline]
+    pub fn landing_bytes(&self) -> usize {
+        dispatch!(&self.0, landing_bytes())
+    }
+
+    /// Cancels a receive. Its [`Completion::ReceiveEnded`] still follows.
+    #[inline]
+    pub fn stop_receiving(&mut self, socket: Socket) {
+        dispatch!(&mut self.0, stop_receiving(socket))
+    }
+
+    /// Sends all of `bytes`, which [`Completion::Sent`] returns.
+    #[inline]
+    pub fn send_owned(&mut self, socket: Socket, bytes: impl Into<Parcel>) {
+        dispatch!(&mut self.0, send_owned(socket, bytes))
+    }
+
+    /// Cancels an owned send. Its [`Completion::Sent`] still follows.
+    #[inline]
+    pub fn stop_sending(&mut self, socket: Socket) {
+        dispatch!(&mut self.0, stop_sending(socket))
+    }
+
+    /// Duplicates the socket's descriptor: see [`Completion::Installed`].
+    #[inline]
+    pub fn install(&mut self, socket: Socket) {
+        dispatch!(&mut self.0, install(socket))
+    }
+
+    /// Returns whether [`install`](Ring::install) works. With io_uring it needs Linux 6.8.
+    #[inline]
+    pub fn can_install(&self) -> bool {
+        dispatch!(&self.0, can_install())
+    }
+
+    /// Closes a socket that has no receive or send in flight.
+    #[inline]
+    pub fn close(&mut self, socket: Socket) {
+        dispatch!(&mut self.0, close(socket))
+    }
+
+    /// Wakes another ring of the same backend, at the latest in the next turn.
+    #[inline]
+    pub fn wake(&mut self, target: RawFd) {
+        dispatch!(&mut self.0, wake(target))
+    }
+
+    /// Increments an eventfd, at the latest in the next turn.
+    #[inline]
+    pub fn signal(&mut self, eventfd: RawFd) {
+        dispatch!(&mut self.0, signal(eventfd))
+    }
+
+    /// Returns the bytes of a receive buffer.
+    #[inline]
+    pub fn buffer(&self, buffer: &BufferId, length: usize) -> &[u8] {
+        dispatch!(&self.0, buffer(buffer, length))
+    }
+
+    /// Returns the capacity of a receive buffer.
+    #[inline]
+    pub fn buffer_size(&self) -> usize {
+        dispatch!(&self.0, buffer_size())
+    }
+
+    /// Returns a receive buffer to the pool.
+    #[inline]
+    pub fn release(&mut self, buffer: BufferId) {
+        dispatch!(&mut self.0, release(buffer))
+    }
+
+    /// Submits the queued operations and the sends of `send_buffer`, then waits. The buffer is reusable afterwards.
+    ///
+    /// # Errors
+    /// When the ring is unusable.
+    #[inline]
+    pub fn turn(&mut self, send_buffer: &SendBuffer, wait: Wait) -> io::Result<()> {
+        dispatch!(&mut self.0, turn(send_buffer, wait))
+    }
+
+    /// Takes all completions in order. A planned send without a [`Completion::SendShort`] was sent in full.
+    ///
+    /// # Errors
+    /// When the ring is unusable, or the kernel dropped a completion for lack of memory.
+    #[inline]
+    pub fn completions(&mut self, out: &mut Vec<Completion>) -> io::Result<()> {
+        dispatch!(&mut self.0, completions(out))
+    }
+
+    /// Returns the overflows since the last call.
+    #[inline]
+    pub fn take_overflows(&mut self) -> Overflows {
+        dispatch!(&mut self.0, take_overflows())
+    }
 }
 
 /// Returns the header of a message that lies in `count` parts. An `IoSlice` is an `iovec`, as its documentation promises.

@@ -34,48 +34,53 @@ impl Default for RingOptions {
     }
 }
 
-/// Why a ring can't be had. The text names the cure.
+/// Why a ring cannot be created, and how to fix that.
 #[derive(Debug, thiserror::Error)]
 pub enum Unavailable {
-    /// The system call is refused.
+    /// The system call is denied.
     #[error(
-        "io_uring is not permitted here ({0}): a container's seccomp profile or the sysctl \
-         kernel.io_uring_disabled forbids it. Cure: run the container with a profile that allows \
-         io_uring_setup, io_uring_enter and io_uring_register (docker: --security-opt seccomp=unconfined), \
-         or set kernel.io_uring_disabled=0"
+        "io_uring is not permitted ({0}). To enable it, set kernel.io_uring_disabled=0, and allow io_uring_setup, \
+         io_uring_enter and io_uring_register in the container's seccomp profile"
     )]
     Forbidden(io::Error),
-    /// The system call is unknown.
+    /// The system call does not exist.
     #[error(
-        "there is no io_uring here: the kernel has none, or a container's seccomp profile hides it. Cure: Linux 6.1 or newer, and a profile that allows io_uring_setup, io_uring_enter and io_uring_register"
+        "io_uring is missing from the kernel, or hidden by seccomp. To enable it, use Linux 6.1 or newer, and allow \
+         io_uring_setup, io_uring_enter and io_uring_register in the container's seccomp profile"
     )]
     Absent,
-    /// The kernel lacks something in it that is needed.
-    #[error("this kernel's io_uring lacks {0}. Cure: Linux 6.1 or newer")]
+    /// The kernel lacks a required feature.
+    #[error("this kernel's io_uring lacks {0}. To enable it, use Linux 6.1 or newer")]
     TooOld(&'static str),
     /// Not enough locked memory.
     #[error(
-        "io_uring can't get locked memory ({error}). This node needs {kib} KiB, and all nodes of one user share the limit. \
-         Cure: raise it (ulimit -l, LimitMEMLOCK), or use fewer data-cores"
+        "io_uring cannot lock {kib} KiB of memory ({error}). To enable it, raise ulimit -l or LimitMEMLOCK, which all \
+         processes of a user share"
     )]
     LockedMemory {
-        /// What the kernel said.
+        /// The kernel's error.
         error: io::Error,
         /// What all rings of the process need.
         kib: usize,
     },
     /// Not enough descriptors.
-    #[error("io_uring can't get a file table for its sockets ({0}). Cure: raise the limit (ulimit -n, LimitNOFILE)")]
+    #[error("io_uring cannot register its file table ({0}). To enable it, raise ulimit -n or LimitNOFILE")]
     Files(io::Error),
     /// No memory for the buffers.
-    #[error("no memory for the receive buffers: {0}")]
+    #[error("cannot allocate the receive buffers ({0}). Raise ulimit -v, or lower data-cores")]
     Memory(io::Error),
-    /// The buffer ring is refused.
-    #[error("io_uring refuses the receive buffers ({0}). Cure: Linux 6.1 or newer, or a higher ulimit -l")]
+    /// The buffer ring is rejected.
+    #[error(
+        "io_uring cannot register its receive buffers ({0}). To enable it, raise ulimit -l, or update the kernel: \
+         some Ubuntu 6.8 kernels reject valid requests"
+    )]
     BufferRing(io::Error),
-    /// Anything else.
-    #[error("io_uring_setup failed: {0}")]
+    /// Any other io_uring error.
+    #[error("io_uring setup failed ({0}). To enable it, use Linux 6.1 or newer, outside sandboxes such as gVisor")]
     Other(io::Error),
+    /// The epoll backend failed.
+    #[error("epoll setup failed ({0}). Raise ulimit -n, or lower data-cores")]
+    Epoll(io::Error),
 }
 
 /// The fewest entries of a ring, however little memory may be locked.
@@ -85,12 +90,13 @@ const FEWEST_ENTRIES: u32 = 128;
 const COMPLETIONS: u32 = 4;
 
 /// The bytes that a ring with so many entries locks: its queues, and a page each for their ends and for the receive buffers.
-const fn locked_bytes(entries: u32) -> usize {
-    entries as usize * (64 + 4 + COMPLETIONS as usize * 16) + 2 * 4096
+fn locked_bytes(entries: u32) -> usize {
+    let page = crate::base::pages::page_size();
+    (entries as usize * (64 + 4 + COMPLETIONS as usize * 16)).max(page) + 2 * page
 }
 
 /// The KiB of locked memory that a node with so many data cores needs: for their rings, and for the bus core's.
-pub const fn locked_kib(rings: usize) -> usize {
+pub fn locked_kib(rings: usize) -> usize {
     let needed = BUS_CORE_BYTES + rings * locked_bytes(FEWEST_ENTRIES);
     if needed < LEAST_LIMIT { LEAST_LIMIT / 1024 } else { needed.div_ceil(1024) }
 }
@@ -170,11 +176,12 @@ mod tests {
     #[test]
     fn many_rings_are_small_enough_to_leave_half_of_the_limit() {
         const LIMIT: usize = 8 << 20;
-        assert_eq!(
-            [1, 8, 29, 31, 63, 128].map(|rings| entries_within(LIMIT, rings, 1024)),
-            [1024, 1024, 1024, 512, 256, 128]
-        );
+        for rings in [1, 8, 29, 31, 63, 128] {
+            let entries = entries_within(LIMIT, rings, 1024);
+            assert!(entries == FEWEST_ENTRIES || rings * locked_bytes(entries) <= LIMIT / 2);
+            assert!(entries == 1024 || rings * locked_bytes(2 * entries) > LIMIT / 2);
+        }
         assert_eq!(entries_within(usize::MAX, 128, 1024), 1024);
-        assert_eq!([1, 63].map(locked_kib), [512, 1824]);
+        assert!(locked_kib(1) == 512 && locked_kib(63) >= 1824);
     }
 }

@@ -6,9 +6,9 @@ use std::net::TcpListener;
 use std::net::TcpStream;
 
 /// A ring with one adopted socket and its peer.
-fn pair() -> (Ring, Socket, TcpStream) {
+fn pair(backend: Backend) -> (Ring, Socket, TcpStream) {
     let options = RingOptions { entries: 64, rings: 1, sockets: 16, buffers: 8, buffer_size: 1024 };
-    let mut ring = Ring::new(options).unwrap();
+    let mut ring = Ring::with_backend(backend, options).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let (accepted, _) = listener.accept().unwrap();
@@ -29,9 +29,8 @@ fn one_send(socket: Socket, bytes: Vec<u8>) -> SendBuffer {
     SendBuffer { bytes, sends: vec![PlannedSend { socket, start: 0, end }], strings: Vec::new() }
 }
 
-#[test]
-fn what_a_peer_writes_is_received_and_its_end_is_told() {
-    let (mut ring, socket, mut peer) = pair();
+fn what_a_peer_writes_is_received_and_its_end_is_told(backend: Backend) {
+    let (mut ring, socket, mut peer) = pair(backend);
     ring.receive(socket);
     peer.write_all(b"hello").unwrap();
     match turn(&mut ring, &SendBuffer::default()).pop() {
@@ -46,18 +45,16 @@ fn what_a_peer_writes_is_received_and_its_end_is_told() {
     assert!(matches!(ended, Some(Completion::ReceiveEnded(from, Ok(()))) if from == socket), "{ended:?}");
 }
 
-#[test]
-fn a_planned_send_that_fits_completes_in_silence() {
-    let (mut ring, socket, mut peer) = pair();
+fn a_planned_send_that_fits_completes_in_silence(backend: Backend) {
+    let (mut ring, socket, mut peer) = pair(backend);
     assert!(turn(&mut ring, &one_send(socket, b"+OK\r\n".to_vec())).is_empty());
     let mut got = [0; 5];
     peer.read_exact(&mut got).unwrap();
     assert_eq!(&got, b"+OK\r\n");
 }
 
-#[test]
-fn a_planned_send_to_a_full_socket_says_at_once_what_it_took() {
-    let (mut ring, socket, mut peer) = pair();
+fn a_planned_send_to_a_full_socket_says_at_once_what_it_took(backend: Backend) {
+    let (mut ring, socket, mut peer) = pair(backend);
     let size = 64 << 20;
     let first = turn(&mut ring, &one_send(socket, vec![1; size])).pop();
     let Some(Completion::SendShort(0, Ok(taken))) = first else { panic!("{first:?}") };
@@ -79,9 +76,8 @@ fn a_planned_send_to_a_full_socket_says_at_once_what_it_took() {
     assert_eq!(reader.join().unwrap(), size - taken);
 }
 
-#[test]
-fn a_send_with_strings_arrives_in_order_and_its_rest_is_what_the_socket_has_not_taken() {
-    let (mut ring, socket, mut peer) = pair();
+fn a_send_with_strings_arrives_in_order_and_its_rest_is_what_the_socket_has_not_taken(backend: Backend) {
+    let (mut ring, socket, mut peer) = pair(backend);
     let long: Vec<u8> = (0..64 << 20).map(|at: u32| (at % 251) as u8).collect();
     let mut buffer = SendBuffer { bytes: b"-abc".to_vec(), ..SendBuffer::default() };
     let strings = [(1, b"12".to_vec().into()), (2, long.clone().into())];
@@ -94,9 +90,8 @@ fn a_send_with_strings_arrives_in_order_and_its_rest_is_what_the_socket_has_not_
     assert!(taken > 4 && got == [b"a12b", &long[..], b"c"].concat());
 }
 
-#[test]
-fn a_single_receive_leaves_the_rest_to_one_that_lands_behind_given_bytes() {
-    let (mut ring, socket, mut peer) = pair();
+fn a_single_receive_leaves_the_rest_to_one_that_lands_behind_given_bytes(backend: Backend) {
+    let (mut ring, socket, mut peer) = pair(backend);
     peer.write_all(&[&[b'-'; 1024][..], b"cdef\r\n"].concat()).unwrap();
     ring.receive_once(socket);
     let first = turn(&mut ring, &SendBuffer::default());
@@ -110,9 +105,8 @@ fn a_single_receive_leaves_the_rest_to_one_that_lands_behind_given_bytes() {
     assert_eq!((&landing.bytes[..], landing.tail(), ring.landing_bytes()), (&b"abcdef"[..], &b"\r\n"[..], 0));
 }
 
-#[test]
-fn a_landing_that_is_stopped_or_meets_the_end_gives_its_bytes_back() {
-    let (mut ring, socket, peer) = pair();
+fn a_landing_that_is_stopped_or_meets_the_end_gives_its_bytes_back(backend: Backend) {
+    let (mut ring, socket, peer) = pair(backend);
     let is_back = |completions: &[Completion], is_end: bool| {
         matches!(completions, [Completion::Landed(_, landing), Completion::ReceiveEnded(_, result)]
             if landing.bytes == b"ab" && landing.tail().is_empty() && result.is_ok() == is_end)
@@ -125,9 +119,8 @@ fn a_landing_that_is_stopped_or_meets_the_end_gives_its_bytes_back() {
     assert!(is_back(&turn(&mut ring, &SendBuffer::default()), true));
 }
 
-#[test]
-fn a_stopped_receive_ends_and_can_be_armed_again() {
-    let (mut ring, socket, mut peer) = pair();
+fn a_stopped_receive_ends_and_can_be_armed_again(backend: Backend) {
+    let (mut ring, socket, mut peer) = pair(backend);
     ring.receive(socket);
     turn(&mut ring, &SendBuffer::default());
     ring.stop_receiving(socket);
@@ -142,9 +135,8 @@ fn a_stopped_receive_ends_and_can_be_armed_again() {
     assert!(matches!(turn(&mut ring, &SendBuffer::default())[..], [Completion::Received(_, _, 1)]));
 }
 
-#[test]
-fn a_send_that_nobody_takes_can_be_ended() {
-    let (mut ring, socket, _peer) = pair();
+fn a_send_that_nobody_takes_can_be_ended(backend: Backend) {
+    let (mut ring, socket, _peer) = pair(backend);
     ring.send_owned(socket, vec![7; 64 << 20]);
     assert!(turn(&mut ring, &SendBuffer::default()).is_empty());
     ring.stop_sending(socket);
@@ -152,9 +144,8 @@ fn a_send_that_nobody_takes_can_be_ended() {
     assert!(matches!(&completions[..], [Completion::Sent(to, _, Err(_))] if *to == socket), "{completions:?}");
 }
 
-#[test]
-fn running_out_of_buffers_ends_the_receive_and_loses_nothing() {
-    let (mut ring, socket, mut peer) = pair();
+fn running_out_of_buffers_ends_the_receive_and_loses_nothing(backend: Backend) {
+    let (mut ring, socket, mut peer) = pair(backend);
     ring.receive(socket);
     peer.write_all(&vec![5; 9 * 1024]).unwrap();
     let mut got = 0;
@@ -174,13 +165,13 @@ fn running_out_of_buffers_ends_the_receive_and_loses_nothing() {
     }
 }
 
-#[test]
-fn one_ring_wakes_another() {
-    let (mut ring, ..) = pair();
+fn one_ring_wakes_another(backend: Backend) {
+    let (mut ring, ..) = pair(backend);
     let (sender, receiver) = std::sync::mpsc::channel();
     let sleeper = std::thread::spawn(move || {
         let mut ring =
-            Ring::new(RingOptions { entries: 8, rings: 1, sockets: 1, buffers: 2, buffer_size: 64 }).unwrap();
+            Ring::with_backend(backend, RingOptions { entries: 8, rings: 1, sockets: 1, buffers: 2, buffer_size: 64 })
+                .unwrap();
         sender.send(ring.raw_fd()).unwrap();
         ring.turn(&SendBuffer::default(), Wait::AtMost(Duration::from_secs(20))).unwrap();
         let mut out = Vec::new();
@@ -192,9 +183,8 @@ fn one_ring_wakes_another() {
     assert!(sleeper.join().unwrap());
 }
 
-#[test]
-fn short_sends_are_all_reported_in_their_own_turn_when_both_queues_overflow() {
-    let mut ring = Ring::new(RingOptions { sockets: 40, ..RingOptions::TINY }).unwrap();
+fn short_sends_are_all_reported_in_their_own_turn_when_both_queues_overflow(backend: Backend) {
+    let mut ring = Ring::with_backend(backend, RingOptions { sockets: 40, ..RingOptions::TINY }).unwrap();
     let mut buffer = SendBuffer { bytes: vec![1; 1 << 20], ..SendBuffer::default() };
     let mut peers = Vec::new();
     for slot in 0..40 {
@@ -211,6 +201,46 @@ fn short_sends_are_all_reported_in_their_own_turn_when_both_queues_overflow() {
         (0..).zip(completions).all(|(at, short)| matches!(short, Completion::SendShort(send, Ok(_)) if send == at))
     );
     let overflows = ring.take_overflows();
-    assert!(overflows.submissions > 0 && overflows.completions > 0, "{overflows:?}");
+    assert!(backend == Backend::Epoll || overflows.submissions > 0 && overflows.completions > 0, "{overflows:?}");
     assert!(turn(&mut ring, &SendBuffer::default()).is_empty());
 }
+
+fn an_end_of_file_directly_after_data_is_reported(backend: Backend) {
+    let (mut ring, socket, mut peer) = pair(backend);
+    peer.write_all(b"last").unwrap();
+    drop(peer);
+    ring.receive(socket);
+    let completions: Vec<_> = (0..2).flat_map(|_| turn(&mut ring, &SendBuffer::default())).collect();
+    assert!(matches!(completions[..], [Completion::Received(_, _, 4), Completion::ReceiveEnded(_, Ok(()))]));
+}
+
+macro_rules! on_both_backends {
+    ($($test:ident),* $(,)?) => {$(
+        mod $test {
+            #[test]
+            fn io_uring() {
+                super::$test(super::Backend::IoUring { multishot: true });
+            }
+
+            #[test]
+            fn epoll() {
+                super::$test(super::Backend::Epoll);
+            }
+        }
+    )*};
+}
+
+on_both_backends!(
+    what_a_peer_writes_is_received_and_its_end_is_told,
+    a_planned_send_that_fits_completes_in_silence,
+    a_planned_send_to_a_full_socket_says_at_once_what_it_took,
+    a_send_with_strings_arrives_in_order_and_its_rest_is_what_the_socket_has_not_taken,
+    a_single_receive_leaves_the_rest_to_one_that_lands_behind_given_bytes,
+    a_landing_that_is_stopped_or_meets_the_end_gives_its_bytes_back,
+    a_stopped_receive_ends_and_can_be_armed_again,
+    a_send_that_nobody_takes_can_be_ended,
+    running_out_of_buffers_ends_the_receive_and_loses_nothing,
+    one_ring_wakes_another,
+    short_sends_are_all_reported_in_their_own_turn_when_both_queues_overflow,
+    an_end_of_file_directly_after_data_is_reported,
+);

@@ -1,22 +1,14 @@
-//! io_uring for one data core: the only module that talks to the kernel's ring.
+//! The io_uring backend.
 //!
-//! A [`Ring`] belongs to the thread that made it (`SINGLE_ISSUER`) and never leaves it. Each loop turn
-//! makes one `io_uring_enter`: it hands over all sends of the turn and waits for the next completions. A turn that only
-//! polls, and has nothing to hand over or to complete, makes none.
+//! A turn makes one `io_uring_enter`, which submits all sends and waits for completions. A poll with nothing to submit or
+//! complete makes none.
 //!
-//! Shapes worth knowing:
-//! - **Receiving**: one multishot receive a socket, into buffers that the kernel takes from a shared
-//!   pool (`buffers`) only when data is there. An idle connection holds no buffer. The rest of a long value
-//!   can be received into its own memory instead ([`Ring::receive_into`]).
-//! - **Sending**: all replies of a turn lie in one buffer ([`SendBuffer`]). Its sends are `MSG_DONTWAIT |
-//!   MSG_WAITALL` with `IOSQE_CQE_SKIP_SUCCESS`: the kernel either takes everything while it processes
-//!   the submission, and then says nothing, or reports at once how much it took. Either way nobody but
-//!   us holds the buffer when the enter returns, so the next turn reuses it. What a full socket left
-//!   over is sent from a buffer of its own ([`Ring::send_owned`]) that the ring keeps until it is done.
-//!   Long strings are not copied into the buffer: a send that has some is a `sendmsg` of its parts.
-//! - **Overflow**: a full submission queue is submitted early. Completions that do not fit the completion queue stay in
-//!   the kernel until another enter. A missing completion means "fully sent", so [`Ring::completions`] fetches them all.
-//! - **Sockets** are direct descriptors: slot `i` of the ring's file table is connection `i`.
+//! - **Receiving**: one multishot receive per socket, into a pool of provided buffers. An idle connection holds no buffer.
+//! - **Sending**: planned sends use `MSG_DONTWAIT | MSG_WAITALL` and `IOSQE_CQE_SKIP_SUCCESS`. The kernel finishes them during
+//!   submission and reports only short ones, so the [`SendBuffer`] is reusable when the call returns.
+//! - **Overflow**: a full submission queue is submitted early. Completions that do not fit stay in the kernel until another
+//!   enter. A missing completion means "fully sent", so `completions` fetches them all.
+//! - **Sockets** are direct descriptors: slot `i` of the file table is connection `i`.
 
 use super::buffers::BufferPool;
 use super::landing::Landings;
@@ -27,8 +19,7 @@ use io_uring::{IoUring, cqueue, opcode, squeue, types};
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
-/// One core's ring.
-pub struct Ring {
+pub(super) struct Uring {
     uring: IoUring,
     buffers: BufferPool,
     /// Buffers of owned sends in flight, by index; the kernel reads them until their completion.
@@ -36,8 +27,9 @@ pub struct Ring {
     owned_free: Vec<u32>,
     landings: Landings,
     can_install: bool,
+    multishot: bool,
     overflows: Overflows,
-    /// A fatal error of an early submission, which the next [`Ring::turn`] returns.
+    /// A fatal error of an early submission, which the next turn returns.
     failure: Option<io::Error>,
 }
 
@@ -60,32 +52,27 @@ fn user_data(op: Op, generation: u32, low: u32) -> u64 {
     (op as u64) << 56 | u64::from(generation & ((1 << GENERATION_BITS) - 1)) << 32 | u64::from(low)
 }
 
-impl Ring {
-    /// Sets up a ring for the calling thread.
-    ///
-    /// # Errors
-    /// [`Unavailable`] says why there is none and what helps (old kernel, seccomp, limits).
-    pub fn new(options: RingOptions) -> Result<Ring, Unavailable> {
+impl Uring {
+    pub fn new(options: RingOptions, multishot: bool) -> Result<Uring, Unavailable> {
         let (uring, can_install) = setup::build(&options)?;
         let buffers = BufferPool::register(&uring, options.buffers, options.buffer_size)?;
-        Ok(Ring {
+        Ok(Uring {
             uring,
             buffers,
             owned: Vec::new(),
             owned_free: Vec::new(),
             landings: Landings::default(),
             can_install,
+            multishot,
             overflows: Overflows::default(),
             failure: None,
         })
     }
 
-    /// The descriptor other rings ring at.
     pub fn raw_fd(&self) -> RawFd {
         self.uring.as_raw_fd()
     }
 
-    /// Reports once when `fd` becomes readable.
     pub fn watch(&mut self, fd: RawFd, number: u16) {
         let entry = opcode::PollAdd::new(types::Fd(fd), libc::POLLIN as u32).build().user_data(user_data(
             Op::Watch,
@@ -95,40 +82,36 @@ impl Ring {
         self.push(entry);
     }
 
-    /// Puts `fd` into the file table as `socket`; the table then is its only owner.
     pub fn adopt(&mut self, socket: Socket, fd: OwnedFd) -> io::Result<()> {
         self.uring.submitter().register_files_update(socket.slot, &[fd.as_raw_fd()]).map(drop)
     }
 
-    /// Receives from `socket` until [`Completion::ReceiveEnded`].
     pub fn receive(&mut self, socket: Socket) {
+        if !self.multishot {
+            return self.receive_once(socket);
+        }
         self.push_receive(socket, opcode::RecvMulti::new(types::Fixed(socket.slot), BufferPool::GROUP).build());
     }
 
-    /// Does the same, and ends after one buffer.
     pub fn receive_once(&mut self, socket: Socket) {
         let receive = opcode::Recv::new(types::Fixed(socket.slot), std::ptr::null_mut(), 0);
         self.push_receive(socket, receive.buf_group(BufferPool::GROUP).build().flags(Flags::BUFFER_SELECT));
     }
 
-    /// Receives once, up to `wanted` bytes behind those in `bytes`; [`Completion::Landed`] gives them back.
     pub fn receive_into(&mut self, socket: Socket, bytes: Vec<u8>, wanted: usize) {
         // The header and all that it points to are on the heap, and in `landings` until the completion.
         let header = self.landings.begin(socket.slot, bytes, wanted);
         self.push_receive(socket, opcode::RecvMsg::new(types::Fixed(socket.slot), header).build());
     }
 
-    /// Returns how many bytes such receives are asking for now.
     pub fn landing_bytes(&self) -> usize {
         self.landings.wanted
     }
 
-    /// Ends a receive early; its [`Completion::ReceiveEnded`] still comes.
     pub fn stop_receiving(&mut self, socket: Socket) {
         self.cancel(user_data(Op::Receive, socket.generation, socket.slot));
     }
 
-    /// Sends all of `bytes`, however long it takes; [`Completion::Sent`] gives the buffer back.
     pub fn send_owned(&mut self, socket: Socket, bytes: impl Into<Parcel>) {
         let bytes = bytes.into();
         let index = self.owned_free.pop().unwrap_or_else(|| {
@@ -141,12 +124,11 @@ impl Ring {
             .user_data(user_data(Op::OwnedSend, socket.generation, index));
         self.owned[index as usize] = Some((socket, bytes));
         // The heap block of `bytes` stays where it is: a parcel lets nobody change it, and is in `owned` until the
-        // completion with this index, and `Ring`'s drop ends the kernel's use before `owned` is freed.
+        // completion with this index, and `drop` ends the kernel's use before `owned` is freed.
         self.push(entry);
     }
 
-    /// Ends an owned send early; its [`Completion::Sent`] still comes. (Shutting the socket down would end it, too. But the
-    /// kernel does that in a thread of its own, which looks the slot up when it gets there: it may find its next user.)
+    /// Cancels instead of calling shutdown, which a kernel worker would run later, possibly on the slot's next socket.
     pub fn stop_sending(&mut self, socket: Socket) {
         let is_its = |owned: &Option<(Socket, Parcel)>| owned.as_ref().is_some_and(|(to, _)| *to == socket);
         if let Some(index) = self.owned.iter().position(is_its) {
@@ -154,25 +136,20 @@ impl Ring {
         }
     }
 
-    /// Makes a descriptor of its own for the connection of `socket`: see [`Completion::Installed`]. The socket stays in
-    /// the file table until it is closed there. Needs Linux 6.8 ([`can_install`](Ring::can_install)).
     pub fn install(&mut self, socket: Socket) {
         let data = user_data(Op::Install, socket.generation, socket.slot);
         self.push(opcode::FixedFdInstall::new(types::Fixed(socket.slot), 0).build().user_data(data));
     }
 
-    /// Returns whether [`install`](Ring::install) works here.
     pub fn can_install(&self) -> bool {
         self.can_install
     }
 
-    /// Closes `socket`. No receive or send of it may be in flight.
     pub fn close(&mut self, socket: Socket) {
         let entry = opcode::Close::new(types::Fixed(socket.slot)).build().user_data(user_data(Op::Ignore, 0, 0));
         self.push(entry.flags(Flags::SKIP_SUCCESS));
     }
 
-    /// Wakes the thread that sleeps in the ring `target`.
     pub fn wake(&mut self, target: RawFd) {
         let entry = opcode::MsgRingData::new(types::Fd(target), 0, user_data(Op::Wake, 0, 0), None)
             .build()
@@ -180,7 +157,6 @@ impl Ring {
         self.push(entry.flags(Flags::SKIP_SUCCESS));
     }
 
-    /// Writes the 8 bytes of `one` to `eventfd`: wakes a thread that sleeps on it.
     pub fn signal(&mut self, eventfd: RawFd) {
         static ONE: u64 = 1;
         let entry = opcode::Write::new(types::Fd(eventfd), (&raw const ONE).cast(), 8).build().user_data(user_data(
@@ -191,27 +167,18 @@ impl Ring {
         self.push(entry.flags(Flags::SKIP_SUCCESS));
     }
 
-    /// The bytes of a received buffer.
     pub fn buffer(&self, buffer: &BufferId, length: usize) -> &[u8] {
         self.buffers.bytes(buffer, length)
     }
 
-    /// Returns how many bytes a receive buffer has room for.
     pub fn buffer_size(&self) -> usize {
         self.buffers.size
     }
 
-    /// Gives a buffer back to the kernel.
     pub fn release(&mut self, buffer: BufferId) {
         self.buffers.release(buffer);
     }
 
-    /// One turn: hands over everything pushed and the sends of `send_buffer`, then waits as told.
-    ///
-    /// When it returns, no send refers to `send_buffer` any more; short ones are among the completions.
-    ///
-    /// # Errors
-    /// Only what makes the ring unusable.
     pub fn turn(&mut self, send_buffer: &SendBuffer, wait: Wait) -> io::Result<()> {
         const FLAGS: i32 = libc::MSG_DONTWAIT | libc::MSG_WAITALL | libc::MSG_NOSIGNAL;
         // There is room for all from the start, so none moves.
@@ -235,11 +202,6 @@ impl Ring {
         self.failure.take().map_or_else(|| self.enter(wait), Err)
     }
 
-    /// Takes all completions in order, including those that overflowed. Afterwards, every planned send of the last turn
-    /// that has no [`Completion::SendShort`] was sent in full.
-    ///
-    /// # Errors
-    /// When the ring is unusable, or the kernel dropped a completion for lack of memory.
     pub fn completions(&mut self, out: &mut Vec<Completion>) -> io::Result<()> {
         self.drain_queue(out);
         // This terminates: the loop adds no requests and publishes no receive buffers.
@@ -255,7 +217,6 @@ impl Ring {
         }
     }
 
-    /// Returns the overflows since the last call.
     pub fn take_overflows(&mut self) -> Overflows {
         std::mem::take(&mut self.overflows)
     }
@@ -263,7 +224,7 @@ impl Ring {
     fn drain_queue(&mut self, out: &mut Vec<Completion>) {
         // The queue borrows the ring; a completion's bookkeeping needs the rest of it. The buffer pool and
         // the owned sends are separate fields, so split the borrow by hand.
-        let Ring { uring, buffers, owned, owned_free, landings, overflows, .. } = self;
+        let Uring { uring, buffers, owned, owned_free, landings, overflows, .. } = self;
         for entry in uring.completion() {
             overflows.buffers += u64::from(entry.result() == -libc::ENOBUFS);
             decode(&entry, buffers, owned, owned_free, landings, out);
@@ -331,7 +292,7 @@ impl Ring {
     }
 }
 
-impl Drop for Ring {
+impl Drop for Uring {
     fn drop(&mut self) {
         // Owned sends and landings may be in flight: their buffers must outlive the kernel's use of them.
         let cancel = types::CancelBuilder::any();

@@ -23,14 +23,14 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("replication", &["base", "slot", "resp", "mesh", "contract"]),
     ("cores", &["base", "slot", "resp", "ring", "mesh", "contract", "data", "cluster", "replication", "tls"]),
     ("node", &["base", "slot", "resp", "ring", "mesh", "contract", "data", "cluster", "replication", "tls", "cores"]),
-    ("tools", &["base", "slot", "resp", "contract", "data", "cluster", "node"]),
+    ("tools", &["base", "slot", "resp", "contract", "data", "cluster", "node", "tls"]),
 ];
 
 /// Words that only some modules may name, outside of tests.
 const OWNED: &[Owned] = &[
     Owned { words: &["io_uring"], owners: &["ring"], cure: "go through `ring`, which owns io_uring" },
     Owned { words: &["openssl"], owners: &["tls"], cure: "go through `tls`, which owns OpenSSL" },
-    Owned { words: &["glommio"], owners: &["cores"], cure: "keep glommio in `cores`, so that it can be exchanged" },
+    Owned { words: &["glommio", "tokio"], owners: &["cores"], cure: "go through `cores::bus::runtime`" },
     Owned {
         words: &["atomic", "AtomicBool", "AtomicU64", "AtomicUsize"],
         owners: &["mesh"],

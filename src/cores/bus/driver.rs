@@ -1,6 +1,6 @@
 //! The bus core: the thread that does everything that is not a client's command.
 //!
-//! It runs on glommio, whose timers and tasks keep control-plane code short. This file is its frame: it
+//! It runs on an async runtime, whose timers and tasks keep control-plane code short. This file is its frame: it
 //! takes messages from the mesh, owns the links of the cluster bus (`bus_links`), keeps time and
 //! hears signals; what they mean is for its [`ControlPlane`] to say.
 //! Client load can't starve it: it has its own thread and, where there are enough, its own CPU.
@@ -11,7 +11,7 @@ use crate::cluster::wire::{Packet, codec};
 use crate::cluster::{LinkEnd, LinkId};
 use crate::cores::bus::links::{self, Link, LinkCommand, LinkSettings, Links};
 use crate::cores::bus::replica_links::{StreamCommand, Streams};
-use crate::cores::bus::socket::adopt;
+use crate::cores::bus::runtime::{self, Connection, ListenSocket, Runtime, sleep};
 use crate::cores::bus::{nap, replica_links};
 use crate::cores::clock;
 use crate::cores::commit::{GroupCommit, WritePath};
@@ -21,12 +21,10 @@ use crate::mesh::{self, Endpoint};
 use crate::{replication, ring};
 use futures_lite::AsyncReadExt;
 use futures_lite::future::yield_now;
-use glommio::net::UnixStream;
-use glommio::timer::sleep;
-use glommio::{LocalExecutorBuilder, Placement};
 use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::os::fd::AsRawFd;
+use std::io;
+use std::os::fd::{AsFd, AsRawFd};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -147,24 +145,11 @@ pub struct Parts {
     pub links: LinkSettings,
     /// Each gets a byte for every signal of its kind.
     pub signals: Vec<(Signal, std::os::unix::net::UnixStream)>,
-    /// The CPU to run on, if one is set aside.
-    pub cpu: Option<usize>,
+    /// The backend of the data cores.
+    pub backend: ring::Backend,
+    /// Whether to use epoll if this thread cannot set up io_uring.
+    pub may_fall_back: bool,
 }
-
-/// Why the bus core can't run.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "the bus core can't start: {reason}. This node needs {kib} KiB of locked memory, and all nodes of one user share the limit. \
-     Cure: raise it (ulimit -l, LimitMEMLOCK)"
-)]
-pub struct Unavailable {
-    reason: String,
-    kib: usize,
-}
-
-/// Bytes that the executor sets aside for reading and writing files, which the bus core does not do: the least it
-/// takes. They are locked.
-const FILE_BUFFERS: usize = 64 * 1024;
 
 struct Bus {
     controller: Box<dyn ControlPlane>,
@@ -190,19 +175,11 @@ struct Handle(Weak<RefCell<Bus>>);
 /// Runs the bus core on this thread until the node is over.
 ///
 /// # Errors
-/// [`Unavailable`] when the executor can't be had.
-pub fn run(parts: Parts, started: impl FnOnce()) -> Result<(), Unavailable> {
-    let placement = parts.cpu.map_or(Placement::Unbound, Placement::Fixed);
-    let cores = parts.wakers.len();
-    let unavailable = |reason| Unavailable { reason, kib: ring::locked_kib(cores) };
-    let executor = LocalExecutorBuilder::new(placement)
-        .name("bus")
-        .io_memory(FILE_BUFFERS)
-        .make()
-        .map_err(|error| unavailable(error.to_string()))?;
-    let heard_by_glommio = parts.wake_socket.to_stream().map_err(|error| unavailable(error.to_string()))?;
+/// When the runtime cannot be set up.
+pub fn run(parts: Parts, started: impl FnOnce()) -> io::Result<()> {
+    let runtime = create_runtime(&parts)?;
     started();
-    executor.run(async move {
+    runtime.run(async move {
         let waker = Rc::new(parts.waker);
         let bus = Rc::new_cyclic(|me| {
             RefCell::new(Bus {
@@ -221,36 +198,49 @@ pub fn run(parts: Parts, started: impl FnOnce()) -> Result<(), Unavailable> {
         });
         for door in parts.doors {
             let listener = bus.borrow().me.clone();
-            glommio::spawn_local(links::accept(adopt(door), listener)).detach();
+            runtime::spawn(links::accept(ListenSocket::new(door)?, listener));
         }
+        bus.borrow_mut().tick();
         let (ticking, heard) = (bus.clone(), bus.clone());
-        glommio::spawn_local(async move {
+        runtime::spawn(async move {
             loop {
-                ticking.borrow_mut().tick();
                 sleep(Duration::from_millis(100)).await;
+                ticking.borrow_mut().tick();
             }
-        })
-        .detach();
+        });
         for (signal, stream) in parts.signals {
-            let (mut stream, heard, waker): (UnixStream, _, _) = (adopt(stream), Rc::clone(&heard), Rc::clone(&waker));
-            glommio::spawn_local(async move {
+            let (mut stream, heard, waker) = (Connection::new(stream)?, Rc::clone(&heard), Rc::clone(&waker));
+            runtime::spawn(async move {
                 let mut byte = [0; 1];
                 while stream.read_exact(&mut byte).await.is_ok() {
                     heard.borrow_mut().signalled(signal);
                     waker.ring();
                 }
-            })
-            .detach();
+            });
         }
-        serve_mesh(&bus, &parts.wake_socket, heard_by_glommio).await;
+        serve_mesh(&bus, &parts.wake_socket, Connection::new(parts.wake_socket.to_stream()?)?).await;
         bus.borrow_mut().stop_everybody();
-    });
-    Ok(())
+        Ok(())
+    })
 }
 
-/// Takes messages of the other threads until the node is over. `stream` is the `wake_socket` as glommio has it.
-async fn serve_mesh(bus: &RefCell<Bus>, wake_socket: &WakeSocket, stream: std::os::unix::net::UnixStream) {
-    let (descriptor, mut stream): (_, UnixStream) = (stream.as_raw_fd(), adopt(stream));
+fn create_runtime(parts: &Parts) -> io::Result<Runtime> {
+    if parts.backend == ring::Backend::Epoll {
+        return Runtime::on_epoll();
+    }
+    Runtime::on_uring().or_else(|error| {
+        let cause = ring::Unavailable::LockedMemory { error, kib: ring::locked_kib(parts.wakers.len()) };
+        if !parts.may_fall_back {
+            return Err(io::Error::other(cause));
+        }
+        log::warn!("Using epoll for the bus core: {cause}.");
+        Runtime::on_epoll()
+    })
+}
+
+/// Takes messages of the other threads until the node is over. `stream` is the `wake_socket` registered with the runtime.
+async fn serve_mesh(bus: &RefCell<Bus>, wake_socket: &WakeSocket, mut stream: Connection) {
+    let descriptor = stream.as_fd().as_raw_fd();
     let (mut rings, mut polled) = ([0; 64], Instant::now());
     while !bus.borrow().controller.is_over() {
         let sleeps = bus.borrow_mut().work();
@@ -258,12 +248,14 @@ async fn serve_mesh(bus: &RefCell<Bus>, wake_socket: &WakeSocket, stream: std::o
             return;
         }
         if !sleeps {
-            glommio::yield_if_needed().await;
+            runtime::yield_if_needed().await;
             continue;
         }
-        // Tasks that were given something to send do not wait for a nap.
-        yield_now().await;
-        if nap::wait_for(descriptor, polled) {
+        if runtime::prefers_naps() {
+            // Tasks that were given something to send do not wait for a nap.
+            yield_now().await;
+        }
+        if runtime::prefers_naps() && nap::wait_for(descriptor, polled) {
             wake_socket.hush();
         } else if stream.read(&mut rings).await.is_ok() {
             polled = Instant::now();
@@ -463,13 +455,10 @@ impl Bus {
         }
         if let Some(at) = wanted {
             let (me, now) = (self.me.clone(), clock::monotonic_ns() / 1_000_000);
-            glommio::spawn_local(async move {
-                // A new task runs at once, in the midst of its maker, until it waits for the first time.
-                yield_now().await;
+            runtime::spawn(async move {
                 sleep(Duration::from_millis(at.saturating_sub(now))).await;
                 me.tell(|bus| bus.controller.alarm(&mut bus.outgoing));
-            })
-            .detach();
+            });
         }
     }
 

@@ -12,13 +12,13 @@ use crate::base::limits;
 use crate::cluster::wire::{Body, Packet, codec};
 use crate::cluster::{LinkEnd, LinkId};
 use crate::cores::acceptor::ended_before_accepted;
+use crate::cores::bus::runtime::{self, Connection, ListenSocket, sleep, timeout};
 use crate::cores::bus::send_queue::SendQueue;
-use crate::cores::bus::socket::{SharedStream, dial};
-use crate::cores::bus::tls::{Tls, within};
+use crate::cores::bus::socket::{SharedStream, dial, ip_of};
+use crate::cores::bus::tls::Tls;
 use crate::tls::{Error, Identity, Session};
 use futures_lite::future::{or, yield_now};
-use glommio::net::{TcpListener, TcpStream};
-use glommio::timer::sleep;
+use socket2::SockRef;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
@@ -171,7 +171,7 @@ impl Links {
     fn connect(&mut self, id: LinkId, ip: String, port: u16, listener: impl Listener) {
         let (link, source) = (self.add(id, Identity::connect), self.settings.source);
         spawn(link.clone(), id, listener.clone(), async move {
-            let stream = match within(limits::DIALING, dial(ip.clone(), port, source)).await {
+            let stream = match timeout(limits::DIALING, dial(ip.clone(), port, source)).await {
                 Ok(stream) => stream,
                 Err(error) => {
                     log::debug!("Unable to connect to cluster node [{ip}]:{port} -> {error}");
@@ -217,8 +217,6 @@ impl Links {
 /// Runs the life of a link until it ends or is closed.
 fn spawn(link: Rc<Link>, id: LinkId, listener: impl Listener, life: impl Future<Output = LinkEnd> + 'static) {
     let task = async move {
-        // glommio polls a new task at once, while whoever makes it holds the bus.
-        yield_now().await;
         let end = or(async { Some(life.await) }, async {
             link.send_queue.closed().await;
             None
@@ -227,16 +225,15 @@ fn spawn(link: Rc<Link>, id: LinkId, listener: impl Listener, life: impl Future<
             listener.ended(id, end);
         }
     };
-    glommio::spawn_local(task).detach();
+    runtime::spawn(task);
 }
 
 /// Takes the links that other nodes make, for as long as the node runs.
-pub(crate) async fn accept(listening: TcpListener, listener: impl Listener) {
+pub(crate) async fn accept(listening: ListenSocket, listener: impl Listener) {
     loop {
         match listening.accept().await {
             Ok(stream) => take_in(stream, listener.clone()),
             Err(error) => {
-                let error = io::Error::from(error);
                 if ended_before_accepted(&error) {
                     yield_now().await;
                     continue;
@@ -249,12 +246,10 @@ pub(crate) async fn accept(listening: TcpListener, listener: impl Listener) {
     }
 }
 
-fn take_in(stream: TcpStream, listener: impl Listener) {
+fn take_in(stream: Connection, listener: impl Listener) {
     let Some((id, link)) = listener.accepted() else { return };
-    super::socket::note_accepted(&stream);
     spawn(link.clone(), id, listener.clone(), async move {
-        let Ok(peer) = stream.peer_addr() else { return LinkEnd::Lost };
-        let ip = peer.ip().to_canonical().to_string();
+        let Some(ip) = ip_of(SockRef::from(&stream).peer_addr()) else { return LinkEnd::Lost };
         converse(stream, id, &ip, &link, &listener).await
     });
 }
@@ -264,7 +259,7 @@ fn end_of(error: &io::Error) -> LinkEnd {
 }
 
 /// Reads and writes until either ends.
-async fn converse(mut stream: TcpStream, id: LinkId, ip: &str, link: &Link, listener: &impl Listener) -> LinkEnd {
+async fn converse(mut stream: Connection, id: LinkId, ip: &str, link: &Link, listener: &impl Listener) -> LinkEnd {
     let said = match link.tls.shake_hands(&mut stream).await {
         Ok(said) => said,
         Err(error) => {
@@ -272,7 +267,7 @@ async fn converse(mut stream: TcpStream, id: LinkId, ip: &str, link: &Link, list
             return LinkEnd::Lost;
         }
     };
-    let local = stream.local_addr().map(|address| address.ip().to_canonical().to_string()).unwrap_or_default();
+    let local = ip_of(SockRef::from(&stream).local_addr()).unwrap_or_default();
     let stream = Rc::new(SharedStream::new(stream));
     stream.set_stall_timeout(link.stall_timeout_ms.get());
     link.stream.replace(Rc::downgrade(&stream));
@@ -326,7 +321,7 @@ async fn read(
         if input.is_empty() {
             input.shrink_to(limits::LINK_READ);
         }
-        glommio::yield_if_needed().await;
+        runtime::yield_if_needed().await;
         let count = stream.read(&mut chunk).await?;
         input.extend_from_slice(&link.tls.open(&chunk[..count])?);
     }

@@ -9,22 +9,21 @@
 //! is sent leaves at once, before anything that follows in the same step, as long as its socket takes it.
 
 use crate::base::limits;
+use crate::cores::bus::runtime::{self, Connection, sleep};
 use crate::cores::bus::send_queue::SendQueue;
-use crate::cores::bus::socket::{adopt, borrow_descriptor, dial, send_at_once, set_stall_timeout};
+use crate::cores::bus::socket::{dial, send_at_once, set_stall_timeout};
 use crate::cores::bus::tls::Tls;
 use crate::replication::LinkId;
 use crate::tls::{Identity, Session};
 use futures_lite::future::or;
 use futures_lite::{AsyncReadExt, AsyncWriteExt};
-use glommio::net::TcpStream;
-use glommio::timer::sleep;
 use socket2::Socket;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::io;
 use std::net::IpAddr;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
@@ -162,7 +161,7 @@ impl Streams {
                 let _ = connection.set_tcp_nodelay(nodelay);
                 let tls = Tls::new(session.map(|session| Ok(*session)));
                 let stream = Stream { socket: connection.try_clone().ok().map(Arc::new), tls, ..Stream::default() };
-                self.begin(link, stream, listener, async move { Ok(adopt(connection)) });
+                self.begin(link, stream, listener, async move { Connection::new(connection) });
             }
             StreamCommand::Send(link, bytes) => {
                 if let Some(stream) = self.0.get(&link) {
@@ -219,19 +218,17 @@ impl Streams {
         link: LinkId,
         stream: Stream,
         listener: &impl Listener,
-        connect: impl Future<Output = io::Result<TcpStream>> + 'static,
+        connect: impl Future<Output = io::Result<Connection>> + 'static,
     ) {
         let stream = Rc::new(stream);
         self.0.insert(link, stream.clone());
         let listener = listener.clone();
         let task = async move {
-            // A task's first steps are taken at once, while the bus is busy with us.
-            futures_lite::future::yield_now().await;
             let life = async {
                 let connected = async {
                     let mut connection = connect.await?;
                     if stream.socket.is_none() {
-                        let _ = borrow_descriptor(&connection).try_clone_to_owned().map(|fd| stream.dialed.set(fd));
+                        let _ = connection.as_fd().try_clone_to_owned().map(|fd| stream.dialed.set(fd));
                     }
                     let said = stream.tls.shake_hands(&mut connection).await?;
                     io::Result::Ok((connection, said))
@@ -255,12 +252,12 @@ impl Streams {
                 listener.stream_ended(link, &reason);
             }
         };
-        glommio::spawn_local(task).detach();
+        runtime::spawn(task);
     }
 }
 
 /// Reads and writes until either ends; why.
-async fn converse(connection: TcpStream, link: LinkId, stream: &Stream, listener: &impl Listener) -> String {
+async fn converse(connection: Connection, link: LinkId, stream: &Stream, listener: &impl Listener) -> String {
     let (mut reading, mut writing) = futures_lite::io::split(connection);
     let read = async {
         let (mut chunk, mut waited) = (vec![0; limits::STREAM_READ], Duration::ZERO);
@@ -291,7 +288,7 @@ async fn converse(connection: TcpStream, link: LinkId, stream: &Stream, listener
             if stream.send_queue.is_closed() {
                 return String::new();
             }
-            glommio::yield_if_needed().await;
+            runtime::yield_if_needed().await;
         }
     };
     let write = async {
@@ -331,7 +328,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let mut replica = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let ours = OwnedFd::from(listener.accept().unwrap().0);
-        glommio::LocalExecutor::default().run(async move {
+        runtime::Runtime::on_uring().unwrap().run(async move {
             let (mut streams, link) = (Streams::default(), LinkId(1));
             streams.carry_out(StreamCommand::Adopt(link, ours, true, None), &Deaf);
             let sent = streams.carry_out(StreamCommand::Send(link, b"written".to_vec()), &Deaf);
@@ -381,7 +378,7 @@ mod tests {
             heard == wanted
         });
         let wake_socket = WakeSocket::default();
-        glommio::LocalExecutor::default().run(async move {
+        runtime::Runtime::on_uring().unwrap().run(async move {
             let (mut streams, link) = (Streams::default(), LinkId(1));
             streams.carry_out(
                 StreamCommand::Adopt(link, OwnedFd::from(ours), true, Some(Box::new(session))),
@@ -454,7 +451,7 @@ mod tests {
                 primary.write_all(b"more").is_ok()
             })
         });
-        glommio::LocalExecutor::default().run(async move {
+        runtime::Runtime::on_uring().unwrap().run(async move {
             let (mut streams, link, wake_socket) = (Streams::default(), LinkId(1), WakeSocket::default());
             streams.carry_out(StreamCommand::Adopt(link, OwnedFd::from(ours), true, None), &wake_socket);
             streams.carry_out(StreamCommand::HearOut(link), &wake_socket);
@@ -469,7 +466,7 @@ mod tests {
         let ours = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let mut primary = listener.accept().unwrap().0;
         let spoken: Vec<u8> = (0..100_000_u32).map(|number| number as u8).collect();
-        glommio::LocalExecutor::default().run(async move {
+        runtime::Runtime::on_uring().unwrap().run(async move {
             let (mut streams, link, wake_socket) = (Streams::default(), LinkId(1), WakeSocket::default());
             streams.carry_out(StreamCommand::Adopt(link, OwnedFd::from(ours), true, None), &wake_socket);
             primary.write_all(&spoken[..10]).unwrap();

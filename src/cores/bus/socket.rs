@@ -1,37 +1,18 @@
-//! Sockets of the bus core: how they are made, given to glommio, and written beside it.
+//! Sockets of the bus core: connecting, socket options, and non-blocking sends from outside their tasks.
 
-use super::nap;
-use super::tls::within;
+use super::dns::resolve;
+use super::runtime::{Connection, sleep, timeout};
 use crate::base::limits;
+use futures_lite::future::or;
 use futures_lite::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use glommio::net::TcpStream;
 use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
 use std::cell::{OnceCell, RefCell};
 use std::future::poll_fn;
 use std::io;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, IntoRawFd};
-use std::pin::Pin;
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::AsFd;
+use std::pin::{Pin, pin};
 use std::time::Duration;
-
-/// Gives a socket to glommio, as one of its types.
-#[allow(unsafe_code)] // glommio takes foreign descriptors only this way.
-pub(crate) fn adopt<T: FromRawFd>(socket: impl IntoRawFd + AsFd) -> T {
-    nap::watch(&socket);
-    // SAFETY: `into_raw_fd` gives up the only owner of an open descriptor, which the new value becomes.
-    unsafe { T::from_raw_fd(socket.into_raw_fd()) }
-}
-
-/// Takes note of a socket that glommio has accepted.
-pub(super) fn note_accepted(stream: &TcpStream) {
-    nap::watch(borrow_descriptor(stream));
-}
-
-#[allow(unsafe_code)] // glommio shows its descriptors only as numbers.
-pub(super) fn borrow_descriptor(stream: &TcpStream) -> BorrowedFd<'_> {
-    // SAFETY: the stream owns this descriptor, and is borrowed for as long as the result lives.
-    unsafe { BorrowedFd::borrow_raw(stream.as_raw_fd()) }
-}
 
 /// Gives a socket what it takes without waiting; returns how much that is. If it fails, so will the task that gets the rest.
 pub(super) fn send_at_once(socket: impl AsFd, bytes: &[u8]) -> usize {
@@ -55,19 +36,19 @@ pub(super) fn set_stall_timeout(socket: impl AsFd, ms: Option<u64>) {
 /// A connection that one task reads and writes, and over which others of this thread may send at once. A second descriptor
 /// for that would cost two thousand in a large cluster.
 pub(super) struct SharedStream {
-    stream: RefCell<TcpStream>,
+    stream: RefCell<Connection>,
     /// How the connection ended. The kernel reports an error once, to a read or a write, and then end of file.
     end: OnceCell<io::ErrorKind>,
 }
 
 impl SharedStream {
-    pub fn new(stream: TcpStream) -> SharedStream {
+    pub fn new(stream: Connection) -> SharedStream {
         SharedStream { stream: RefCell::new(stream), end: OnceCell::new() }
     }
 
     /// See [`send_at_once`].
     pub fn send_at_once(&self, bytes: &[u8]) -> usize {
-        self.record_error(try_send(borrow_descriptor(&self.stream.borrow()), bytes)).unwrap_or(0)
+        self.record_error(try_send(&*self.stream.borrow(), bytes)).unwrap_or(0)
     }
 
     /// Returns whether the connection ended with a FIN from the peer. Writing after that gives EPIPE, not ECONNRESET.
@@ -85,7 +66,7 @@ impl SharedStream {
 
     /// See [`set_stall_timeout`].
     pub fn set_stall_timeout(&self, ms: Option<u64>) {
-        set_stall_timeout(borrow_descriptor(&self.stream.borrow()), ms);
+        set_stall_timeout(&*self.stream.borrow(), ms);
     }
 
     /// Reads what has come, when something has. End of file is an error.
@@ -107,26 +88,15 @@ impl SharedStream {
     }
 }
 
-/// Finds the address of a host. A name is looked up beside this thread.
-async fn resolve(host: String, port: u16) -> io::Result<IpAddr> {
-    if let Ok(ip) = host.parse() {
-        return Ok(ip);
-    }
-    let found = glommio::executor().spawn_blocking(move || (host.as_str(), port).to_socket_addrs()).await?;
-    // IPv4 first: what a node is told to listen on by default is more often that.
-    let addresses = found.map(|address| address.ip());
-    addresses.min_by_key(IpAddr::is_ipv6).ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "no such host"))
-}
-
 /// Connects to a host: nodes may announce a name in place of their address. Where the source address can't be had, it
 /// goes without, as in Redis.
-pub(crate) async fn dial(host: String, port: u16, source: Option<IpAddr>) -> io::Result<TcpStream> {
+pub(crate) async fn dial(host: String, port: u16, source: Option<IpAddr>) -> io::Result<Connection> {
     // The kernel repeats a SYN after a second and then backs off. New sockets keep the attempts a second apart.
     const ATTEMPT: Duration = Duration::from_secs(2);
     const ATTEMPTS: usize = 60;
-    let address = SocketAddr::new(resolve(host, port).await?, port);
     for _ in 0..ATTEMPTS {
-        match within(ATTEMPT, connect(address, source)).await {
+        let addresses = resolve(&host).await?.into_iter().map(|ip| SocketAddr::new(ip, port)).collect::<Vec<_>>();
+        match timeout(ATTEMPT, connect_to_any(&addresses, source)).await {
             Err(error) if error.kind() == io::ErrorKind::TimedOut => {}
             result => return result,
         }
@@ -134,7 +104,28 @@ pub(crate) async fn dial(host: String, port: u16, source: Option<IpAddr>) -> io:
     Err(io::ErrorKind::TimedOut.into())
 }
 
-async fn connect(address: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpStream> {
+/// Races the addresses as in RFC 8305: the next attempt starts when the previous one has failed or is slow. If all fail, returns
+/// the error of the first.
+async fn connect_to_any(addresses: &[SocketAddr], source: Option<IpAddr>) -> io::Result<Connection> {
+    const HEAD_START: Duration = Duration::from_millis(250);
+    let [address, others @ ..] = addresses else { return Err(io::Error::new(io::ErrorKind::NotFound, "no such host")) };
+    let mut first = pin!(connect(*address, source));
+    if others.is_empty() {
+        return first.await;
+    }
+    let mut rest = Box::pin(connect_to_any(others, source));
+    let fallback = async {
+        sleep(HEAD_START).await;
+        (&mut rest).await
+    };
+    match or(async { (true, (&mut first).await) }, async { (false, fallback.await) }).await {
+        (_, Ok(connection)) => Ok(connection),
+        (true, Err(error)) => rest.await.or(Err(error)),
+        (false, Err(_)) => first.await,
+    }
+}
+
+async fn connect(address: SocketAddr, source: Option<IpAddr>) -> io::Result<Connection> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     socket.set_nonblocking(true)?;
     socket.set_tcp_nodelay(true)?;
@@ -148,7 +139,7 @@ async fn connect(address: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpS
         Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => return Err(error),
         _ => {}
     }
-    let mut stream: TcpStream = adopt(socket);
+    let mut stream = Connection::new(socket)?;
     // A socket can be written to once it is connected, even if it is nothing.
     stream.write(&[]).await?;
     Ok(stream)
@@ -158,4 +149,31 @@ async fn connect(address: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpS
 pub fn keepalive() -> TcpKeepalive {
     const SECONDS: Duration = Duration::from_secs(30);
     TcpKeepalive::new().with_time(SECONDS).with_interval(SECONDS / 3)
+}
+
+/// Formats the IP address of a TCP socket's local or remote end.
+pub(super) fn ip_of(address: io::Result<socket2::SockAddr>) -> Option<String> {
+    Some(address.ok()?.as_socket()?.ip().to_canonical().to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cores::bus::runtime::Runtime;
+
+    #[test]
+    fn every_address_of_a_name_is_tried() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let closed = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        closed.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
+        let (open, closed) = (listener.local_addr().unwrap(), closed.local_addr().unwrap().as_socket().unwrap());
+        for runtime in [Runtime::on_uring, Runtime::on_epoll] {
+            runtime().unwrap().run(async {
+                let connection = connect_to_any(&[closed, open, closed], None).await.unwrap();
+                assert_eq!(SockRef::from(&connection).peer_addr().unwrap().as_socket(), Some(open));
+                let error = connect_to_any(&[closed, closed], None).await.err().unwrap();
+                assert_eq!(error.raw_os_error(), Some(libc::ECONNREFUSED));
+            });
+        }
+    }
 }

@@ -3,16 +3,13 @@
 //! Owned by the bus core. Who reads a connection and who sends over it share its one session. Invariants: what is sealed
 //! leaves in that order; nothing is sealed before both sides have shaken hands.
 
+use super::runtime::{Connection, timeout};
 use crate::base::limits;
 use crate::tls::{Error, Session};
-use futures_lite::future::or;
 use futures_lite::{AsyncReadExt, AsyncWriteExt};
-use glommio::net::TcpStream;
-use glommio::timer::sleep;
 use std::borrow::Cow;
 use std::cell::RefCell;
 use std::io;
-use std::time::Duration;
 
 /// The session of a connection; none: it is without TLS. One that could not be had fails when hands are shaken.
 #[derive(Default)]
@@ -29,13 +26,13 @@ impl Tls {
     }
 
     /// Has both sides agree how to speak, in good time. Returns what the other side has said right behind that.
-    pub async fn shake_hands(&self, stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+    pub async fn shake_hands(&self, stream: &mut Connection) -> io::Result<Vec<u8>> {
         match &self.0 {
             None => Ok(Vec::new()),
             Some(Err(error)) => Err(io::Error::other(error.to_string())),
             // A replica's connection comes here with all that agreed upon.
             Some(Ok(session)) if !session.borrow().is_handshaking() => Ok(Vec::new()),
-            Some(Ok(session)) => within(limits::HANDSHAKE, agree(session, stream)).await,
+            Some(Ok(session)) => timeout(limits::HANDSHAKE, agree(session, stream)).await,
         }
     }
 
@@ -61,16 +58,7 @@ impl Tls {
     }
 }
 
-/// Fails when `work` takes longer than that.
-pub(crate) async fn within<T>(time: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    or(work, async {
-        sleep(time).await;
-        Err(io::ErrorKind::TimedOut.into())
-    })
-    .await
-}
-
-async fn agree(session: &RefCell<Session>, stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+async fn agree(session: &RefCell<Session>, stream: &mut Connection) -> io::Result<Vec<u8>> {
     let (mut plain, mut wire, mut chunk) = (Vec::new(), Vec::new(), vec![0; limits::LINK_READ]);
     let mut outcome = Ok(());
     loop {

@@ -52,6 +52,10 @@ pub struct DataCores {
 }
 
 impl DataCores {
+    pub(super) fn backend(&self) -> crate::ring::Backend {
+        self.starter.backend()
+    }
+
     pub(super) fn subscribers(&self) -> &Subscribers {
         &self.starter.shared_state().subscribers
     }

@@ -285,6 +285,7 @@ impl Controller {
         let ending = self.ending.as_ref();
         let waiting = replication.waiting_clients() + ending.map_or(0, Ending::clients);
         NodeReport {
+            io_backend: self.data_cores.backend().name(),
             slots_to_move: self.data_cores.moves.len(),
             slots_moved: self.data_cores.moved,
             longest_halt_ns: self.data_cores.longest_halt_ns,

@@ -275,6 +275,13 @@ fn add_identity<'i>(metrics: &mut Metrics, get: &impl Fn(&str) -> &'i str) {
     let more = ["process_id", "master_replid", "coreslot_version"];
     let labels: Vec<(&str, &str)> = names.into_iter().chain(more).map(|name| (name, get(name))).collect();
     metrics.add("instance_info", Gauge, "What the node is.", &labels, 1);
+    metrics.add(
+        "coreslot_io_backend_info",
+        Gauge,
+        "The I/O backend in use.",
+        &[("backend", get("multiplexing_api"))],
+        1,
+    );
     let uptime: f64 = get("uptime_in_seconds").parse().unwrap_or_default();
     let now = get("server_time_usec").parse::<f64>().unwrap_or_default() / 1e6;
     metrics.add("start_time_seconds", Gauge, "When the node was started.", &[], (now - uptime).floor());

@@ -105,7 +105,7 @@ fn server(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "os", &facts.os);
     field(out, "arch_bits", 64);
     field(out, "monotonic_clock", "POSIX clock_gettime");
-    field(out, "multiplexing_api", "io_uring");
+    field(out, "multiplexing_api", report.node.io_backend);
     field(out, "atomicvar_api", "none");
     field(out, "gcc_version", "0.0.0");
     field(out, "process_id", facts.pid);

@@ -329,6 +329,8 @@ pub struct ScriptFacts {
 /// What only the bus core knows.
 #[derive(Clone, Debug, Default)]
 pub struct NodeReport {
+    /// The name of the data cores' I/O backend.
+    pub io_backend: &'static str,
     /// Slots that are to go from core to core.
     pub slots_to_move: usize,
     /// Slots that have.

@@ -2,7 +2,7 @@
 
 use super::{INT, PORT};
 use crate::base::limits::MAX_CORES;
-use crate::node::config::directive::{Directive, flag, number, special};
+use crate::node::config::directive::{Directive, choice, flag, number, special};
 use crate::node::config::value::Kind;
 
 pub(super) const ROWS: &[Directive] = &[
@@ -13,6 +13,10 @@ pub(super) const ROWS: &[Directive] = &[
         "0",
         "How many cores serve clients, each with its own part of the slots; 0 means every CPU but one.",
     ),
+    choice("io-backend", &["auto", "io_uring", "epoll"], "auto", "The kernel interface for sockets; auto uses epoll if io_uring cannot be set up.")
+        .immutable(),
+    choice("io-uring-multishot", &["auto", "yes", "no"], "auto", "Use multishot receives; auto avoids them on kernels with known bugs.")
+        .immutable(),
     flag("core-balancing", "yes", "Move hot slots off a busy data core, and connections to the core of their keys; not with core ports."),
     number(
         "core-port-base",

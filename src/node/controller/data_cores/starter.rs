@@ -18,7 +18,7 @@ use crate::mesh::{Endpoint, Mesh};
 use crate::node::listeners::Share;
 use crate::node::pinning::Pinning;
 use crate::node::start_error::StartError;
-use crate::ring::{Ring, RingOptions};
+use crate::ring::{Backend, Ring, RingOptions, Unavailable};
 use crate::slot::owner::OwnerMap;
 use crate::tls::Identity;
 use std::collections::VecDeque;
@@ -40,6 +40,10 @@ pub struct Blueprint {
     pub identity: Identity,
     /// How many sockets each can have.
     pub sockets: u32,
+    /// The preferred I/O backend. All data cores use the same, because they wake each other through it.
+    pub backend: Backend,
+    /// Whether to use epoll if io_uring cannot be set up at startup.
+    pub may_fall_back: bool,
     /// Whether queues and buffers are tiny (`debug-tiny-io`).
     pub tiny_io: bool,
     /// Where they commit their writes.
@@ -84,12 +88,24 @@ impl Starter {
         let capacity = if blueprint.tiny_io { 1 } else { limits::MESH_CAPACITY };
         let (owners, mesh) = (blueprint.options.owners.clone(), Mesh::new(capacity, clock::monotonic_ns));
         let mut starter = Starter { blueprint, mesh, rings: Vec::new(), waiting: VecDeque::new() };
-        starter.prepare(shares.len())?;
+        match starter.prepare(shares.len()) {
+            Err(cause) if starter.blueprint.may_fall_back && cause.is::<Unavailable>() => {
+                log::warn!("Using epoll: {cause}.");
+                starter.blueprint.backend = Backend::Epoll;
+                starter.prepare(shares.len())?;
+            }
+            result => result?,
+        }
         let mut ports = starter.mesh.begin(1 + shares.len());
         let bus_port = ports.remove(0);
         let places = ports.into_iter().zip(shares);
         let wakers = places.filter_map(|(port, share)| starter.launch(&owners, briefing(), port, share)).collect();
         Ok((starter, bus_port, wakers))
+    }
+
+    /// Returns the backend in use.
+    pub fn backend(&self) -> Backend {
+        self.blueprint.backend
     }
 
     /// Returns what all cores share.
@@ -107,7 +123,7 @@ impl Starter {
     }
 
     fn spawn(&mut self, core: usize, cores: usize) -> Result<(), StartError> {
-        let Blueprint { registry, sockets, tiny_io, .. } = self.blueprint;
+        let Blueprint { registry, sockets, tiny_io, backend, .. } = self.blueprint;
         let group_commit = self.blueprint.group_commit.clone();
         let (cpu, identity) = (self.blueprint.pinning.cpu_of(core), self.blueprint.identity.clone());
         let ((waker, wake_socket), bus_waker) = (wake::waker()?, self.blueprint.bus_waker.try_clone()?);
@@ -122,11 +138,12 @@ impl Starter {
                 );
             }
             let sizes = if tiny_io { RingOptions::TINY } else { RingOptions::default() };
-            let ring = Ring::new(RingOptions { sockets, rings: cores, ..sizes });
-            let _ = tell_ring.send(ring.as_ref().map(Ring::raw_fd).map_err(ToString::to_string));
-            let (Ok(ring), Ok(Place { options, briefing, port, rings, share })) = (ring, told_place.recv()) else {
-                return Ok(());
+            let ring = match Ring::with_backend(backend, RingOptions { sockets, rings: cores, ..sizes }) {
+                Ok(ring) => ring,
+                Err(error) => return tell_ring.send(Err(error)).map_err(|error| error.to_string()),
             };
+            let _ = tell_ring.send(Ok(ring.raw_fd()));
+            let Ok(Place { options, briefing, port, rings, share }) = told_place.recv() else { return Ok(()) };
             if let Err(error) = doors.replace(share) {
                 log::warn!("Accepting client connections: {error}");
             }
