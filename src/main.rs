@@ -5,13 +5,16 @@ use coreslot::node::config::command_line::{self, Invocation};
 use coreslot::node::controller::log_names;
 use coreslot::node::{pinning, service};
 use coreslot::tools::inspect::inspect;
-use coreslot::tools::top;
+use coreslot::tools::{cluster, top};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
     // It is to end with its terminal.
     if std::env::args_os().nth(1).is_some_and(|argument| argument == "top") {
         return top::main(std::env::args_os().skip(1));
+    }
+    if std::env::args_os().nth(1).is_some_and(|argument| argument == "cluster") {
+        return cluster::main(std::env::args_os().skip(1));
     }
     if let Err(error) = service::outlive_terminal() {
         eprintln!("SIGHUP and SIGALRM will end this process: {error}");

@@ -1,7 +1,7 @@
 """Starts one node for a script, waits until it answers, and ends what it started.
 
 A node here is any server that speaks RESP: this project's binary, redis-server or valkey-server. Only its own child is ever
-killed. Standard library only: `move-in` and `compare` run on servers where nothing can be installed. What needs more of a
+killed. Standard library only: `compare` runs on servers where nothing can be installed. What needs more of a
 client than `Connection` has takes redis-py or hiredis by `require`.
 """
 

@@ -1,13 +1,16 @@
-//! A client that has one command executed after the other, and waits for each reply: what the HTTP endpoint and `coreslot top` ask
-//! nodes by.
+//! A blocking RESP2 client, for the HTTP endpoint and the command-line tools.
 
+use crate::tls::ClientOptions;
 use socket2::Socket;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
+use std::net::{IpAddr, TcpStream, ToSocketAddrs};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The longest text of a reply that is read: a cluster of 1000 nodes describes itself in 200 KB.
-const LONGEST: usize = 64 << 20;
+/// The longest bulk string that is read: the default of `proto-max-bulk-len`.
+const LONGEST: usize = 512 << 20;
+/// A pipeline is sent in parts of about this size, so that neither side blocks while writing.
+const PIPELINE_BYTES: usize = 16 * 1024;
 /// The longest line before such a text, or in its place.
 const LONGEST_LINE: u64 = 64 * 1024;
 /// How deep lists may lie in each other: those of SLOWLOG GET do three deep.
@@ -15,15 +18,39 @@ const DEEPEST: usize = 8;
 
 /// See the module's header.
 pub struct SimpleClient {
-    stream: BufReader<Socket>,
+    socket: Arc<Socket>,
+    stream: BufReader<Box<dyn Transport>>,
     /// How long a command may take with its reply.
     patience: Duration,
     /// By when that of the current one must have come.
     end: Instant,
 }
 
+trait Transport: Read + Write + Send + Sync {}
+
+impl<T: Read + Write + Send + Sync> Transport for T {}
+
+#[derive(Debug)]
+struct Plain(Arc<Socket>);
+
+impl Read for Plain {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        (&*self.0).read(buffer)
+    }
+}
+
+impl Write for Plain {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.send(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 /// A reply of the node.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, Hash)]
 pub enum Reply {
     /// A text, also one that is not there.
     Text(Vec<u8>),
@@ -50,6 +77,11 @@ impl Reply {
         if let Reply::Text(text) = self { text } else { &[] }
     }
 
+    /// Returns the value of `name` in a list of alternating names and values.
+    pub fn field(&self, name: &str) -> Option<&Reply> {
+        self.list().chunks_exact(2).find(|pair| pair[0].bytes() == name.as_bytes()).map(|pair| &pair[1])
+    }
+
     /// The elements, if it is a list.
     pub fn list(&self) -> &[Reply] {
         if let Reply::List(list) = self { list } else { &[] }
@@ -74,7 +106,42 @@ impl SimpleClient {
 
     /// Speaks over this connection. A command may take so long.
     pub fn new(connection: Socket, patience: Duration) -> SimpleClient {
-        SimpleClient { stream: BufReader::new(connection), patience, end: Instant::now() }
+        let socket = Arc::new(connection);
+        SimpleClient { stream: BufReader::new(Box::new(Plain(socket.clone()))), socket, patience, end: Instant::now() }
+    }
+
+    /// Switches a new connection to TLS.
+    ///
+    /// # Errors
+    /// When the handshake fails.
+    pub fn start_tls(&mut self, options: &ClientOptions) -> io::Result<()> {
+        self.socket.set_read_timeout(Some(self.patience))?;
+        self.stream = BufReader::new(Box::new(options.connect(Plain(self.socket.clone()))?));
+        Ok(())
+    }
+
+    /// Returns the server's IP address.
+    pub fn peer_ip(&self) -> Option<IpAddr> {
+        Some(self.socket.peer_addr().ok()?.as_socket()?.ip())
+    }
+
+    /// Executes commands in a pipeline.
+    ///
+    /// # Errors
+    /// When the node does not reply in time.
+    pub fn pipeline(&mut self, commands: &[Vec<Vec<u8>>]) -> io::Result<Vec<Reply>> {
+        let (mut replies, mut bytes) = (Vec::new(), Vec::new());
+        for (index, command) in commands.iter().enumerate() {
+            write_command(&mut bytes, command);
+            if bytes.len() >= PIPELINE_BYTES || index + 1 == commands.len() {
+                replies.push(self.exchange(&std::mem::take(&mut bytes))?);
+                while replies.len() <= index {
+                    self.end = Instant::now() + self.patience;
+                    replies.push(self.read_reply(0)?);
+                }
+            }
+        }
+        Ok(replies)
     }
 
     /// Has a command executed.
@@ -84,9 +151,14 @@ impl SimpleClient {
     pub fn ask(&mut self, words: &[&[u8]]) -> io::Result<Reply> {
         let mut bytes = Vec::new();
         write_command(&mut bytes, words);
+        self.exchange(&bytes)
+    }
+
+    /// Sends commands and reads the first reply.
+    fn exchange(&mut self, bytes: &[u8]) -> io::Result<Reply> {
         self.end = Instant::now() + self.patience;
-        self.stream.get_ref().set_write_timeout(Some(self.patience))?;
-        let sent = self.stream.get_mut().write_all(&bytes);
+        self.socket.set_write_timeout(Some(self.patience))?;
+        let sent = self.stream.get_mut().write_all(bytes);
         // A node that lets nobody in says why before it is asked, and does not listen any more.
         self.read_reply(0).map_err(|error| sent.err().unwrap_or(error))
     }
@@ -122,7 +194,9 @@ impl SimpleClient {
     }
 
     fn read_line(&mut self) -> io::Result<String> {
-        self.stream.get_ref().set_read_timeout(Some(self.time_left()?))?;
+        if !self.stream.buffer().contains(&b'\n') {
+            self.socket.set_read_timeout(Some(self.time_left()?))?;
+        }
         let mut line = Vec::new();
         self.stream.by_ref().take(LONGEST_LINE).read_until(b'\n', &mut line)?;
         if line.last() != Some(&b'\n') {
@@ -132,7 +206,9 @@ impl SimpleClient {
     }
 
     fn fill(&mut self, bytes: &mut [u8]) -> io::Result<()> {
-        self.stream.get_ref().set_read_timeout(Some(self.time_left()?))?;
+        if self.stream.buffer().len() < bytes.len() {
+            self.socket.set_read_timeout(Some(self.time_left()?))?;
+        }
         self.stream.read_exact(bytes)
     }
 

@@ -278,6 +278,7 @@ Examples:
   coreslot 7000.conf --check-config               only look whether the file is good
   coreslot check /var/lib/coreslot                only look whether the data there are whole
   coreslot top localhost:7000                     show a node, or its cluster, at work
+  coreslot cluster --help                         create, rebalance or migrate a cluster
 
 Every directive of Redis 7.0's redis.conf is taken, in a file or as an option.";
 
