@@ -366,6 +366,11 @@ impl Cluster {
         self.myself().replicaof.is_some()
     }
 
+    /// Returns whether `cluster_state` is `fail`.
+    pub fn is_down(&self) -> bool {
+        self.state.down().is_some()
+    }
+
     /// Returns whether this node serves nothing for a few seconds more, while others may.
     pub fn is_joining(&self) -> bool {
         matches!(self.state.down(), Some(DownReason::Starting | DownReason::Rejoining))
@@ -374,8 +379,9 @@ impl Cluster {
     /// Returns where the primary that this node copies is, if it copies one and that is known.
     pub fn primary_address(&self) -> Option<(String, u16)> {
         let primary = &self.nodes[self.myself().replicaof?];
-        (!primary.ip.is_empty())
-            .then(|| (primary.ip.clone(), primary.port_for(self.options.tls_replication, &self.options)))
+        // Another node may have taken over its IP address.
+        let host = if primary.ip.is_empty() && primary.port != 0 { &primary.hostname } else { &primary.ip };
+        (!host.is_empty()).then(|| (host.clone(), primary.port_for(self.options.tls_replication, &self.options)))
     }
 
     /// Writes our own entry as the directives announce it.

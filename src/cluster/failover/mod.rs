@@ -27,6 +27,7 @@ mod heir;
 pub(super) mod manual;
 mod migration;
 mod open_slots;
+pub mod step_down;
 pub mod successors;
 mod vote;
 

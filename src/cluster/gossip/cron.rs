@@ -15,6 +15,7 @@ impl Cluster {
         let nodes: Vec<NodeIx> = self.nodes.iter().map(|(ix, _)| ix).filter(|ix| *ix != self.me).collect();
         self.ping_a_random_node(&nodes, now);
         self.check_quorum_contact(now);
+        self.expire_probes(now);
         // All of a node at once: a thousand of them are more than a core's nearest cache holds.
         for node in nodes {
             self.look_after(node, now);
@@ -61,6 +62,7 @@ impl Cluster {
         }
         self.give_up_slow_attempt(node, now);
         self.connect_if_due(node, now);
+        self.probe_hostname(node, now);
         if !self.nodes[node].is_in_handshake() && !self.nodes[node].has_no_address() {
             self.examine(node, now);
         }

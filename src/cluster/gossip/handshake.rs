@@ -81,12 +81,12 @@ impl Cluster {
         node.is_in_handshake() && node.created.is_none_or(|at| now.since(at) > longest)
     }
 
-    /// This node's own address, where it is not announced: the one by which the sender of a MEET reached it, who has
-    /// it from an administrator; and before any MEET, the one by which anybody did.
-    pub(super) fn learn_own_address(&mut self, link: LinkId, met: bool) {
+    /// Adopts the local address of an inbound link, unless an address is announced. A known one is replaced only if the link
+    /// `overrides` it.
+    pub(super) fn learn_own_address(&mut self, link: LinkId, overrides: bool) {
         let Some(Peer::Inbound { local_ip: Some(ip), .. }) = self.bus.links.peer(link) else { return };
         let myself = &self.nodes[self.me];
-        let wanted = self.options.announce_ip.is_none() && (met || myself.ip.is_empty());
+        let wanted = self.options.announce_ip.is_none() && (overrides || myself.ip.is_empty());
         if wanted && *ip != myself.ip && is_ip_text(ip) {
             log::warn!("IP address for this node updated to {ip}");
             self.nodes[self.me].ip = ip.clone();

@@ -17,7 +17,7 @@ use crate::cluster::{Action, Cluster, LinkEnd, LinkId};
 use crate::contract::topology::{NodeFlags, NodeId};
 use crate::resp::Error;
 use foldhash::fast::RandomState;
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 
 /// Attempts in vain up to which the next one is made at the next tick. After that, a node is tried every
 /// [`SLOW_RETRY_MS`]: it comes back in its own time, and usually makes a link to this node first.
@@ -32,11 +32,17 @@ const MIN_DIALING_MS: u64 = 500;
 /// A link that was open for less is made again at the next tick, not at once.
 const SHORT_LIVED_MS: u64 = 1000;
 
+/// How long a node is unreachable before its hostname is probed, and how long each probe has.
+const PROBE_AFTER_MS: u64 = 500;
+const PROBE_MS: u64 = 2000;
+
 /// The other end of a link.
 #[derive(Debug)]
 pub enum Peer {
     /// This node made the link, to that one.
     Outbound(NodeIx),
+    /// This node made the link to a hostname, only to send one ping: see `Cluster::probe_hostname`.
+    Probe,
     /// Another node made it.
     Inbound {
         /// Which, once it has said so and is known.
@@ -51,6 +57,8 @@ pub enum Peer {
 pub struct Links {
     /// Looked up by link only: a hash map has no order.
     peers: HashMap<LinkId, Peer, RandomState>,
+    /// The probes of the last [`PROBE_MS`], oldest first.
+    probes: VecDeque<(NodeId, LinkId, Now)>,
     strangers: usize,
     last: u64,
 }
@@ -61,10 +69,10 @@ impl Links {
         self.peers.get(&link)
     }
 
-    fn add_outbound(&mut self, node: NodeIx) -> LinkId {
+    fn add_outbound(&mut self, peer: Peer) -> LinkId {
         self.last += 1;
         let link = LinkId(self.last);
-        self.peers.insert(link, Peer::Outbound(node));
+        self.peers.insert(link, peer);
         link
     }
 
@@ -104,6 +112,7 @@ impl Cluster {
     pub fn opened(&mut self, link: LinkId, _ip: &str, now: Now) -> Vec<Action> {
         match self.bus.links.peer(link) {
             Some(Peer::Outbound(node)) => self.dialed(*node, link, now),
+            Some(Peer::Probe) => self.send_gossip_to(link, GossipKind::Ping, None),
             None if !link.is_inbound() => {} // It was given up meanwhile.
             None if self.bus.links.strangers >= MAX_STRANGER_LINKS => {
                 log::warn!("Too many cluster bus links of unknown nodes: closing one");
@@ -132,7 +141,7 @@ impl Cluster {
         match peer {
             Some(Peer::Outbound(node)) => self.lost(node, end, now),
             Some(Peer::Inbound { node: Some(node), .. }) => self.nodes[node].inbound_link = None,
-            Some(Peer::Inbound { node: None, .. }) | None => {}
+            Some(Peer::Inbound { node: None, .. } | Peer::Probe) | None => {}
         }
         self.settle(now)
     }
@@ -158,7 +167,7 @@ impl Cluster {
 
     /// Starts to connect to a node that there is no link to.
     pub(super) fn connect(&mut self, node: NodeIx, now: Now) {
-        let link = self.bus.links.add_outbound(node);
+        let link = self.bus.links.add_outbound(Peer::Outbound(node));
         let entry = &mut self.nodes[node];
         entry.dialing.attempt = Some((link, now));
         entry.dialing.last = Some(now);
@@ -178,6 +187,30 @@ impl Cluster {
         let rests = dialing.last.is_some_and(|last| now.since(last) < SLOW_RETRY_MS);
         if dialing.in_vain <= QUICK_RETRIES || !rests {
             self.connect(node, now);
+        }
+    }
+
+    /// Pings an unreachable node at its announced hostname. It learns this node's address from the ping, and reveals its own by
+    /// connecting back. This re-forms a cluster in which every IP address has changed.
+    ///
+    /// A hostname may lead to a load balancer or be out of date, so the outcome of a probe is ignored.
+    pub(super) fn probe_hostname(&mut self, node: NodeIx, now: Now) {
+        let entry = &self.nodes[node];
+        let is_unreachable = entry.link.is_none()
+            && (entry.has_no_address() || entry.dialing.since.is_some_and(|since| now.since(since) > PROBE_AFTER_MS));
+        if !is_unreachable || entry.hostname.is_empty() || entry.bus_port == 0 {
+            return;
+        }
+        if self.bus.links.probes.iter().all(|(id, ..)| *id != entry.id) {
+            let link = self.bus.links.add_outbound(Peer::Probe);
+            self.bus.links.probes.push_back((entry.id, link, now));
+            self.pending.outgoing.push(Action::Connect { link, ip: entry.hostname.clone(), port: entry.bus_port });
+        }
+    }
+
+    pub(super) fn expire_probes(&mut self, now: Now) {
+        while let Some((_, link, _)) = self.bus.links.probes.pop_front_if(|(.., at)| now.since(*at) > PROBE_MS) {
+            self.cut(link);
         }
     }
 

@@ -68,6 +68,8 @@ pub(super) struct Bus {
     cut_off_at: Option<Now>,
     /// How many pings were sent, over all links.
     pings: u64,
+    /// Whether a known node has pinged this one since the process started.
+    has_confirmed_address: bool,
 }
 
 impl Bus {

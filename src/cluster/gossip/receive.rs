@@ -87,6 +87,10 @@ impl Cluster {
                 let primary = sender.filter(|sender| self.myself().replicaof == Some(*sender))?;
                 self.take_over_on_request(primary, heard.now);
             }
+            Body::StepDown => {
+                let primary = sender.filter(|sender| self.myself().replicaof == Some(*sender))?;
+                self.primary_steps_down(primary, heard.now);
+            }
             Body::ContactRequest(node) => {
                 sender?;
                 self.contact_requested(heard.link, node);
@@ -109,6 +113,7 @@ impl Cluster {
                 self.lose_address(*node);
                 None
             }
+            Peer::Probe => None,
             Peer::Inbound { .. } => {
                 let known = named.filter(|node| *node != self.me && !self.nodes[*node].is_in_handshake());
                 if let Some(node) = known {
@@ -126,7 +131,9 @@ impl Cluster {
         let entry = &mut self.nodes[node];
         entry.flags = entry.flags.with(NodeFlags::NO_ADDRESS);
         entry.ip.clear();
-        (entry.port, entry.bus_port, entry.secondary_port) = (0, 0, 0);
+        if entry.hostname.is_empty() {
+            (entry.port, entry.bus_port, entry.secondary_port) = (0, 0, 0);
+        }
         self.config_changed();
     }
 
@@ -179,7 +186,9 @@ impl Cluster {
         let stamp = header.extras.map_or(0, |extras| extras.stamp);
         if kind != GossipKind::Pong {
             let met = kind == GossipKind::Meet;
-            self.learn_own_address(link, met);
+            // The address in nodes.conf may be that of a previous container.
+            let is_first_peer = sender.is_some() && !std::mem::replace(&mut self.bus.has_confirmed_address, true);
+            self.learn_own_address(link, met || is_first_peer);
             if met && sender.is_none() && header.sender != self.my_id() {
                 self.met(header, heard.ip, now);
             }

@@ -171,7 +171,7 @@ impl Cluster {
         self.send_gossip_to(link, GossipKind::Pong, to);
     }
 
-    fn send_gossip_to(&mut self, link: LinkId, kind: GossipKind, to: Option<NodeIx>) {
+    pub(super) fn send_gossip_to(&mut self, link: LinkId, kind: GossipKind, to: Option<NodeIx>) {
         let entries = self.gossip_section(to);
         let packet = self.gossip(kind, entries);
         self.count_ping(link, kind);

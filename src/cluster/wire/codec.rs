@@ -51,6 +51,7 @@ const OFFER_AND_OPEN_SLOTS: u8 = 3;
 const CONTACT_REQUEST: u8 = 4;
 const CONTACT_REPLY: u8 = 5;
 const PUBLISH_BATCH: u8 = 6;
+const STEP_DOWN: u8 = 7;
 const OFFER: usize = NodeId::LENGTH + size_of::<SlotBits>();
 
 /// What the extras of a header begin with.
@@ -317,13 +318,14 @@ impl<'p> Reader<'p> {
     /// Returns what nodes of this project say.
     fn module(&mut self) -> Result<Body, Malformed> {
         let (module, length, [kind]) = (self.array::<8>()?, self.u32()? as usize, self.array()?);
-        if &module != MODULE || kind > PUBLISH_BATCH {
+        if &module != MODULE || kind > STEP_DOWN {
             return Err(Malformed::Kind(MessageKind::Module as u16));
         }
         if length != self.0.len() {
             return Err(Malformed::Length);
         }
         let offer = match kind {
+            STEP_DOWN => return Ok(Body::StepDown),
             TAKE_OVER => return Ok(Body::TakeOver),
             OPEN_SLOTS_KNOWN => return Ok(Body::OpenSlotsKnown),
             CONTACT_REQUEST => return Ok(Body::ContactRequest(self.name()?)),
@@ -452,6 +454,7 @@ fn put_body(out: &mut Vec<u8>, body: &Body) {
         }
         Body::OpenSlots(open) => put_open_slots(out, open),
         Body::OpenSlotsKnown => put_module(out, OPEN_SLOTS_KNOWN, 0),
+        Body::StepDown => put_module(out, STEP_DOWN, 0),
         Body::TakeOver => put_module(out, TAKE_OVER, 0),
         Body::PublishBatch(batch) => {
             put_module(out, PUBLISH_BATCH, batch.as_bytes().len());

@@ -165,6 +165,8 @@ pub enum Body {
     /// A primary asks its replica to take its place: the replica has more of the data. Travels as
     /// [`OpenSlots`](Self::OpenSlots) does.
     TakeOver,
+    /// A primary that is shutting down asks its replica to start a manual failover. Also a module packet.
+    StepDown,
     /// Asks whether the receiver is still connected to this node (`gossip/crash.rs`). Also a module packet.
     ContactRequest(NodeId),
     /// The reply to that.
@@ -269,6 +271,7 @@ impl Body {
             Body::OpenSlots(_)
             | Body::OpenSlotsKnown
             | Body::TakeOver
+            | Body::StepDown
             | Body::PublishBatch(_)
             | Body::ContactRequest(_)
             | Body::ContactReply(..) => MessageKind::Module,

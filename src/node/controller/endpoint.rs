@@ -21,8 +21,27 @@ impl Controller {
                     outgoing.push((ThreadId(0), Message::Adopt(Box::new(new))));
                 }
                 Wish::Figures(scrape) => self.scrape(scrape, outgoing),
+                Wish::Readiness(to) => _ = to.send(self.readiness()),
             }
         }
+    }
+
+    /// A ready replica can take over, so a rolling restart that waits for readiness never leaves a shard without its data.
+    fn readiness(&self) -> Result<(), &'static str> {
+        let upstream = self.replication_driver.replication.upstream();
+        let obstacles = [
+            (self.ending.is_some(), "The node is shutting down."),
+            (self.is_loading(), "The node is loading its data."),
+            (
+                upstream.is_some_and(|upstream| !upstream.is_up()),
+                "The replica is not in sync with its primary: see INFO replication.",
+            ),
+            (
+                self.part.as_ref().is_some_and(|part| part.cluster.is_down()),
+                "The cluster is down or not created yet: see CLUSTER INFO.",
+            ),
+        ];
+        obstacles.into_iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, reason)| Err(reason))
     }
 
     /// Returns the bus core's part of INFO.

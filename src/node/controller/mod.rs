@@ -36,7 +36,7 @@ use crate::base::ids::QueryId;
 use crate::cluster::command::Query as Wanted;
 use crate::cluster::now::Now;
 use crate::cluster::stats::MessageKind;
-use crate::cluster::wire::{Packet, codec};
+use crate::cluster::wire::{Body, Packet, codec};
 use crate::cluster::{LinkEnd, LinkId};
 use crate::cores::bus::driver::{ControlPlane, Outgoing, Signal, SocketOf};
 use crate::cores::bus::replica_links::StreamCommand;
@@ -471,6 +471,10 @@ impl ControlPlane for Controller {
     }
 
     fn received(&mut self, link: LinkId, packet: Packet, ip: &str, outgoing: &mut Outgoing) {
+        let is_diverged = self.replication_driver.replication.divergence_cause().is_some();
+        if matches!(packet.body, Body::StepDown) && (self.ending.is_some() || is_diverged) {
+            return;
+        }
         self.with_cluster(outgoing, |cluster| cluster.received(link, packet, ip, now()));
     }
 

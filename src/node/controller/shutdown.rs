@@ -2,13 +2,15 @@
 //! over. Each step may fail or be given up, and then the node goes on as before.
 //!
 //! ```text
-//! asked -> writes held, until every replica has all there is or shutdown-timeout is over
+//! asked -> with FAILOVER: a replica takes over
+//!       -> writes held, until every replica has all there is or shutdown-timeout is over
 //!       -> those are done that were under way -> saving -> the log is closed -> the end
 //! ```
 //!
 //! Invariant: no client is told of a write that is neither in the last snapshot nor in the log, where the node has one of them.
 
 use crate::base::ids::QueryId;
+use crate::cluster::failover::step_down::StepDown;
 use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::query::{Answer, BusCommand, Query};
 use crate::data::plane::message::{Message, ThreadId};
@@ -31,11 +33,17 @@ pub struct ShutdownOptions {
     pub now: bool,
     /// Even if the snapshot can't be saved.
     pub force: bool,
+    /// Only if this node owns no slots.
+    pub safe: bool,
+    /// After handing the slots over to a replica.
+    pub failover: bool,
 }
 
 /// What an end waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
+    /// A replica that takes over.
+    Failover,
     /// Replicas that lack something.
     Replicas,
     /// Writes that are under way, until this time if nothing is saved.
@@ -52,6 +60,7 @@ pub struct Ending {
     /// When replicas have had their time.
     deadline: u64,
     stage: Stage,
+    step_down: StepDown,
     /// The commands that asked for it.
     commands: Vec<(ThreadId, QueryId)>,
 }
@@ -102,11 +111,15 @@ impl Controller {
     /// SHUTDOWN.
     pub(crate) fn shutdown(&mut self, from: ThreadId, number: QueryId, command: &BusCommand, outgoing: &mut Outgoing) {
         let words: Vec<Vec<u8>> = command.args[1..].iter().map(|word| word.to_ascii_lowercase()).collect();
-        let known: [&[u8]; 5] = [b"nosave", b"save", b"now", b"force", b"abort"];
+        let known: [&[u8]; 7] = [b"safe", b"failover", b"nosave", b"save", b"now", b"force", b"abort"];
         let has = |word: &[u8]| words.iter().any(|given| given == word);
         let bad = words.iter().any(|word| !known.contains(&word.as_slice()));
         if bad || has(b"save") && has(b"nosave") || has(b"abort") && words.iter().any(|word| word != b"abort") {
             return answer(from, number, command, outgoing, |_| Err(Error::Syntax));
+        }
+        if has(b"failover") && self.part.is_none() {
+            let error = Error::new("ERR SHUTDOWN FAILOVER is only supported in cluster mode.");
+            return answer(from, number, command, outgoing, |_| Err(error));
         }
         if has(b"abort") {
             let aborted = self.abort_shutdown(outgoing);
@@ -130,7 +143,14 @@ impl Controller {
 
     fn shutdown_options(&self, has: impl Fn(&'static str) -> bool) -> ShutdownOptions {
         let save = has("save") || self.has_save_points() && !has("nosave");
-        ShutdownOptions { save, nosave: has("nosave"), now: has("now"), force: has("force") }
+        ShutdownOptions {
+            save,
+            nosave: has("nosave"),
+            now: has("now"),
+            force: has("force"),
+            safe: has("safe"),
+            failover: has("failover"),
+        }
     }
 
     /// Raises a fatal signal, whose handler logs it and terminates the process.
@@ -154,10 +174,36 @@ impl Controller {
             ending.commands.extend(command);
             return self.hurry_end(options, outgoing);
         }
-        let timeout = self.config.number::<u64>("shutdown-timeout") * 1000;
-        let deadline = now().mono_ms + timeout;
-        let commands = command.into_iter().collect();
-        self.ending = Some(Ending { options, deadline, stage: Stage::Replicas, commands });
+        let (deadline, commands) = (now().mono_ms, command.into_iter().collect());
+        self.ending =
+            Some(Ending { options, deadline, stage: Stage::Failover, step_down: StepDown::default(), commands });
+        self.advance_shutdown(outgoing);
+    }
+
+    /// Hands the slots over if that was requested, and then waits for the replicas.
+    fn step_down(&mut self, outgoing: &mut Outgoing) {
+        let Some(ending) = &mut self.ending else { return };
+        let (options, timeout) = (ending.options, self.config.number::<u64>("shutdown-timeout") * 1000);
+        ending.deadline = now().mono_ms + timeout;
+        if let Some(part) = &mut self.part {
+            if options.failover
+                && let Some(actions) = ending.step_down.advance(&mut part.cluster, now())
+            {
+                return self.act(actions, Then::Nothing, outgoing);
+            }
+            if options.safe && part.cluster.is_voting_primary() {
+                const UNSAFE: &str = "This is a voting primary. Shutting down may cause the cluster to go down.";
+                if !options.force {
+                    return self.cannot_end(&format!("{UNSAFE} Can't exit. Add FAILOVER or FORCE."), outgoing);
+                }
+                log::warn!("{UNSAFE} Exit anyway.");
+            }
+        }
+        if self.replication_driver.replication.is_emptied() {
+            // The former primary has started a full sync, and must not save a partial dataset.
+            return self.end_now();
+        }
+        self.enter(Stage::Replicas);
         // What clients are told from now on could not be saved any more.
         self.pause_writes(Holder::Shutdown, FOR_GOOD, outgoing);
         if options.now || timeout == 0 || self.replication_driver.replication.is_all_there() {
@@ -173,6 +219,15 @@ impl Controller {
         ending.options.save &= !options.nosave;
         ending.options.force |= options.force;
         match ending.stage {
+            Stage::Failover if options.now => {
+                ending.options = ShutdownOptions {
+                    now: true,
+                    failover: options.failover,
+                    save: ending.options.save || options.save,
+                    ..ending.options
+                };
+                self.step_down(outgoing);
+            }
             Stage::Replicas if options.now => {
                 ending.options.save |= options.save;
                 self.leave_replicas(outgoing);
@@ -196,6 +251,7 @@ impl Controller {
         let Some(ending) = &self.ending else { return };
         let stands_still = self.pause.holds();
         match ending.stage {
+            Stage::Failover => self.step_down(outgoing),
             Stage::Replicas
                 if stands_still && self.replication_driver.replication.is_all_there() || ending.left() == 0 =>
             {

@@ -59,8 +59,8 @@ pub(super) fn page(
 ) -> Result<Page, Refusal> {
     let user =
         request.user.clone().map(|(name, password)| (if name.is_empty() { "default".into() } else { name }, password));
-    // Scrapers and probes use arbitrary service names, and these two routes expose no keys or values.
-    let is_monitoring = matches!(request.path.as_str(), "/metrics" | "/healthz");
+    // Scrapers and probes use arbitrary service names, and these routes expose no keys or values.
+    let is_monitoring = matches!(request.path.as_str(), "/metrics" | "/healthz" | "/readyz");
     let host = if is_monitoring { Host::default() } else { request.host.clone() };
     match request.path.as_str() {
         "/page.css" => return Ok(("text/css; charset=utf-8", include_str!("page/page.css").into())),
@@ -71,11 +71,13 @@ pub(super) fn page(
             // As a client he is told why not, and ACL LOG has it.
             Err(RecvTimeoutError::Disconnected) => {}
         },
+        "/livez" => return connector.readiness().map(|_| (PLAIN, "ok\n".into())).map_err(unanswered),
+        "/readyz" => connector.readiness().map_err(unanswered)?.map_err(Refusal::of)?,
         "/" | "/healthz" | "/nodes" | "/slowlog" | "/events" => {}
         _ => return Err(Refusal::UNKNOWN),
     }
     let mut node = Node { client: connector.connect(peer, here, host).map_err(unanswered)? };
-    if request.path == "/healthz" {
+    if matches!(request.path.as_str(), "/healthz" | "/readyz") {
         return node.health();
     }
     if let Some((name, password)) = &user {

@@ -47,6 +47,8 @@ pub(crate) enum Wish {
     Connection(NewClient, Host),
     /// The node's figures.
     Figures(Scrape),
+    /// Whether the node is ready, or why not.
+    Readiness(Sender<Result<(), &'static str>>),
 }
 
 /// Who wants the figures.
@@ -144,6 +146,13 @@ impl Connector {
         let (to, figures) = channel();
         self.send(Wish::Figures(Scrape { user, is_local: is_local(peer), host, to }));
         figures.recv_timeout(TIMEOUT)
+    }
+
+    /// Asks the bus core, which also answers while data is loading or a script is running.
+    fn readiness(&self) -> io::Result<Result<(), &'static str>> {
+        let (to, readiness) = channel();
+        self.send(Wish::Readiness(to));
+        readiness.recv_timeout(TIMEOUT).map_err(io::Error::other)
     }
 
     fn send(&self, wish: Wish) {

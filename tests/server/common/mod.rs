@@ -45,6 +45,11 @@ impl Node {
         Node { child, ports, folder, crash_expected: false }.ready()
     }
 
+    /// Starts this package's program under a wrapper command, without waiting for it.
+    pub fn spawn_under(wrapper: &[&str], args: &[&str]) -> Node {
+        Node::spawn_with(wrapper[0], &[&wrapper[1..], &[&program()]].concat(), Ports::reserve(), args)
+    }
+
     /// Starts the real redis-server, and waits until it answers.
     pub fn redis(args: &[&str]) -> Node {
         Node::spawn("redis-server", Ports::reserve(), args).ready()
@@ -151,7 +156,8 @@ impl Node {
         self.child = launch(&program(), &[], self.port(), args, self.folder.path());
     }
 
-    fn ready(mut self) -> Node {
+    /// Waits until it answers.
+    pub fn ready(mut self) -> Node {
         self.await_ready();
         self
     }
@@ -375,7 +381,7 @@ pub fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 /// This package's program, or the one named by `CORESLOT`.
-fn program() -> String {
+pub fn program() -> String {
     std::env::var("CORESLOT").unwrap_or_else(|_| env!("CARGO_BIN_EXE_coreslot").to_string())
 }
 

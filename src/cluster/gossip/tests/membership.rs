@@ -177,9 +177,6 @@ fn a_node_that_moved_is_found_at_its_new_address() {
     }
     let last = network.members[4].data.last();
     assert!(matches!(last, Some(Action::Replicate { ip, port: 7000 }) if ip == "10.0.1.9"), "{last:?}");
-    assert!(line(&mut network, 1, 1).contains(" 10.0.0.2:"), "only a MEET changes what a node takes for its own");
-    network.meet(0, 1);
-    network.run(100);
     assert!(line(&mut network, 1, 1).contains(" 10.0.1.9:"));
 }
 

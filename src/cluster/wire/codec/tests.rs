@@ -196,6 +196,7 @@ fn any_body() -> impl Strategy<Value = Body> {
         Just(Body::AuthAck),
         Just(Body::ManualFailoverStart),
         Just(Body::TakeOver),
+        Just(Body::StepDown),
         any::<(bool, Vec<u8>, Vec<u8>)>().prop_map(|(sharded, channel, message)| {
             let one = crate::contract::publications::Published { sharded, channel: &channel, message: &message };
             Body::PublishBatch([one; 2].into_iter().collect())

@@ -56,7 +56,7 @@ pub(super) const ROWS: &[Directive] = &[
         0,
         PORT,
         "0",
-        "The port of the status page (/), the metrics for Prometheus (/metrics) and the health check (/healthz); 0 means none.",
+        "The port of the status page (/), the metrics for Prometheus (/metrics) and the health checks (/healthz, /livez, /readyz); 0 means none.",
     ),
     special(
         "http-bind",

@@ -5,7 +5,7 @@ use crate::node::config::directive::{Directive, choice, flag, number, special, t
 use crate::node::config::value::{Kind, Value};
 
 const FACILITIES: &[&str] = &["user", "local0", "local1", "local2", "local3", "local4", "local5", "local6", "local7"];
-const SHUTDOWN: &[&str] = &["default", "save", "nosave", "now", "force"];
+const SHUTDOWN: &[&str] = &["default", "save", "nosave", "now", "force", "safe", "failover"];
 
 pub(super) const ROWS: &[Directive] = &[
     special("dir", Kind::Directory, ".", "The working directory: relative paths and all files of the node are there.")

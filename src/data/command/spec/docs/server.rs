@@ -265,6 +265,8 @@ pub(in super::super) const DOCS: &[Doc] = &[
             word("now", "NOW").optional().since("7.0.0"),
             word("force", "FORCE").optional().since("7.0.0"),
             word("abort", "ABORT").optional().since("7.0.0"),
+            word("safe", "SAFE").optional().since("9.0.0"),
+            word("failover", "FAILOVER").optional().since("9.0.0"),
         ]),
     doc("slaveof", "1.0.0", "Makes the server a replica of another, or a primary.")
         .complexity("O(1)")

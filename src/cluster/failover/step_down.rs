@@ -1,0 +1,66 @@
+//! SHUTDOWN FAILOVER: a primary asks its replicas, one at a time, to start a manual failover, which loses no write.
+//!
+//! The primary keeps serving until one does. Replicas that run Redis, Valkey or an older release ignore the request.
+
+use super::manual::How;
+use crate::cluster::nodes::NodeIx;
+use crate::cluster::now::Now;
+use crate::cluster::wire::Body;
+use crate::cluster::{Action, Cluster};
+use crate::contract::topology::NodeId;
+
+/// How long a replica has to start the failover before the next one is asked.
+const RESPONSE_MS: u64 = 1000;
+/// After this time, no further replica is asked.
+const TOTAL_MS: u64 = 5000;
+/// How long the former primary stays up to redirect its clients.
+const REDIRECT_MS: u64 = 200;
+
+/// One attempt to give up the primary role.
+#[derive(Debug, Default)]
+pub struct StepDown {
+    asked: Vec<(NodeId, Now)>,
+    demoted: Option<Now>,
+}
+
+impl StepDown {
+    /// Takes the next step. Returns `None` when the attempt is over, whether or not it succeeded.
+    pub fn advance(&mut self, cluster: &mut Cluster, now: Now) -> Option<Vec<Action>> {
+        if !cluster.is_voting_primary() {
+            let is_redirecting = !self.asked.is_empty() && now.since(*self.demoted.get_or_insert(now)) < REDIRECT_MS;
+            return is_redirecting.then(Vec::new);
+        }
+        let mut replicas: Vec<_> =
+            cluster.nodes.replicas_of(cluster.me).filter(|(_, node)| node.link.is_some()).collect();
+        let awaits_response = self.asked.last().is_some_and(|(_, at)| now.since(*at) < RESPONSE_MS);
+        if !replicas.is_empty() && (awaits_response || cluster.is_in_manual_failover()) {
+            return Some(Vec::new());
+        }
+        let has_time = self.asked.first().is_none_or(|(_, at)| now.since(*at) < TOTAL_MS);
+        replicas.retain(|(_, node)| has_time && self.asked.iter().all(|(id, _)| *id != node.id));
+        let best = replicas.into_iter().max_by_key(|(_, node)| (node.is_electable(), node.replication_offset));
+        let Some((replica, node)) = best else {
+            log::warn!("Unable to find a replica to perform the auto failover on shutdown.");
+            return None;
+        };
+        log::info!("Perform auto failover to replica {} on shutdown.", node.label());
+        self.asked.push((node.id, now));
+        cluster.send_to(replica, Body::StepDown);
+        Some(cluster.settle(now))
+    }
+}
+
+impl Cluster {
+    /// Returns whether this node is a primary that owns slots.
+    pub fn is_voting_primary(&self) -> bool {
+        self.is_voter(self.me)
+    }
+
+    pub(in crate::cluster) fn primary_steps_down(&mut self, primary: NodeIx, now: Now) {
+        let can_take_over = self.replication.link_up && !self.replication.data_missing;
+        if can_take_over && self.nodes[primary].link.is_some() && !self.is_in_manual_failover() {
+            log::warn!("The primary is shutting down and requests a failover.");
+            self.begin_manual_failover(primary, How::Agreed, now);
+        }
+    }
+}
