@@ -10,7 +10,7 @@ import sys
 
 INSIDE = "CORESLOT_OWN_NETWORK"
 NODES = "127.0.1.0/24"
-UNSHARE = ["unshare", "--map-root-user", "--net"]
+UNSHARE = ["unshare", "--map-root-user", "--net", "--mount"]
 # Local addresses are looked up before all rules, unless their table is moved behind these.
 SETUP = "link set lo up\nrule add pref 100 lookup local\nrule del pref 0\n"
 

@@ -42,7 +42,9 @@ install_for() {
       npm install --silent --no-fund --no-audit --prefer-offline --prefix "$tools/typescript" typescript@5.9.3
       ;;
     shell) command -v shellcheck >/dev/null || apt_install shellcheck ;;
-    tests)
+    epoll) install_for tests && install_for suite ;;
+    deny) cargo deny --version >/dev/null 2>&1 || cargo install --locked --root "$tools" cargo-deny ;;
+    tests | epoll-smoke)
       install_pip
       install_redis
       command -v chromium >/dev/null || apt_install chromium
@@ -67,7 +69,7 @@ install_for() {
       apt_install iproute2
       if can_cut_power; then apt_install btrfs-progs; fi
       ;;
-    network* | upgrade)
+    network* | upgrade | containers)
       install_redis
       apt_install iproute2 nftables
       ;;

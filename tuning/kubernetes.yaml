@@ -1,0 +1,108 @@
+# Three primaries and three replicas. Build the Dockerfile, push it, and put its name in both `image` lines. Then:
+#
+#   kubectl create secret generic coreslot --from-literal=password=...
+#   kubectl apply -f tuning/kubernetes.yaml
+#
+# Cluster clients connect to coreslot:6379.
+apiVersion: v1
+kind: Service
+metadata: {name: coreslot}
+spec:
+  selector: {app: coreslot}
+  ports: [{name: client, port: 6379}]
+---
+apiVersion: v1
+kind: Service
+metadata: {name: coreslot-nodes}
+spec:
+  selector: {app: coreslot}
+  clusterIP: None
+  # Nodes have to find each other before they can become ready.
+  publishNotReadyAddresses: true
+  ports: [{name: client, port: 6379}, {name: bus, port: 16379}, {name: http, port: 9121}]
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: coreslot}
+spec:
+  serviceName: coreslot-nodes
+  replicas: 6
+  podManagementPolicy: Parallel
+  # Gives DNS caches time to learn a pod's new address before it may become a primary.
+  minReadySeconds: 30
+  selector: {matchLabels: {app: coreslot}}
+  template:
+    metadata: {labels: {app: coreslot}}
+    spec:
+      # Has to cover a failover and the final snapshot.
+      terminationGracePeriodSeconds: 120
+      securityContext: {runAsNonRoot: true, runAsUser: 999, fsGroup: 999, seccompProfile: {type: RuntimeDefault}}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector: {matchLabels: {app: coreslot}}
+      containers:
+        - name: coreslot
+          image: coreslot
+          args:
+            - --cluster-enabled=yes
+            - --cluster-announce-hostname=$(POD).coreslot-nodes.$(NAMESPACE).svc
+            - --cluster-preferred-endpoint-type=hostname
+            - --shutdown-on-sigterm=failover
+            - --appendonly=yes
+            - --data-cores=2
+            - --maxmemory=1536mb
+            - --http-port=9121
+            - --http-bind=0.0.0.0
+            - --requirepass=$(REDISCLI_AUTH)
+            - --masterauth=$(REDISCLI_AUTH)
+          env:
+            - {name: REDISCLI_AUTH, valueFrom: {secretKeyRef: {name: coreslot, key: password}}}
+            - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+          securityContext:
+            readOnlyRootFilesystem: true
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+          resources: {requests: {cpu: "2", memory: 2Gi}, limits: {memory: 2Gi}}
+          livenessProbe: {httpGet: {path: /livez, port: 9121}, timeoutSeconds: 5, failureThreshold: 6}
+          readinessProbe: {httpGet: {path: /readyz, port: 9121}, timeoutSeconds: 2, periodSeconds: 2}
+          volumeMounts: [{name: data, mountPath: /data}]
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 10Gi}}}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: coreslot}
+spec:
+  maxUnavailable: 1
+  selector: {matchLabels: {app: coreslot}}
+---
+apiVersion: batch/v1
+kind: Job
+metadata: {name: coreslot-create}
+spec:
+  ttlSecondsAfterFinished: 600
+  template:
+    spec:
+      restartPolicy: OnFailure
+      securityContext: {runAsNonRoot: true, runAsUser: 999, fsGroup: 999, seccompProfile: {type: RuntimeDefault}}
+      containers:
+        - name: create
+          image: coreslot
+          command: [coreslot, cluster, create, --replicas=1, --wait=600]
+          args:
+            - coreslot-0.coreslot-nodes:6379
+            - coreslot-1.coreslot-nodes:6379
+            - coreslot-2.coreslot-nodes:6379
+            - coreslot-3.coreslot-nodes:6379
+            - coreslot-4.coreslot-nodes:6379
+            - coreslot-5.coreslot-nodes:6379
+          env:
+            - {name: REDISCLI_AUTH, valueFrom: {secretKeyRef: {name: coreslot, key: password}}}
+          securityContext:
+            readOnlyRootFilesystem: true
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
