@@ -47,9 +47,9 @@
 //! slot, 64-byte lines of them; the tables are our own (hashbrown serves the maps that are not hot). Because a store is a
 //! value, it can be *lent*: a command or transaction of a standalone node whose keys lie on several cores asks their cores
 //! for their stores in ascending order, so that two never wait for each other, executes while it holds them, and sends them
-//! home ([`data::plane::cross_core::borrow`]). In a cluster, where commands keep to one slot, a transaction borrows at
+//! home ([`data::plane::cross_core::locking`]). In a cluster, where commands keep to one slot, a transaction borrows at
 //! most one, but that a script may use keys of any slot of the node: it borrows the other stores late, as it runs
-//! ([`data::plane::scripts::late_borrow`]).
+//! ([`data::plane::scripts::late_lock`]).
 //!
 //! # Words
 //!
@@ -93,10 +93,10 @@
 //! | how do several cores answer one command (DBSIZE)? | [`data::plane::cross_core::query`] |
 //! | which cores receive a PUBLISH? | `data/subscribers.rs`, `data/plane/push/publish.rs` |
 //! | why does SCAN at a core port keep to its core (`core-port-shards`)? | `data/plane/commands/core_port.rs` |
-//! | how does MULTI span cores? | [`data::plane::cross_core::transaction`], [`data::plane::cross_core::borrow`] |
+//! | how does MULTI span cores? | [`data::plane::cross_core::transaction`], [`data::plane::cross_core::locking`] |
 //! | why does no packet come between DELSLOTS and ADDSLOTS in a MULTI? | `data/plane/cross_core/slot_changes.rs` |
-//! | how do stores that are lent one after the other show one moment? | `data/plane/cross_core/borrow/catch_up.rs` |
-//! | how does one borrow do for many clients? | `data/plane/cross_core/borrow/joint.rs` |
+//! | how do stores that are lent one after the other show one moment? | `data/plane/cross_core/locking/catch_up.rs` |
+//! | how does one borrow do for many clients? | `data/plane/cross_core/locking/joint.rs` |
 //! | what do cores say to each other? | [`data::plane::message`] |
 //! | how do small hashes share their fields? | [`data::types::hash::record`] |
 //! | where do keys expire, where are they evicted? | `data/store/expiry.rs`, `eviction.rs`; when: [`data::plane::cron`] |
@@ -115,7 +115,7 @@
 //! | which CPU does a core run on? | [`node::pinning`] |
 //! | what waits until a script or transaction has ended? | [`data::plane::cross_core::quiesce`]: roles, slots, rights, pauses |
 //! | what becomes of what a client has sent that is gone? | [`data::plane::connection_end`] |
-//! | how does a script use keys of other cores that it has not named? | [`data::plane::scripts::late_borrow`] |
+//! | how does a script use keys of other cores that it has not named? | [`data::plane::scripts::late_lock`] |
 //! | how do BLPOP and its kin wait? | `data/plane/cross_core/blocking.rs` |
 //! | who may use which command? | [`data::acl`]; where that is asked: `data/plane/commands/acl.rs`; who changes it: `node/controller/acl.rs` |
 //! | what does MONITOR see? | [`data::plane::push::monitor`] |
@@ -153,7 +153,7 @@
 //! # Invariants: what there is not
 //!
 //! - No lock around a store. What two threads both know is immutable or moves, except for per-core statistics
-//!   ([`mesh::shared_stats`]), the directory of subscribers, the permit of scripts ([`data::plane::scripts::late_borrow`]) and the
+//!   ([`mesh::shared_stats`]), the directory of subscribers, the permit of scripts ([`data::plane::scripts::late_lock`]) and the
 //!   queue of log batches, which a core locks once per turn ([`cores::commit`]). The allocator ([`base::heap`]) has a lock per
 //!   core, which another core takes when it frees memory from there.
 //! - A command that needs another core suspends its client, not its core. A core waits only for those locks, for the preceding

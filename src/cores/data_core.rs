@@ -524,6 +524,7 @@ impl DataCore {
     }
 }
 
+mod activity;
 mod admission;
 mod commit;
 mod gathering;
@@ -536,11 +537,10 @@ mod replica_handoff;
 mod reply_gate;
 mod secure;
 mod vigil;
-mod wakeup_batcher;
 
+use crate::cores::data_core::activity::WakeupBatcher;
 use crate::cores::data_core::replica_handoff::ReplicaHandoffs;
 use crate::cores::data_core::reply_gate::ReplyGate;
-use crate::cores::data_core::wakeup_batcher::WakeupBatcher;
 use secure::Secure;
 
 /// Bytes came from a client, or from one that is leaving.

@@ -1,13 +1,13 @@
 //! Work that takes several cores: commands that another core executes ([`hop`], in [`round`]s), questions that all of them answer
-//! ([`query`]), commands that borrow the stores of others ([`borrow`]), transactions, and commands that wait for keys.
+//! ([`query`]), commands that borrow the stores of others ([`locking`]), transactions, and commands that wait for keys.
 //!
 //! [`quiesce`] holds back what would change the ground under a command that has begun.
 
 mod answer;
 pub mod blocking;
-pub mod borrow;
 mod delivery;
 pub mod hop;
+pub mod locking;
 pub mod migrate;
 pub mod query;
 pub mod quiesce;
@@ -53,7 +53,7 @@ pub struct CrossCore {
     /// Questions to other cores.
     pub(crate) queries: query::Asks,
     /// Stores that are borrowed, or asked for.
-    pub(crate) borrows: borrow::Borrows,
+    pub(crate) borrows: locking::Borrows,
     /// What has begun, and who waits for its end.
     pub(crate) quiesce: quiesce::Begun,
     /// Commands that wait for keys.
@@ -86,7 +86,7 @@ impl CrossCore {
             stamp: 0,
             stalled: Vec::new(),
             queries: query::Asks::default(),
-            borrows: borrow::Borrows::default(),
+            borrows: locking::Borrows::default(),
             quiesce: quiesce::Begun::default(),
             blocking: blocking::Blocking::default(),
             relocating: Vec::new(),

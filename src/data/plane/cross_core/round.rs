@@ -13,7 +13,7 @@
 //! the commands of one. Let the thread execute the rounds in that order, each in the order in which it was read, and any other
 //! command between the two rounds between which its core has executed it. Then each key meets the same commands in the same order.
 //! Who acts because he has seen a part of a round finds all of it done: causes are taken first ([`mesh`](crate::mesh)), and
-//! borrowed stores catch up (`borrow/catch_up.rs`). The log gets that very order: `replication/sequencer.rs`.
+//! borrowed stores catch up (`locking/catch_up.rs`). The log gets that very order: `replication/sequencer.rs`.
 //!
 //! A write that wakes a client who waits on several cores concerns all of these, so it travels without others of its client.
 

@@ -27,7 +27,7 @@ pub struct SharedState {
     pub clients: Counts,
     /// Which cores have subscribers for what.
     pub subscribers: Subscribers,
-    /// Lets a script write before it is known which stores it needs (`scripts/late_borrow.rs`).
+    /// Lets a script write before it is known which stores it needs (`scripts/late_lock.rs`).
     pub script_permit: Permit,
     /// What each core has taken.
     taken: SharedStats<FIGURES>,

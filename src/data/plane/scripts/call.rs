@@ -16,7 +16,7 @@ use crate::data::plane::execute::Call;
 use crate::data::plane::push::tracking::reads;
 use crate::data::plane::request::{Command, Flow, Outcome, Request, Run, command_keys};
 use crate::data::plane::scripts::job::NO_ENGINE;
-use crate::data::plane::scripts::late_borrow::not_now;
+use crate::data::plane::scripts::late_lock::not_now;
 use crate::data::route::SlotAccess;
 use crate::data::script::Engine;
 use crate::data::script::registration::Flags;

@@ -101,7 +101,7 @@ pub(crate) struct Progress {
     /// The command whose answer it waits for.
     pub(crate) awaits: Option<&'static Command>,
     /// The late borrow that it waits for.
-    pub(crate) late_borrow: Option<BorrowId>,
+    pub(crate) late_lock: Option<BorrowId>,
     pub(crate) permit: Option<HeldPermit>,
     /// For how many turns its current call has waited for the permit.
     pub(crate) permit_waits: u32,
@@ -182,7 +182,7 @@ impl Scripts {
     pub fn wants_time(&self) -> bool {
         self.job
             .as_ref()
-            .is_some_and(|job| job.progress.awaits.is_none() && job.progress.late_borrow.is_none() && !job.is_stopped())
+            .is_some_and(|job| job.progress.awaits.is_none() && job.progress.late_lock.is_none() && !job.is_stopped())
     }
 
     /// Returns the number of the moment from which the script counts as begun that may have this core's store.

@@ -1,11 +1,11 @@
 //! Scripts and functions: found (`lookup`), run ([`run`]), their calls executed ([`call`]), on stores that they take as they
-//! go ([`late_borrow`]); told and ended when they take long ([`busy`]), and debugged ([`debugger`]).
+//! go ([`late_lock`]); told and ended when they take long ([`busy`]), and debugged ([`debugger`]).
 
 pub mod busy;
 pub mod call;
 pub mod debugger;
 pub mod job;
-pub mod late_borrow;
+pub mod late_lock;
 pub(crate) mod lookup;
 pub mod run;
 
@@ -14,4 +14,4 @@ mod debugger_tests;
 #[cfg(test)]
 mod exploit_tests;
 #[cfg(test)]
-mod late_borrow_tests;
+mod late_lock_tests;

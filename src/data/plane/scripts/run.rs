@@ -262,7 +262,7 @@ impl Plane {
                 begins_anew: false,
                 busy: false,
                 awaits: None,
-                late_borrow: None,
+                late_lock: None,
                 permit: None,
                 permit_waits: 0,
             },

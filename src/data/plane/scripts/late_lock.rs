@@ -1,5 +1,5 @@
 //! A running script takes the stores of other cores. Part of [`run`](crate::data::plane::scripts::run) and
-//! [`borrow`](crate::data::plane::cross_core::borrow).
+//! [`borrow`](crate::data::plane::cross_core::locking).
 //!
 //! A script may use keys that it has not named, of any slot that the node has. It learns of them as it runs, when it
 //! holds stores already, so it can't ask for others in the order that keeps borrowers from waiting for each other; and
@@ -62,7 +62,7 @@ impl Plane {
         let cores = self.cores_away();
         let number = self.borrow_for_running_script(cores, bump);
         if let Some(job) = &mut self.scripts.job {
-            job.progress.late_borrow = Some(number);
+            job.progress.late_lock = Some(number);
         }
     }
 
@@ -172,7 +172,7 @@ impl Plane {
     pub(crate) fn recalled(&mut self, borrow: BorrowId, late: LateBorrow, bump: &Bump) {
         let from = self.core().into();
         let own =
-            |job: &Job| job.progress.late_borrow.map(|number| LateBorrow { from, number, priority: job.priority() });
+            |job: &Job| job.progress.late_lock.map(|number| LateBorrow { from, number, priority: job.priority() });
         match self.scripts.job.as_deref().and_then(own) {
             _ if self.may_begin_anew(borrow) => self.begin_anew(borrow, bump),
             // The script's own recall, for a store that is already on its way home.
@@ -184,9 +184,9 @@ impl Plane {
     }
 
     /// The stores that the running script has borrowed late are here.
-    pub(crate) fn late_borrow_granted(&mut self, cores: &[CoreId], bump: &Bump) {
+    pub(crate) fn late_lock_granted(&mut self, cores: &[CoreId], bump: &Bump) {
         if let Some(job) = &mut self.scripts.job {
-            job.progress.late_borrow = None;
+            job.progress.late_lock = None;
         }
         self.keep_for_script(cores);
         self.call_again(bump);
@@ -194,10 +194,10 @@ impl Plane {
 
     /// The running script does not get what it wanted to borrow late under this number.
     pub(crate) fn denied(&mut self, number: BorrowId, bump: &Bump) {
-        let Some(job) = self.scripts.job.as_mut().filter(|job| job.progress.late_borrow == Some(number)) else {
+        let Some(job) = self.scripts.job.as_mut().filter(|job| job.progress.late_lock == Some(number)) else {
             return;
         };
-        job.progress.late_borrow = None;
+        job.progress.late_lock = None;
         job.progress.begins_anew = job.may_begin_anew();
         let begins_anew = job.progress.begins_anew;
         self.give_up(number);

@@ -4,15 +4,15 @@
 //! A store is a value that moves: while it is away nobody else can touch it, so the command is atomic
 //! without any lock. Stores are asked for in the order of their cores, this core's own in its place, so
 //! two borrowers never wait for each other. A core whose store is away stalls what needs it. A running script may ask
-//! out of this order, and goes before all others then: see [`late_borrow`](crate::data::plane::scripts::late_borrow).
+//! out of this order, and goes before all others then: see [`late_lock`](crate::data::plane::scripts::late_lock).
 //!
-//! One borrow does for many clients that want the same stores: see `borrow/joint.rs`.
+//! One borrow does for many clients that want the same stores: see `locking/joint.rs`.
 //!
-//! The command sees all of them as they were at one moment, though they are lent one after the other: see `borrow/catch_up.rs`.
+//! The command sees all of them as they were at one moment, though they are lent one after the other: see `locking/catch_up.rs`.
 
 mod catch_up;
+mod grant;
 mod joint;
-mod lend;
 
 use crate::base::ids::{BorrowId, ClientRef, ClientSlot, CoreId, Db, QueryId};
 use crate::contract::log::LogEnd;
@@ -366,7 +366,7 @@ impl Plane {
         let mut flow = Flow::Done;
         match borrow.purpose {
             Purpose::LateBorrow => {
-                self.late_borrow_granted(&borrow.cores, bump);
+                self.late_lock_granted(&borrow.cores, bump);
                 return Flow::Done;
             }
             Purpose::Migration(_, number) if gone => self.forget_migration(number),
