@@ -436,7 +436,7 @@ fn a_primary_that_ends_waits_for_its_replica() {
 
 #[test]
 fn a_replica_that_is_promoted_has_what_lay_in_its_socket() {
-    let (mut primary, replica) = (coreslot("3"), coreslot("2"));
+    let (primary, replica) = (coreslot("3"), coreslot("2"));
     follow(&replica, &primary);
     caught_up(&primary, &replica);
     // It executes nothing, and so stops reading after a while.
@@ -445,8 +445,8 @@ fn a_replica_that_is_promoted_has_what_lay_in_its_socket() {
     for number in 0..1700 {
         assert_eq!(writer.run(&format!("SET key:{number} {value}")), "+OK\r\n");
     }
-    primary.signal("KILL");
-    primary.wait();
+    // Not SIGKILL: the replica's next ACK would reset the connection, and discard the primary's send buffer.
+    primary.signal("STOP");
     let mut promoting = replica.connect();
     promoting.begin("REPLICAOF NO ONE");
     eventually("it is to be a primary", || info(&replica, "role") == "master");
