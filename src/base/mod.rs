@@ -7,6 +7,7 @@ pub(crate) mod daemon;
 pub mod double;
 pub mod environment;
 pub mod escape;
+pub mod gate;
 pub mod glob;
 pub mod heap;
 pub mod ids;

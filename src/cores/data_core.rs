@@ -24,7 +24,6 @@ use std::collections::VecDeque;
 use std::io;
 use std::os::fd::RawFd;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// The watch number of the bell.
 const EAR: u16 = 0;
@@ -69,13 +68,10 @@ pub struct DataCore {
     rests_since: u64,
     /// A time by which all is in the core's log that the replies of this turn are about; `u64::MAX`: it is not yet.
     logged_by: u64,
-    /// When something last completed.
-    last_work_ns: u64,
     stopping: bool,
     clients_told: usize,
     connections: Vec<usize>,
-    busy: WakeupBatcher,
-    vigil: vigil::Vigil,
+    policy: WaitPolicy,
     /// Sockets to close once this turn's replies have left.
     to_close: Vec<Socket>,
     handoffs: ReplicaHandoffs,
@@ -139,12 +135,10 @@ impl DataCore {
             next_tick_ns: 0,
             rests_since: u64::MAX,
             logged_by: u64::MAX,
-            last_work_ns: 0,
             stopping: false,
             clients_told: 0,
             connections: vec![0; cores],
-            busy: WakeupBatcher::default(),
-            vigil: vigil::Vigil::default(),
+            policy: WaitPolicy::default(),
             to_close: Vec::new(),
             handoffs: ReplicaHandoffs::default(),
             links: links::LinkSockets::new(parts.tiny_io),
@@ -175,7 +169,7 @@ impl DataCore {
         let started = clock::monotonic_ns();
         // A system call of half a microsecond: for those who look for latency.
         let cpu = (self.plane.settings.latency_monitor_threshold > 0).then(clock::thread_cpu_ns);
-        self.busy.at(started, clock::thread_cpu_ns);
+        self.policy.activity.at(started, clock::thread_cpu_ns);
         self.logged_by = u64::MAX;
         self.plane.now.mono_ns = started;
         self.plane.now.unix_ms = clock::unix_us() / 1000;
@@ -183,16 +177,16 @@ impl DataCore {
             self.plane.was_stopped();
         }
         if !self.completions.is_empty() {
-            self.last_work_ns = started;
+            self.policy.record_event(started);
         }
         self.plane.weigh_changed();
         // Messages first: whatever a client has seen before it sent this, other cores have told before. That does not hold for
         // what completes while large output leaves in mid-turn, so that is left to the next turn.
         let completed = self.completions.len();
         if self.take_messages(started)? {
-            if self.plane.replication.confirmations.has_news() && completed > 1 {
+            if self.plane.replication.confirmations.has_confirmed() && completed > 1 {
                 // Later these replies would wait for the log to have this turn's writes.
-                self.plane.replication.confirmations.are_held = true;
+                self.plane.replication.confirmations.postpone();
                 self.send_in_mid_turn()?;
             }
             self.plane.set_stamp(self.port.stamp_at(started));
@@ -225,7 +219,7 @@ impl DataCore {
         self.serve_links();
         self.plane.show_taken();
         self.act();
-        self.hold_questions();
+        self.postpone_confirmations();
         self.hand_over();
         self.rests_since = clock::monotonic_ns();
         self.logged_by = self.rests_since;
@@ -236,13 +230,7 @@ impl DataCore {
             self.plane.now.unix_ms = clock::unix_us() / 1000;
             self.plane.was_stopped();
         }
-        let stays_awake = self.vigil.lasts(self.plane.cron.awake_until, self.rests_since);
-        let wait = self.plan_wait(more || stays_awake);
-        self.flush(wait)?;
-        self.port.end_park();
-        if stays_awake && !more && self.completions.is_empty() && !self.port.has_messages() {
-            self.vigil.give_way(clock::monotonic_ns);
-        }
+        self.send_and_wait(more)?;
         if self.bump.allocated_bytes() > limits::KEEP_ARENA {
             self.bump = Bump::new();
         } else {
@@ -266,7 +254,7 @@ impl DataCore {
     fn complete(&mut self, completion: Completion) -> io::Result<()> {
         match completion {
             Completion::Received(socket, buffer, length) => {
-                self.busy.saw(socket.slot);
+                self.policy.activity.saw(socket.slot);
                 if self.secure.has(socket) {
                     self.received_secure(socket, &buffer, length);
                 } else {
@@ -343,7 +331,7 @@ impl DataCore {
         let mut cut = None;
         for _ in 0..limits::MESSAGES_PER_TURN * self.port.nodes() {
             let Some((peer, message)) = self.port.take() else {
-                if self.plane.lend_after_all(&mut self.port, &mut cut, &self.bump) {
+                if self.plane.grant_when_drained(&mut self.port, &mut cut, &self.bump) {
                     continue;
                 }
                 return Ok(true);
@@ -352,9 +340,9 @@ impl DataCore {
             let from = ThreadId::at(peer);
             match &message {
                 Message::Hop(batch) | Message::HopDone(batch) if batch.is_short() => {}
-                Message::Hop(_) | Message::HopDone(_) => self.busy.had_long_batch(),
+                Message::Hop(_) | Message::HopDone(_) => self.policy.activity.had_long_batch(),
                 Message::Tell(Notice::Logged(_) | Notice::LeadCommit) => {}
-                _ if from != ThreadId::BUS => self.busy.was_asked(),
+                _ if from != ThreadId::BUS => self.policy.activity.was_asked(),
                 _ => {}
             }
             match message {
@@ -436,18 +424,6 @@ impl DataCore {
         }
     }
 
-    /// Looks for messages for a while: a core that is awake answers sooner than this one could fall asleep.
-    fn look_for_messages(&mut self, nanoseconds: u64) -> bool {
-        let until = clock::monotonic_ns() + nanoseconds;
-        while clock::monotonic_ns() < until {
-            if self.port.has_messages() {
-                return true;
-            }
-            std::hint::spin_loop();
-        }
-        false
-    }
-
     /// Does what the plane asks for.
     fn act(&mut self) {
         for action in std::mem::take(&mut self.plane.output.actions) {
@@ -483,51 +459,11 @@ impl DataCore {
         });
         self.plane.hold_writes(self.backlog.len() > limits::MAX_UNSENT || self.log_full);
     }
-
-    /// Returns how long this turn may sleep. Before it does, others are told that it must be woken.
-    fn plan_wait(&mut self, more: bool) -> Wait {
-        if !self.backlog.is_empty() {
-            // The thread whose queue is full may share this CPU.
-            std::thread::yield_now();
-            return Wait::Poll;
-        }
-        if more
-            || self.plane.push.monitors.holds_lines()
-            || self.stopping
-            || self.plane.has_link_orders()
-            || self.has_finished()
-            || !self.completions.is_empty()
-        {
-            return Wait::Poll;
-        }
-        let gathers = self.gathers().filter(|_| !self.plane.awaits_more_than_hops());
-        let is_holding = self.plane.replication.confirmations.unsent_since.is_some();
-        let spins = gathers.is_none() && self.plane.awaits_others_soon();
-        let polls = u64::from(self.plane.settings.busy_poll_us) * 1000;
-        if spins && self.look_for_messages(u64::from(self.plane.settings.hop_spin_us) * 1000)
-            || clock::monotonic_ns().saturating_sub(self.last_work_ns) < polls
-            || is_holding && gathers.is_none()
-            || !self.port.prepare_park()
-        {
-            return Wait::Poll;
-        }
-        let mut time = Duration::from_nanos(self.next_tick_ns.saturating_sub(clock::monotonic_ns()).max(1000));
-        if let Some(deadline) = self.plane.next_deadline() {
-            let left = deadline.saturating_mul(1000).saturating_sub(clock::unix_us());
-            time = time.min(Duration::from_micros(left.max(1)));
-        }
-        match gathers {
-            Some((events, patience)) if is_holding => Wait::Gather { events, patience, time: patience },
-            Some((events, patience)) => Wait::Gather { events, patience, time: time.max(patience) },
-            None => Wait::AtMost(time),
-        }
-    }
 }
 
 mod activity;
 mod admission;
 mod commit;
-mod gathering;
 mod intake;
 mod landing;
 mod links;
@@ -536,11 +472,12 @@ mod relocation;
 mod replica_handoff;
 mod reply_gate;
 mod secure;
-mod vigil;
+mod wait_policy;
+mod waiting;
 
-use crate::cores::data_core::activity::WakeupBatcher;
 use crate::cores::data_core::replica_handoff::ReplicaHandoffs;
 use crate::cores::data_core::reply_gate::ReplyGate;
+use crate::cores::data_core::wait_policy::WaitPolicy;
 use secure::Secure;
 
 /// Bytes came from a client, or from one that is leaving.

@@ -31,7 +31,7 @@ const SHARE_IF_ASKED: u32 = 4;
 
 /// Counts the sockets that sent something in the current window of time, and remembers the last one.
 #[derive(Default)]
-pub struct WakeupBatcher {
+pub struct Activity {
     window: u64,
     senders: usize,
     before: usize,
@@ -48,7 +48,7 @@ pub struct WakeupBatcher {
     load: f32,
 }
 
-impl WakeupBatcher {
+impl Activity {
     /// The time is `now`; `worked` tells how much of it the thread has worked so far. Both in nanoseconds.
     pub fn at(&mut self, now: u64, worked: impl FnOnce() -> u64) {
         let window = now / WINDOW_NS + 1;
@@ -110,8 +110,8 @@ mod tests {
     const MOST_WAIT: Duration = Duration::from_micros(500);
 
     /// A core whose `clients` each send once a window, and which works for `load` of the time.
-    fn core(clients: u32, load: f32) -> WakeupBatcher {
-        let mut busy = WakeupBatcher::default();
+    fn core(clients: u32, load: f32) -> Activity {
+        let mut busy = Activity::default();
         for window in 0..20 {
             let now = window * WINDOW_NS;
             busy.at(now, || (now as f32 * load) as u64);

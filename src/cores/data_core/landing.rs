@@ -25,7 +25,7 @@ impl DataCore {
 
     /// Gives a client the memory of its long argument back.
     pub(super) fn landed(&mut self, socket: Socket, mut landing: Box<Landing>) {
-        self.busy.saw(socket.slot);
+        self.policy.activity.saw(socket.slot);
         let bytes = std::mem::take(&mut landing.bytes);
         self.plane.long_argument_landed(client_of(socket), bytes, landing.tail(), &self.bump);
     }

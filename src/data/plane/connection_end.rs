@@ -18,13 +18,14 @@ use crate::data::plane::client::session::{ReplyMode, Session};
 use crate::data::plane::client::{Client, NO_SEGMENT, PendingReply, Weight};
 use crate::data::plane::message::Ends;
 use crate::data::plane::output::Action;
+use crate::data::plane::replication::confirmations;
 use crate::data::plane::request::StallReason;
 
 impl Plane {
     /// Takes a new connection, which was accepted as descriptor `fd`.
     pub fn connected(&mut self, reference: ClientRef, ends: Ends, fd: i32) {
-        let id = ClientId::new(self.input.next_serial, self.options.core);
-        self.input.next_serial += 1;
+        self.input.last_serial += 1;
+        let id = ClientId::new(self.input.last_serial, self.options.core);
         self.stats.counters.connections += 1;
         let now = self.now.unix_ms;
         let fresh = Session::new(id, now, self.access.users.default_user().clone());
@@ -59,7 +60,9 @@ impl Plane {
         let answered_later = client.stall == Some(StallReason::Answer)
             && client.handoff.is_none()
             && self.waits_for_replicas(at).is_none();
-        self.transacting(at) || answered_later && !self.cross_core.borrows.wants_stores_for(client.reference)
+        self.transacting(at)
+            || answered_later
+                && !self.cross_core.requests.purposes().any(|(purpose, _)| purpose.is_for(client.reference))
     }
 
     /// Forgets a client.
@@ -70,11 +73,11 @@ impl Plane {
         self.leave_queues(at);
         self.end_transaction(at);
         self.forget_watches(at);
-        self.drop_subscriptions(at);
+        self.push.pubsub.remove_client(&mut self.clients[at]);
         self.stop_tracking(at);
         self.stop_monitoring(at);
         self.stop_waiting_for_bus(at);
-        self.drop_unconfirmed(at);
+        confirmations::discard(&self.clients[at], &mut self.output.replies);
         let reference = self.clients[at].reference;
         if let Some(client) = self.clients.remove(reference) {
             self.memory.clients.replace(client.weight, Weight::default());

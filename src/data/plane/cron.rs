@@ -8,6 +8,7 @@ use crate::base::limits;
 use crate::base::notify::Class;
 use crate::data::exec::Event;
 use crate::data::plane::Plane;
+use crate::data::plane::holds::{self, Reason};
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::store::Removed;
 use crate::resp::parse::ProtocolError;
@@ -24,6 +25,8 @@ pub struct Cron {
     pub paused: bool,
     /// DEBUG SET-ACTIVE-EXPIRE 0.
     pub keeps_expired: bool,
+    /// How often this thread was suspended.
+    stops: u64,
     ticks: u64,
     sampled_ns: u64,
     last: [u64; 3],
@@ -36,8 +39,6 @@ pub struct Cron {
     kept_waiting: bool,
     /// The most bytes that the data and clients of all cores have had together, as far as this core has seen.
     pub(super) peak_memory: u64,
-    /// How many keys of this core's store have readers, as the other cores were told.
-    pub(crate) readers_told: usize,
     /// Until when the core does not sleep, in ns: it expects the next step of a move of slots.
     pub awake_until: u64,
 }
@@ -79,19 +80,17 @@ impl Plane {
     /// process did not, another node may have its slots by now, and the bus core tells that first.
     pub fn was_stopped(&mut self) {
         if self.settings.cluster_enabled {
-            self.input.pauses.stops += 1;
-            self.input.pauses.in_doubt = true;
-            self.refresh();
-            self.send(self.bus(), Message::Tell(Notice::WasStopped(self.input.pauses.stops)));
+            self.cron.stops += 1;
+            self.hold(Reason::Suspended, holds::Scope::Writes);
+            self.send(self.bus(), Message::Tell(Notice::WasStopped(self.cron.stops)));
         }
     }
 
     /// Lets writes go on: the bus core knows of the stop with this number, and has told what follows from it.
     pub(crate) fn stop_noticed(&mut self, number: u64, bump: &Bump) {
-        if self.input.pauses.in_doubt && self.input.pauses.stops == number {
-            self.input.pauses.in_doubt = false;
-            self.refresh();
-            if !self.is_paused() {
+        if self.cron.stops == number {
+            self.lift(Reason::Suspended);
+            if !self.holds.is_paused() {
                 self.release_held(bump);
             }
         }
@@ -109,15 +108,13 @@ impl Plane {
             self.now.mono_ns,
             [self.stats.counters.commands, self.stats.counters.net_input, self.stats.counters.net_output],
         );
-        if self.input.pauses.client.is_some_and(|pause| pause.until <= self.now.unix_ms) {
-            self.input.pauses.client = None;
-            self.refresh();
+        if cfg!(debug_assertions) {
+            self.check_invariants();
         }
-        if self.input.pauses.failover.is_some_and(|until| until <= self.now.unix_ms) {
-            self.input.pauses.failover = None;
-            self.refresh();
+        while let Some(reason) = self.holds.expired(self.now.unix_ms) {
+            self.lift(reason);
         }
-        if !self.is_paused() {
+        if !self.holds.is_paused() {
             self.release_held(bump);
         }
         self.apply_after_pause();
@@ -134,11 +131,14 @@ impl Plane {
         }
         self.after_unlock(bump);
         self.expire_own();
-        self.tend_readers();
+        self.push.invalidations.limit_readers(&mut self.stores, self.settings.tracking_table_max_keys);
+        if let Some(size) = self.push.invalidations.take_size_change() {
+            self.other_cores().for_each(|peer| self.send(peer, Message::Tell(Notice::Readers(size))));
+        }
         self.check_clients();
         self.cron.more_to_expire = true;
         self.cron.more_to_free = true;
-        self.memory.maxmemory.forget_denial();
+        self.memory.evictor.forget_denial();
         self.evict_soon();
         self.idle_work()
     }
@@ -155,7 +155,7 @@ impl Plane {
             self.continue_script(&Bump::new());
             return true;
         }
-        if self.cross_core.locked {
+        if self.cross_core.lock.is_locked() {
             self.cron.kept_waiting = true;
             return false;
         }
@@ -173,12 +173,12 @@ impl Plane {
     /// A bounded piece of all that is done with this core's store, which is here; whether there is more.
     fn tend_store(&mut self) -> bool {
         self.make_part();
-        if !self.cron.has_more() && !self.memory.maxmemory.look {
+        if !self.cron.has_more() && !self.memory.evictor.is_due() {
             return self.wants_parts();
         }
         let started = (self.options.clock)();
         let now = self.now.unix_ms;
-        let paused = self.is_paused();
+        let paused = self.holds.is_paused();
         let effort = self.settings.active_expire_effort as usize;
         if self.cron.more_to_expire {
             let (store, budget) = (self.stores.home_mut(), limits::EXPIRE_PER_TURN * effort);
@@ -193,14 +193,12 @@ impl Plane {
         }
         self.propagate_removed();
         self.cron.more_to_expire |= self.serve_timers();
-        if self.memory.maxmemory.look {
-            let before = self.stores.home().stats.evicted;
-            self.make_room(self.core());
-            self.memory.maxmemory.look = self.stores.home().stats.evicted - before >= limits::EVICT_PER_COMMAND as u64;
+        if self.memory.evictor.is_due() {
+            self.with_evictor(|evictor, node| evictor.run_background(node));
         }
         let took = (self.options.clock)().saturating_sub(started);
         self.stats.counters.longest_cron_ns = self.stats.counters.longest_cron_ns.max(took);
-        self.cron.has_more() || self.memory.maxmemory.look || self.wants_parts()
+        self.cron.has_more() || self.memory.evictor.is_due() || self.wants_parts()
     }
 
     /// Announces keys that expired or were evicted.

@@ -3,16 +3,19 @@
 use super::Plane;
 use super::client::session::ReplyMode;
 use super::commands::connection;
+use super::push::pubsub::admit_subscriber;
 use crate::base::ids::{ClientRef, ClientSlot, Db};
-use crate::contract::node_state::PausedClients;
 use crate::data::command::spec::flag;
 use crate::data::exec::Handler;
 use crate::data::key::Key;
 use crate::data::origin::Origin;
 use crate::data::plane::execute::{Call, Surroundings};
+use crate::data::plane::holds::Reason;
 use crate::data::plane::request::{Command, Flow, Outcome, Request, Run, SessionHandler, StallReason};
+use crate::data::plane::wakeups;
 use crate::data::route::{Route, SlotService};
 use crate::resp::{Error, parse};
+use crate::slot::Slot;
 use bumpalo::Bump;
 use std::cell::Cell;
 
@@ -51,7 +54,7 @@ impl Plane {
     /// Brings nearer what several clients are about to ask for, by a guess at the key in what has come from each. Without
     /// pipelines, this is all that lets the waits for memory overlap.
     pub fn prefetch_inputs<'a>(&self, inputs: impl Iterator<Item = (ClientRef, &'a [u8])>, bump: &Bump) {
-        if self.cross_core.locked {
+        if self.cross_core.lock.is_locked() {
             return;
         }
         let guesses = inputs.filter_map(|(client, bytes)| {
@@ -71,7 +74,8 @@ impl Plane {
     /// Executes one command, or sends it where it belongs.
     #[inline(always)]
     pub(super) fn dispatch(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
-        if self.input.fast_path
+        if self.holds.is_empty()
+            && !self.cross_core.lock.is_contended()
             && let Some((command, handler)) = self.admit_plain(at, request)
         {
             return self.keyed(at, request, command, handler);
@@ -99,7 +103,7 @@ impl Plane {
         let is_plain = |command: &&Command| {
             command.spec.arity_fits(request.args.len()) && !command.spec.is(flag::PROTECTED | flag::NO_MULTI)
         };
-        let Some(command) = request.command.filter(|_| self.input.is_unhindered).filter(is_plain) else {
+        let Some(command) = request.command.filter(|_| self.is_unhindered()).filter(is_plain) else {
             return self.dispatch_checked(at, request);
         };
         if self.clients[at].fast_path && !matches!(command.run, Run::Node(_)) {
@@ -162,7 +166,7 @@ impl Plane {
 
     /// Everything that can stand between a command and its execution, in Redis's order.
     fn dispatch_in_order(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
-        if self.replication.state.waits == PausedClients::Everybody || self.input.pauses.halted {
+        if self.holds.pauses_input() {
             return Flow::Retry(StallReason::Pause);
         }
         let Some(command) = request.command else {
@@ -193,7 +197,7 @@ impl Plane {
         if self.paused(at, request, command) {
             return Flow::Retry(StallReason::Pause);
         }
-        if self.must_wait_for_log(at, command) || self.must_wait_for_room(self.flags_in_effect(at, command)) {
+        if self.holds.throttles(|| self.flags_in_effect(at, command)) {
             return Flow::Retry(StallReason::Store);
         }
         if self.clients[at].session.multi.is_some() && !command.runs_inside_multi() {
@@ -211,16 +215,16 @@ impl Plane {
         let guard = match self.guard_for(at, request, command) {
             Ok(None) => return self.dispatch_admitted(at, request, command),
             // Another node may be serving by the end of that.
-            Ok(Some(_)) if self.input.pauses.failover.is_some() || self.may_use_paused_slots(request, command) => {
+            Ok(Some(_)) if self.holds.has(Reason::Failover) || self.holds.pauses_slot(only_slot(request, command)) => {
                 return Flow::Retry(StallReason::Pause);
             }
             Ok(Some(guard)) => guard,
             Err(error) => return self.refuse(at, request, error),
         };
-        self.guard_reply(at, guard);
+        self.replication.confirmations.guard(&mut self.clients[at], &self.output.replies, guard);
         let flow = self.dispatch_admitted(at, request, command);
         if matches!(flow, Flow::Retry(_)) {
-            self.unguard_reply(at);
+            super::replication::confirmations::unguard(&mut self.clients[at]);
         }
         flow
     }
@@ -233,15 +237,22 @@ impl Plane {
         }
         let db = self.clients[at].session.db;
         let flow = match &command.run {
-            Run::Keyed(_) | Run::Script if !self.cross_core.locked && self.would_overtake(request, command) => {
+            Run::Keyed(_) | Run::Script if self.cross_core.blocks(command.spec, request.args) => {
                 Flow::Retry(StallReason::Store)
             }
-            Run::Keyed(_) if self.cross_core.locked => Flow::Retry(StallReason::Store),
-            Run::Keyed(_) if self.has_multi_core_waiters() && self.wakes_multi_core(db, command, request.args) => {
+            Run::Keyed(_)
+                if self.holds.has(Reason::MultiCoreWaiter)
+                    && wakeups::wakes_multi_core(
+                        &mut self.stores,
+                        self.options.hasher,
+                        db,
+                        command.spec,
+                        request.args,
+                    ) =>
+            {
                 self.span(at, request, self.all_cores())
             }
             Run::Keyed(handler) => self.keyed(at, request, command, *handler),
-            Run::Script if self.cross_core.locked => Flow::Retry(StallReason::Store),
             Run::Script => {
                 self.note_store();
                 let flow = self.script(at, request, command);
@@ -312,7 +323,7 @@ impl Plane {
             let deferred = if self.replication.state.defers_writes() { flag::WRITE } else { 0 };
             self.admit_in_state(command, flags & !deferred)?;
         }
-        self.admit_subscriber(at, command)
+        admit_subscriber(&self.clients[at].session, command)
     }
 
     /// Returns where the next reply byte of a client goes, within the buffer it goes to.
@@ -500,14 +511,11 @@ impl Plane {
 
     /// Returns whether a pause stands against this command.
     pub(super) fn paused(&self, at: ClientSlot, request: &Request<'_>, command: &Command) -> bool {
-        self.input.pauses.client.is_some_and(|pause| pause.all)
-            || (self.pauses_all_writes() || self.may_use_paused_slots(request, command))
-                && self.flags_of(at, request.args, command) & (flag::WRITE | flag::MAY_REPLICATE) != 0
+        self.holds.pauses(only_slot(request, command), || self.flags_of(at, request.args, command))
     }
+}
 
-    /// Returns whether a command may use slots that are about to leave. Of scripts and transactions that is not known.
-    fn may_use_paused_slots(&self, request: &Request<'_>, command: &Command) -> bool {
-        let key = request.key.filter(|_| matches!(command.run, Run::Keyed(_)));
-        self.input.pauses.slots.as_ref().is_some_and(|slots| key.is_none_or(|key| slots.has(key.slot)))
-    }
+/// Returns the slot to which a command is confined. For scripts and transactions that is unknown.
+fn only_slot(request: &Request<'_>, command: &Command) -> Option<Slot> {
+    request.key.filter(|_| matches!(command.run, Run::Keyed(_))).map(|key| key.slot)
 }

@@ -100,7 +100,7 @@ impl Plane {
     /// after the other, so writes do reach paused stores. Replicas would apply them to keys that count as absent here.
     #[inline(always)]
     pub(crate) fn deletes_expired(&self, command: &Command) -> bool {
-        (!self.input.is_unhindered || self.stores.has_lent())
+        (!self.holds.is_empty() || self.stores.has_lent())
             && command.spec.flags() & (flag::WRITE | flag::MAY_REPLICATE) != 0
             && !self.replication.state.replica
     }

@@ -5,7 +5,6 @@
 //! a command decides by the state it finds when its turn comes.
 
 use super::Plane;
-use super::stall::Pauses;
 use crate::base::bytes::are_equal;
 use crate::base::ids::{ClientRef, ClientSlot};
 use crate::base::limits;
@@ -15,8 +14,6 @@ use crate::data::plane::request::{Command, Flow, Request, StallReason};
 use crate::resp::Error;
 use crate::resp::parse::{self, Args, Limits, ParseState, Parsed, Span};
 use bumpalo::Bump;
-use rand_xoshiro::Xoshiro256PlusPlus;
-use rand_xoshiro::rand_core::SeedableRng;
 use std::ops::ControlFlow;
 use std::ops::ControlFlow::{Break, Continue};
 
@@ -53,42 +50,18 @@ impl Batch {
 }
 
 /// What the plane keeps of clients' input.
+#[derive(Default)]
 pub struct Input {
-    /// Whether commands may be executed without looking at locks, pauses, replicas, monitors and who waits.
-    pub fast_path: bool,
-    /// The same, but that replies may have to be confirmed.
-    pub is_unhindered: bool,
     /// How many bytes to have room for, of the command that has just come in part.
     needed: usize,
     /// Clients whose input waits for the store, the end of a pause, or for output to leave.
     pub stalled_clients: Vec<ClientRef>,
-    /// Reasons why clients wait, whatever they ask for.
-    pub pauses: Pauses,
     /// Scratch memory for a batch.
     batch: Option<Box<Batch>>,
-    /// The number of the next client.
-    pub next_serial: u64,
+    /// The serial number of the last client.
+    pub last_serial: u64,
     /// Unix time in ms of the last warning of HTTP.
     pub warned_of_http: u64,
-    /// Random choices of this core.
-    pub random: Xoshiro256PlusPlus,
-}
-
-impl Input {
-    /// Returns the state of a core without clients.
-    pub fn new(seed: u64) -> Input {
-        Input {
-            fast_path: true,
-            is_unhindered: true,
-            needed: 0,
-            stalled_clients: Vec::new(),
-            pauses: Pauses::default(),
-            batch: None,
-            next_serial: 1,
-            warned_of_http: 0,
-            random: Xoshiro256PlusPlus::seed_from_u64(seed),
-        }
-    }
 }
 
 impl Plane {
@@ -349,7 +322,7 @@ impl Plane {
             _ if self.clients[at].has_hops() => 0,
             _ => requests.iter().position(hops).unwrap_or(requests.len()),
         };
-        if local > 1 && !self.cross_core.locked {
+        if local > 1 && !self.cross_core.lock.is_locked() {
             self.prefetch(self.clients[at].session.db, &requests[..local]);
         }
         local

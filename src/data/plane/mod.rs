@@ -24,6 +24,7 @@ pub mod cron;
 pub mod cross_core;
 pub mod dispatch;
 pub(crate) mod execute;
+pub mod holds;
 pub mod input;
 pub mod links;
 pub mod memory_limit;
@@ -38,8 +39,10 @@ pub mod replication;
 pub mod request;
 pub mod sampler;
 pub mod scripts;
+pub mod shard_lock;
 mod slot_access;
 pub mod stall;
+pub mod wakeups;
 
 #[cfg(any(test, fuzzing))]
 pub mod any_command;
@@ -74,7 +77,10 @@ use crate::data::store::{Store, Stores};
 use crate::resp::{Proto, Reply};
 use crate::slot::owner::OwnerMap;
 use client::table::Clients;
+use holds::{Hold, Holds, Reason, Scope};
 use message::{Message, ThreadId};
+use rand_xoshiro::Xoshiro256PlusPlus;
+use rand_xoshiro::rand_core::SeedableRng;
 use std::sync::Arc;
 
 /// The time of a turn.
@@ -131,6 +137,9 @@ pub struct Plane {
     pub clients: Clients,
     /// Commands on their way to being executed.
     pub input: input::Input,
+    /// Why commands are delayed or checked.
+    holds: Holds,
+    random: Xoshiro256PlusPlus,
     /// Effects of the command that is being executed.
     effects: Effects,
     /// Replies, messages and orders that leave with this turn.
@@ -172,15 +181,17 @@ impl Plane {
             stores,
             clients: Clients::default(),
             registry,
-            input: input::Input::new(options.seed),
+            input: input::Input::default(),
+            holds: Holds::default(),
+            random: Xoshiro256PlusPlus::seed_from_u64(options.seed),
             effects: Effects::default(),
             output: Output::default(),
             access: Access::default(),
-            cross_core: CrossCore::new(options.cores),
+            cross_core: CrossCore::new(options.cores, options.common.awaited.clone()),
             scripts: Scripts::default(),
             replication: Replication::new(options.core, options.cores),
             proxy: proxy::Proxy::default(),
-            push: Push::new(options.cores),
+            push: Push::new(options.core, options.cores, options.common.subscribers.clone()),
             memory: MemoryLimits::new(&options.common, options.core, options.cores),
             stats: Stats::new(registry.len(), options.common.log_numbers.clone()),
             cron: cron::Cron::default(),
@@ -189,7 +200,7 @@ impl Plane {
             options,
         };
         plane.refresh_profile();
-        plane.refresh();
+        plane.apply_state();
         plane
     }
 
@@ -226,17 +237,6 @@ impl Plane {
         Reply::new(self.output.replies.buffer_for(client, &mut self.output.unwanted), proto)
     }
 
-    /// The same for a message: CLIENT REPLY does not silence those.
-    pub fn message_to(&mut self, at: ClientSlot) -> Reply<'_> {
-        let client = &mut self.clients[at];
-        let proto = client.session.proto;
-        if client.takes_messages_at_once() {
-            self.output.replies.open(client);
-            return Reply::new(&mut self.output.replies.bytes, proto);
-        }
-        Reply::new(client.tail(), proto)
-    }
-
     /// The protocol client `at` speaks.
     pub fn proto(&self, at: ClientSlot) -> Proto {
         self.clients[at].session.proto
@@ -250,48 +250,86 @@ impl Plane {
         self.output.messages.push((to, message));
     }
 
-    /// Returns whether clients' writes, at least, are held back.
-    fn is_paused(&self) -> bool {
-        self.pauses_all_writes() || self.input.pauses.slots.is_some()
+    /// Returns whether commands need no checks but those for [`Reason::Confirmation`].
+    #[inline(always)]
+    fn is_unhindered(&self) -> bool {
+        self.holds.is_empty_except(Reason::Confirmation) && !self.cross_core.lock.is_contended()
     }
 
-    /// Returns whether they do so whatever their slot.
-    fn pauses_all_writes(&self) -> bool {
-        let paused =
-            self.input.pauses.client.is_some() || self.input.pauses.failover.is_some() || self.input.pauses.in_doubt;
-        paused || self.replication.state.waits != PausedClients::Nobody
+    /// Delays the commands in `scope` until the hold is lifted.
+    fn hold(&mut self, reason: Reason, scope: Scope) {
+        self.hold_until(reason, scope, u64::MAX);
     }
 
-    /// Works out what follows from `locked`, `pause`, `node_state` and the settings; call after any change of them.
-    fn refresh(&mut self) {
-        let NodeState { log, replica, loading, good_replicas, .. } = *self.replication.state;
-        let wanted = if self.settings.min_replicas_max_lag > 0 { self.settings.min_replicas_to_write } else { 0 };
+    /// Does the same, at most until a Unix time in milliseconds.
+    fn hold_until(&mut self, reason: Reason, scope: Scope, until: u64) {
+        self.holds.insert(Hold { reason, scope, until });
+        self.sync_store();
+    }
+
+    /// Ends a hold. Its clients resume at the end of the turn.
+    #[inline]
+    fn lift(&mut self, reason: Reason) {
+        if self.holds.remove(reason) {
+            self.sync_store();
+        }
+    }
+
+    /// Passes new settings or a new node state on to the subsystems.
+    fn apply_state(&mut self) {
+        let NodeState { log, replica, good_replicas, waits, .. } = *self.replication.state;
+        let settings = &self.settings;
+        let wanted = if settings.min_replicas_max_lag > 0 { settings.min_replicas_to_write } else { 0 };
         self.replication.lacks_replicas = !replica && good_replicas < wanted;
-        self.input.is_unhindered = !self.cross_core.locked
-            && !self.push.monitors.is_on()
-            && !self.is_paused()
-            && !self.input.pauses.halted
-            && !self.replication.lacks_replicas
-            && !self.replication.state.restricts()
-            && !self.replication.log_waits
-            && !self.memory.maxmemory.waits
-            && self.cross_core.stalled.is_empty()
-            && !self.scripts.is_busy()
-            && !self.has_multi_core_waiters();
-        self.input.fast_path =
-            self.input.is_unhindered && !self.settings.ack_policy.is_strict() && !self.settings.reads_need_lease;
-        self.memory.clients.matter = self.settings.maxmemory_clients != 0 || self.settings.maxmemory != 0;
+        self.holds.set_check(Reason::Restricted, self.replication.lacks_replicas || self.replication.state.restricts());
+        self.holds.set_check(Reason::Confirmation, settings.ack_policy.is_strict() || settings.reads_need_lease);
+        self.memory.clients.matter = settings.maxmemory_clients != 0 || settings.maxmemory != 0;
         self.replication.log.set_on(log);
         self.replication.log.set_of_replica(replica);
         self.effects.logged = log;
-        self.note_lock();
-        let (core, paused) = (self.core(), self.is_paused());
-        if let Some(store) = self.stores.at(core) {
+        match waits {
+            PausedClients::Nobody => self.lift(Reason::StateChange),
+            PausedClients::Writers => self.hold(Reason::StateChange, Scope::Writes),
+            PausedClients::Everybody => self.hold(Reason::StateChange, Scope::Input),
+        }
+        self.sync_store();
+    }
+
+    /// Returns whether expired keys stay. A node that is loading does not know yet whether it is a replica.
+    fn keeps_expired(&self) -> bool {
+        self.holds.is_paused() || self.replication.state.replica || self.replication.state.loading
+    }
+
+    /// Brings this core's store up to date. A store that is away is updated when it returns.
+    fn sync_store(&mut self) {
+        let keeps_expired = self.keeps_expired();
+        if let Some(store) = self.stores.at(self.options.core) {
             store.configure(&self.settings);
-            store.policy.record_removed |= log;
-            // While the node loads, it is not known yet whether it is a replica.
-            store.policy.keep_expired = paused || replica || loading;
+            store.policy.record_removed |= self.replication.state.log;
+            store.policy.keep_expired = keeps_expired;
             store.set_heard_prefixes(self.push.invalidations.every_prefix());
+            self.holds.set_check(Reason::MultiCoreWaiter, store.has_multi_core_waiters());
+        }
+    }
+
+    /// Panics if the subsystems disagree. The order checker calls this after every turn, and debug builds on every tick.
+    pub fn check_invariants(&mut self) {
+        let (core, work) = (self.core(), &self.cross_core);
+        work.lock.check_invariants(core.into(), self.stores.at(core).is_some());
+        work.blocked.check_invariants(&self.clients);
+        self.push.pubsub.check_invariants(&self.clients);
+        self.push.invalidations.check_invariants(&self.clients);
+        assert_eq!(self.holds.has(Reason::Monitor), self.push.monitors.is_on());
+        assert_eq!(self.holds.has(Reason::BusyScript), self.scripts.is_busy());
+        if !work.lock.is_locked() {
+            let store = self.stores.home();
+            assert!(!self.scripts.has_store(), "a suspended script holds the lock");
+            assert_eq!(store.policy.keep_expired, self.keeps_expired());
+            assert!(!store.has_multi_core_waiters() || self.holds.has(Reason::MultiCoreWaiter));
+        }
+        let listed: std::collections::BTreeSet<_> = self.input.stalled_clients.iter().collect();
+        for client in self.clients.iter().filter(|client| client.stall.is_some_and(request::StallReason::is_polled)) {
+            assert!(listed.contains(&client.reference), "nothing will resume a client stalled for {:?}", client.stall);
         }
     }
 }

@@ -9,6 +9,7 @@ use crate::base::ids::ClientRef;
 use crate::base::limits;
 use crate::base::parcel::{Parcel, interleave};
 use crate::data::plane::message::replication::ReplicaHandoff;
+use crate::resp::Reply;
 use std::sync::Arc;
 
 /// See the module's header.
@@ -143,6 +144,16 @@ impl Out {
             self.bytes.append(spill);
         }
         (segment.start, segment.end) = (start, self.bytes.len());
+    }
+
+    /// Returns a writer for a push message, which CLIENT REPLY does not silence.
+    pub fn message_to<'o>(&'o mut self, client: &'o mut Client) -> Reply<'o> {
+        let proto = client.session.proto;
+        if client.takes_messages_at_once() {
+            self.open(client);
+            return Reply::new(&mut self.bytes, proto);
+        }
+        Reply::new(client.tail(), proto)
     }
 
     /// Adds a published message to what a client gets. Subscribers get theirs in turns, so it waits beside the segment, which

@@ -147,6 +147,13 @@ pub enum StallReason {
     Relocation,
 }
 
+impl StallReason {
+    /// Returns whether the client is retried at the end of a turn, rather than resumed by a reply.
+    pub(crate) fn is_polled(self) -> bool {
+        matches!(self, StallReason::Store | StallReason::Pause | StallReason::Output)
+    }
+}
+
 /// What to do with the answers; they are in the order of those asked.
 pub type Finish = Box<dyn FnOnce(&mut Plane, ClientSlot, Vec<Answer>)>;
 

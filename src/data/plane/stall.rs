@@ -4,35 +4,15 @@ use crate::base::ids::{ClientRef, ClientSlot};
 use crate::base::limits;
 use crate::data::plane::Plane;
 use crate::data::plane::client::Client;
-use crate::data::plane::message::query::Pause;
 use crate::data::plane::request::StallReason;
-use crate::slot::set::SlotSet;
 use bumpalo::Bump;
-use std::sync::Arc;
-
-/// Reasons why clients wait, whatever they ask for.
-#[derive(Default)]
-pub struct Pauses {
-    /// CLIENT PAUSE.
-    pub client: Option<Pause>,
-    /// Unix time in ms until which writes wait for a manual failover, whatever CLIENT UNPAUSE says.
-    pub failover: Option<u64>,
-    /// Slots whose writes wait, as they are about to be another node's.
-    pub slots: Option<Arc<SlotSet>>,
-    /// How often this core did not run for a while.
-    pub stops: u64,
-    /// Whether writes wait since the last time it did not.
-    pub in_doubt: bool,
-    /// Whether all commands wait for slots to go from core to core.
-    pub halted: bool,
-}
 
 impl Plane {
     /// Keeps a client's input waiting.
     pub(crate) fn stall(&mut self, at: ClientSlot, reason: StallReason) {
         let client = &mut self.clients[at];
         client.stall = Some(reason);
-        if matches!(reason, StallReason::Store | StallReason::Pause | StallReason::Output) {
+        if reason.is_polled() {
             self.input.stalled_clients.push(client.reference);
         }
     }
@@ -70,8 +50,8 @@ impl Plane {
     /// Tries all clients again that wait for the store, the end of a pause, or for output to leave.
     pub fn release_held(&mut self, bump: &Bump) {
         for reference in std::mem::take(&mut self.input.stalled_clients) {
-            if let Some(hold @ (StallReason::Store | StallReason::Pause | StallReason::Output)) =
-                self.clients.get(reference).and_then(|client| client.stall)
+            if let Some(hold) =
+                self.clients.get(reference).and_then(|client| client.stall).filter(|stall| stall.is_polled())
             {
                 self.release(reference.index, hold, bump);
             }

@@ -180,7 +180,7 @@ impl Node {
         let mut cut = None;
         for taken in 0..most {
             let Some((from, message)) = self.endpoints[core].take() else {
-                if self.planes[core].lend_after_all(&mut self.endpoints[core], &mut cut, &self.bump) {
+                if self.planes[core].grant_when_drained(&mut self.endpoints[core], &mut cut, &self.bump) {
                     continue;
                 }
                 self.planes[core].set_stamp(self.endpoints[core].stamp_at(started));
@@ -345,22 +345,25 @@ impl Node {
         for plane in &mut self.planes {
             let core = plane.core();
             assert!(
-                !plane.cross_core.locked && plane.stores.at(core).is_some(),
+                !plane.cross_core.lock.is_locked() && plane.stores.at(core).is_some(),
                 "the store of {core:?} is away or reserved"
             );
             assert!(
-                plane.cross_core.queries.is_empty() && plane.cross_core.borrows.is_empty(),
+                plane.cross_core.queries.is_empty() && plane.cross_core.requests.is_empty(),
                 "{core:?} still waits for answers"
             );
             assert!(plane.cross_core.unfinished.is_empty(), "{core:?} still has a part of a batch to do");
             assert!(
-                plane.cross_core.stalled.is_empty() && plane.input.stalled_clients.is_empty(),
+                plane.cross_core.lock.is_idle() && plane.input.stalled_clients.is_empty(),
                 "{core:?} still holds work back"
             );
             let watched = plane.stores.at(core).is_some_and(|store| store.is_watched());
             assert!(!watched || watching, "keys of {core:?} are watched for nobody");
             assert!(plane.stores.at(core).is_none_or(|store| !store.is_awaited()), "somebody still waits at {core:?}");
-            assert!(plane.blocking_is_at_rest(), "{core:?} still thinks of clients that wait");
+            assert!(
+                plane.cross_core.blocked.is_empty() && !plane.has_leftovers(),
+                "{core:?} still thinks of clients that wait"
+            );
             for client in plane.clients.iter() {
                 assert!(client.stall.is_none() && client.queue.is_empty(), "a client of {core:?} is owed something");
             }
@@ -382,6 +385,7 @@ impl Node {
             }
         }
         plane.show_taken();
+        plane.check_invariants();
         if plane.end_turn() {
             self.endpoints[core].order_next_flush();
         }

@@ -121,6 +121,11 @@ pub struct Affinity {
 pub const NO_SEGMENT: u32 = u32::MAX;
 
 impl Client {
+    /// Returns whether its transaction is executing.
+    pub fn is_in_exec(&self) -> bool {
+        self.session.multi.as_ref().is_some_and(|transaction| transaction.running.is_some())
+    }
+
     /// A new connection.
     pub fn new(reference: ClientRef, session: Session) -> Client {
         let mut client = Client {

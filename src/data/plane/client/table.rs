@@ -110,3 +110,16 @@ impl std::ops::IndexMut<ClientSlot> for Clients {
         self.at_mut(index).expect("a client that is being served lives")
     }
 }
+
+#[cfg(test)]
+impl Clients {
+    /// Adds a RESP3 client, for unit tests of subsystems.
+    pub fn connect(&mut self) -> ClientRef {
+        let reference = ClientRef { index: ClientSlot(self.len() as u32), generation: 0 };
+        let user = crate::data::acl::Users::new(b"").default_user().clone();
+        let mut session = super::session::Session::new(crate::base::ids::ClientId(self.len() as u64), 0, user);
+        session.proto = crate::resp::Proto::Resp3;
+        self.insert(Client::new(reference, session));
+        reference
+    }
+}

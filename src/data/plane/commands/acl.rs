@@ -8,7 +8,6 @@ use crate::data::acl::{Context, DenialLog, Denied, Entry, Reason, Selector, User
 use crate::data::command::help;
 use crate::data::command::spec::{acl, all, flag};
 use crate::data::plane::Plane;
-use crate::data::plane::message::ThreadId;
 use crate::data::plane::message::hop::RunAs;
 use crate::data::plane::message::query::{Answer, Query};
 use crate::data::plane::request::{Command, Finish, Flow, Request, SessionHandler, Work};
@@ -22,15 +21,13 @@ pub struct Access {
     pub users: Arc<Users>,
     /// How many tables of users it has had. All cores get the same ones in the same order, so this names one.
     pub users_number: u64,
-    /// The core that says what is still allowed of a batch, whose place is kept.
-    pub judged_by: Option<ThreadId>,
     /// What was denied here lately.
     pub denials: DenialLog,
 }
 
 impl Default for Access {
     fn default() -> Access {
-        Access { users: Arc::new(Users::new(b"")), users_number: 0, judged_by: None, denials: DenialLog::default() }
+        Access { users: Arc::new(Users::new(b"")), users_number: 0, denials: DenialLog::default() }
     }
 }
 

@@ -11,6 +11,7 @@ use crate::data::plane::Plane;
 use crate::data::plane::client::Client;
 use crate::data::plane::client::session::{Login, ReplyMode};
 use crate::data::plane::client::tracking::Mode;
+use crate::data::plane::holds;
 use crate::data::plane::message::client_filter::{Asker, ClientFilter, ClientType, Seen};
 use crate::data::plane::message::query::{Answer, Pause, Query};
 use crate::data::plane::request::{Finish, Flow, Next, Request, SessionHandler, StallReason};
@@ -197,7 +198,7 @@ fn quit(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
 fn reset(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     plane.end_transaction(at);
     plane.forget_watches(at);
-    plane.drop_subscriptions(at);
+    plane.push.pubsub.remove_client(&mut plane.clients[at]);
     plane.stop_tracking(at);
     plane.stop_monitoring(at);
     let user = plane.access.users.default_user().clone();
@@ -344,10 +345,10 @@ fn client_pause(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Don
     let time = number::parse_i64(request.args[2]).ok_or(Error::new("ERR timeout is not an integer or out of range"))?;
     let time = u64::try_from(time).map_err(|_| Error::new("ERR timeout is negative"))?;
     let mut pause = Pause { until: plane.now.unix_ms.saturating_add(time), all };
-    if let Some(node_state) = plane.input.pauses.client {
+    if let Some(current) = plane.holds.get(holds::Reason::ClientPause) {
         // A second pause never shortens or weakens the first. Source: Redis 7.0 `pauseClients`.
-        pause.until = pause.until.max(node_state.until);
-        pause.all |= node_state.all;
+        pause.until = pause.until.max(current.until);
+        pause.all |= matches!(current.scope, holds::Scope::Commands);
     }
     // Who is told that writes pause relies on it: those that were under way come first.
     let next: Next = Box::new(|plane, at, _| {

@@ -115,7 +115,7 @@ fn randomkey(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     let finish: Finish = Box::new(|plane, at, answers| {
         let candidates =
             answers.into_iter().filter_map(|answer| if let Answer::Sample(sample) = answer { sample } else { None });
-        let chosen = keyspace::choose_random(candidates, plane.input.random.next_u64());
+        let chosen = keyspace::choose_random(candidates, plane.random.next_u64());
         plane.reply(at).bulk_or_null(chosen.as_deref());
     });
     plane.ask(at, plane.cores_seen_by(at), Query::Store(StoreQuery::RandomKey { db }), finish)

@@ -22,7 +22,7 @@ pub struct Stats {
     /// Counters.
     pub counters: Counters,
     /// Figures of the store from before it was lent.
-    pub(crate) store_before: StoreBefore,
+    pub(crate) store_before: StoreReport,
     /// Calls, time and errors by command.
     pub commands: CommandStats,
     /// Error replies by code.
@@ -50,7 +50,7 @@ impl Stats {
     pub fn new(commands: usize, log_numbers: [Sequence; 3]) -> Stats {
         Stats {
             counters: Counters::default(),
-            store_before: StoreBefore::default(),
+            store_before: StoreReport::default(),
             commands: CommandStats::new(commands as u16),
             errors: ErrorStats::default(),
             logs: log_numbers.map(SlowLog::new),
@@ -72,15 +72,6 @@ pub(crate) fn field(out: &mut String, name: &str, value: impl std::fmt::Display)
 
 /// How many databases are looked at before a store is lent, which is to be quick.
 pub(crate) const QUICKLY: usize = 64;
-
-/// What was known of a core's store when it was last free. That is told of it while a command of several cores, a
-/// transaction or a script has it: nobody is to see half of what those do, or to take what is lent for lost.
-#[derive(Default)]
-pub struct StoreBefore {
-    report: StoreReport,
-    /// Whether the store was lent or reserved at the last look.
-    locked: bool,
-}
 
 impl StatsReport {
     /// The sum of the cores' answers.
@@ -122,15 +113,7 @@ impl Plane {
 
     /// Remembers how this core's store is, if it is free: a script is about to use it.
     pub(crate) fn note_store(&mut self) {
-        if !self.cross_core.locked {
-            self.look_at_store(QUICKLY);
-        }
-    }
-
-    /// Remembers the same if the store has just been reserved for a client of this core, which has not changed it yet.
-    pub(crate) fn note_lock(&mut self) {
-        let before = std::mem::replace(&mut self.stats.store_before.locked, self.cross_core.locked);
-        if self.cross_core.locked && !before {
+        if !self.cross_core.lock.is_locked() {
             self.look_at_store(QUICKLY);
         }
     }
@@ -141,7 +124,7 @@ impl Plane {
         if self.scripts.job.is_none()
             && let Some(store) = self.stores.at(core)
         {
-            self.stats.store_before.report.look(store, databases);
+            self.stats.store_before.look(store, databases);
         }
     }
 
@@ -160,7 +143,7 @@ impl Plane {
 
     /// This core's figures, with those of each command if they are wanted.
     pub(crate) fn report(&mut self, commands: bool) -> StatsReport {
-        if !self.cross_core.locked {
+        if !self.cross_core.lock.is_locked() {
             self.look_at_store(usize::MAX);
         }
         let [lately, input, output] = self.cron.rates();
@@ -179,9 +162,9 @@ impl Plane {
                 libraries: self.scripts.libraries.libraries.len() as u64,
                 functions: self.scripts.libraries.count() as u64,
             },
-            trackers: self.push.invalidations.clients.len() as u64,
+            trackers: self.push.invalidations.client_count() as u64,
             peak_bytes: 0,
-            store: self.stats.store_before.report.clone(),
+            store: self.stats.store_before.clone(),
             pubsub: self.push.pubsub.counts(),
             commands: if commands { self.stats.commands.clone() } else { CommandStats::new(0) },
             errors: self.stats.errors.clone(),

@@ -4,7 +4,10 @@ use crate::base::ids::{CoreId, Db};
 use crate::data::command::keyspace::{KeyBatch, ScanOptions};
 use crate::data::command::{digest, keyspace};
 use crate::data::plane::Plane;
-use crate::data::plane::message::query::{Answer, DebugAction, Query, Scope, StatsQuery, StoreDebug, StoreQuery};
+use crate::data::plane::holds::{self, Reason};
+use crate::data::plane::message::query::{
+    Answer, DebugAction, Pause, Query, Scope, StatsQuery, StoreDebug, StoreQuery,
+};
 use crate::data::store::Store;
 use crate::slot::Slot;
 
@@ -33,22 +36,20 @@ impl Plane {
                 Answer::Done
             }
             Query::Pause(pause) => {
-                self.input.pauses.client = *pause;
-                self.refresh();
-                Answer::Done
+                let scope = |all| if all { holds::Scope::Commands } else { holds::Scope::Writes };
+                self.set_pause(Reason::ClientPause, pause.map(|Pause { until, all }| (scope(all), until)))
             }
             Query::PauseWrites(until) => {
-                self.input.pauses.failover = *until;
-                self.refresh();
-                Answer::Done
+                self.set_pause(Reason::Failover, until.map(|until| (holds::Scope::Writes, until)))
             }
             Query::PauseSlots(slots) => {
-                self.input.pauses.slots = slots.clone();
                 if slots.is_some() {
                     self.expect_next_step();
                 }
-                self.refresh();
-                Answer::Done
+                self.set_pause(
+                    Reason::SlotMigration,
+                    slots.clone().map(|slots| (holds::Scope::SlotWrites(slots), u64::MAX)),
+                )
             }
             Query::LoadScript(body) => Answer::Reply(self.load_script(body)),
             Query::FlushScripts => {
@@ -66,7 +67,7 @@ impl Plane {
                 found => Answer::Client(found.inspect(|client| self.clients[client.index].affinity.is_pinned = true)),
             },
             Query::HearOf(core, prefixes) => {
-                self.note_prefixes(*core, prefixes.clone());
+                self.push.invalidations.set_prefixes(&mut self.stores, *core, prefixes.clone());
                 Answer::Done
             }
             Query::Adopt(settings, topology) => {
@@ -80,6 +81,14 @@ impl Plane {
             }
             Query::Barrier | Query::Quiet | Query::Command(_) => Answer::Done,
         }
+    }
+
+    fn set_pause(&mut self, reason: Reason, pause: Option<(holds::Scope, u64)>) -> Answer {
+        match pause {
+            Some((scope, until)) => self.hold_until(reason, scope, until),
+            None => self.lift(reason),
+        }
+        Answer::Done
     }
 
     /// Answers from what this core has counted.

@@ -21,9 +21,10 @@
 //! Invariants: a client waits for at most one command, and runs no other meanwhile; each waiting command has one
 //! client that lives, or a `Cancel` is on its way to it.
 
+pub mod clients;
 mod permissions;
 
-use crate::base::ids::{ClientId, ClientRef, ClientSlot, CoreId, Db};
+use crate::base::ids::{ClientId, ClientRef, ClientSlot, CoreId};
 use crate::base::limits;
 use crate::data::command::spec::flag;
 use crate::data::exec::Block;
@@ -32,40 +33,18 @@ use crate::data::origin::Origin;
 use crate::data::plane::Plane;
 use crate::data::plane::client::Waiting;
 use crate::data::plane::execute::Call;
+use crate::data::plane::holds::Reason;
 use crate::data::plane::message::hop::{Deferred, HopCommand, SlowCommand};
 use crate::data::plane::message::{Message, Notice, ThreadId};
-use crate::data::plane::request::{Command, Flow, Request, Run, command_keys};
+use crate::data::plane::request::{Flow, Request, Run, command_keys};
+use crate::data::plane::shard_lock::Purpose;
+use crate::data::plane::wakeups;
 use crate::data::route::SlotAccess;
 use crate::data::waiter::{Grant, Waiter, WaiterId};
 use crate::resp::{Error, Reply};
 use crate::slot::Slot;
 use bumpalo::Bump;
-use std::collections::BTreeSet;
 use std::sync::Arc;
-
-/// What a plane remembers of its waiting clients.
-#[derive(Default)]
-pub struct Blocking {
-    /// How many clients of this core wait.
-    pub count: usize,
-    deadlines: BTreeSet<(u64, ClientRef)>,
-    /// Clients that have their reply, and go on before the turn is over.
-    answered: Vec<ClientRef>,
-    /// Keys whose queues stand still until all stores are here.
-    pub(crate) stalled_key: Vec<StalledKey>,
-    /// Commands executed while stores of other cores were here.
-    moment: u64,
-}
-
-/// The first command in the queue of a ready key needs the stores of several cores.
-pub struct StalledKey {
-    /// Whose key it is.
-    core: CoreId,
-    key: Box<[u8]>,
-    db: Db,
-    /// Its place in the queue.
-    place: u64,
-}
 
 impl Plane {
     // ---- The owner's side: queues and ready keys.
@@ -73,7 +52,7 @@ impl Plane {
     /// Puts a command of another core into the queues of its keys.
     pub(crate) fn queue_hop(&mut self, from: ThreadId, entry: &HopCommand, args: &[&[u8]], block: Block, grant: Grant) {
         let id = WaiterId { home: CoreId(from.0 as u8), client: entry.client, number: entry.number };
-        self.enqueue(Waiter {
+        let waiter = Waiter {
             id,
             place: self.options.common.waiters.take(),
             slots: command_keys(self.registry.by_id(entry.command), args).into_iter().map(Slot::of_key).collect(),
@@ -86,32 +65,13 @@ impl Plane {
             on_deletion: block.on_deletion,
             is_timed: block.retry_at.is_some(),
             grant,
-        });
-    }
-
-    /// Puts a command into the queues of its keys; their stores are here.
-    fn enqueue(&mut self, waiter: Waiter) {
-        let waiter = Arc::new(waiter);
-        let owners = self.routes.owners();
-        for core in &waiter.cores {
-            if let Some(store) = self.stores.at(*core) {
-                store.add_waiter(&waiter, |key| owners.of(key.slot) == *core);
-            }
-        }
-    }
-
-    /// Takes a command out of the queues of its keys; their stores are here.
-    fn dequeue(&mut self, waiter: &Waiter) {
-        for core in &waiter.cores {
-            if let Some(store) = self.stores.at(*core) {
-                store.remove_waiter(&waiter.id);
-            }
-        }
+        };
+        wakeups::enqueue(&mut self.stores, waiter);
     }
 
     /// Runs again the commands whose retry time has come, unless writes are paused. Returns whether there were any.
     pub(crate) fn serve_timers(&mut self) -> bool {
-        let may_write = !self.is_paused() && !self.input.pauses.halted && !self.replication.state.replica;
+        let may_write = !self.holds.is_paused() && !self.replication.state.replica;
         let fired = may_write && self.stores.home_mut().fire_timers(self.now.unix_ms, limits::EXPIRE_PER_TURN);
         if fired {
             self.serve_ready(&Bump::new());
@@ -123,14 +83,14 @@ impl Plane {
     #[inline]
     pub(crate) fn serve_ready(&mut self, bump: &Bump) {
         if self.has_ready() {
-            self.serve_home(bump);
+            self.serve_held(&[self.core()], bump);
         }
     }
 
     /// Returns whether keys of this core are ready, and nothing stands in between.
     #[inline]
     fn has_ready(&self) -> bool {
-        !self.cross_core.locked && self.stores.home().has_ready() && self.may_wake()
+        !self.cross_core.lock.is_locked() && self.stores.home().has_ready() && self.may_wake()
     }
 
     /// Returns whether waiting clients may be served: not in a script, and not from a log that is being replayed, whose own pops
@@ -139,82 +99,19 @@ impl Plane {
         self.scripts.job.is_none() && !self.replication.state.loading
     }
 
-    #[cold]
-    fn serve_home(&mut self, bump: &Bump) {
-        self.serve_held(&[self.core()], bump);
-    }
-
-    /// Runs again what waits for ready keys of the cores `held`, whose stores are here.
+    /// Reruns the commands that are blocked on ready keys of the shards `held`.
+    #[inline(never)]
     pub(crate) fn serve_held(&mut self, held: &[CoreId], bump: &Bump) {
-        while let Some((core, db, key)) = self.next_ready(held) {
-            self.serve_key(core, db, &key, held, bump);
-        }
-    }
-
-    /// The key that has been ready for longest of those of the cores `held`.
-    fn next_ready(&mut self, held: &[CoreId]) -> Option<(CoreId, Db, Box<[u8]>)> {
-        loop {
-            let ready = held.iter().filter_map(|core| Some((self.stores.at(*core)?.first_ready()?, *core)));
-            let (_, core) = ready.min()?;
-            if let Some((db, key)) = self.stores.at(core)?.take_ready() {
-                return Some((core, db, key));
-            }
-        }
-    }
-
-    /// Another command begins that may use several stores: what it makes ready comes behind what is.
-    #[cold]
-    pub(crate) fn begin_moment(&mut self) {
-        self.cross_core.blocking.moment += 1;
-        let moment = self.cross_core.blocking.moment;
-        self.stores.iter_mut().for_each(|(_, store)| store.begin_moment(moment));
-    }
-
-    /// Returns whether keys of the cores `held` are ready, whose stores are here, and nothing stands in between.
-    pub(crate) fn holds_ready(&mut self, held: &[CoreId]) -> bool {
-        self.may_wake() && held.iter().any(|core| self.stores.at(*core).is_some_and(|store| store.has_ready()))
-    }
-
-    /// Runs again what waits for one key of core `core`; the stores of the cores `held` are here.
-    fn serve_key(&mut self, core: CoreId, db: Db, bytes: &[u8], held: &[CoreId], bump: &Bump) {
-        let key = self.options.hasher.key(bytes);
-        let now = self.now.unix_ms;
-        let mut from = 0;
-        while let Some(store) = self.stores.at(core) {
-            let there = store.peek(db, &key, now).is_some();
-            let Some((place, waiter)) = store.next_waiter(db, &key, from, there) else { return };
-            if waiter.cores.iter().any(|core| !held.contains(core)) {
-                store.park(db, &key, place);
-                self.cross_core.blocking.stalled_key.push(StalledKey { core, key: bytes.into(), db, place });
-                return;
-            }
-            // If it waits no more, word of that is on its way to this queue.
-            if self.stores.at(waiter.cores[0]).is_some_and(|store| store.has_waiter(&waiter.id)) {
+        while self.may_wake()
+            && let Some((db, bytes)) = wakeups::take_ready(&mut self.stores, held)
+        {
+            let (key, now, mut position) = (self.options.hasher.key(&bytes), self.now.unix_ms, 0);
+            while let Some(waiter) =
+                self.cross_core.wakeups.next_waiter(&mut self.stores, held, (db, &key), &mut position, now)
+            {
                 self.run_again(&waiter, &key, bump);
             }
-            from = place + 1;
         }
-    }
-
-    /// Returns whether a command is to have all stores, because a multi-core one waits for a key that it writes, in a store that is
-    /// here.
-    pub(crate) fn wakes_multi_core(&mut self, db: Db, command: &Command, args: &[&[u8]]) -> bool {
-        let changes_databases = matches!(command.spec.name(), "move" | "copy");
-        command.spec.is(flag::WRITE)
-            && command_keys(command, args).into_iter().any(|bytes| {
-                let key = self.options.hasher.key(bytes);
-                let core = self.routes.owners().of(key.slot);
-                self.stores.at(core).is_some_and(|store| match changes_databases {
-                    true => store.has_multi_core_waiter_anywhere(&key),
-                    false => store.has_multi_core_waiter(db, &key),
-                })
-            })
-    }
-
-    /// Returns whether any multi-core command waits for keys of this core.
-    pub(crate) fn has_multi_core_waiters(&mut self) -> bool {
-        let me = self.core();
-        self.stores.at(me).is_some_and(|store| store.has_multi_core_waiters())
     }
 
     /// Runs a waiting command again, for the sake of `key`; answers it unless it goes on waiting.
@@ -223,7 +120,7 @@ impl Plane {
         let Run::Keyed(handler) = &command.run else { return };
         let args = bump.alloc_slice_fill_iter(waiter.args.iter().map(|arg| &**arg));
         if let Err(denied) = permissions::recheck(&self.access, waiter.grant, command.spec, args) {
-            self.dequeue(waiter);
+            wakeups::dequeue(&mut self.stores, waiter);
             return self.notify_home(&waiter.id, Notice::Revoked(waiter.clone(), denied));
         }
         let mut out = Vec::new();
@@ -250,7 +147,7 @@ impl Plane {
             }
             return;
         }
-        self.dequeue(waiter);
+        wakeups::dequeue(&mut self.stores, waiter);
         self.note_cost(self.registry.by_id(waiter.command), args, self.now.mono_ns, out.len());
         let now = (self.options.clock)();
         let elapsed = now.saturating_sub(self.now.mono_ns);
@@ -274,7 +171,7 @@ impl Plane {
     pub(crate) fn cancelled(&mut self, id: &WaiterId, reply: Option<Vec<u8>>) {
         let Some(waiter) = self.stores.at(self.options.core).and_then(|store| store.remove_waiter(id)) else { return };
         if waiter.is_multi_core() {
-            self.refresh();
+            self.sync_store();
         }
         let Some(reply) = reply else { return };
         for core in &waiter.cores[1..] {
@@ -297,7 +194,7 @@ impl Plane {
         let waiting =
             Waiting { number: id.number, cores: cores.clone(), slots: slots.clone(), deadline, timeout_reply };
         let (db, proto) = (client.session.db, client.session.proto);
-        self.enqueue(Waiter {
+        let waiter = Waiter {
             id,
             place: self.options.common.waiters.take(),
             slots,
@@ -310,8 +207,9 @@ impl Plane {
             on_deletion: block.on_deletion,
             is_timed: block.retry_at.is_some(),
             grant: self.grant(at),
-        });
-        self.wait(at, waiting);
+        };
+        wakeups::enqueue(&mut self.stores, waiter);
+        self.cross_core.blocked.insert(&mut self.clients[at], waiting);
         Flow::Blocked
     }
 
@@ -323,7 +221,7 @@ impl Plane {
                 let (deadline, timeout_reply) = (deferred.deadline, deferred.timeout_reply);
                 let cores = vec![core];
                 let waiting = Waiting { number: entry.number, cores, slots: vec![entry.slot], deadline, timeout_reply };
-                self.wait(entry.client.index, waiting);
+                self.cross_core.blocked.insert(&mut self.clients[entry.client.index], waiting);
             }
             // Its reply has come already.
             Some(_) => {}
@@ -334,41 +232,19 @@ impl Plane {
         }
     }
 
-    fn wait(&mut self, at: ClientSlot, waiting: Waiting) {
-        let client = &mut self.clients[at];
-        if let Some(deadline) = waiting.deadline {
-            self.cross_core.blocking.deadlines.insert((deadline, client.reference));
-        }
-        self.cross_core.blocking.count += 1;
-        self.options.common.awaited.count(&waiting, 1);
-        client.waiting = Some(Box::new(waiting));
-    }
-
     /// Notes that a command of a client of this core waits on other cores than before: its slots have moved.
     pub(crate) fn follow_waiter(&mut self, waiter: &Waiter) {
         let client = waiter.id.client;
-        match self.clients.get(client).is_some().then(|| self.wait_no_more(client.index)).flatten() {
+        match self.clients.get_mut(client).and_then(|client| self.cross_core.blocked.remove(client)) {
             Some(waiting) => {
-                self.wait(
-                    client.index,
+                self.cross_core.blocked.insert(
+                    &mut self.clients[client.index],
                     Waiting { cores: waiter.cores.clone(), slots: waiter.slots.clone(), ..*waiting },
                 );
             }
             // Word that the client is gone went to the former cores.
             None => waiter.cores.iter().for_each(|core| self.notify_queue(*core, waiter.id, None)),
         }
-    }
-
-    /// Forgets that a client waits.
-    fn wait_no_more(&mut self, at: ClientSlot) -> Option<Box<Waiting>> {
-        let client = &mut self.clients[at];
-        let waiting = client.waiting.take()?;
-        if let Some(deadline) = waiting.deadline {
-            self.cross_core.blocking.deadlines.remove(&(deadline, client.reference));
-        }
-        self.cross_core.blocking.count -= 1;
-        self.options.common.awaited.count(&waiting, -1);
-        Some(waiting)
     }
 
     /// The reply of a command that waited.
@@ -385,21 +261,18 @@ impl Plane {
         }
         let client = &self.clients[to.index];
         if client.waiting.as_ref().is_some_and(|waiting| waiting.number == number) {
-            self.wait_no_more(to.index);
+            self.cross_core.blocked.remove(&mut self.clients[to.index]);
         }
-        self.cross_core.blocking.answered.push(to);
+        self.cross_core.blocked.resume_later(to);
     }
 
     /// Gives a client that waits another reply than it waits for, unless that is on its way already.
     fn unblock(&mut self, at: ClientSlot, write: impl FnOnce(&mut Reply<'_>)) {
         let mut reply = Vec::new();
         write(&mut Reply::new(&mut reply, self.proto(at)));
-        let client = &mut self.clients[at];
-        let Some(waiting) = &mut client.waiting else { return };
-        if let Some(deadline) = waiting.deadline.take() {
-            self.cross_core.blocking.deadlines.remove(&(deadline, client.reference));
-        }
-        let id = WaiterId { home: self.options.core, client: client.reference, number: waiting.number };
+        let client = self.clients[at].reference;
+        let Some(waiting) = self.cross_core.blocked.disarm(&mut self.clients[at]) else { return };
+        let id = WaiterId { home: self.options.core, client, number: waiting.number };
         // The store of the first core says whether it waits still.
         let first = waiting.cores[0];
         self.notify_queue(first, id, Some(reply));
@@ -412,7 +285,7 @@ impl Plane {
 
     /// A client waits no more, and gets no reply.
     pub(crate) fn leave_queues(&mut self, at: ClientSlot) {
-        let Some(waiting) = self.wait_no_more(at) else { return };
+        let Some(waiting) = self.cross_core.blocked.remove(&mut self.clients[at]) else { return };
         let id = WaiterId { home: self.core(), client: self.clients[at].reference, number: waiting.number };
         for core in waiting.cores {
             self.notify_queue(core, id, None);
@@ -423,7 +296,7 @@ impl Plane {
         let notice = Message::Tell(Notice::Cancel(id, reply));
         if core != self.core() {
             self.send(core.into(), notice);
-        } else if self.cross_core.locked {
+        } else if self.cross_core.lock.is_locked() {
             self.cross_core.stall(core.into(), notice);
         } else if let Message::Tell(notice) = notice {
             self.told(notice);
@@ -432,21 +305,19 @@ impl Plane {
 
     /// Returns when the next client has waited long enough: Unix time in milliseconds.
     pub fn next_deadline(&self) -> Option<u64> {
-        let blocked = self.cross_core.blocking.deadlines.first().filter(|_| !self.input.pauses.halted);
-        let both = blocked.map(|(deadline, _)| *deadline).into_iter().chain(self.cross_core.migrations.next_deadline());
+        let blocked = self.cross_core.blocked.next_timeout().filter(|_| !self.holds.has(Reason::Halt));
+        let both = blocked.map(|(deadline, _)| deadline).into_iter().chain(self.cross_core.migrations.next_deadline());
         // A deadline is over when it lies in the past, as in Redis.
         both.min().map(|deadline| deadline.saturating_add(1))
     }
 
     /// Answers clients that have waited long enough.
     pub fn end_waits(&mut self) {
-        while let Some(&(deadline, client)) = self.cross_core.blocking.deadlines.first() {
-            if deadline >= self.now.unix_ms || self.input.pauses.halted {
+        while let Some((deadline, client)) = self.cross_core.blocked.next_timeout() {
+            if deadline >= self.now.unix_ms || self.holds.has(Reason::Halt) {
                 return;
             }
-            self.cross_core.blocking.deadlines.remove(&(deadline, client));
-            let Some(waiting) = self.clients.get(client).and_then(|client| client.waiting.as_ref()) else { continue };
-            let timeout_reply = waiting.timeout_reply;
+            let timeout_reply = self.clients[client.index].waiting.as_ref().expect("it has a timeout").timeout_reply;
             self.unblock(client.index, |reply| timeout_reply.write(reply));
         }
     }
@@ -457,7 +328,7 @@ impl Plane {
         let at = client.reference.index;
         let error = with_error.then(|| Error::new("UNBLOCKED client unblocked via CLIENT UNBLOCK"));
         let Some(waiting) = &client.waiting else {
-            self.cross_core.blocking.answered.push(client.reference);
+            self.cross_core.blocked.resume_later(client.reference);
             return self.unblock_proxied(at, error.as_ref()) || self.end_wait_for_bus(at, error);
         };
         let timeout_reply = waiting.timeout_reply;
@@ -477,7 +348,7 @@ impl Plane {
     pub(crate) fn unblock_all(&mut self) {
         let error =
             Error::new("UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)");
-        for client in self.waiting_clients() {
+        for client in self.cross_core.blocked.to_vec() {
             self.unblock_with(client.index, &error);
             self.close_after_reply(client.index);
         }
@@ -490,7 +361,7 @@ impl Plane {
 
     /// The topology has changed: redirects those who wait for keys that this node does not serve any more.
     pub(crate) fn redirect_waiting(&mut self) {
-        for client in self.waiting_clients() {
+        for client in self.cross_core.blocked.to_vec() {
             let session = &self.clients[client.index].session;
             let write = session.activity.last.is_none_or(|command| command.is(flag::WRITE));
             let slot_access = SlotAccess { write, ..session.slot_access() };
@@ -501,47 +372,24 @@ impl Plane {
         }
     }
 
-    fn waiting_clients(&self) -> Vec<ClientRef> {
-        if self.cross_core.blocking.count == 0 {
-            return Vec::new();
-        }
-        self.clients.iter().filter(|client| client.waiting.is_some()).map(|client| client.reference).collect()
-    }
-
-    /// The queue of a stalled key goes on: all stores are here.
-    pub(crate) fn serve_stalled_key(&mut self, stalled_key: &StalledKey) {
-        let key = self.options.hasher.key(&stalled_key.key);
-        if let Some(store) = self.stores.at(stalled_key.core) {
-            store.unpark(stalled_key.db, &key, stalled_key.place);
-        }
-    }
-
     // ---- What the turn has left.
-
-    /// Returns whether no client of this core waits.
-    #[cfg(any(test, fuzzing))]
-    pub(crate) fn blocking_is_at_rest(&self) -> bool {
-        let Blocking { count, deadlines, answered, stalled_key, .. } = &self.cross_core.blocking;
-        *count == 0 && deadlines.is_empty() && answered.is_empty() && stalled_key.is_empty()
-    }
 
     /// Returns whether the turn has left something to do for its end.
     pub fn has_leftovers(&self) -> bool {
-        let unblocked =
-            !self.cross_core.blocking.answered.is_empty() || !self.cross_core.blocking.stalled_key.is_empty();
-        self.has_ready() || unblocked || self.has_waiting_borrowers() || self.has_become_quiet()
+        let unblocked = self.cross_core.blocked.has_answered() || self.cross_core.wakeups.has_parked();
+        self.has_ready() || unblocked || self.has_runnable_waiters() || self.is_drained()
     }
 
     /// Serves keys that no client's command made ready, lets clients go on that waited and those who want the store.
     pub fn take_up_leftovers(&mut self, bump: &Bump) {
         self.serve_ready(bump);
-        for stalled_key in std::mem::take(&mut self.cross_core.blocking.stalled_key) {
-            self.borrow_for_stalled_key(stalled_key, bump);
+        for key in self.cross_core.wakeups.take_parked() {
+            self.lock_shards(self.all_cores(), Purpose::Wake(key), bump);
         }
-        for client in std::mem::take(&mut self.cross_core.blocking.answered) {
+        for client in self.cross_core.blocked.take_answered() {
             self.replies_came(client, bump);
         }
         self.after_unlock(bump);
-        self.tell_quiet(bump);
+        self.answer_if_drained(bump);
     }
 }

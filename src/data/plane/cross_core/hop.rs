@@ -14,11 +14,15 @@ use crate::data::origin::Origin;
 use crate::data::plane::Plane;
 use crate::data::plane::client::PendingReply;
 use crate::data::plane::execute::Call;
+use crate::data::plane::holds::Reason;
 use crate::data::plane::message::hop::{Deferred, HopBatch, HopCommand, RunAs};
 use crate::data::plane::message::{Message, ThreadId};
 use crate::data::plane::push::tracking::reads;
 use crate::data::plane::request::{Command, Flow, Outcome, Request, Run, StallReason, command_keys};
 use crate::data::plane::scripts::job::Borrowed;
+use crate::data::plane::shard_lock::Holder;
+use crate::data::plane::shard_lock::Purpose;
+use crate::data::plane::wakeups;
 use crate::data::route::SlotAccess;
 use crate::resp::parse::Span;
 use crate::resp::{Error, Reply};
@@ -27,38 +31,21 @@ use bumpalo::Bump;
 /// Bytes of input that take less time to send off than the clock to be read: that time counts for the next command.
 const UNTIMED_INPUT: usize = 256;
 
-/// How many batches are on other cores: those of the current period, and those of the one before it.
+/// The batches that are on other cores.
 #[derive(Default)]
 pub struct Away {
-    counts: [usize; 2],
-    period: usize,
+    count: usize,
     /// Whether the last one was short.
     is_short: bool,
 }
 
 impl Away {
-    fn sent(&mut self, batch: &mut HopBatch) {
-        batch.period = self.period;
-        self.counts[self.period] += 1;
-        self.is_short = batch.is_short();
-    }
-
-    fn returned(&mut self, batch: &HopBatch) {
-        self.counts[batch.period] -= 1;
+    fn sent(&mut self, batch: &HopBatch) {
+        (self.count, self.is_short) = (self.count + 1, batch.is_short());
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.counts == [0, 0]
-    }
-
-    /// Returns whether all batches of the period before this one are back.
-    pub(crate) fn is_former_back(&self) -> bool {
-        self.counts[1 - self.period] == 0
-    }
-
-    /// Begins a new period; all batches of the former one must be back.
-    pub(crate) fn begin_period(&mut self) {
-        self.period = 1 - self.period;
+        self.count == 0
     }
 }
 
@@ -68,39 +55,35 @@ impl CrossCore {
     fn batch_for(&mut self, core: CoreId, allowed_by: u64) -> &mut HopBatch {
         self.hops[core.index()].get_or_insert_with(|| {
             let mut batch = self.spare_batches.pop().unwrap_or_default();
-            (batch.allowed_by, self.has_hops) = (allowed_by, true);
+            (batch.allowed_by, batch.pass, self.has_hops) = (allowed_by, Some(self.gate.enter()), true);
             batch
         })
     }
 }
 
 impl Plane {
-    /// Returns whether other cores owe this one replies or answers.
-    pub fn awaits_others(&self) -> bool {
-        !self.cross_core.away.is_empty() || self.awaits_more_than_hops()
-    }
-
     /// Returns whether they owe it something that may come sooner than it could fall asleep.
-    pub fn awaits_others_soon(&self) -> bool {
-        !self.cross_core.away.is_empty() && self.cross_core.away.is_short || self.awaits_more_than_hops()
+    pub fn awaits_short_hop(&self) -> bool {
+        !self.cross_core.away.is_empty() && self.cross_core.away.is_short
     }
 
     /// Returns whether they owe it answers, or its store.
     pub fn awaits_more_than_hops(&self) -> bool {
-        !self.cross_core.queries.is_empty() || self.cross_core.locked
+        !self.cross_core.queries.is_empty() || self.cross_core.lock.is_locked()
     }
 
     /// Sends off a command alone, behind what is for the same core already: it can take long, and is answered later.
     fn send_alone(&mut self, core: CoreId, command: HopCommand, args: &[&[u8]], run_as: Option<Box<RunAs>>) {
         let mut alone = self.cross_core.spare_batches.pop().unwrap_or_default();
         (alone.run_as, alone.allowed_by) = (run_as, self.access.users_number);
+        alone.pass = Some(self.cross_core.gate.enter());
         // What a script will do is not known.
         alone.flags = flag::MAY_REPLICATE;
         alone.push(command, args);
         alone.grants.extend(self.grant_to_block(&command));
-        for mut batch in [self.cross_core.hops[core.index()].take(), Some(alone)].into_iter().flatten() {
+        for batch in [self.cross_core.hops[core.index()].take(), Some(alone)].into_iter().flatten() {
             self.stats.counters.hops += batch.commands.len() as u64;
-            self.cross_core.away.sent(&mut batch);
+            self.cross_core.away.sent(&batch);
             self.output.messages.push((core.into(), Message::Hop(batch)));
         }
     }
@@ -166,7 +149,10 @@ impl Plane {
     ) -> usize {
         let (client, cross_core) = (&mut self.clients[at], &mut self.cross_core);
         let has_room = client.queue.len() + requests.len() <= limits::MAX_OWED_REPLIES;
-        let is_common = self.input.fast_path && client.fast_path && !self.options.common.awaited.may_have(None);
+        let is_common = self.holds.is_empty()
+            && !cross_core.lock.is_contended()
+            && client.fast_path
+            && !self.options.common.awaited.may_have(None);
         let Some(first) = requests[0].key.filter(|_| has_room && is_common) else { return 0 };
         if !client.has_hops() {
             cross_core.round.begin(&mut client.hops, self.routes.owners().of(first.slot));
@@ -218,9 +204,9 @@ impl Plane {
     pub(crate) fn flush_batches(&mut self) {
         self.cross_core.has_hops = false;
         for (core, batch) in self.cross_core.hops.iter_mut().enumerate() {
-            if let Some(mut batch) = batch.take() {
+            if let Some(batch) = batch.take() {
                 self.stats.counters.hops += batch.commands.len() as u64;
-                self.cross_core.away.sent(&mut batch);
+                self.cross_core.away.sent(&batch);
                 self.output.messages.push((ThreadId(core as u16), Message::Hop(batch)));
             }
         }
@@ -228,7 +214,7 @@ impl Plane {
 
     /// Executes another core's batch and sends it back.
     pub(crate) fn execute_batch(&mut self, from: ThreadId, batch: Box<HopBatch>, bump: &Bump) {
-        if batch.is_rest && self.access.judged_by == Some(from) {
+        if batch.is_rest && self.cross_core.lock.holder() == Some(Holder::AclCheck(from)) {
             return self.execute_judged(from, batch, bump);
         }
         if let Some(behind) = self.cross_core.unfinished.get_mut(&from)
@@ -255,23 +241,19 @@ impl Plane {
     /// The batch keeps its place: nobody uses the store meanwhile.
     #[cold]
     fn have_judged(&mut self, from: ThreadId, batch: Box<HopBatch>) {
-        self.access.judged_by = Some(from);
-        self.cross_core.locked = true;
-        self.refresh();
+        self.lock_own_shard(Holder::AclCheck(from));
         self.send(from, Message::HopDone(batch));
     }
 
     /// Executes what is still allowed of a batch, then what had to wait for that.
     #[cold]
     fn execute_judged(&mut self, from: ThreadId, batch: Box<HopBatch>, bump: &Bump) {
-        self.access.judged_by = None;
-        self.cross_core.locked = false;
-        self.refresh();
+        self.cross_core.lock.suspend();
         if batch.allowed_by < self.access.users_number {
             return self.have_judged(from, batch);
         }
         self.execute_admitted(from, batch, bump);
-        if !self.cross_core.locked {
+        if !self.cross_core.lock.is_locked() {
             self.unlock();
             self.after_unlock(bump);
         }
@@ -320,12 +302,13 @@ impl Plane {
         let done = ends.len();
         let mut first = batch.commands[..done].iter().map(|entry| entry.argc as usize).sum();
         // Nobody begins to wait on several cores meanwhile: that takes a borrow.
-        let (mut wakes, may_wake) = (false, held.is_empty() && self.has_multi_core_waiters());
+        let (mut wakes, may_wake) = (false, held.is_empty() && self.holds.has(Reason::MultiCoreWaiter));
         for entry in &batch.commands[done..] {
             let last = first + entry.argc as usize;
             let args = &args[first..last];
             let command = self.registry.by_id(entry.command);
-            wakes = may_wake && self.wakes_multi_core(entry.db, command, args);
+            wakes = may_wake
+                && wakeups::wakes_multi_core(&mut self.stores, self.options.hasher, entry.db, command.spec, args);
             if wakes {
                 break;
             }
@@ -351,7 +334,7 @@ impl Plane {
                 deferred.push(Deferred { index: ends.len() - 1, deadline, timeout_reply });
                 self.queue_hop(from, entry, args, block, batch.grants[&entry.client]);
             }
-            if !held.is_empty() && self.holds_ready(held) {
+            if !held.is_empty() {
                 self.serve_held(held, bump);
             }
             self.serve_ready(bump);
@@ -374,7 +357,9 @@ impl Plane {
         (batch.replies, batch.ends, batch.attachments) = (replies, ends, attachments);
         (batch.deferred, batch.slow) = (deferred, slow);
         if wakes {
-            return self.borrow_for_batch(from, batch, bump);
+            self.cross_core.batch_awaits_locks = true;
+            self.lock_shards(self.all_cores(), Purpose::Batch(from, batch), bump);
+            return;
         }
         self.send_back(from, batch, bump);
     }
@@ -488,7 +473,7 @@ impl Plane {
             self.send(from, Message::Hop(batch));
             return;
         }
-        self.cross_core.away.returned(&batch);
+        (self.cross_core.away.count, batch.pass) = (self.cross_core.away.count - 1, None);
         if self.cross_core.spare_batches.len() < 2 * self.options.cores {
             batch.reset();
             self.cross_core.spare_batches.push(batch);
@@ -500,7 +485,7 @@ impl Plane {
     #[cold]
     fn admit_batch_again(&mut self, batch: &HopBatch, bump: &Bump) -> Box<HopBatch> {
         let mut allowed = self.cross_core.spare_batches.pop().unwrap_or_default();
-        (allowed.is_rest, allowed.allowed_by, allowed.period) = (true, self.access.users_number, batch.period);
+        (allowed.is_rest, allowed.allowed_by, allowed.pass) = (true, self.access.users_number, batch.pass.clone());
         (allowed.in_round, allowed.share, allowed.stamp) = (batch.in_round, batch.share, batch.stamp);
         allowed.has_begun = batch.has_begun;
         let args = batch.args(bump);

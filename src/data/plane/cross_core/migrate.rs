@@ -34,6 +34,7 @@ use crate::data::plane::client::SCRIPT_CLIENT;
 use crate::data::plane::links::{LinkId, Order};
 use crate::data::plane::request::{Flow, Request, SessionHandler, StallReason};
 use crate::data::plane::scripts::job::Caller;
+use crate::data::plane::shard_lock::Purpose;
 use crate::data::rdb::dump;
 use crate::data::rdb::write::Style;
 use crate::data::write_log::Unit;
@@ -144,7 +145,7 @@ fn migrate(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Result<F
     if is_part {
         return Ok(plane.migration_has_stores(number, &[]).0);
     }
-    Ok(plane.borrow_for_migration(client, number, cores, request.bump))
+    Ok(plane.lock_shards(cores, Purpose::Migration(client, number), request.bump))
 }
 
 impl Plane {
@@ -258,7 +259,7 @@ impl Plane {
         }
         migration.stage = Stage::Borrowing;
         let keys = migration.wanted.keys.clone();
-        if self.borrow_for_migration(client, number, self.cores_of_keys(&keys), bump) == Flow::Done {
+        if self.lock_shards(self.cores_of_keys(&keys), Purpose::Migration(client, number), bump) == Flow::Done {
             self.release(client.index, StallReason::Answer, bump);
         }
     }
@@ -279,7 +280,7 @@ impl Plane {
             false => self.unload(&migration),
         }
         if !migration.cores.is_empty() {
-            self.give_back(&migration.cores);
+            self.unlock_shards(&migration.cores);
         }
         let error = if is_demoted { Some(Error::ReadOnly) } else { refusal.or(failure) };
         self.answer_migration(migration.client, error, bump);

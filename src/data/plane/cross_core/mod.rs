@@ -1,7 +1,5 @@
-//! Work that takes several cores: commands that another core executes ([`hop`], in [`round`]s), questions that all of them answer
-//! ([`query`]), commands that borrow the stores of others ([`locking`]), transactions, and commands that wait for keys.
-//!
-//! [`quiesce`] holds back what would change the ground under a command that has begun.
+//! Work that involves several cores: commands forwarded to another core ([`hop`], in [`round`]s), requests that all cores answer
+//! ([`query`]), shard [`locking`], transactions and blocking commands. [`quiesce`] defers changes until such work has finished.
 
 mod answer;
 pub mod blocking;
@@ -20,17 +18,28 @@ mod blocking_tests;
 #[cfg(test)]
 mod quiesce_tests;
 
-use crate::base::ids::ClientRef;
+use crate::base::gate::{Gate, Pass};
+use crate::base::ids::{ClientRef, QueryId};
 use crate::base::limits;
+use crate::data::command::spec::Spec;
+use crate::data::plane::client::awaited::AwaitedSlots;
 use crate::data::plane::cross_core::migrate::Migrations;
 use crate::data::plane::message::hop::HopBatch;
 use crate::data::plane::message::{Message, Stalled, ThreadId};
+use crate::data::plane::{shard_lock, wakeups};
+use crate::slot::Slot;
 use std::collections::HashMap;
 
 /// Work of this core that takes several, and of others that takes this one.
 pub struct CrossCore {
-    /// Whether this core's store is lent or reserved.
-    pub locked: bool,
+    /// The lock on this core's shard.
+    pub(crate) lock: shard_lock::ShardLock,
+    /// This core's requests for shard locks.
+    pub(crate) requests: shard_lock::LockRequests<(shard_lock::Purpose, Pass)>,
+    /// Whether one of them is for the rest of a batch. Later batches may be from the same clients, and have to wait.
+    batch_awaits_locks: bool,
+    /// Batches, lock requests and scripts in flight, and the threads that wait for them.
+    pub(crate) gate: Gate<(ThreadId, QueryId)>,
     /// This turn's commands for each other core.
     pub(crate) hops: Vec<Option<Box<HopBatch>>>,
     /// Whether there are any.
@@ -48,16 +57,14 @@ pub struct CrossCore {
     pub(crate) unfinished: HashMap<ThreadId, Vec<Box<HopBatch>>>,
     /// The stamp of the message that this core deals with.
     pub(crate) stamp: u64,
-    /// Messages that wait for this core's store.
-    pub(crate) stalled: Vec<Stalled>,
     /// Questions to other cores.
     pub(crate) queries: query::Asks,
-    /// Stores that are borrowed, or asked for.
-    pub(crate) borrows: locking::Borrows,
-    /// What has begun, and who waits for its end.
-    pub(crate) quiesce: quiesce::Begun,
-    /// Commands that wait for keys.
-    pub(crate) blocking: blocking::Blocking,
+    /// Changes that wait for a script or transaction.
+    pub(crate) quiesce: quiesce::DeferredChanges,
+    /// This core's clients that are blocked on keys.
+    pub(crate) blocked: blocking::clients::BlockedClients,
+    /// The order in which blocked commands are woken.
+    pub(crate) wakeups: wakeups::Wakeups,
     /// Clients that are to move to other cores.
     pub(crate) relocating: Vec<ClientRef>,
     /// Whether slots have changed cores since the node's start.
@@ -69,13 +76,38 @@ pub struct CrossCore {
 impl CrossCore {
     /// Keeps the message that this core deals with until its store is free.
     pub(crate) fn stall(&mut self, from: ThreadId, message: Message) {
-        self.stalled.push(Stalled { from, stamp: self.stamp, message });
+        self.lock.defer(Stalled { from, stamp: self.stamp, message });
+    }
+
+    /// Returns whether the shard is free, and no batch is half executed. Its rest arrives soon, unless it waits for locks itself.
+    fn is_between_batches(&self) -> bool {
+        !self.lock.is_locked() && (self.unfinished.is_empty() || self.batch_awaits_locks)
+    }
+
+    /// Returns whether a local command has to wait: the shard is locked, or it would overtake a deferred message that its client
+    /// may know of.
+    #[inline]
+    pub(crate) fn blocks(&self, spec: &Spec, args: &[&[u8]]) -> bool {
+        if self.lock.is_locked() || self.batch_awaits_locks {
+            return true;
+        }
+        self.lock.is_contended() && {
+            let slots: Vec<Slot> = spec.keys_in(args).into_iter().map(Slot::of_key).collect();
+            self.lock.deferred().iter().any(|deferred| match &deferred.message {
+                Message::Hop(batch) => batch.in_round || slots.iter().any(|slot| batch.has_slot(*slot)),
+                Message::Ask(_, query) => query.is_for_store(),
+                _ => false,
+            })
+        }
     }
 
     /// Returns the state of a core among `cores` that has nothing to do.
-    pub fn new(cores: usize) -> CrossCore {
+    pub fn new(cores: usize, awaited: AwaitedSlots) -> CrossCore {
         CrossCore {
-            locked: false,
+            lock: Default::default(),
+            requests: Default::default(),
+            batch_awaits_locks: false,
+            gate: Gate::default(),
             hops: (0..cores).map(|_| None).collect(),
             has_hops: false,
             spare_batches: Vec::new(),
@@ -84,11 +116,10 @@ impl CrossCore {
             most_replies: limits::HOP_REPLIES,
             unfinished: HashMap::new(),
             stamp: 0,
-            stalled: Vec::new(),
             queries: query::Asks::default(),
-            borrows: locking::Borrows::default(),
-            quiesce: quiesce::Begun::default(),
-            blocking: blocking::Blocking::default(),
+            quiesce: Default::default(),
+            blocked: blocking::clients::BlockedClients::new(awaited),
+            wakeups: Default::default(),
             relocating: Vec::new(),
             has_new_owners: false,
             migrations: Migrations::default(),

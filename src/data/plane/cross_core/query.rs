@@ -10,9 +10,10 @@ use crate::contract::topology::Topology;
 use crate::data::plane::Plane;
 use crate::data::plane::client::SCRIPT_CLIENT;
 use crate::data::plane::message::query::{Answer, BusCommand, Query, StoreQuery};
-use crate::data::plane::message::script::LateBorrow;
+use crate::data::plane::message::script::LateLock;
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::plane::request::{Finish, Flow, Next, StallReason};
+use crate::data::plane::shard_lock::Purpose;
 use crate::data::store::Store;
 use crate::resp::Error;
 use crate::slot::Slot;
@@ -85,7 +86,7 @@ impl Plane {
             let answers = asked.drain(..).map(|peer| self.answer_of(peer, &query)).collect();
             return next(self, at, answers);
         }
-        let must_wait = query.is_for_store() && self.is_store_wanted() || self.must_wait_for_begun(&query);
+        let must_wait = query.is_for_store() && self.cross_core.lock.is_contended() || self.must_defer_change(&query);
         if must_wait && asked.contains(&self.core().into()) && !self.transacting(at) {
             return Ok(Flow::Retry(StallReason::Store));
         }
@@ -94,7 +95,7 @@ impl Plane {
         let mut answers = Vec::with_capacity(asked.len());
         for peer in &asked {
             if *peer == self.core().into() && matches!(query, Query::Quiet) {
-                self.answer_when_quiet(*peer, number);
+                self.cross_core.gate.wait((*peer, number));
                 answers.push(None);
             } else if *peer == self.core().into() && self.is_early_kill(&query) {
                 self.scripts.early_kills.push((*peer, number, query.clone()));
@@ -117,7 +118,7 @@ impl Plane {
 
     /// Returns whether a command can put one more question to stores: one that has begun can't be tried again.
     pub(crate) fn can_ask_stores(&self, at: ClientSlot) -> bool {
-        self.transacting(at) || !self.is_store_wanted()
+        self.transacting(at) || !self.cross_core.lock.is_contended()
     }
 
     /// Asks the bus core to execute a command, and passes its reply on.
@@ -161,7 +162,9 @@ impl Plane {
         };
         match slot.map(|slot| self.routes.owners().of(slot)) {
             _ if has_all => Some(self.stores.iter_mut().map(|(_, store)| count(store)).sum()),
-            Some(core) if core == self.core() && !self.is_store_wanted() => self.stores.at(core).map(count),
+            Some(core) if core == self.core() && !self.cross_core.lock.is_contended() => {
+                self.stores.at(core).map(count)
+            }
             _ => None,
         }
     }
@@ -202,33 +205,29 @@ impl Plane {
 
     /// A question came.
     pub(crate) fn asked(&mut self, from: ThreadId, number: QueryId, query: Query) {
-        if query.is_for_store() && self.is_store_wanted() {
+        if query.is_for_store() && self.cross_core.lock.is_contended() {
             self.cross_core.stall(from, Message::Ask(number, query));
             return;
         }
-        if self.must_wait_for_begun(&query) {
-            return self.answer_after_begun(from, number, query);
+        if self.must_defer_change(&query) {
+            return self.cross_core.quiesce.defer(from, number, query);
         }
         if matches!(query, Query::Quiet) {
-            return self.answer_when_quiet(from, number);
+            return self.cross_core.gate.wait((from, number));
         }
         if self.is_early_kill(&query) {
             return self.scripts.early_kills.push((from, number, query));
         }
         let answer = self.answer(&query);
         if let Query::AdoptUsers(_, asked_by) = query
-            && self.uses_former_rights(asked_by)
+            && self.uses_old_permissions(asked_by)
         {
-            return self.answer_after_begun(from, number, Query::Barrier);
+            return self.cross_core.quiesce.defer(from, number, Query::Barrier);
         }
         if number == QueryId::UNANSWERED {
             return;
         }
-        if from == self.bus() {
-            // What was done before the answer is in the log before it.
-            self.flush_log();
-        }
-        self.send(from, Message::Answer(number, answer));
+        self.send_answer(from, number, answer);
     }
 
     /// Answers for a core whose store is here.
@@ -243,8 +242,8 @@ impl Plane {
     pub(crate) fn adopt(&mut self, settings: Option<Arc<Settings>>, topology: Option<Arc<Topology>>) {
         if let Some(settings) = settings {
             self.settings = settings;
-            self.refresh();
-            self.limit_readers();
+            self.apply_state();
+            self.push.invalidations.limit_readers(&mut self.stores, self.settings.tracking_table_max_keys);
             // Who is too large for a new limit is closed when all cores have shown what they have taken.
             self.count_weights();
             self.show_taken();
@@ -262,7 +261,8 @@ impl Plane {
         self.refresh_profile();
         self.forget_costs_of_lost_slots();
         self.redirect_waiting();
-        self.leave_lost_channels();
+        let is_served = |channel: &[u8]| self.routes.has_channels(Slot::of_key(channel), &self.topology);
+        self.push.pubsub.retain_shard_channels(&mut self.clients, &mut self.output.replies, is_served);
     }
 
     /// Notes the stamp of the message, or of the clients' input, that comes next.
@@ -282,29 +282,33 @@ impl Plane {
             Message::HopDone(batch) => self.batch_done(from, batch, bump),
             Message::Ask(number, query) => self.asked(from, number, query),
             Message::Answer(number, answer) => self.answered(from, number, answer, bump),
-            Message::Borrow(number) => self.cross_core.borrows.wait(from, number),
-            Message::CatchUp(behind) => self.catch_up_and_lend(from, *behind, bump),
-            Message::BeginAnew(number) => self.begin_anew(number, bump),
-            Message::LateBorrow { number, priority } => self.wanted_late(LateBorrow { from, number, priority }, bump),
-            Message::Recall { borrow, late } => self.recalled(borrow, late, bump),
+            Message::Lock(number) => self.cross_core.lock.enqueue(from, number),
+            Message::CatchUp(behind) => self.catch_up_and_grant(from, *behind, bump),
+            Message::RestartLock(number) => self.restart_request(number, bump),
+            Message::LateLock { number, priority } => self.wanted_late(LateLock { from, number, priority }, bump),
+            Message::Recall { request, late } => self.recalled(request, late, bump),
             Message::Denied(number) => self.denied(number, bump),
-            Message::Lent(number, store, mark, cut) => self.lent(from, (number, store, mark), cut, bump),
-            Message::Returned(store, mark) => self.returned(store, mark, bump),
-            Message::GlobalOp(number, order) => self.ordered(number, order, bump),
+            Message::Granted(number, store, mark, cut) => self.lock_granted(from, (number, store, mark), cut, bump),
+            Message::Unlock(store, mark) => self.store_returned(store, mark, bump),
+            Message::GlobalOp(number, order) => {
+                _ = self.lock_shards(self.all_cores(), Purpose::GlobalOp(number, order), bump)
+            }
             Message::Tell(
                 notice @ (Notice::Unwatch(_)
                 | Notice::Cancel(..)
                 | Notice::MakePart(_)
                 | Notice::EndSnapshot(_)
                 | Notice::MakeRoom),
-            ) if self.cross_core.locked => {
+            ) if self.cross_core.lock.is_locked() => {
                 self.cross_core.stall(from, Message::Tell(notice));
             }
             Message::Tell(Notice::BusyScript(news)) => self.heard_of_script(from, news, bump),
-            Message::Tell(Notice::Readers(size)) => self.note_readers(CoreId(from.0 as u8), size),
+            Message::Tell(Notice::Readers(size)) => self.push.invalidations.set_table_size(CoreId(from.0 as u8), size),
             Message::Tell(Notice::MakeRoom) => self.asked_for_room(from),
             Message::Tell(Notice::WasStopped(number)) => self.stop_noticed(number, bump),
-            Message::Tell(Notice::HearOf(prefixes)) => self.note_prefixes(CoreId(from.0 as u8), prefixes),
+            Message::Tell(Notice::HearOf(prefixes)) => {
+                self.push.invalidations.set_prefixes(&mut self.stores, CoreId(from.0 as u8), prefixes)
+            }
             Message::Tell(notice) => self.told(notice),
             Message::Apply(batch) => self.apply(from, batch),
             Message::Resolved(number, addresses) => self.migration_resolved(number, addresses, bump),
@@ -336,7 +340,10 @@ impl Plane {
                     self.close(client.index);
                 }
             }
-            Notice::Confirmed(ticket, verdict) => self.confirmed(ticket, verdict),
+            Notice::Confirmed(ticket, verdict) => {
+                let failed = self.replication.confirmations.settle(&mut self.clients, ticket, verdict);
+                (0..failed).for_each(|_| self.stats.errors.replied(b"UNCONFIRMED "));
+            }
             Notice::LevelAt(time) => self.replication.level_at_ms = time,
             Notice::Relocated(former) => self.end_relocation(former),
             Notice::CloseRelocated(id) => self.find_client(id).into_iter().for_each(|client| self.close(client.index)),
@@ -352,15 +359,17 @@ impl Plane {
             Notice::Answered { client, number, reply, slow } => self.answer_waiting(client, number, &reply, slow),
             Notice::Revoked(waiter, denied) => self.reject_revoked(&waiter, denied),
             Notice::Cancel(id, reply) => self.cancelled(&id, reply),
-            Notice::MaxmemoryState(made) => self.room_made(made),
+            Notice::RoomMade(made) => self.room_made(made),
             Notice::LetGo(question) => self.let_go(question),
             Notice::ChangesRole(question) => self.change_role_within(question),
             Notice::EvictClients => self.evict_clients(),
             Notice::MakePart(number) => self.want_part(number),
             Notice::EndSnapshot(number) => self.end_snapshot(number),
-            Notice::Invalidate(what) => self.invalidate(&what),
-            Notice::Redirected { from, to, keys } => self.redirected(from, to, keys),
-            Notice::RedirectionBroke(client) => self.redirection_broke(client),
+            Notice::Invalidate(what) => self.with_tracking(|tracking, to| tracking.invalidate(to, &what)),
+            Notice::Redirected { from, to, keys } => {
+                self.with_tracking(|tracking, clients| tracking.redirected(clients, from, to, keys))
+            }
+            Notice::RedirectionBroke(client) => self.with_tracking(|_, to| to.redirection_broke(client)),
             // Those depend on who says them. The others the driver, or the bus core, takes.
             Notice::Readers(_) | Notice::HearOf(_) | Notice::MakeRoom | Notice::BusyScript(_) => {}
             Notice::Load(_) | Notice::Confirm(..) | Notice::Said(_) | Notice::Written(_) | Notice::WasStopped(_) => {}
@@ -379,7 +388,7 @@ impl Plane {
 /// Gives a client the bus core's reply to a command, which `is_alone` or has followers.
 fn pass_on_reply(plane: &mut Plane, at: ClientSlot, answers: Vec<Answer>, is_alone: bool) -> Result<Flow, Error> {
     let reply = match answers.into_iter().next() {
-        Some(Answer::ReplyAfterChanges(reply)) if plane.must_wait_for_begun(&Query::Barrier) => {
+        Some(Answer::ReplyAfterChanges(reply)) if plane.must_defer_change(&Query::Barrier) => {
             let answers = vec![Answer::Reply(Ok(reply))];
             let next: Next = Box::new(move |plane, at, _| pass_on_reply(plane, at, answers, is_alone));
             return plane.ask_then(at, std::iter::once(plane.bus()), Query::Barrier, next);

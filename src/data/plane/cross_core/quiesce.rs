@@ -1,101 +1,88 @@
-//! What has begun ends under the conditions it began with.
+//! Work in flight finishes under the conditions with which it started.
 //!
-//! A script can take many turns, and so can a transaction with one in it, or with a command that other threads answer.
-//! Meanwhile the node's role may change, the slots that it serves, a user's rights; or somebody wants all writes to pause.
-//! Redis learns of such a change when its one thread is done with the script. Here the change waits for that
-//! (`must_wait_for_begun`), and whoever asked for it is answered after it: so nothing is left half done, a pause
-//! that was confirmed is one, and a node that becomes a replica has told all that it wrote as a primary.
+//! A script can take many turns, and so can a transaction that contains one or queries another thread. A change of role, topology,
+//! ACL permissions or pause state is deferred until then, and so is its acknowledgement. Redis gets the same from its single thread.
 //!
-//! Nobody who holds stores may wait for somebody who waits for them. Most of what a transaction asks the bus core is
-//! answered at once. Where the answer needs the stores, or such a change, the bus core says so
-//! ([`Notice::LetGo`](crate::data::plane::message::Notice::LetGo)): the transaction sends its stores home, and borrows
-//! them again before it goes on.
+//! A lock holder must never wait for a thread that waits for its locks. If the bus core needs shards or such a change to answer a
+//! transaction, it sends [`Notice::LetGo`](crate::data::plane::message::Notice::LetGo), and the transaction releases its locks:
 //!
 //! ```text
-//! transaction's core                bus core                         a core whose store is borrowed
-//!   REPLICAOF NO ONE  ------------>  the primary's last writes ----->  have to wait
-//!   stores home       <-- LetGo ---                            ----->  executed
-//!   borrows again     <-- OK ------
+//! transaction's core                bus core                          a core whose shard is locked
+//!   REPLICAOF NO ONE  ------------>  the primary's last writes ----->  deferred
+//!   unlocks           <-- LetGo ---                            ----->  executed
+//!   locks again       <-- OK ------
 //! ```
 
-use crate::base::ids::{BorrowId, ClientId, ClientRef, ClientSlot, QueryId};
-use crate::contract::node_state::NodeState;
+use crate::base::ids::{ClientId, ClientRef, QueryId};
 use crate::data::plane::Plane;
 use crate::data::plane::message::query::{Answer, Query};
 use crate::data::plane::message::{Message, ThreadId};
 use bumpalo::Bump;
 use std::collections::VecDeque;
 
-/// What a core has begun and not ended, and who waits for the end.
+/// Changes that wait for atomic work to finish.
 #[derive(Default)]
-pub struct Begun {
-    /// The client whose transaction has stores and goes on in a later turn.
+pub struct DeferredChanges {
+    /// The client whose transaction holds locks and continues in a later turn.
     transaction: Option<ClientRef>,
-    /// Whether that transaction itself has the node's role changed.
+    /// Whether that transaction is changing the node's role.
     changes_role: bool,
-    /// Changes of the conditions, with who asked for them.
+    is_running_group: bool,
     changes: VecDeque<(ThreadId, QueryId, Query)>,
-    /// Who wants to know when what is under way is done, and is not in `quiet` yet.
-    asking: Vec<(ThreadId, QueryId)>,
-    quiet: Option<Quiet>,
 }
 
-/// What was under way when somebody wanted to know when it is done. Clients go on meanwhile, at least to read: so it is not
-/// waited until there is nothing.
-struct Quiet {
-    asking: Vec<(ThreadId, QueryId)>,
-    /// The number of the last command that had asked for stores, or script that had begun.
-    last: BorrowId,
+impl DeferredChanges {
+    /// Records which transaction is suspended, if any.
+    pub(crate) fn set_suspended(&mut self, transaction: Option<ClientRef>) {
+        (self.transaction, self.changes_role) = (transaction, false);
+    }
+
+    /// Records whether clients that share a lock request are being served.
+    pub(crate) fn set_running_group(&mut self, is_running: bool) {
+        self.is_running_group = is_running;
+    }
+
+    pub(crate) fn defer(&mut self, from: ThreadId, number: QueryId, query: Query) {
+        self.changes.push_back((from, number, query));
+    }
 }
 
 impl Plane {
-    /// Returns whether a script or transaction is under way that goes on in a later turn.
-    pub(crate) fn keeps_conditions(&self) -> bool {
-        self.scripts.has_store() || self.cross_core.quiesce.transaction.is_some() || self.cross_core.borrows.is_serving
+    /// Returns whether a script or transaction has started and not finished.
+    pub(crate) fn is_in_atomic_work(&self) -> bool {
+        let state = &self.cross_core.quiesce;
+        self.scripts.has_store() || state.transaction.is_some() || state.is_running_group
     }
 
-    /// Returns whether an query has to wait for the end of what has begun, because that goes by what it changes.
-    pub(crate) fn must_wait_for_begun(&self, query: &Query) -> bool {
+    /// Returns whether a query would change what such work relies on.
+    pub(crate) fn must_defer_change(&self, query: &Query) -> bool {
+        let (state, current) = (&self.cross_core.quiesce, &self.replication.state);
+        let has_earlier = !state.changes.is_empty();
         match query {
-            // Whether the primary can be reached, for one, is nothing that a script goes by.
-            Query::Stand(node_state) => self.keeps_conditions() && self.changes_role(node_state),
-            Query::Adopt(_, Some(_)) | Query::Pause(Some(_)) => self.keeps_conditions(),
-            // The end of a pause does not overtake its beginning, nor the news that its slots have left.
-            Query::Pause(None) | Query::PauseSlots(None) => !self.cross_core.quiesce.changes.is_empty(),
-            // It stands for the changes before it. A script that waits for an answer may wait for this one.
-            Query::Barrier => !self.cross_core.quiesce.changes.is_empty() && self.scripts.wants_time(),
+            // Only the way in which writes are logged matters.
+            Query::Stand(next) => {
+                let differs = (next.replica, next.log) != (current.replica, current.log);
+                self.is_in_atomic_work() && !state.changes_role && (differs || has_earlier)
+            }
+            Query::Adopt(_, Some(_)) | Query::Pause(Some(_)) => self.is_in_atomic_work(),
+            // The end of a pause must not overtake its start, nor the topology in which its slots have left.
+            Query::Pause(None) | Query::PauseSlots(None) => has_earlier,
+            // A barrier acknowledges the earlier changes. But a script that waits for an answer may be waiting for this one.
+            Query::Barrier => has_earlier && self.scripts.wants_time(),
             _ => false,
         }
     }
 
-    /// Returns whether writes would be logged in another way by this state of the node, or by one before it that waits.
-    fn changes_role(&self, node_state: &NodeState) -> bool {
-        let differs =
-            node_state.replica != self.replication.state.replica || node_state.log != self.replication.state.log;
-        !self.cross_core.quiesce.changes_role && (differs || !self.cross_core.quiesce.changes.is_empty())
-    }
-
-    /// Returns whether who changed users is to be told after what has begun, which keeps the rights that it has: not if it
-    /// did so itself.
-    pub(crate) fn uses_former_rights(&self, asked_by: Option<ClientId>) -> bool {
-        self.keeps_conditions() && !self.is_transaction_of(asked_by)
-    }
-
-    fn is_transaction_of(&self, client: Option<ClientId>) -> bool {
+    /// Returns whether atomic work still uses the ACL permissions that another client has just changed.
+    pub(crate) fn uses_old_permissions(&self, changed_by: Option<ClientId>) -> bool {
         let running = self.cross_core.quiesce.transaction.and_then(|client| self.clients.get(client));
-        client.is_some() && running.map(|client| client.session.id) == client
+        self.is_in_atomic_work() && running.is_none_or(|client| Some(client.session.id) != changed_by)
     }
 
-    /// Keeps a query until what has begun is over.
-    pub(crate) fn answer_after_begun(&mut self, from: ThreadId, number: QueryId, query: Query) {
-        self.cross_core.quiesce.changes.push_back((from, number, query));
-    }
-
-    /// Makes the changes that have waited, if nothing stands against them any more.
-    pub(crate) fn make_changes(&mut self) {
-        // Each is looked at once, and waits for none that came after it: two ends of a pause would wait for each other.
+    pub(crate) fn apply_deferred_changes(&mut self) {
+        // Taking the queue keeps a change from waiting for later ones, which would deadlock two unpauses.
         let mut waiting = std::mem::take(&mut self.cross_core.quiesce.changes);
-        while !self.keeps_conditions()
+        while !self.is_in_atomic_work()
             && let Some((from, number, query)) = waiting.pop_front()
         {
             self.asked(from, number, query);
@@ -103,105 +90,62 @@ impl Plane {
         self.cross_core.quiesce.changes.extend(waiting);
     }
 
-    /// Notes that the transaction of a client goes on in a later turn.
-    pub(crate) fn transaction_stops(&mut self, at: ClientSlot) {
-        (self.cross_core.quiesce.transaction, self.cross_core.quiesce.changes_role) =
-            (Some(self.clients[at].reference), false);
+    /// Returns the suspended transaction's client, if it has sent this query.
+    fn transaction_of(&self, query: QueryId) -> Option<ClientRef> {
+        self.cross_core.queries.client_of(query).filter(|client| self.cross_core.quiesce.transaction == Some(*client))
     }
 
-    /// Notes that the transaction that had stopped, if one had, goes on.
-    pub(crate) fn transaction_goes_on(&mut self) {
-        (self.cross_core.quiesce.transaction, self.cross_core.quiesce.changes_role) = (None, false);
-    }
-
-    /// Lets a transaction have the node's role changed in its midst. As in Redis, what it writes is the new role's, all of it.
-    pub(crate) fn change_role_within(&mut self, question: QueryId) {
-        self.cross_core.quiesce.changes_role = self
-            .cross_core
-            .queries
-            .client_of(question)
-            .is_some_and(|client| self.cross_core.quiesce.transaction == Some(client));
+    /// Lets a transaction change the node's role. As in Redis, all its writes belong to the new role.
+    pub(crate) fn change_role_within(&mut self, query: QueryId) {
+        self.cross_core.quiesce.changes_role = self.transaction_of(query).is_some();
         if !self.cross_core.quiesce.changes_role {
             return;
         }
-        // Its answer comes when the node stands, so no earlier state may wait for its end either.
+        // It is answered once all cores have the new state, so no earlier state may wait for it either.
         for (from, number, query) in std::mem::take(&mut self.cross_core.quiesce.changes) {
             match query {
                 Query::Stand(_) => self.asked(from, number, query),
-                _ => self.answer_after_begun(from, number, query),
+                _ => self.cross_core.quiesce.defer(from, number, query),
             }
         }
     }
 
-    /// Sends the stores home that a transaction has: the answer that it waits for depends on them.
-    pub(crate) fn let_go(&mut self, question: QueryId) {
-        let asking = self
-            .cross_core
-            .queries
-            .client_of(question)
-            .filter(|client| self.cross_core.quiesce.transaction == Some(*client));
-        let Some(transaction) = asking.and_then(|client| self.clients.get_mut(client)?.session.multi.as_deref_mut())
-        else {
-            return;
-        };
+    /// Releases the locks of a transaction, because the answer to its query needs them.
+    pub(crate) fn let_go(&mut self, query: QueryId) {
+        let client = self.transaction_of(query).and_then(|client| self.clients.get_mut(client));
+        let Some(transaction) = client.and_then(|client| client.session.multi.as_deref_mut()) else { return };
         transaction.let_go = true;
         let (cores, unit) = (transaction.running.clone().unwrap_or_default(), std::mem::take(&mut transaction.unit));
         self.cross_core.quiesce.transaction = None;
         self.replication.log.end(unit);
-        self.give_back(&cores);
-        self.make_changes();
+        self.unlock_shards(&cores);
+        self.apply_deferred_changes();
     }
 
-    // ---- Pauses.
-
-    /// Answers, this core itself perhaps, when all is done that its clients have under way now.
-    pub(crate) fn answer_when_quiet(&mut self, from: ThreadId, number: QueryId) {
-        self.cross_core.quiesce.asking.push((from, number));
-        self.look_for_quiet();
+    /// Returns whether a [`Query::Quiet`] can be answered.
+    #[inline]
+    pub(crate) fn is_drained(&self) -> bool {
+        let work = &self.cross_core;
+        work.gate.is_drained() && work.quiesce.transaction.is_none() && work.migrations.under_way() == 0
     }
 
-    /// Remembers what is under way, for those who want to know when it is done; one round after the other.
-    fn look_for_quiet(&mut self) {
-        if self.cross_core.quiesce.quiet.is_some()
-            || self.cross_core.quiesce.asking.is_empty()
-            || !self.cross_core.away.is_former_back()
-        {
+    pub(crate) fn answer_if_drained(&mut self, bump: &Bump) {
+        if !self.is_drained() {
             return;
         }
-        self.flush_hops();
-        self.cross_core.away.begin_period();
-        let asking = std::mem::take(&mut self.cross_core.quiesce.asking);
-        self.cross_core.quiesce.quiet = Some(Quiet { asking, last: self.cross_core.borrows.last() });
+        for (from, number) in self.cross_core.gate.release() {
+            match from == self.core().into() {
+                true => self.answered(from, number, Answer::Done, bump),
+                false => self.send_answer(from, number, Answer::Done),
+            }
+        }
     }
 
-    /// Returns whether somebody can be told now that what was under way is done.
-    pub(crate) fn has_become_quiet(&self) -> bool {
-        if !self.cross_core.away.is_former_back() {
-            return false;
+    /// Answers another thread. The bus core first gets the log of everything that preceded the answer.
+    pub(crate) fn send_answer(&mut self, to: ThreadId, number: QueryId, answer: Answer) {
+        if to == ThreadId::BUS {
+            self.flush_log();
         }
-        let Some(quiet) = &self.cross_core.quiesce.quiet else { return !self.cross_core.quiesce.asking.is_empty() };
-        self.scripts.since().is_none_or(|since| since > quiet.last)
-            && self.cross_core.quiesce.transaction.is_none()
-            && self.cross_core.migrations.under_way() == 0
-            && self.cross_core.borrows.all_after(quiet.last)
-    }
-
-    /// Tells those who wanted to know that what was under way is done.
-    pub(crate) fn tell_quiet(&mut self, bump: &Bump) {
-        if !self.has_become_quiet() {
-            return;
-        }
-        for (from, number) in self.cross_core.quiesce.quiet.take().map(|quiet| quiet.asking).unwrap_or_default() {
-            if from == self.core().into() {
-                self.answered(from, number, Answer::Done, bump);
-                continue;
-            }
-            if from == self.bus() {
-                // What was done before the answer is in the log before it.
-                self.flush_log();
-            }
-            self.send(from, Message::Answer(number, Answer::Done));
-        }
-        self.look_for_quiet();
+        self.send(to, Message::Answer(number, answer));
     }
 }

@@ -166,7 +166,7 @@ fn client_pause_is_confirmed_after_scripts_that_were_waiting_for_stores() {
             while node.take_replies(other).is_empty() {
                 node.turn();
             }
-            let writes = |plane: &Plane| plane.scripts.since().is_some();
+            let writes = |plane: &Plane| plane.scripts.has_store();
             assert!(
                 !node.planes.iter().any(writes),
                 "the pause is confirmed while a script writes: seed {seed}, {call}"

@@ -22,8 +22,8 @@ use crate::contract::log::Share;
 use crate::data::command::spec::flag;
 use crate::data::plane::Plane;
 use crate::data::plane::client::Hops;
-use crate::data::plane::message::Message;
 use crate::data::plane::message::hop::HopBatch;
+use crate::data::plane::message::{Message, Notice};
 use crate::data::plane::request::Command;
 use crate::slot::Slot;
 
@@ -88,12 +88,16 @@ impl Plane {
     /// Leaves all that this turn has for other threads in the output. Returns whether it must leave by an ordered flush.
     #[must_use]
     pub fn end_turn(&mut self) -> bool {
-        self.tell_changes();
+        self.flush_invalidations();
         self.flush_hops();
         self.flush_log();
         self.flush_publications();
-        if self.replication.confirmations.is_used {
-            self.confirm_replies();
+        if self.replication.confirmations.is_used() {
+            for (ticket, policy) in
+                self.replication.confirmations.end_turn(&mut self.clients, &mut self.output.replies, self.now.mono_ns)
+            {
+                self.send(self.bus(), Message::Tell(Notice::Confirm(ticket, policy)));
+            }
         }
         let next = Round { turn: self.cross_core.round.turn + 1, ..Round::default() };
         let round = std::mem::replace(&mut self.cross_core.round, next);

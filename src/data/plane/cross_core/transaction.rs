@@ -18,6 +18,7 @@ use crate::data::plane::message::query::{Answer, Query, StoreQuery};
 use crate::data::plane::message::{Message, Notice};
 use crate::data::plane::request::{Command, Finish, Flow, Next, Request, Run, SessionHandler, command_keys};
 use crate::data::plane::scripts::job::Borrowed;
+use crate::data::plane::shard_lock::Purpose;
 use crate::data::plane::slot_access::refusal_in;
 use crate::data::route::SlotAccess;
 use crate::resp::Error;
@@ -122,7 +123,7 @@ fn exec(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Result<Flow
                 transaction.slot = slot;
                 transaction.said = plane.push.monitors.is_on().then(|| request.args[0].to_vec());
             }
-            Ok(plane.borrow_for_exec(at, cores, request.bump))
+            Ok(plane.lock_for_exec(at, cores, request.bump))
         }
         Err(error) => {
             plane.discard_transaction(at);
@@ -139,7 +140,7 @@ fn aborted(error: &Error) -> Error {
 impl Plane {
     /// Returns whether client `at` is executing a transaction, and so holds the stores it needs.
     pub fn transacting(&self, at: ClientSlot) -> bool {
-        self.clients[at].session.multi.as_ref().is_some_and(|transaction| transaction.running.is_some())
+        self.clients[at].is_in_exec()
     }
 
     /// Returns whether a command may be used between MULTI and EXEC.
@@ -336,11 +337,11 @@ impl Plane {
         let Some(transaction) = &mut self.clients[at].session.multi else { return Flow::Done };
         if transaction.let_go {
             let cores = transaction.running.clone().unwrap_or_default();
-            return self.borrow_for_transaction(at, cores, bump);
+            return self.lock_shards(cores, Purpose::Transaction(self.clients[at].reference), bump);
         }
         self.replication.log.resume(std::mem::take(&mut transaction.unit));
         let now = std::mem::replace(&mut self.now.unix_ms, transaction.began_ms);
-        self.transaction_goes_on();
+        self.cross_core.quiesce.set_suspended(None);
         let flow = self.execute_transaction(at, bump);
         self.now.unix_ms = now;
         let unit = self.replication.log.suspend();
@@ -348,7 +349,7 @@ impl Plane {
             transaction.unit = unit;
         }
         if flow == Flow::Wait {
-            self.transaction_stops(at);
+            self.cross_core.quiesce.set_suspended(Some(self.clients[at].reference));
         }
         if flow == Flow::Done {
             if let Some(word) = self.clients[at].session.multi.as_mut().and_then(|multi| multi.said.take()) {
@@ -424,8 +425,8 @@ impl Plane {
         client.refresh_fast_path();
         if let Some(transaction) = transaction {
             self.replication.log.end(transaction.unit);
-            self.give_back(&transaction.running.unwrap_or_default());
-            self.make_changes();
+            self.unlock_shards(&transaction.running.unwrap_or_default());
+            self.apply_deferred_changes();
         }
     }
 

@@ -2,6 +2,7 @@
 //! the cores show each other ([`usage`]).
 
 pub mod client_eviction;
+pub mod evictor;
 pub mod maxmemory;
 pub mod usage;
 
@@ -16,8 +17,9 @@ pub struct MemoryLimits {
     pub clients: client_eviction::ClientMemory,
     /// What the cores have taken.
     pub(crate) usage: usage::NodeUsage,
-    /// Where room is to come from.
-    pub(crate) maxmemory: maxmemory::MaxmemoryState,
+    pub(crate) evictor: evictor::Evictor,
+    /// Whether all clients were measured in this turn.
+    has_measured_clients: bool,
 }
 
 impl MemoryLimits {
@@ -26,7 +28,8 @@ impl MemoryLimits {
         MemoryLimits {
             clients: client_eviction::ClientMemory::default(),
             usage: usage::NodeUsage::new(shared, core, cores),
-            maxmemory: maxmemory::MaxmemoryState::default(),
+            evictor: evictor::Evictor::default(),
+            has_measured_clients: false,
         }
     }
 }

@@ -120,8 +120,12 @@ impl NodeUsage {
 
     /// The other cores, and what they show.
     pub fn of_others(&self) -> impl Iterator<Item = (CoreId, Usage)> {
-        let cores = (0..self.cores as u8).map(CoreId);
-        cores.filter(|core| *core != self.core).map(|core| (core, self.of(core)))
+        self.cores_except(self.core).map(|core| (core, self.of(core)))
+    }
+
+    /// Returns all cores but one.
+    pub fn cores_except(&self, core: CoreId) -> impl Iterator<Item = CoreId> + use<> {
+        (0..self.cores as u8).map(CoreId).filter(move |other| *other != core)
     }
 
     /// Returns what the others show together, as this core saw it first in this turn.
@@ -138,7 +142,7 @@ impl NodeUsage {
         *self.others.insert(self.of_others().fold(Usage::default(), |sum, (_, taken)| sum + taken))
     }
 
-    fn show(&mut self, taken: Usage) {
+    pub(super) fn show(&mut self, taken: Usage) {
         self.others = None;
         if taken != self.shown {
             self.shown = taken;
@@ -167,7 +171,7 @@ impl Plane {
     #[inline]
     pub fn show_taken(&mut self) {
         if self.memory.clients.matter {
-            self.memory.maxmemory.turn_over();
+            self.memory.has_measured_clients = false;
             let (core, policy) = (self.core(), self.settings.maxmemory_policy);
             let clients = self.memory.clients.total;
             let largest_client = self.memory.clients.largest();

@@ -71,8 +71,8 @@ pub struct HopBatch {
     pub(crate) is_rest: bool,
     /// By which table of users its commands were allowed: see `users_number`.
     pub(crate) allowed_by: u64,
-    /// Which of the counts in [`Away`] it is in.
-    pub(crate) period: usize,
+    /// Counts it as in flight on the sending core.
+    pub(crate) pass: Option<crate::base::gate::Pass>,
     /// The flags of all its commands together.
     pub(crate) flags: u32,
     /// Whether it is of a round.

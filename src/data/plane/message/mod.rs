@@ -19,7 +19,7 @@ use crate::data::plane::message::hop::{HopBatch, SlowCommand};
 use crate::data::plane::message::push::{Invalidation, Line};
 use crate::data::plane::message::query::{Answer, Query};
 use crate::data::plane::message::replication::{ApplyBatch, ReplicaHandoff, SnapshotPart};
-use crate::data::plane::message::script::{Change, LateBorrow, News};
+use crate::data::plane::message::script::{Change, LateLock, News};
 use crate::data::store::{Prefixes, Store};
 use crate::data::waiter::{Waiter, WaiterId};
 use crate::mesh::{Cut, Link};
@@ -67,9 +67,9 @@ pub enum Message {
     /// The answer to question number `.0`.
     Answer(QueryId, Answer),
     /// Wants to borrow the receiver's store.
-    Borrow(BorrowId),
+    Lock(BorrowId),
     /// The same, of a script that runs already: before everybody else.
-    LateBorrow {
+    LateLock {
         /// The number under which it is asked for.
         number: BorrowId,
         /// Decides a conflict.
@@ -78,20 +78,20 @@ pub enum Message {
     /// This late borrow waits for a store that the receiver has for the borrow of this number.
     Recall {
         /// The receiver's borrow.
-        borrow: BorrowId,
+        request: BorrowId,
         /// The late borrow.
-        late: LateBorrow,
+        late: LateLock,
     },
     /// The late borrow of this number comes to nothing: two scripts want each other's stores.
     Denied(BorrowId),
     /// The store asked for under this number. It must come back. What its borrower logs comes after the mark.
-    Lent(BorrowId, Box<Store>, LogEnd, Option<Cut>),
+    Granted(BorrowId, Box<Store>, LogEnd, Option<Cut>),
     /// A store that the receiver has lent to the sender, and that is behind others.
     CatchUp(Box<Behind>),
     /// The receiver does not get a store back that had to catch up: it is to ask for all again.
-    BeginAnew(BorrowId),
+    RestartLock(BorrowId),
     /// A borrowed store comes home.
-    Returned(Box<Store>, LogEnd),
+    Unlock(Box<Store>, LogEnd),
     /// A part of the sender's share of a snapshot, for the bus core.
     Snapshot(SnapshotPart),
     /// A connection that is a replica's, for the bus core.
@@ -250,7 +250,7 @@ pub enum Notice {
     /// The node is above `maxmemory`: the sender wants the receiver to evict keys, and to be told.
     MakeRoom,
     /// Whether there is room now, or some more.
-    MaxmemoryState(bool),
+    RoomMade(bool),
     /// The node is above `maxmemory-clients`, and the receiver has the largest clients.
     EvictClients,
     /// What keys begin with that the sender's clients want to hear of from now on.

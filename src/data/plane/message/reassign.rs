@@ -6,11 +6,9 @@ use crate::contract::settings::Settings;
 use crate::contract::topology::Topology;
 use crate::data::acl::Users;
 use crate::data::command::hotkeys;
-use crate::data::plane::message::query::Pause;
 use crate::data::store::{Prefixes, Store};
 use crate::data::waiter::Waiter;
 use crate::slot::owner::OwnerMap;
-use crate::slot::set::SlotSet;
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -59,7 +57,7 @@ pub struct Briefing {
     pub(crate) users: (Arc<Users>, u64),
     pub(crate) state: Arc<NodeState>,
     /// CLIENT PAUSE, that of a failover, and that of slots which leave.
-    pub(crate) pauses: (Option<Pause>, Option<u64>, Option<Arc<SlotSet>>),
+    pub(crate) pauses: Vec<crate::data::plane::holds::Hold>,
     pub(crate) scripts: Vec<Arc<[u8]>>,
     pub(crate) functions: Vec<Vec<u8>>,
     pub(crate) monitors: Vec<CoreId>,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 /// What a running script wants a store by.
 #[derive(Clone, Copy, Debug)]
-pub struct LateBorrow {
+pub struct LateLock {
     /// Its core.
     pub from: ThreadId,
     /// The number there.
@@ -27,9 +27,9 @@ pub enum Priority {
     Restartable,
 }
 
-impl LateBorrow {
+impl LateLock {
     /// Returns whether it is the other that gives way. While scripts wait nothing of this changes, so there is no ring of them.
-    pub(crate) fn goes_before(self, other: LateBorrow) -> bool {
+    pub(crate) fn goes_before(self, other: LateLock) -> bool {
         // There is one permit: a recall that claims it too was sent for a script that has ended since.
         other.priority != Priority::Permit && (self.priority, self.from) < (other.priority, other.from)
     }

@@ -77,7 +77,7 @@ impl Plane {
         let identity = self.identity_of(forwarder.client.index, is_private || forwarder.identity.owner.is_some());
         if identity != *forwarder.identity {
             if forwarder.identity.tracking.is_some() {
-                self.tell_keys(forwarder.client, None);
+                self.invalidate_for(forwarder.client, None);
             }
             self.close_private_links(forwarder);
             forwarder.identity = Arc::new(identity);

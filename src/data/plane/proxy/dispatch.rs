@@ -12,7 +12,9 @@ use crate::data::command::spec::flag;
 use crate::data::command::spec::options::xread_blocks;
 use crate::data::plane::Plane;
 use crate::data::plane::cross_core::transaction::WATCH_INSIDE_MULTI;
+use crate::data::plane::holds::Reason;
 use crate::data::plane::message::{Message, Notice};
+use crate::data::plane::push::pubsub::admit_subscriber;
 use crate::data::plane::request::{Command, Flow, Request, Run, StallReason, command_keys};
 use crate::data::script::known::sha_of;
 use crate::data::store::slot_of_cursor;
@@ -106,7 +108,7 @@ impl Plane {
     /// Sends plain commands with one key on, as most are. Returns how many.
     #[inline(never)]
     pub(crate) fn forward_simple(&mut self, at: ClientSlot, requests: &[Request<'_>]) -> usize {
-        if !self.clients[at].session.is_plain() || self.input.pauses.client.is_some() {
+        if !self.clients[at].session.is_plain() || self.holds.has(Reason::ClientPause) {
             return 0;
         }
         self.with_forwarder(at, |plane, forwarder| {
@@ -132,7 +134,9 @@ impl Plane {
         request: &Request<'_>,
         command: &'static Command,
     ) -> Flow {
-        if let Err(error) = self.admit_client(at, request, command).and_then(|()| self.admit_subscriber(at, command)) {
+        if let Err(error) =
+            self.admit_client(at, request, command).and_then(|()| admit_subscriber(&self.clients[at].session, command))
+        {
             return self.refuse(at, request, error);
         }
         let plan = match (self.clients[at].session.multi.is_some(), command.spec.full_name()) {
@@ -145,7 +149,7 @@ impl Plane {
             (true, _) => Ok(Plan::Here),
             (false, _) => plan(command, request.args),
         };
-        if self.input.pauses.client.is_some() && self.paused(at, request, command) {
+        if self.holds.has(Reason::ClientPause) && self.paused(at, request, command) {
             return Flow::Retry(StallReason::Pause);
         }
         let flow = plan.and_then(|plan| {

@@ -38,7 +38,7 @@ impl Plane {
         let tracking = self.proxy.forwarders.iter().flatten().filter(|forwarder| forwarder.identity.tracking.is_some());
         let clients: Vec<ClientRef> = tracking.map(|forwarder| forwarder.client).collect();
         if !clients.is_empty() && topology.owners != self.topology.owners {
-            clients.into_iter().for_each(|client| self.tell_keys(client, None));
+            clients.into_iter().for_each(|client| self.invalidate_for(client, None));
         }
     }
 
@@ -114,7 +114,7 @@ impl Plane {
                 // The next one is greeted with all prefixes.
                 "PREFIX" => {
                     self.proxy.links.close(id);
-                    return self.tell_keys(client, None);
+                    return self.invalidate_for(client, None);
                 }
                 _ if is_wanted => encode(&mut link.output, &[command.as_bytes(), name]),
                 _ => encode(&mut link.output, &[command.replace("SUB", "UNSUB").as_bytes(), name]),
@@ -149,7 +149,7 @@ impl Plane {
             // Who tracks by prefixes has missed what changed before, unless it still waits to be told that it tracks.
             let (owner, awaited) = (listener.identity.owner, listener.expected.front().copied());
             let is_awaited = awaited.is_some_and(|expected| self.kind_of_call(expected).is_some());
-            return owner.into_iter().filter(|_| !is_awaited).for_each(|client| self.tell_keys(client, None));
+            return owner.into_iter().filter(|_| !is_awaited).for_each(|client| self.invalidate_for(client, None));
         };
         let remote_id = listener.remote_id.unwrap_or(0).to_string();
         let Some(tracked) = links.find(listener.node, Purpose::Commands, &listener.identity) else { return };
@@ -167,7 +167,7 @@ impl Plane {
         let parts: Vec<&[u8]> = elements(frame).collect();
         let word = |place: usize| parts.get(place).and_then(|part| content(part)).unwrap_or_default();
         if let (b"invalidate", [_, keys]) = (word(0), &parts[..]) {
-            return self.tell_keys(
+            return self.invalidate_for(
                 client,
                 keys.starts_with(b"*").then(|| elements(keys).filter_map(content).map(Arc::from).collect()),
             );
@@ -184,7 +184,7 @@ impl Plane {
             _ => false,
         };
         if is_wanted {
-            let mut message = self.message_to(client.index);
+            let mut message = self.output.replies.message_to(&mut self.clients[client.index]);
             message.push(parts.len());
             parts.iter().for_each(|part| message.raw(part));
         }

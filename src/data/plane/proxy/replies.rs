@@ -170,7 +170,7 @@ impl Plane {
                 gather.missing -= 1;
                 if gather.missing == 0 {
                     let parts = std::mem::take(&mut gather.parts);
-                    let merged = gather.merge.of(&parts, forwarder.identity.proto, self.input.random.next_u64());
+                    let merged = gather.merge.of(&parts, forwarder.identity.proto, self.random.next_u64());
                     self.deliver(forwarder.client, gather.number, &merged);
                 }
             }
@@ -210,7 +210,7 @@ impl Plane {
     fn give_up_link(&mut self, id: LinkId, refusal: Option<&[u8]>, bump: &Bump) {
         let Some(link) = self.proxy.links.close(id) else { return };
         if let Some(client) = link.identity.owner.filter(|_| link.identity.tracking.is_some() && link.ungreeted == 0) {
-            self.tell_keys(client, None);
+            self.invalidate_for(client, None);
         }
         if link.purpose == Purpose::Pushes && link.identity.tracking.is_some() {
             let tracked = self.proxy.links.find(link.node, Purpose::Commands, &link.identity);
@@ -295,7 +295,7 @@ impl Plane {
                     return false;
                 }
                 plane.close_private_links(forwarder);
-                plane.tell_keys(forwarder.client, None);
+                plane.invalidate_for(forwarder.client, None);
                 match error {
                     Some(error) => plane.fail_call(forwarder, place, error),
                     None => plane.end_call(forwarder, place, forwarder.identity.proto.null_array()),

@@ -1,327 +1,315 @@
-//! Telling clients that keys they have read, or want to hear of, have changed.
+//! Invalidation messages for client-side caching (CLIENT TRACKING).
 //!
 //! ```text
-//! store: who read which key, what keys begin with that somebody wants to hear of
-//!   | a command is over: what it changed, and whose command it was    `note_changes`
-//!   v
-//! this plane's list of the turn                                       `tell_changes`, at the end of the turn
-//!   | one message for each core whose clients are concerned
-//!   v
-//! the core of the client: writes it, or hands it on to the client it is redirected to
+//! store: the readers of each key, and the broadcast prefixes
+//!   | after each command                                          `collect`
+//! the changes of this turn
+//!   | at the end of the turn, one message per affected core       `flush`
+//! the client's core, which writes or redirects the message        `invalidate`
 //! ```
 //!
-//! Why nobody keeps a stale value: what a client has read is either in its turn's output, or owed to it. What it is told
-//! comes after the first, since a turn's changes are told when its commands are done, and behind the second, in the
-//! client's own queue. So no reply with an old value can come after the word that it is old. For the same reason a
-//! client hears of its own changes after the reply of the command, script or transaction that made them.
-//!
-//! Owned by the data core. Costs one look at [`Stores::has_news`](crate::data::store::Stores::has_news) a command while
-//! nobody tracks.
+//! No client can cache a stale value: a reply is either in this turn's output or in the client's reply queue, and the
+//! invalidation is written after both. For the same reason, a client learns of its own change after the reply to it.
 
 use crate::base::ids::{ClientRef, CoreId};
 use crate::base::limits;
 use crate::data::origin::Origin;
-use crate::data::plane::Plane;
-use crate::data::plane::client::tracking::Mode;
+use crate::data::plane::client::Client;
+use crate::data::plane::client::table::Clients;
+use crate::data::plane::client::tracking::{Mode, Tracking};
+use crate::data::plane::message::Notice;
 use crate::data::plane::message::push::{ChangedKey, Invalidation};
-use crate::data::plane::message::{Message, Notice};
-use crate::data::store::{Cause, Change, Prefixes, Store};
+use crate::data::plane::output::Out;
+use crate::data::store::{Cause, Change, Prefixes, Stores};
 use crate::resp::Proto;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The channel on which a subscriber of RESP2 hears of keys.
+/// The channel on which RESP2 clients receive invalidations.
 const CHANNEL: &[u8] = b"__redis__:invalidate";
 
-type Keys = Option<Vec<Arc<[u8]>>>;
+/// The keys of one message. `None` means all keys.
+pub type Keys = Option<Vec<Arc<[u8]>>>;
 
-/// What a core knows of clients that track keys.
+/// Where invalidations go.
+pub struct Recipients<'a> {
+    /// This core's clients.
+    pub clients: &'a mut Clients,
+    /// Their output.
+    pub out: &'a mut Out,
+    /// Messages for other cores, which the caller sends.
+    pub notices: Vec<(CoreId, Notice)>,
+}
+
+impl Recipients<'_> {
+    fn tracking(&self, client: ClientRef) -> Option<&Tracking> {
+        self.clients.get(client)?.session.tracking.as_deref()
+    }
+
+    /// Tells a client that the target of its REDIRECT has disconnected.
+    pub fn redirection_broke(&mut self, client: ClientRef) {
+        let Some(client) = self.clients.get_mut(client) else { return };
+        let Some(redirect) = client.session.tracking.as_mut().and_then(|tracking| tracking.redirect.as_mut()) else {
+            return;
+        };
+        redirect.broken = true;
+        let id = redirect.id;
+        if client.session.proto == Proto::Resp3 && !client.is_in_exec() {
+            let mut reply = self.out.message_to(client);
+            reply.push(2);
+            reply.bulk(b"tracking-redir-broken");
+            reply.int(id.0 as i64);
+        }
+    }
+}
+
+/// The tracking state of one core.
 #[derive(Default)]
 pub struct Invalidations {
-    /// This core's clients that track.
-    pub clients: BTreeSet<ClientRef>,
-    /// For each core, what keys begin with that its clients want to hear of.
-    pub(crate) prefixes: Vec<Prefixes>,
-    /// The same of all cores together.
+    core: CoreId,
+    clients: BTreeSet<ClientRef>,
+    /// The broadcast prefixes of each core's clients, and their union.
+    prefixes: Vec<Prefixes>,
     every_prefix: Prefixes,
-    /// For each core, how many keys of its store have readers, as last heard.
+    /// The last known number of tracked keys on each core, and what this core last reported.
     sizes: Vec<usize>,
-    /// What has changed in this turn, and by whose command.
+    reported_size: usize,
+    /// This turn's changes, each with the client that made it.
     changes: Vec<(Change, Option<Origin>)>,
-    all: bool,
-    /// What clients are to be told that are in the middle of a reply.
+    was_flushed: bool,
+    /// Messages for clients that are inside an EXEC reply, and whether each was redirected.
     held: Vec<(ClientRef, Keys, bool)>,
 }
 
 impl Invalidations {
-    /// Returns what a core knows when the node starts.
-    pub fn new(cores: usize) -> Invalidations {
-        let mut invalidations = Invalidations::default();
+    /// Creates the state of a core without tracking clients.
+    pub fn new(core: CoreId, cores: usize) -> Invalidations {
+        let mut invalidations = Invalidations { core, ..Invalidations::default() };
         invalidations.set_cores(cores);
         invalidations
     }
 
-    /// Sets how many cores there are.
+    /// Sets the number of cores.
     pub fn set_cores(&mut self, cores: usize) {
         self.prefixes.resize_with(cores, Prefixes::default);
         self.sizes.resize(cores, 0);
     }
 
-    /// Returns what keys begin with that clients of all cores want to hear of.
+    /// Turns tracking on or off for a client. Returns its previous state.
+    pub fn set_tracking(&mut self, client: &mut Client, tracking: Option<Box<Tracking>>) -> Option<Box<Tracking>> {
+        _ = if tracking.is_some() {
+            self.clients.insert(client.reference)
+        } else {
+            self.clients.remove(&client.reference)
+        };
+        let previous = std::mem::replace(&mut client.session.tracking, tracking);
+        client.refresh_fast_path();
+        previous
+    }
+
+    /// Returns the number of tracking clients.
+    pub fn client_count(&self) -> usize {
+        self.clients.len()
+    }
+
+    /// Returns the broadcast prefixes of this core's clients.
+    pub fn own_prefixes(&self, clients: &Clients) -> Prefixes {
+        let prefixes =
+            self.clients.iter().filter_map(|client| match &clients.get(*client)?.session.tracking.as_ref()?.mode {
+                Mode::Broadcast(prefixes) => Some(prefixes),
+                Mode::Reads(_) => None,
+            });
+        prefixes.flatten().collect::<BTreeSet<_>>().into_iter().cloned().collect()
+    }
+
+    /// Returns the broadcast prefixes of each core.
+    pub fn prefixes_by_core(&self) -> &[Prefixes] {
+        &self.prefixes
+    }
+
+    /// Returns the broadcast prefixes of the node.
     pub fn every_prefix(&self) -> &Prefixes {
         &self.every_prefix
     }
 
-    /// The clients of core `core` want to hear of keys that begin with `prefixes`, and of no others.
-    pub fn set_prefixes(&mut self, core: CoreId, prefixes: Prefixes) {
+    /// Replaces the broadcast prefixes of `core`.
+    pub fn set_prefixes(&mut self, stores: &mut Stores, core: CoreId, prefixes: Prefixes) {
         self.prefixes[core.index()] = prefixes;
         let every: BTreeSet<&Box<[u8]>> = self.prefixes.iter().flat_map(|prefixes| prefixes.iter()).collect();
         self.every_prefix = every.into_iter().cloned().collect();
+        stores.iter_mut().for_each(|(_, store)| store.set_heard_prefixes(&self.every_prefix));
     }
-}
 
-impl Plane {
-    // ---- Where keys are.
+    /// Enforces `tracking-table-max-keys`: while the node exceeds it, this core keeps at most an equal share.
+    pub fn limit_readers(&mut self, stores: &mut Stores, max: usize) {
+        let (Some(store), index, cores) = (stores.at(self.core), self.core.index(), self.sizes.len()) else { return };
+        self.sizes[index] = store.read_counts().0;
+        let total: usize = self.sizes.iter().sum();
+        if max > 0 && total > max {
+            let excess = self.sizes[index].saturating_sub(max / cores + usize::from(index < max % cores));
+            store.forget_readers(excess.min(total - max).min(limits::READERS_FORGOTTEN));
+            self.sizes[index] = store.read_counts().0;
+        }
+    }
 
-    /// Takes note of what was changed, by whose command if by one.
+    /// Returns this core's number of tracked keys, if the other cores do not know it.
+    pub fn take_size_change(&mut self) -> Option<usize> {
+        Some(self.sizes[self.core.index()]).filter(|size| std::mem::replace(&mut self.reported_size, *size) != *size)
+    }
+
+    /// Records another core's number of tracked keys.
+    pub fn set_table_size(&mut self, core: CoreId, size: usize) {
+        self.sizes[core.index()] = size;
+    }
+
+    /// Takes the changes from the stores. `origin` is the client whose command has just run.
     #[cold]
-    pub(crate) fn note_changes(&mut self, origin: Option<Origin>) {
-        for (_, store) in self.stores.iter_mut().filter(|(_, store)| store.has_changes()) {
+    pub fn collect(&mut self, stores: &mut Stores, origin: Option<Origin>) {
+        for (_, store) in stores.iter_mut().filter(|(_, store)| store.has_changes()) {
             let changes = store.take_changes();
-            self.push.invalidations.all |= changes.all;
-            self.push.invalidations.changes.extend(changes.keys.into_iter().map(|change| {
+            self.was_flushed |= changes.all;
+            self.changes.extend(changes.keys.into_iter().map(|change| {
                 let by = origin.filter(|_| change.cause == Cause::Written);
                 (change, by)
             }));
         }
     }
 
-    /// Tells clients what has changed in this turn.
-    pub fn tell_changes(&mut self) {
-        if self.stores.has_changes() {
-            self.note_changes(None);
-        }
-        let Invalidations { changes, all, held, .. } = &mut self.push.invalidations;
-        if changes.is_empty() && held.is_empty() && !*all {
-            return;
-        }
-        let (changes, all) = (std::mem::take(changes), std::mem::take(all));
-        for (client, keys, redirected) in std::mem::take(held) {
-            self.push_keys(client, keys, redirected);
-        }
-        for (core, invalidation) in self.address(changes, all) {
-            if core == self.core() {
-                self.invalidate(&invalidation);
-            } else {
-                self.send(core.into(), Message::Tell(Notice::Invalidate(Box::new(invalidation))));
-            }
-        }
+    /// Returns whether [`flush`](Self::flush) has work.
+    #[inline]
+    pub fn has_pending(&self) -> bool {
+        !self.changes.is_empty() || !self.held.is_empty() || self.was_flushed
     }
 
-    /// Sorts what has changed by the cores whose clients are to be told.
-    fn address(&self, changes: Vec<(Change, Option<Origin>)>, all: bool) -> Vec<(CoreId, Invalidation)> {
-        let mut cores: Vec<Invalidation> = (0..self.options.cores).map(|_| Invalidation::default()).collect();
-        let mut broadcast = BTreeMap::new();
-        for (change, by) in changes {
+    /// Sends this turn's changes.
+    pub fn flush(&mut self, to: &mut Recipients<'_>) {
+        for (client, keys, is_redirected) in std::mem::take(&mut self.held) {
+            self.write(to, client, keys, is_redirected);
+        }
+        let (all, mut broadcast) = (std::mem::take(&mut self.was_flushed), BTreeMap::new());
+        let mut reads = vec![Vec::new(); self.sizes.len()];
+        for (change, by) in std::mem::take(&mut self.changes) {
             for reader in change.readers {
-                let own = by == Some(reader);
-                cores[reader.core.index()].reads.push((change.key.clone(), reader.client, own));
+                reads[reader.core.index()].push((change.key.clone(), reader.client, by == Some(reader)));
             }
             if change.cause != Cause::Forgotten {
                 broadcast.insert(change.key, by);
             }
         }
         let broadcast: Arc<[_]> = broadcast.into_iter().collect();
-        let hears = |core: usize| !self.push.invalidations.prefixes[core].is_empty();
-        for (core, invalidation) in cores.iter_mut().enumerate() {
-            invalidation.all = all;
-            if hears(core) {
-                invalidation.broadcast = broadcast.clone();
-            }
-        }
-        let worth = |invalidation: &Invalidation| {
-            invalidation.all || !invalidation.reads.is_empty() || !invalidation.broadcast.is_empty()
-        };
-        let cores = cores.into_iter().enumerate().map(|(core, invalidation)| (CoreId(core as u8), invalidation));
-        cores.filter(|(_, invalidation)| worth(invalidation)).collect()
-    }
-
-    /// Remembers who has read these keys, as far as their stores are here.
-    pub(crate) fn remember_reader<'k>(&mut self, reader: Origin, keys: impl Iterator<Item = &'k [u8]>) {
-        for key in keys {
-            let core = self.routes.owners().of(crate::slot::Slot::of_key(key));
-            if let Some(store) = self.stores.at(core) {
-                store.remember_reader(key, reader);
-            }
-        }
-        self.limit_readers();
-    }
-
-    /// Keeps the table of this core's store within what `tracking-table-max-keys` leaves to it: all, as long as the
-    /// node has no more in all, and else its part.
-    pub(crate) fn limit_readers(&mut self) {
-        let (core, max) = (self.core(), self.settings.tracking_table_max_keys);
-        let Some(store) = self.stores.at(core) else { return };
-        let size = store.read_counts().0;
-        self.push.invalidations.sizes[core.index()] = size;
-        let total: usize = self.push.invalidations.sizes.iter().sum();
-        if max > 0 && total > max {
-            let cores = self.options.cores;
-            let part = max / cores + usize::from(core.index() < max % cores);
-            let beyond = size.saturating_sub(part).min(total - max);
-            store.forget_readers(beyond.min(limits::READERS_FORGOTTEN));
-            self.push.invalidations.sizes[core.index()] = store.read_counts().0;
-        }
-    }
-
-    /// Tells the other cores how large this one's table is, if that is news, and keeps it within bounds.
-    pub(crate) fn tend_readers(&mut self) {
-        let core = self.core();
-        self.limit_readers();
-        let size = self.push.invalidations.sizes[core.index()];
-        if size != self.cron.readers_told {
-            self.cron.readers_told = size;
-            for peer in self.other_cores() {
-                self.send(peer, Message::Tell(Notice::Readers(size)));
+        for (core, reads) in (0..).map(CoreId).zip(reads) {
+            let broadcast = if self.prefixes[core.index()].is_empty() { Arc::default() } else { broadcast.clone() };
+            if core == self.core {
+                self.invalidate(to, &Invalidation { reads, broadcast, all });
+            } else if all || !reads.is_empty() || !broadcast.is_empty() {
+                to.notices.push((core, Notice::Invalidate(Box::new(Invalidation { reads, broadcast, all }))));
             }
         }
     }
 
-    /// The table of core `core` has that size.
-    pub(crate) fn note_readers(&mut self, core: CoreId, size: usize) {
-        self.push.invalidations.sizes[core.index()] = size;
-    }
-
-    /// The clients of core `core` want to hear of keys that begin with these.
-    pub(crate) fn note_prefixes(&mut self, core: CoreId, prefixes: Prefixes) {
-        self.push.invalidations.set_prefixes(core, prefixes);
-        for (_, store) in self.stores.iter_mut() {
-            store.set_heard_prefixes(&self.push.invalidations.every_prefix);
-        }
-    }
-
-    /// Tells a store that was elsewhere what clients want to hear of.
-    pub(crate) fn tell_prefixes(&self, store: &mut Store) {
-        store.set_heard_prefixes(&self.push.invalidations.every_prefix);
-    }
-
-    // ---- Where clients are.
-
-    /// Tells this core's clients.
-    pub(crate) fn invalidate(&mut self, what: &Invalidation) {
-        for (key, client, own) in &what.reads {
-            let tracking = self.clients.get(*client).and_then(|client| client.session.tracking.as_deref());
-            // Its table is of the time when it tracked, or in another mode.
-            let told = |mode: &Mode| matches!(mode, Mode::Reads(_));
-            if tracking.is_some_and(|tracking| told(&tracking.mode) && !(*own && tracking.no_loop)) {
-                self.tell_keys(*client, Some(vec![key.clone()]));
+    /// Notifies this core's clients.
+    pub fn invalidate(&mut self, to: &mut Recipients<'_>, what: &Invalidation) {
+        for (key, client, is_own) in &what.reads {
+            // The client may have changed its mode since it read the key.
+            if to
+                .tracking(*client)
+                .is_some_and(|state| matches!(state.mode, Mode::Reads(_)) && !(*is_own && state.no_loop))
+            {
+                self.notify(to, *client, Some(vec![key.clone()]));
             }
         }
         if what.all {
-            // The tables are empty; those that are not will say so.
-            self.push.invalidations.sizes.fill(0);
-            self.cron.readers_told = usize::MAX;
-            for client in self.push.invalidations.clients.clone() {
-                self.tell_keys(client, None);
-            }
+            // Tables that are not empty will report their size again.
+            self.sizes.fill(0);
+            self.reported_size = usize::MAX;
+            self.clients.clone().into_iter().for_each(|client| self.notify(to, client, None));
         }
         if !what.broadcast.is_empty() {
-            self.broadcast_keys(&what.broadcast);
+            self.clients.clone().into_iter().for_each(|client| self.broadcast(to, client, &what.broadcast));
         }
     }
 
-    /// Tells clients of keys with the prefixes they want to hear of, one message for each prefix.
-    fn broadcast_keys(&mut self, changed: &[ChangedKey]) {
-        let core = self.core();
-        for client in self.push.invalidations.clients.clone() {
-            let Some(tracking) = self.clients.get(client).and_then(|client| client.session.tracking.as_deref()) else {
-                continue;
-            };
-            let Mode::Broadcast(prefixes) = &tracking.mode else { continue };
-            let own = Some(Origin { core, client }).filter(|_| tracking.no_loop);
-            let of_others = |by: Option<Origin>| own.is_none() || by != own;
-            let heard: Vec<Vec<_>> = prefixes
-                .iter()
-                .map(|prefix| changed.iter().filter(|(key, by)| key.starts_with(prefix) && of_others(*by)))
-                .map(|keys| keys.map(|(key, _)| key.clone()).collect())
-                .collect();
-            for keys in heard.into_iter().filter(|keys: &Vec<_>| !keys.is_empty()) {
-                self.tell_keys(client, Some(keys));
-            }
-        }
+    /// Sends a client one message for each of its prefixes that matches.
+    fn broadcast(&mut self, to: &mut Recipients<'_>, client: ClientRef, changed: &[ChangedKey]) {
+        let Some(Tracking { mode: Mode::Broadcast(prefixes), no_loop, .. }) = to.tracking(client) else { return };
+        let wanted = changed.iter().filter(|(_, by)| !*no_loop || *by != Some(Origin { core: self.core, client }));
+        let matching =
+            |prefix: &[u8]| wanted.clone().map(|(key, _)| key).filter(|key| key.starts_with(prefix)).cloned().collect();
+        let messages: Vec<Vec<_>> = prefixes.iter().map(|prefix| matching(prefix)).collect();
+        messages.into_iter().filter(|keys| !keys.is_empty()).for_each(|keys| self.notify(to, client, Some(keys)));
     }
 
-    /// Tells a client of keys (none: all), or the client that it has named for that.
-    pub(crate) fn tell_keys(&mut self, client: ClientRef, keys: Keys) {
-        let Some(tracking) = self.clients.get(client).and_then(|client| client.session.tracking.as_deref()) else {
-            return;
-        };
+    /// Sends a message to a tracking client, or to the target of its REDIRECT.
+    pub fn notify(&mut self, to: &mut Recipients<'_>, client: ClientRef, keys: Keys) {
+        let (Some(tracking), from) = (to.tracking(client), Origin { core: self.core, client }) else { return };
         match tracking.redirect.as_ref().map(|redirect| redirect.to) {
-            None => self.push_keys(client, keys, false),
-            Some(to) if to.core == self.core() => {
-                if self.clients.get(to.client).is_some() {
-                    self.push_keys(to.client, keys, true);
-                } else {
-                    self.redirection_broke(client);
-                }
-            }
-            Some(to) => {
-                let from = Origin { core: self.core(), client };
-                self.send(to.core.into(), Message::Tell(Notice::Redirected { from, to: to.client, keys }));
-            }
+            None => self.write(to, client, keys, false),
+            Some(target) if target.core == self.core => self.redirected(to, from, target.client, keys),
+            Some(target) => to.notices.push((target.core, Notice::Redirected { from, to: target.client, keys })),
         }
     }
 
-    /// A client of another core has named one of this core to be told in its place.
-    pub(crate) fn redirected(&mut self, from: Origin, to: ClientRef, keys: Keys) {
-        if self.clients.get(to).is_some() {
-            self.push_keys(to, keys, true);
-        } else {
-            self.send(from.core.into(), Message::Tell(Notice::RedirectionBroke(from.client)));
+    /// Delivers a message that `from` has redirected to a client of this core.
+    pub fn redirected(&mut self, to: &mut Recipients<'_>, from: Origin, target: ClientRef, keys: Keys) {
+        match to.clients.get(target) {
+            Some(_) => self.write(to, target, keys, true),
+            None if from.core == self.core => to.redirection_broke(from.client),
+            None => to.notices.push((from.core, Notice::RedirectionBroke(from.client))),
         }
     }
 
-    /// The client is gone that `client` has named to be told in its place.
-    pub(crate) fn redirection_broke(&mut self, client: ClientRef) {
-        let tracking = self.clients.get_mut(client).and_then(|client| client.session.tracking.as_deref_mut());
-        let Some(redirect) = tracking.and_then(|tracking| tracking.redirect.as_mut()) else { return };
-        redirect.broken = true;
-        let id = redirect.id;
-        if self.proto(client.index) == Proto::Resp3 && !self.transacting(client.index) {
-            let mut reply = self.message_to(client.index);
-            reply.push(2);
-            reply.bulk(b"tracking-redir-broken");
-            reply.int(id.0 as i64);
+    /// In RESP2, only a subscriber can receive invalidations, and only redirected ones.
+    fn write(&mut self, to: &mut Recipients<'_>, target: ClientRef, keys: Keys, is_redirected: bool) {
+        let Some(client) = to.clients.get_mut(target) else { return };
+        let head: &[&[u8]] = match client.session.proto {
+            Proto::Resp3 => &[b"invalidate"],
+            Proto::Resp2 if is_redirected && client.session.subscriptions.is_some() => &[b"message", CHANNEL],
+            Proto::Resp2 => return,
+        };
+        if client.is_in_exec() {
+            return self.held.push((target, keys, is_redirected));
         }
+        let mut reply = to.out.message_to(client);
+        reply.push(head.len() + 1);
+        head.iter().for_each(|part| reply.bulk(part));
+        let Some(keys) = keys else { return reply.null() };
+        reply.array(keys.len());
+        keys.iter().for_each(|key| reply.bulk(key));
     }
 
-    /// Writes to a client that keys (none: all) have changed, now or when it is no longer in the middle of a reply. In
-    /// RESP2 only a subscriber can hear of it, and of others' keys only.
-    fn push_keys(&mut self, to: ClientRef, keys: Keys, redirected: bool) {
-        let Some(client) = self.clients.get(to) else { return };
-        let proto = client.session.proto;
-        if proto == Proto::Resp2 && !(redirected && client.session.subscriptions.is_some()) {
-            return;
+    /// Panics unless exactly the tracking clients are listed.
+    pub fn check_invariants(&self, clients: &Clients) {
+        assert_eq!(
+            self.clients,
+            clients.iter().filter(|client| client.session.tracking.is_some()).map(|client| client.reference).collect()
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::Db;
+    use crate::data::key::KeyHasher;
+    use crate::data::store::{Deadline, Store, StoreOptions};
+
+    #[test]
+    fn a_write_reaches_local_broadcast_clients_and_remote_readers_but_not_its_author() {
+        let (hasher, mut clients, mut out) = (KeyHasher::new(1), Clients::default(), Out::default());
+        let mut stores = Stores::single(Store::new(StoreOptions { databases: 1, hasher, seed: 1 }));
+        let (mut state, client) = (Invalidations::new(CoreId(0), 3), clients.connect());
+        let tracking = Tracking { mode: Mode::Broadcast([b"a"[..].into()].into()), redirect: None, no_loop: true };
+        state.set_tracking(&mut clients[client.index], Some(Box::new(tracking)));
+        state.set_prefixes(&mut stores, CoreId(0), state.own_prefixes(&clients));
+        stores.home_mut().remember_reader(b"b1", Origin { core: CoreId(2), client });
+        for (key, author) in [(b"a1", 0), (b"a2", 1), (b"b1", 1)] {
+            stores.home_mut().set_string(Db(0), &hasher.key(key), b"", Deadline::Clear, 1);
+            state.collect(&mut stores, Some(Origin { core: CoreId(author), client }));
         }
-        if self.transacting(to.index) {
-            self.push.invalidations.held.push((to, keys, redirected));
-            return;
-        }
-        let mut reply = self.message_to(to.index);
-        if proto == Proto::Resp3 {
-            reply.push(2);
-            reply.bulk(b"invalidate");
-        } else {
-            reply.push(3);
-            reply.bulk(b"message");
-            reply.bulk(CHANNEL);
-        }
-        match keys {
-            None => reply.null(),
-            Some(keys) => {
-                reply.array(keys.len());
-                keys.iter().for_each(|key| reply.bulk(key));
-            }
-        }
+        let mut to = Recipients { clients: &mut clients, out: &mut out, notices: Vec::new() };
+        state.flush(&mut to);
+        assert!(matches!(&to.notices[..], [(CoreId(2), Notice::Invalidate(what))] if *what.reads[0].0 == *b"b1"));
+        assert_eq!(out.bytes, b">2\r\n$10\r\ninvalidate\r\n*1\r\n$2\r\na2\r\n");
+        assert!(!state.has_pending());
     }
 }

@@ -1,6 +1,7 @@
 //! What clients get without having asked for it just now: messages of channels ([`pubsub`]), the commands of others
 //! ([`monitor`]), and word of keys that have changed ([`tracking`]: what a client asks for; [`invalidation`]: who is told).
 
+pub mod channels;
 pub mod invalidation;
 pub mod monitor;
 mod publish;
@@ -10,10 +11,13 @@ pub mod tracking;
 #[cfg(test)]
 mod tracking_tests;
 
+use crate::base::ids::CoreId;
+use crate::data::subscribers::Subscribers;
+
 /// Clients of this core that are told things, and what.
 pub struct Push {
     /// Subscribers of this core.
-    pub pubsub: pubsub::PubSub,
+    pub pubsub: channels::PubSub,
     outbox: publish::Outbox,
     /// Clients who see all commands.
     pub monitors: monitor::Monitors,
@@ -23,12 +27,12 @@ pub struct Push {
 
 impl Push {
     /// Returns the state of a core among `cores`, whose clients have asked for nothing yet.
-    pub fn new(cores: usize) -> Push {
+    pub fn new(core: CoreId, cores: usize, directory: Subscribers) -> Push {
         Push {
-            pubsub: pubsub::PubSub::default(),
+            pubsub: channels::PubSub::new(core, directory),
             outbox: publish::Outbox::default(),
             monitors: monitor::Monitors::default(),
-            invalidations: invalidation::Invalidations::new(cores),
+            invalidations: invalidation::Invalidations::new(core, cores),
         }
     }
 }

@@ -11,6 +11,7 @@ use crate::base::ids::{ClientRef, ClientSlot, CoreId, Db};
 use crate::data::command::redact::redacted;
 use crate::data::command::spec::flag;
 use crate::data::plane::Plane;
+use crate::data::plane::holds::Reason;
 use crate::data::plane::message::push::Line;
 use crate::data::plane::message::query::Query;
 use crate::data::plane::message::{Message, Notice, ThreadId};
@@ -110,7 +111,7 @@ impl Plane {
         if on {
             self.push.monitors.cores.push(core);
         }
-        self.refresh();
+        self.holds.set_check(Reason::Monitor, self.push.monitors.is_on());
     }
 
     /// A client monitors no more.
@@ -205,7 +206,7 @@ impl Plane {
         }
         let due = self.push.monitors.take_due(self.options.cores > 1);
         for (client, _) in self.push.monitors.here.clone().into_iter().filter(|(_, told)| *told) {
-            due.iter().for_each(|line| self.message_to(client.index).raw(&line.text));
+            due.iter().for_each(|line| self.output.replies.message_to(&mut self.clients[client.index]).raw(&line.text));
         }
     }
 }
@@ -256,7 +257,7 @@ mod tests {
             assert_eq!(node.call(watcher, "GET a"), "-ERR Replica can't interact with the keyspace\r\n");
             node.send(watcher, &encode("RESET"));
             node.settle();
-            assert!(node.planes.iter().all(|plane| plane.input.fast_path), "nobody monitors any more");
+            assert!(node.planes.iter().all(|plane| plane.holds.is_empty()), "nobody monitors any more");
         }
     }
 }

@@ -2,8 +2,9 @@
 //! client's session, on the core that has it; what follows from it is done in
 //! [`invalidation`](crate::data::plane::push::invalidation).
 
+use super::invalidation::{Invalidations, Keys, Recipients};
 use crate::base::ids::CoreId;
-use crate::base::ids::{ClientId, ClientSlot};
+use crate::base::ids::{ClientId, ClientRef, ClientSlot};
 use crate::base::{limits, number};
 use crate::data::command::spec::flag;
 use crate::data::origin::Origin;
@@ -13,8 +14,8 @@ use crate::data::plane::client::tracking::{Caching, Mode, Redirect, TrackedComma
 use crate::data::plane::message::query::{Answer, Query};
 use crate::data::plane::message::{Message, Notice};
 use crate::data::plane::request::{Command, Flow, Next, Outcome, Request, Run, SessionHandler, command_keys};
-use crate::data::store::Prefixes;
 use crate::resp::Error;
+use crate::slot::Slot;
 use std::collections::BTreeSet;
 use std::ops::Bound::{Included, Unbounded};
 
@@ -274,45 +275,59 @@ impl Plane {
             prefixes.extend(wanted.prefixes);
         }
         let broadcasts = matches!(mode, Mode::Broadcast(_));
-        session.tracking = Some(Box::new(Tracking { mode, redirect, no_loop: wanted.no_loop }));
-        let client = &mut self.clients[at];
-        client.refresh_fast_path();
-        let reference = client.reference;
-        self.push.invalidations.clients.insert(reference);
+        let tracking = Box::new(Tracking { mode, redirect, no_loop: wanted.no_loop });
+        self.push.invalidations.set_tracking(&mut self.clients[at], Some(tracking));
         if !broadcasts {
             self.reply(at).ok();
             return Ok(Flow::Done);
         }
-        let prefixes = self.own_prefixes();
+        let prefixes = self.push.invalidations.own_prefixes(&self.clients);
         self.tell_all_and_ok(at, Query::HearOf(self.core(), prefixes))
     }
 
     /// A client tracks no more. What it has read is forgotten when it changes.
     pub(crate) fn stop_tracking(&mut self, at: ClientSlot) {
-        let client = &mut self.clients[at];
-        let Some(tracking) = client.session.tracking.take() else { return };
-        client.refresh_fast_path();
-        let reference = client.reference;
-        self.push.invalidations.clients.remove(&reference);
+        let Some(tracking) = self.push.invalidations.set_tracking(&mut self.clients[at], None) else { return };
         if let Mode::Broadcast(_) = tracking.mode {
-            let prefixes = self.own_prefixes();
+            let prefixes = self.push.invalidations.own_prefixes(&self.clients);
             for peer in self.other_cores() {
                 self.send(peer, Message::Tell(Notice::HearOf(prefixes.clone())));
             }
-            self.note_prefixes(self.core(), prefixes);
+            self.push.invalidations.set_prefixes(&mut self.stores, self.options.core, prefixes);
         }
     }
 
-    /// Returns what keys begin with that clients of this core want to hear of.
-    fn own_prefixes(&self) -> Prefixes {
-        let trackings = self.push.invalidations.clients.iter().filter_map(|client| self.clients.get(*client));
-        let mut prefixes = BTreeSet::new();
-        for client in trackings {
-            if let Some(Tracking { mode: Mode::Broadcast(own), .. }) = client.session.tracking.as_deref() {
-                prefixes.extend(own.iter().cloned());
+    /// Runs `work` on the tracking state, and sends the resulting messages.
+    pub(crate) fn with_tracking(&mut self, work: impl FnOnce(&mut Invalidations, &mut Recipients<'_>)) {
+        let mut to = Recipients { clients: &mut self.clients, out: &mut self.output.replies, notices: Vec::new() };
+        work(&mut self.push.invalidations, &mut to);
+        for (core, notice) in to.notices {
+            self.send(core.into(), Message::Tell(notice));
+        }
+    }
+
+    /// Sends the invalidations of this turn.
+    pub(crate) fn flush_invalidations(&mut self) {
+        if self.stores.has_changes() {
+            self.push.invalidations.collect(&mut self.stores, None);
+        }
+        if self.push.invalidations.has_pending() {
+            self.with_tracking(Invalidations::flush);
+        }
+    }
+
+    pub(crate) fn invalidate_for(&mut self, client: ClientRef, keys: Keys) {
+        self.with_tracking(|tracking, to| tracking.notify(to, client, keys));
+    }
+
+    /// Records the reader of those keys whose stores are here.
+    pub(crate) fn remember_reader<'k>(&mut self, reader: Origin, keys: impl Iterator<Item = &'k [u8]>) {
+        for key in keys {
+            if let Some(store) = self.stores.at(self.routes.owners().of(Slot::of_key(key))) {
+                store.remember_reader(key, reader);
             }
         }
-        prefixes.into_iter().collect()
+        self.push.invalidations.limit_readers(&mut self.stores, self.settings.tracking_table_max_keys);
     }
 
     /// Returns whether keys that a client reads now are to be remembered.

@@ -24,11 +24,12 @@ mod tests;
 
 use crate::base::ids::CoreId;
 use crate::data::command::hotkeys::Order;
-use crate::data::plane::commands::stats::QUICKLY;
+use crate::data::plane::holds::{self, Reason};
 use crate::data::plane::message::reassign::{Briefing, Changed, Holdings, Step};
 use crate::data::plane::message::script::Change;
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::plane::registry::Registry;
+use crate::data::plane::shard_lock::Holder;
 use crate::data::plane::{Plane, PlaneOptions};
 use crate::data::store::{Store, StoreOptions};
 use bumpalo::Bump;
@@ -54,14 +55,17 @@ impl Plane {
         let mut plane = Plane::new(options, settings, topology, registry, store);
         (plane.access.users, plane.access.users_number) = users;
         plane.replication.state = state;
-        (plane.input.pauses.client, plane.input.pauses.failover, plane.input.pauses.slots) = pauses;
+        pauses.into_iter().for_each(|hold| plane.holds.insert(hold));
         [plane.cron.paused, plane.cron.keeps_expired, plane.scripts.may_all] = debug;
-        plane.push.monitors.cores = monitors;
+        monitors.into_iter().for_each(|core| plane.monitored_by(core, true));
         scripts.into_iter().for_each(|body| plane.scripts.known.learn(body));
         functions.into_iter().for_each(|code| plane.told(Notice::Functions(Change::Load(code.into(), false))));
-        (0..).map(CoreId).zip(prefixes).for_each(|(core, prefixes)| plane.note_prefixes(core, prefixes));
+        (0..)
+            .map(CoreId)
+            .zip(prefixes)
+            .for_each(|(core, prefixes)| plane.push.invalidations.set_prefixes(&mut plane.stores, core, prefixes));
         hotkeys.into_iter().for_each(|plan| _ = plane.order_hotkeys(&Order::Start(plan)));
-        plane.refresh();
+        plane.apply_state();
         plane
     }
 
@@ -72,11 +76,14 @@ impl Plane {
             topology: self.topology.clone(),
             users: (self.access.users.clone(), self.access.users_number),
             state: self.replication.state.clone(),
-            pauses: (self.input.pauses.client, self.input.pauses.failover, self.input.pauses.slots.clone()),
+            pauses: [Reason::ClientPause, Reason::Failover, Reason::SlotMigration]
+                .into_iter()
+                .filter_map(|reason| self.holds.get(reason).cloned())
+                .collect(),
             scripts: self.scripts.known.bodies().collect(),
             functions: self.scripts.libraries.libraries.values().map(|library| library.code.to_vec()).collect(),
             monitors: self.push.monitors.cores.clone(),
-            prefixes: self.push.invalidations.prefixes.clone(),
+            prefixes: self.push.invalidations.prefixes_by_core().to_vec(),
             hotkeys: tracker.map(|tracker| tracker.plan.clone()),
             debug: [self.cron.paused, self.cron.keeps_expired, self.scripts.may_all],
         }
@@ -86,28 +93,27 @@ impl Plane {
     pub(crate) fn take_step(&mut self, step: Step, bump: &Bump) {
         let answer = match step {
             Step::Halt => {
-                self.input.pauses.halted = true;
+                self.hold(Reason::Halt, holds::Scope::Input);
                 Step::Halted(self.is_still())
             }
             Step::Collect(briefs) => Step::Collected(self.give_holdings(briefs)),
             Step::Resume(holdings, changed) => return self.end_halt(holdings, changed.as_deref(), bump),
             Step::Halted(_) | Step::Collected(_) => return,
         };
-        self.refresh();
         self.send(ThreadId::BUS, Message::Reassign(answer));
     }
 
     /// Returns whether nothing is under way here that goes by the owners of slots, or by the number of cores.
     fn is_still(&self) -> bool {
         let work = &self.cross_core;
-        !self.is_store_wanted()
+        work.lock.is_idle()
             && !work.has_hops
             && work.away.is_empty()
-            && work.borrows.is_empty()
+            && work.requests.is_empty()
             && !work.queries.asks_data_cores()
             && work.migrations.under_way() == 0
-            && work.blocking.stalled_key.is_empty()
-            && !self.keeps_conditions()
+            && !work.wakeups.has_parked()
+            && !self.is_in_atomic_work()
             && !self.scripts.is_busy()
             && self.replication.paused_applies.is_empty()
             && self.stores.home().can_transfer()
@@ -118,19 +124,17 @@ impl Plane {
             return None;
         }
         self.propagate_removed();
-        self.tell_changes();
+        self.flush_invalidations();
         self.flush_log();
-        self.look_at_store(QUICKLY);
+        self.lock_own_shard(Holder::Halt);
         let store = self.stores.take(self.core())?;
-        self.cross_core.locked = true;
-        self.cross_core.borrows.holder = Some((ThreadId::BUS, self.cross_core.borrows.next_id()));
         let own_deadlines = std::mem::take(&mut self.replication.own_deadlines);
         let logged = self.replication.log.seen()[self.core().index()];
         Some(Box::new(Holdings { store, own_deadlines, logged, briefing: briefs.then(|| self.briefing()) }))
     }
 
     fn end_halt(&mut self, holdings: Option<Box<Holdings>>, changed: Option<&Changed>, bump: &Bump) {
-        self.input.pauses.halted = false;
+        self.lift(Reason::Halt);
         if let Some(holdings) = holdings {
             self.stores.put(self.core(), holdings.store);
             self.replication.own_deadlines = holdings.own_deadlines;
@@ -139,7 +143,6 @@ impl Plane {
         if let Some(changed) = changed {
             self.adopt_owners(changed);
         }
-        self.refresh();
         self.after_unlock(bump);
     }
 

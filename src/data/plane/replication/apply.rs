@@ -12,6 +12,7 @@ use crate::data::command::keyspace;
 use crate::data::command::spec::flag;
 use crate::data::exec::Handler;
 use crate::data::plane::commands::{function, slots};
+use crate::data::plane::holds::Reason;
 use crate::data::plane::message::query::{Scope, StoreQuery};
 use crate::data::plane::message::replication::ApplyBatch;
 use crate::data::plane::message::{Message, Notice, ThreadId};
@@ -34,7 +35,7 @@ impl Plane {
     /// Executes a batch and sends it back.
     pub(crate) fn apply(&mut self, from: ThreadId, mut batch: Box<ApplyBatch>) {
         let is_import = batch.window & FOR_SLOTS != 0;
-        if is_import && (self.input.pauses.client.is_some() || !self.replication.paused_applies.is_empty()) {
+        if is_import && (self.holds.has(Reason::ClientPause) || !self.replication.paused_applies.is_empty()) {
             // A primary's stream waits on the bus core instead. The log can't wait for the end of CLIENT PAUSE.
             batch.share.take().into_iter().for_each(|share| self.replication.log.end_share(share));
             self.replication.paused_applies.push((from, batch));
@@ -58,7 +59,7 @@ impl Plane {
 
     /// Executes the imports that waited for the end of a pause.
     pub(crate) fn apply_after_pause(&mut self) {
-        if self.input.pauses.client.is_none() {
+        if !self.holds.has(Reason::ClientPause) {
             for (from, batch) in std::mem::take(&mut self.replication.paused_applies) {
                 self.apply(from, batch);
             }
@@ -83,7 +84,7 @@ impl Plane {
                 self.request(self.registry.find_logged(args), args, bump)
             }));
             let db = commands[0].0;
-            if requests.len() > 1 && !self.cross_core.locked && db.index() < self.settings.databases {
+            if requests.len() > 1 && !self.cross_core.lock.is_locked() && db.index() < self.settings.databases {
                 self.prefetch(db, requests);
             }
             let mut timed = 0;
@@ -216,7 +217,7 @@ impl Plane {
         match command.spec.full_name() {
             name @ ("publish" | "spublish") => {
                 let (channel, message, sharded) = (args[1], args[2], name == "spublish");
-                if self.cross_core.locked {
+                if self.cross_core.lock.is_locked() {
                     // This core executes it for all.
                     self.deliver_everywhere(channel, message, sharded);
                 } else {

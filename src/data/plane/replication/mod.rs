@@ -4,6 +4,7 @@
 
 pub mod apply;
 pub mod confirm;
+pub mod confirmations;
 pub mod node_state;
 pub mod psync;
 pub mod snapshot;
@@ -30,11 +31,9 @@ pub struct Replication {
     /// What this core's commands have changed.
     pub(crate) log: Log,
     /// Replies that wait for disks, replicas or the lease.
-    pub(crate) confirmations: confirm::Confirmations,
+    pub(crate) confirmations: confirmations::Confirmations,
     /// The last time, in ms of the monotonic clock, of which this replica is known to have all that its primary had.
     pub(crate) level_at_ms: u64,
-    /// Whether writes wait because nobody takes what they log.
-    pub(crate) log_waits: bool,
     /// Whether writes are refused for `min-replicas-to-write`.
     pub lacks_replicas: bool,
     /// Whether what is being executed is the primary's.
@@ -57,9 +56,8 @@ impl Replication {
         Replication {
             state: Arc::default(),
             log: Log::new(core, cores),
-            confirmations: confirm::Confirmations::default(),
+            confirmations: confirmations::Confirmations::default(),
             level_at_ms: 0,
-            log_waits: false,
             lacks_replicas: false,
             applying: false,
             importing: false,

@@ -46,7 +46,7 @@ impl Plane {
         }
         let demoted = node_state.replica && !self.replication.state.replica;
         self.replication.state = node_state;
-        self.refresh();
+        self.apply_state();
         if demoted {
             self.unblock_all();
         }
@@ -109,7 +109,7 @@ impl Plane {
 
     /// Deletes those of these keys that are past their deadline.
     pub(crate) fn expire_own(&mut self) {
-        if self.replication.own_deadlines.is_empty() || self.cross_core.locked {
+        if self.replication.own_deadlines.is_empty() || self.cross_core.lock.is_locked() {
             return;
         }
         if !self.replication.state.replica {

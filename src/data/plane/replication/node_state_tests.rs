@@ -92,10 +92,10 @@ fn a_replica_that_comes_in_the_midst_of_a_transaction_waits_for_its_end() {
     let replica = node.connect(1);
     let departs =
         |node: &Node| node.planes[1].clients.get(replica.client).is_none_or(|client| client.handoff.is_some());
-    node.planes[1].cross_core.locked = true;
+    node.planes[1].lock_own_shard(crate::data::plane::shard_lock::Holder::Script);
     node.send(replica, &encode("PSYNC ? -1"));
     assert!(!departs(&node));
-    node.planes[1].cross_core.locked = false;
+    node.planes[1].unlock();
     node.settle();
     assert!(departs(&node));
     assert!(node.take_replies(replica).is_empty());

@@ -129,7 +129,7 @@ fn psync(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         // The bus core refuses it: it writes the log first, where whoever gets the error may look for the reason.
         return plane.ask_bus(at, request.args);
     }
-    if plane.cross_core.locked {
+    if plane.cross_core.lock.is_locked() {
         // In Redis nobody comes between two commands of a transaction: not a replica, either, that one of them sent away.
         return Ok(Flow::Retry(StallReason::Store));
     }
@@ -143,7 +143,7 @@ fn sync_slots(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done 
     if !request.args.get(2).is_some_and(|word| word.eq_ignore_ascii_case(b"ESTABLISH")) {
         return Err(Error::new("ERR SYNCSLOTS is for the connections by which nodes move slots"));
     }
-    if plane.cross_core.locked {
+    if plane.cross_core.lock.is_locked() {
         return Ok(Flow::Retry(StallReason::Store));
     }
     Ok(plane.hand_over(at, request, false))

@@ -64,7 +64,7 @@ impl Plane {
 
     /// Makes a part if one is wanted and the store is here, for the bus core.
     pub(crate) fn make_part(&mut self) {
-        if !self.wants_parts() || self.cross_core.locked {
+        if !self.wants_parts() || self.cross_core.lock.is_locked() {
             return;
         }
         let number = self.replication.wanted_parts.number;

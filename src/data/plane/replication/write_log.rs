@@ -3,12 +3,12 @@
 //! A turn's replies wait until its batch has reached the replicas' sockets and the AOF ([`Plane::awaited_batch`]). Otherwise a
 //! primary that is killed under load loses a few acknowledged writes.
 
-use crate::base::ids::{ClientSlot, Db};
+use crate::base::ids::Db;
 use crate::data::command::spec::flag;
 use crate::data::origin::Origin;
 use crate::data::plane::Plane;
+use crate::data::plane::holds::{self, Reason};
 use crate::data::plane::message::{Message, Notice, ThreadId};
-use crate::data::plane::request::Command;
 use crate::data::store::Removed;
 use crate::data::write_log::{Publication, Unit};
 use std::collections::BTreeSet;
@@ -20,7 +20,7 @@ impl Plane {
     #[inline(always)]
     pub(crate) fn propagate_effects(&mut self, db: Db, args: &[&[u8]], origin: Option<Origin>) {
         if self.stores.has_news() {
-            self.note_changes(origin);
+            self.push.invalidations.collect(&mut self.stores, origin);
             let removed = self.stores.take_removed();
             if !removed.is_empty() {
                 return self.propagate_with_removed(db, args, removed);
@@ -52,7 +52,7 @@ impl Plane {
             self.effects.changed = 0;
         }
         if self.stores.has_lent() {
-            self.begin_moment();
+            self.cross_core.wakeups.begin_command(&mut self.stores);
         }
         // Also of a command that changed nothing: it is not for the next one.
         if !self.effects.rewritten.is_empty() {
@@ -131,17 +131,8 @@ impl Plane {
 
     /// Sets whether writes have to wait: those who want the log do not take it as fast as it is made.
     pub fn hold_writes(&mut self, hold: bool) {
-        if hold != self.replication.log_waits {
-            self.replication.log_waits = hold;
-            self.refresh();
-        }
-    }
-
-    /// Returns whether this command has to wait for that.
-    pub(crate) fn must_wait_for_log(&self, at: ClientSlot, command: &Command) -> bool {
-        self.replication.log_waits
-            && self.replication.log.on
-            && self.flags_in_effect(at, command) & (flag::WRITE | flag::MAY_REPLICATE) != 0
+        let flags = if self.replication.log.on { flag::WRITE | flag::MAY_REPLICATE } else { 0 };
+        if hold { self.hold(Reason::LogFull, holds::Scope::Backpressure(flags)) } else { self.lift(Reason::LogFull) }
     }
 
     /// The batch that the replies made so far have to wait for; 0: they need not wait.

@@ -13,6 +13,7 @@
 //! ```
 
 use crate::data::plane::Plane;
+use crate::data::plane::holds::Reason;
 use crate::data::plane::message::hop::HopBatch;
 use crate::data::plane::message::query::Query;
 use crate::data::plane::message::script::{Kill, News, SlowScript};
@@ -151,18 +152,16 @@ impl Plane {
 
     fn script_is_over(&mut self, core: ThreadId) {
         self.scripts.slow.retain(|known| known.core != core);
-        self.refresh();
+        self.holds.set_check(Reason::BusyScript, self.scripts.is_busy());
     }
 
     /// That core has a busy script. Those who wait for what it has are told so.
     fn script_is_busy(&mut self, core: ThreadId, slow: Arc<SlowScript>, bump: &Bump) {
         self.scripts.slow.push(BusyScript { core, slow, ending: false });
-        self.refresh();
-        let (hops, others): (Vec<Stalled>, Vec<Stalled>) =
-            std::mem::take(&mut self.cross_core.stalled).into_iter().partition(
-                |stalled| matches!(&stalled.message, Message::Hop(batch) if self.scripts.refuses(stalled.from, batch)),
-            );
-        self.cross_core.stalled = others;
+        self.holds.set_check(Reason::BusyScript, self.scripts.is_busy());
+        let hops = self.cross_core.lock.take_deferred(
+            |stalled| matches!(&stalled.message, Message::Hop(batch) if self.scripts.refuses(stalled.from, batch)),
+        );
         for Stalled { from, message, .. } in hops {
             if let Message::Hop(batch) = message {
                 let error = self.scripts.busy_error();

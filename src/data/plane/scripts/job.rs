@@ -1,6 +1,7 @@
 //! A running script: what is known of it in advance, and what it has done so far.
 
 use crate::base::bytes::to_lower;
+use crate::base::gate::Pass;
 use crate::base::ids::{BorrowId, ClientRef, CoreId, Db, QueryId};
 use crate::base::limits;
 use crate::data::origin::Origin;
@@ -62,8 +63,8 @@ pub struct Scripts {
 pub struct Borrowed {
     /// Their cores.
     pub(crate) cores: Vec<CoreId>,
-    /// The number of the moment when they were asked for; none: there are none, and it begins now.
-    pub(crate) since: Option<BorrowId>,
+    /// The pass of the lock request, if there was one.
+    pub(crate) pass: Option<Pass>,
 }
 
 /// Whose script it is.
@@ -112,8 +113,8 @@ pub(crate) struct Job {
     pub(crate) caller: Caller,
     /// The stores it has borrowed.
     pub(crate) cores: Vec<CoreId>,
-    /// The number of the moment from which it counts as begun: when it asked for stores, if it did.
-    pub(crate) since: BorrowId,
+    /// Counts it as in flight, also across a restart.
+    pub(crate) pass: Pass,
     /// Whether this core's store is locked for its sake alone.
     pub(crate) locked: bool,
     pub(crate) db: Db,
@@ -183,12 +184,6 @@ impl Scripts {
         self.job
             .as_ref()
             .is_some_and(|job| job.progress.awaits.is_none() && job.progress.late_lock.is_none() && !job.is_stopped())
-    }
-
-    /// Returns the number of the moment from which the script counts as begun that may have this core's store.
-    pub(crate) fn since(&self) -> Option<BorrowId> {
-        let ending = self.ending.as_ref().map(|ending| &ending.ended.job);
-        self.job.as_ref().or(ending).map(|job| job.since)
     }
 
     /// Returns whether this core's store may be a script's.

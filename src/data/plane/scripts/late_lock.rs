@@ -7,7 +7,7 @@
 //!
 //! ```text
 //! script's core        core of a store                     who has that store
-//!   -- LateBorrow -------> away: -- Recall --------------> a borrow that still waits: gives back what it has, and begins anew
+//!   -- LateLock -------> away: -- Recall --------------> a borrow that still waits: gives back what it has, and begins anew
 //!                                                        ----> what executes: it gives back when it is done, as always
 //!                                                        ----> a script that borrows late, too: one of the two gives way
 //!   <-- Lent(number) --- as soon as it is home, before anybody else
@@ -31,10 +31,12 @@
 use crate::base::ids::{BorrowId, CoreId};
 use crate::data::command::spec::flag;
 use crate::data::plane::Plane;
-use crate::data::plane::message::script::LateBorrow;
+use crate::data::plane::message::script::LateLock;
 use crate::data::plane::message::{Message, Notice};
 use crate::data::plane::request::{Command, Request, Run, command_keys};
 use crate::data::plane::scripts::job::{Caller, Job, Reach, Scripts};
+use crate::data::plane::shard_lock::Holder;
+use crate::data::plane::shard_lock::Purpose;
 use crate::data::script::reach::{concerns_all_keys, keeps_to_keys};
 use crate::resp::{Error, Proto};
 use crate::slot::Slot;
@@ -60,10 +62,9 @@ impl Plane {
     /// Borrows all stores that are not here for the running script: a second late borrow could be denied when it has written already.
     pub(crate) fn borrow_late(&mut self, bump: &Bump) {
         let cores = self.cores_away();
-        let number = self.borrow_for_running_script(cores, bump);
-        if let Some(job) = &mut self.scripts.job {
-            job.progress.late_lock = Some(number);
-        }
+        let id = self.cross_core.requests.start(cores, (Purpose::RunningScript, self.cross_core.gate.enter()));
+        self.scripts.job.as_mut().expect("a script is running").progress.late_lock = Some(id);
+        self.acquire_next(id, bump);
     }
 
     /// Returns how far a script may reach that begins; the keys that it names are looked at if that is not known.
@@ -150,31 +151,28 @@ impl Plane {
     }
 
     /// Another core's script wants this core's store, before everybody else.
-    pub(crate) fn wanted_late(&mut self, late: LateBorrow, bump: &Bump) {
-        if !self.cross_core.locked {
-            return self.lend(late.from, late.number, None);
+    pub(crate) fn wanted_late(&mut self, late: LateLock, bump: &Bump) {
+        if !self.cross_core.lock.is_locked() {
+            return self.grant_shard(late.from, late.number, None);
         }
-        self.cross_core.borrows.late.push_back(late);
-        self.recall_for(late, bump);
-    }
-
-    /// Asks for this core's store back on behalf of a late borrow.
-    pub(crate) fn recall_for(&mut self, late: LateBorrow, bump: &Bump) {
-        let (holder, borrow) = self.cross_core.borrows.holder.unwrap_or((self.core().into(), BorrowId::default()));
-        if holder == self.core().into() {
-            self.recalled(borrow, late, bump);
-        } else {
-            self.send(holder, Message::Recall { borrow, late });
+        self.cross_core.lock.enqueue_late(late);
+        match self.cross_core.lock.holder() {
+            Some(Holder::Request(core, request)) if core != self.core().into() => {
+                self.send(core, Message::Recall { request, late })
+            }
+            Some(Holder::Request(_, request)) => self.recalled(request, late, bump),
+            _ => self.recalled(BorrowId::default(), late, bump),
         }
     }
 
     /// A late borrow waits for a store that this core has for the borrow of this number, or for its script.
-    pub(crate) fn recalled(&mut self, borrow: BorrowId, late: LateBorrow, bump: &Bump) {
+    pub(crate) fn recalled(&mut self, borrow: BorrowId, late: LateLock, bump: &Bump) {
         let from = self.core().into();
-        let own =
-            |job: &Job| job.progress.late_lock.map(|number| LateBorrow { from, number, priority: job.priority() });
+        let own = |job: &Job| job.progress.late_lock.map(|number| LateLock { from, number, priority: job.priority() });
+        let can_restart =
+            !matches!(self.cross_core.requests.get(borrow), None | Some((_, (Purpose::RunningScript, _))));
         match self.scripts.job.as_deref().and_then(own) {
-            _ if self.may_begin_anew(borrow) => self.begin_anew(borrow, bump),
+            _ if can_restart => self.restart_request(borrow, bump),
             // The script's own recall, for a store that is already on its way home.
             Some(_) if late.from == from => {}
             Some(mine) if late.goes_before(mine) => self.denied(mine.number, bump),
@@ -200,7 +198,7 @@ impl Plane {
         job.progress.late_lock = None;
         job.progress.begins_anew = job.may_begin_anew();
         let begins_anew = job.progress.begins_anew;
-        self.give_up(number);
+        self.cancel_request(number);
         let reply = match self.scripts.engine.as_deref_mut().filter(|_| begins_anew) {
             Some(engine) => {
                 engine.kill();

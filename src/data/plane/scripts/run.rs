@@ -26,6 +26,8 @@ use crate::data::plane::request::{Command, Flow, Outcome, Request, StallReason, 
 use crate::data::plane::scripts::debugger::{self};
 use crate::data::plane::scripts::job::{Borrowed, Call, Caller, Ended, Job, NO_ENGINE, Progress, Running, Session};
 use crate::data::plane::scripts::lookup::Prepared;
+use crate::data::plane::shard_lock::Holder;
+use crate::data::plane::shard_lock::Purpose;
 use crate::data::route::{Route, SlotAccess, SlotService};
 use crate::data::script::registration::Flags;
 use crate::data::script::{Engine, Invocation, Step, engine};
@@ -242,7 +244,7 @@ impl Plane {
         let job = Job {
             caller: call.caller,
             cores: call.borrowed.cores,
-            since: call.borrowed.since.unwrap_or_else(|| self.cross_core.borrows.next_id()),
+            pass: call.borrowed.pass.unwrap_or_else(|| self.cross_core.gate.enter()),
             locked: false,
             db: call.db,
             proto: call.proto,
@@ -385,10 +387,9 @@ impl Plane {
         if !job.script.in_transaction {
             job.unit = Some(self.replication.log.suspend());
         }
-        if !self.cross_core.locked {
+        if !self.cross_core.lock.is_locked() {
             job.locked = true;
-            self.cross_core.locked = true;
-            self.refresh();
+            self.lock_own_shard(Holder::Script);
         }
         None
     }
@@ -440,19 +441,25 @@ impl Plane {
                 self.log_if_large(client.index, command, &args, reply.len());
             }
         }
-        self.give_back(&job.cores);
+        self.unlock_shards(&job.cores);
         if job.locked {
             self.unlock();
         }
         if !job.script.in_transaction {
-            self.make_changes();
+            self.apply_deferred_changes();
         }
         self.serve_ready(bump);
         if job.progress.begins_anew {
-            if let Caller::Batch(_, batch) = &mut job.caller {
-                batch.run_as = job.run_as.take();
-            }
-            return self.borrow_for_script(job.caller, job.since, job.args, bump);
+            let purpose = match job.caller {
+                Caller::Client(client) => Purpose::Script(client, job.args),
+                Caller::Batch(from, mut batch) => {
+                    batch.run_as = job.run_as.take();
+                    Purpose::ScriptBatch(from, batch)
+                }
+                Caller::Primary => return,
+            };
+            self.lock_shards_with_pass(self.all_cores(), purpose, job.pass, bump);
+            return;
         }
         match job.caller {
             Caller::Batch(from, batch) => self.return_script_batch(from, batch, &reply, bump),

@@ -1,20 +1,19 @@
-//! Borrowed stores that show one moment. They come one after the other: while the last was still on its way, clients may have
-//! gone on because of something that one which was lent earlier has not executed.
+//! Makes shards that were locked one after another show one point in time.
 //!
 //! ```text
 //! producer, core 2: SET job (core 0), RPUSH queue (core 2)      script on core 1: LPOP queue, GET job
-//!   store 0 is lent                <- Borrow, Lent ->
-//!   SET job stalls at core 0
-//!   RPUSH, of the same round, is executed at core 2
-//!   store 2 is lent, with its cut  <- Borrow, Lent ->           has the queue with the name, and no job
-//!   core 0 executes SET job        <- CatchUp, Lent ->          has both
+//!   shard 0 is granted               <- Lock, Granted ->
+//!   SET job is deferred on core 0
+//!   RPUSH, of the same round, runs on core 2
+//!   shard 2 is granted, with its cut <- Lock, Granted ->        has the queue entry, but not the job
+//!   core 0 runs SET job              <- CatchUp, Granted ->     has both
 //! ```
 //!
-//! A store is lent when its core has taken all messages of a [`Cut`]: so the last one has seen everything that anybody can have
-//! acted on, and the others execute what stalled of that while they were away. As the cut is closed, nothing is in one store
-//! whose cause is missing in another. What has stalled can itself need stores, or take several turns. Then the borrower begins
-//! anew, behind that.
+//! A core grants its shard after processing all messages of a [`Cut`], so the last shard has seen everything that any client can
+//! have acted on. The earlier shards then run their deferred messages of that cut. A cut is causally closed, so no shard has an
+//! effect whose cause is missing from another. If that work needs locks or several turns, the request restarts behind it.
 
+use super::Purpose;
 use crate::base::ids::BorrowId;
 use crate::data::plane::Plane;
 use crate::data::plane::message::{Behind, Message, Stalled, ThreadId};
@@ -23,55 +22,48 @@ use crate::mesh::Cut;
 use bumpalo::Bump;
 
 impl Plane {
-    /// Executes what has all its stores, if they show one moment. While the last was still on its way to here, clients may have
-    /// gone on there because of something that had come too late for one that was lent earlier: then that one is behind, and has
-    /// to execute this first.
-    pub(super) fn bring_up_to_date(&mut self, number: BorrowId, bump: &Bump) -> Flow {
-        let Some(borrow) = self.cross_core.borrows.pending.get(&number) else { return Flow::Done };
-        let Some(cut) = borrow.to_catch_up() else { return self.execute_borrower(number, bump) };
-        let earlier = borrow.cores[..borrow.cores.len() - 1].to_vec();
-        if earlier.contains(&self.core()) && !self.catch_up(&cut, bump) {
-            self.begin_anew(number, bump);
+    /// Runs a request that holds all its shards, after they have caught up.
+    pub(super) fn catch_up_and_run(&mut self, number: BorrowId, bump: &Bump) -> Flow {
+        let (home, requests) = (self.core(), &mut self.cross_core.requests);
+        // A running script cannot wait, and deferred messages may themselves be waiting for a batch.
+        let can_wait = !matches!(requests.get(number), Some((_, (Purpose::RunningScript | Purpose::Batch(..), _))));
+        let Some((cut, mut earlier)) = requests.start_catch_up(number, home).filter(|_| can_wait) else {
+            return self.run_locked(number, bump);
+        };
+        if earlier.contains(&home) && !self.catch_up(&cut, bump) {
+            self.restart_request(number, bump);
             return Flow::Wait;
         }
-        let (mut behind, here) = (0, self.core());
-        for core in earlier.into_iter().filter(|core| *core != here) {
-            if let Some(store) = self.stores.take(core) {
-                let (mark, cut) = (self.replication.log.reached(), cut.clone());
-                self.send(core.into(), Message::CatchUp(Box::new(Behind { number, store, mark, cut })));
-                behind += 1;
-            }
+        earlier.retain(|core| *core != home);
+        for core in &earlier {
+            let (store, mark) = (self.stores.take(*core).expect("its shard is locked"), self.replication.log.reached());
+            self.send((*core).into(), Message::CatchUp(Box::new(Behind { number, store, mark, cut: cut.clone() })));
         }
-        if let Some(borrow) = self.cross_core.borrows.pending.get_mut(&number) {
-            (borrow.behind, borrow.cut) = (behind, None);
-        }
-        if behind > 0 { Flow::Wait } else { self.execute_borrower(number, bump) }
+        if earlier.is_empty() { self.run_locked(number, bump) } else { Flow::Wait }
     }
 
-    /// Executes what has stalled and is part of `cut`, though this core's store is reserved, and reserves it again. Returns false
-    /// if that takes longer, or takes other stores: then it is not reserved any more.
+    /// Runs this core's deferred messages of `cut`. Returns false if they cannot finish now, which costs the holder its lock.
     fn catch_up(&mut self, cut: &Cut, bump: &Bump) -> bool {
-        let is_due = |stalled: &Stalled| cut.has(stalled.from.into(), stalled.stamp);
-        if !self.cross_core.stalled.iter().any(is_due) {
+        let lock = &mut self.cross_core.lock;
+        let due = lock.take_deferred(|message| cut.has(message.from.into(), message.stamp));
+        if due.is_empty() {
             return true;
         }
-        let holder = self.cross_core.borrows.holder.take();
-        self.cross_core.locked = false;
-        let (due, later): (Vec<Stalled>, Vec<Stalled>) =
-            std::mem::take(&mut self.cross_core.stalled).into_iter().partition(is_due);
-        self.refresh();
-        self.take_up(due, bump);
-        let is_done = !self.cross_core.locked && self.cross_core.stalled.is_empty() && !self.waits_for_cores();
-        self.cross_core.stalled.extend(later);
+        let (holder, later) = (lock.suspend(), lock.take_deferred(|_| true));
+        self.sync_store();
+        self.replay(due, bump);
+        let is_done = !self.cross_core.lock.is_contended() && !self.waits_for_cores();
+        later.into_iter().for_each(|message| self.cross_core.lock.defer(message));
         if is_done {
-            (self.cross_core.locked, self.cross_core.borrows.holder) = (true, holder);
+            self.lock_own_shard(holder);
+        } else if !self.cross_core.lock.is_locked() {
+            self.unlock();
         }
-        self.refresh();
         is_done
     }
 
-    /// Deals with messages that had stalled.
-    pub(super) fn take_up(&mut self, messages: Vec<Stalled>, bump: &Bump) {
+    /// Processes deferred messages under their original stamps.
+    pub(super) fn replay(&mut self, messages: Vec<Stalled>, bump: &Bump) {
         let stamp = self.cross_core.stamp;
         for Stalled { from, stamp, message } in messages {
             self.cross_core.stamp = stamp;
@@ -80,17 +72,17 @@ impl Plane {
         self.cross_core.stamp = stamp;
     }
 
-    /// Has this core's store, which is lent and was sent home for that, catch up, and lends it again.
-    pub(crate) fn catch_up_and_lend(&mut self, from: ThreadId, behind: Behind, bump: &Bump) {
+    /// Handles [`Message::CatchUp`].
+    pub(crate) fn catch_up_and_grant(&mut self, from: ThreadId, behind: Behind, bump: &Bump) {
         self.replication.log.follow(behind.mark);
         self.stores.put(self.options.core, behind.store);
-        self.refresh();
-        if !self.cross_core.borrows.late.is_empty() {
+        self.sync_store();
+        if !self.cross_core.lock.late().is_empty() {
             self.unlock();
         } else if self.catch_up(&behind.cut, bump) {
-            return self.lend(from, behind.number, None);
+            return self.grant_shard(from, behind.number, None);
         }
-        self.send(from, Message::BeginAnew(behind.number));
+        self.send(from, Message::RestartLock(behind.number));
         self.serve_ready(bump);
         self.after_unlock(bump);
     }

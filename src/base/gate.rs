@@ -1,0 +1,79 @@
+//! Waits for work in flight to drain, while new work keeps starting.
+//!
+//! Work holds a [`Pass`]. A waiter is released when all passes issued before it arrived have been dropped.
+
+use std::sync::Arc;
+
+/// Marks work as in flight. Work that continues it holds a clone.
+#[derive(Clone, Debug, Default)]
+pub struct Pass(Arc<()>);
+
+/// A gate with waiters of type `W`.
+pub struct Gate<W> {
+    current: Pass,
+    /// The previous generation, and those who wait for it.
+    draining: Option<(Pass, Vec<W>)>,
+    /// Those who arrived meanwhile.
+    waiting: Vec<W>,
+}
+
+impl<W> Default for Gate<W> {
+    fn default() -> Self {
+        Gate { current: Pass::default(), draining: None, waiting: Vec::new() }
+    }
+}
+
+impl<W> Gate<W> {
+    /// Issues a pass.
+    #[inline]
+    pub fn enter(&self) -> Pass {
+        self.current.clone()
+    }
+
+    /// Adds a waiter.
+    pub fn wait(&mut self, waiter: W) {
+        self.waiting.push(waiter);
+        self.rotate();
+    }
+
+    /// Returns whether waiters can be released.
+    #[inline]
+    pub fn is_drained(&self) -> bool {
+        self.draining.as_ref().is_some_and(|(pass, _)| Arc::strong_count(&pass.0) == 1)
+    }
+
+    /// Takes the waiters that can be released.
+    pub fn release(&mut self) -> Vec<W> {
+        let is_drained = self.is_drained();
+        let released = self.draining.take_if(|_| is_drained).map(|(_, waiters)| waiters);
+        self.rotate();
+        released.unwrap_or_default()
+    }
+
+    fn rotate(&mut self) {
+        if self.draining.is_none() && !self.waiting.is_empty() {
+            self.draining = Some((std::mem::take(&mut self.current), std::mem::take(&mut self.waiting)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_waiter_waits_for_earlier_work_and_its_continuations_only() {
+        let mut gate = Gate::default();
+        let first = gate.enter();
+        gate.wait('a');
+        let (continuation, second) = (first.clone(), gate.enter());
+        gate.wait('b');
+        drop(first);
+        assert_eq!(gate.release(), []);
+        drop(continuation);
+        assert_eq!((gate.release(), gate.release()), (vec!['a'], vec![]));
+        let _third = gate.enter();
+        drop(second);
+        assert_eq!(gate.release(), ['b']);
+    }
+}

@@ -1,0 +1,115 @@
+//! Decides whether a data core polls, spins, gathers or sleeps between turns. It reads no clock and makes no system call.
+//!
+//! In order of precedence, a core with nothing left to do:
+//! 1. stays awake for the next step of a slot migration, and for `busy-poll-us` after its last event;
+//! 2. gathers requests if many clients keep it busy ([`Activity`]), or if they are about to share an fsync;
+//! 3. spins for `hop-spin-us` if another core is likely to answer sooner than it could wake up;
+//! 4. sleeps until the next timer.
+
+use super::activity::Activity;
+use crate::contract::settings::Settings;
+use crate::ring::Wait;
+use std::time::Duration;
+
+/// A yield that takes longer than this has given the CPU to a busy thread.
+const LONGEST_YIELD_NS: u64 = 500_000;
+/// After that, the core does not stay awake for this long: unlike a sleeping thread, one that has yielded cannot be woken.
+const YIELD_BACKOFF_NS: u64 = 50_000_000;
+
+/// What a core is waiting for.
+#[derive(Default)]
+pub(super) struct Outstanding {
+    /// A short batch is on another core.
+    pub short_hop: bool,
+    /// A query is unanswered, or the shard is locked.
+    pub query_or_lock: bool,
+    /// Replies are withheld, so their clients send nothing.
+    pub replies: bool,
+    /// Confirmation requests are postponed.
+    pub postponed: bool,
+    /// How many more clients are expected to share a sync, and how long such a sync takes, if known.
+    pub sync: Option<(usize, Option<Duration>)>,
+}
+
+/// See the module's description. Times are monotonic nanoseconds.
+#[derive(Default)]
+pub(super) struct WaitPolicy {
+    pub activity: Activity,
+    last_event: u64,
+    no_yield_until: u64,
+}
+
+impl WaitPolicy {
+    pub fn record_event(&mut self, now: u64) {
+        self.last_event = now;
+    }
+
+    pub fn record_yield(&mut self, start: u64, end: u64) {
+        if end.saturating_sub(start) > LONGEST_YIELD_NS {
+            self.no_yield_until = end + YIELD_BACKOFF_NS;
+        }
+    }
+
+    /// Returns whether to poll and yield, if the plane wants the core awake `until` some time.
+    #[inline]
+    pub fn stays_awake(&self, until: u64, now: u64) -> bool {
+        (self.no_yield_until..until).contains(&now)
+    }
+
+    /// Returns whether confirmation requests that have `waited` should wait for `missing` more clients.
+    pub fn postpones(&self, missing: usize, waited: Duration, settings: &Settings) -> bool {
+        self.activity.gathers_for_sync(missing, batch_wait(settings)).is_some_and(|(_, patience)| waited < patience / 2)
+    }
+
+    /// Returns for how many nanoseconds to spin on the mesh, and how to wait after that. The next timer is due in `timer`.
+    #[inline]
+    pub fn decide(&self, outstanding: &Outstanding, settings: &Settings, now: u64, timer: Duration) -> (u64, Wait) {
+        let gather = match outstanding.sync {
+            _ if outstanding.query_or_lock => None,
+            // If the disk is faster than the clients, it syncs for some while the others are served.
+            Some((clients, sync)) => self
+                .activity
+                .gathers_for_sync(clients, batch_wait(settings))
+                .map(|(events, patience)| (events, sync.map_or(patience, |sync| patience.min(sync / 2))))
+                .filter(|(_, patience)| patience.as_micros() > 0),
+            None => self.activity.gathers(batch_wait(settings)).filter(|_| !outstanding.replies),
+        };
+        let wait = match gather {
+            _ if now.saturating_sub(self.last_event) < u64::from(settings.busy_poll_us) * 1000 => Wait::Poll,
+            Some((events, patience)) if outstanding.postponed => Wait::Gather { events, patience, time: patience },
+            Some((events, patience)) => Wait::Gather { events, patience, time: timer.max(patience) },
+            None if outstanding.postponed => Wait::Poll,
+            None => Wait::AtMost(timer),
+        };
+        let spins = gather.is_none() && (outstanding.short_hop || outstanding.query_or_lock);
+        (if spins { u64::from(settings.hop_spin_us) * 1000 } else { 0 }, wait)
+    }
+}
+
+fn batch_wait(settings: &Settings) -> Duration {
+    Duration::from_micros(settings.batch_wait_us.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_idle_core_spins_only_for_other_cores_and_never_sleeps_on_postponed_requests() {
+        let settings = Settings { hop_spin_us: 5, busy_poll_us: 1, ..Settings::default() };
+        let decide = |outstanding, now| WaitPolicy::default().decide(&outstanding, &settings, now, Duration::MAX);
+        assert!(matches!(decide(Outstanding::default(), 999), (0, Wait::Poll)));
+        assert!(matches!(decide(Outstanding::default(), 1000), (0, Wait::AtMost(_))));
+        assert!(matches!(decide(Outstanding { short_hop: true, ..Default::default() }, 1000), (5000, Wait::AtMost(_))));
+        assert!(matches!(decide(Outstanding { postponed: true, ..Default::default() }, 1000), (0, Wait::Poll)));
+    }
+
+    #[test]
+    fn a_core_that_shares_its_cpu_with_a_busy_thread_stops_yielding() {
+        let (mut policy, now) = (WaitPolicy::default(), 2 * LONGEST_YIELD_NS);
+        policy.record_yield(0, LONGEST_YIELD_NS);
+        assert!(policy.stays_awake(now + 1, now) && !policy.stays_awake(now, now));
+        policy.record_yield(0, now);
+        assert!(!policy.stays_awake(u64::MAX, now) && policy.stays_awake(u64::MAX, now + YIELD_BACKOFF_NS));
+    }
+}

@@ -1,0 +1,94 @@
+//! Feeds the [wait policy](super::wait_policy), and carries out its decision.
+
+use super::DataCore;
+use super::wait_policy::Outstanding;
+use crate::contract::settings::Fsync;
+use crate::cores::clock;
+use crate::data::plane::output::Out;
+use crate::ring::Wait;
+use std::time::Duration;
+
+impl DataCore {
+    /// Sends the turn's replies, and waits for events unless there is `more` work.
+    pub(super) fn send_and_wait(&mut self, more: bool) -> std::io::Result<()> {
+        let stays_awake = self.policy.stays_awake(self.plane.cron.awake_until, self.rests_since);
+        let wait = self.plan_wait(more || stays_awake);
+        self.flush(wait)?;
+        self.port.end_park();
+        if stays_awake && !more && self.completions.is_empty() && !self.port.has_messages() {
+            let start = clock::monotonic_ns();
+            std::thread::yield_now();
+            self.policy.record_yield(start, clock::monotonic_ns());
+        }
+        Ok(())
+    }
+
+    /// Returns how this turn ends. Before a sleep, tells the mesh that this core has to be woken.
+    fn plan_wait(&mut self, has_work: bool) -> Wait {
+        if !self.backlog.is_empty() {
+            // The thread whose queue is full may share this CPU.
+            std::thread::yield_now();
+            return Wait::Poll;
+        }
+        let has_output = self.plane.push.monitors.holds_lines() || self.plane.has_link_orders() || self.has_finished();
+        if has_work || has_output || self.stopping || !self.completions.is_empty() {
+            return Wait::Poll;
+        }
+        let now = self.rests_since;
+        let mut timer = Duration::from_nanos(self.next_tick_ns.saturating_sub(now).max(1000));
+        if let Some(deadline) = self.plane.next_deadline() {
+            timer =
+                timer.min(Duration::from_micros(deadline.saturating_mul(1000).saturating_sub(clock::unix_us()).max(1)));
+        }
+        let (spin_ns, wait) = self.policy.decide(&self.outstanding(), &self.plane.settings, now, timer);
+        while spin_ns > 0 && clock::monotonic_ns() < now + spin_ns {
+            if self.port.has_messages() {
+                return Wait::Poll;
+            }
+            std::hint::spin_loop();
+        }
+        if matches!(wait, Wait::Poll) || !self.port.prepare_park() { Wait::Poll } else { wait }
+    }
+
+    fn outstanding(&self) -> Outstanding {
+        let confirmations = &self.plane.replication.confirmations;
+        let is_gated = self.reply_gate.must_wait(self.plane.awaited_batch());
+        Outstanding {
+            short_hop: self.plane.awaits_short_hop(),
+            query_or_lock: self.plane.awaits_more_than_hops(),
+            replies: is_gated || confirmations.waiting_clients() > 0,
+            postponed: confirmations.postponed_since().is_some(),
+            sync: confirmations.group.is_active(self.plane.now.mono_ns).then(|| {
+                let gated = if is_gated { self.plane.output.replies.segments.len() } else { 0 };
+                let waiting = confirmations.waiting_clients() + self.reply_gate.waiting_clients() + gated;
+                (confirmations.group.expected(waiting), self.syncs_always().then(|| self.reply_gate.delay()))
+            }),
+        }
+    }
+
+    /// Postpones this turn's confirmation requests if more clients are about to share their fsync.
+    pub(super) fn postpone_confirmations(&mut self) {
+        let (confirmations, now) = (&self.plane.replication.confirmations, self.plane.now.mono_ns);
+        if !confirmations.group.is_active(now) || self.plane.awaits_more_than_hops() {
+            return;
+        }
+        let missing =
+            confirmations.group.missing(confirmations.waiting_clients() + self.plane.output.replies.segments.len());
+        let waited = Duration::from_nanos(confirmations.postponed_since().map_or(0, |since| now.saturating_sub(since)));
+        if self.policy.postpones(missing, waited, &self.plane.settings) {
+            self.plane.replication.confirmations.postpone();
+        }
+    }
+
+    /// Records that these replies wait for the AOF.
+    pub(super) fn note_gated(&mut self, out: &Out) {
+        if self.syncs_always() {
+            let (group, now) = (&mut self.plane.replication.confirmations.group, self.plane.now.mono_ns);
+            out.segments.iter().for_each(|segment| group.join(segment.client.index, true, now));
+        }
+    }
+
+    fn syncs_always(&self) -> bool {
+        self.plane.settings.appendonly && self.plane.settings.appendfsync == Fsync::Always
+    }
+}

@@ -1,0 +1,201 @@
+//! The reasons for which a core delays its clients' commands, or takes them off the fast path.
+//!
+//! To add one, add a [`Reason`], and call `Plane::hold` where it starts and `Plane::lift` where it ends. Dispatch, expiry,
+//! eviction and the resumption of clients look only at its [`Scope`].
+
+use crate::data::command::spec::flag;
+use crate::slot::Slot;
+use crate::slot::set::SlotSet;
+use std::sync::Arc;
+
+/// Why commands are held. Each reason has at most one hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reason {
+    /// CLIENT PAUSE.
+    ClientPause,
+    /// A manual failover, a reload or a shutdown. CLIENT UNPAUSE does not lift it.
+    Failover,
+    /// Slots are about to belong to another node.
+    SlotMigration,
+    /// The thread did not run for a while, so the node may have been replaced.
+    Suspended,
+    /// Not all cores have the node's new state yet.
+    StateChange,
+    /// Slots are moving between cores.
+    Halt,
+    /// The AOF or another core does not keep up.
+    LogFull,
+    /// Other cores were asked to evict keys.
+    Eviction,
+    /// The node rejects some commands: it is a replica, is loading, cannot persist, or has too few replicas.
+    Restricted,
+    /// A client runs MONITOR.
+    Monitor,
+    /// A script has exceeded `busy-reply-threshold`.
+    BusyScript,
+    /// A blocked command has keys here and on other cores.
+    MultiCoreWaiter,
+    /// `ack-policy` or `read-policy` delays replies.
+    Confirmation,
+}
+
+/// Which commands a hold delays. All but the last two are *pauses*, which also stop expiry and eviction.
+#[derive(Clone, Debug)]
+pub enum Scope {
+    /// All input, before it is validated.
+    Input,
+    /// All valid commands.
+    Commands,
+    /// Commands that may write.
+    Writes,
+    /// Commands that may write to these slots. Eviction continues.
+    SlotWrites(Arc<SlotSet>),
+    /// Commands with any of these flags, and all commands from other cores.
+    Backpressure(u32),
+    /// None, but every command takes the checked path.
+    Check,
+}
+
+/// One reason to hold commands.
+#[derive(Clone, Debug)]
+pub struct Hold {
+    /// Why.
+    pub reason: Reason,
+    /// Which commands.
+    pub scope: Scope,
+    /// The Unix time in milliseconds at which it expires.
+    pub until: u64,
+}
+
+/// The active holds of one core.
+#[derive(Clone, Debug, Default)]
+pub struct Holds(Vec<Hold>);
+
+impl Holds {
+    /// Adds a hold, replacing any with the same reason.
+    pub fn insert(&mut self, hold: Hold) {
+        self.remove(hold.reason);
+        self.0.push(hold);
+    }
+
+    /// Removes a hold. Returns whether there was one.
+    #[inline]
+    pub fn remove(&mut self, reason: Reason) -> bool {
+        self.0.iter().position(|hold| hold.reason == reason).map(|index| self.0.swap_remove(index)).is_some()
+    }
+
+    /// Adds or removes a hold with [`Scope::Check`].
+    pub fn set_check(&mut self, reason: Reason, is_active: bool) {
+        self.remove(reason);
+        self.0.extend(is_active.then_some(Hold { reason, scope: Scope::Check, until: u64::MAX }));
+    }
+
+    /// Returns the hold for `reason`.
+    pub fn get(&self, reason: Reason) -> Option<&Hold> {
+        self.0.iter().find(|hold| hold.reason == reason)
+    }
+
+    /// Returns whether there is a hold for `reason`.
+    #[inline]
+    pub fn has(&self, reason: Reason) -> bool {
+        self.get(reason).is_some()
+    }
+
+    /// Returns whether commands may take the fast path.
+    #[inline(always)]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns whether there is no hold but that for `reason`.
+    #[inline(always)]
+    pub fn is_empty_except(&self, reason: Reason) -> bool {
+        self.0.iter().all(|hold| hold.reason == reason)
+    }
+
+    /// Returns a hold that has expired.
+    pub fn expired(&self, now_ms: u64) -> Option<Reason> {
+        self.0.iter().find(|hold| hold.until <= now_ms).map(|hold| hold.reason)
+    }
+
+    /// Returns whether input has to wait before it is validated.
+    pub fn pauses_input(&self) -> bool {
+        self.any(|scope| matches!(scope, Scope::Input))
+    }
+
+    /// Returns whether a command is paused. Without a `slot` it may use any. `flags` is called only if it matters.
+    pub fn pauses(&self, slot: Option<Slot>, flags: impl Fn() -> u32) -> bool {
+        self.any(|scope| matches!(scope, Scope::Commands))
+            || (self.pauses_all_writes() || self.pauses_slot(slot))
+                && flags() & (flag::WRITE | flag::MAY_REPLICATE) != 0
+    }
+
+    /// Returns whether a [`Scope::SlotWrites`] covers this slot, or without one, any slot.
+    pub fn pauses_slot(&self, slot: Option<Slot>) -> bool {
+        self.any(|scope| matches!(scope, Scope::SlotWrites(slots) if slot.is_none_or(|slot| slots.has(slot))))
+    }
+
+    /// Returns whether writes are paused whatever their slot.
+    #[inline]
+    pub fn pauses_all_writes(&self) -> bool {
+        self.any(|scope| matches!(scope, Scope::Input | Scope::Commands | Scope::Writes))
+    }
+
+    /// Returns whether there is any pause.
+    pub fn is_paused(&self) -> bool {
+        self.any(|scope| !matches!(scope, Scope::Backpressure(_) | Scope::Check))
+    }
+
+    /// Returns whether backpressure delays a command with these flags.
+    pub fn throttles(&self, flags: impl Fn() -> u32) -> bool {
+        self.any(|scope| matches!(scope, Scope::Backpressure(mask) if flags() & mask != 0))
+    }
+
+    /// Returns whether there is any backpressure.
+    #[inline]
+    pub fn has_backpressure(&self) -> bool {
+        self.any(|scope| matches!(scope, Scope::Backpressure(_)))
+    }
+
+    #[inline]
+    fn any(&self, test: impl Fn(&Scope) -> bool) -> bool {
+        self.0.iter().any(|hold| test(&hold.scope))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn holds(scope: Scope) -> Holds {
+        Holds(vec![Hold { reason: Reason::Failover, scope, until: 10 }])
+    }
+
+    #[test]
+    fn each_scope_pauses_its_own_commands() {
+        let (mut slots, [inside, outside]) = (SlotSet::default(), [1, 2].map(Slot::new));
+        slots.insert(inside.unwrap());
+        let paused = |scope| {
+            let holds = holds(scope);
+            [(inside, flag::READONLY), (inside, flag::WRITE), (outside, flag::WRITE), (None, flag::MAY_REPLICATE)]
+                .map(|(slot, flags)| holds.pauses(slot, || flags))
+        };
+        assert_eq!(paused(Scope::Commands), [true; 4]);
+        assert_eq!(paused(Scope::Writes), [false, true, true, true]);
+        assert_eq!(paused(Scope::SlotWrites(slots.into())), [false, true, false, true]);
+        assert_eq!(paused(Scope::Check), [false; 4]);
+        let full = holds(Scope::Backpressure(flag::DENYOOM));
+        assert!(!full.is_paused() && full.throttles(|| flag::DENYOOM) && !full.throttles(|| flag::WRITE));
+    }
+
+    #[test]
+    fn reasons_end_independently() {
+        let mut holds = holds(Scope::Writes);
+        for until in [5, 20] {
+            holds.insert(Hold { reason: Reason::ClientPause, scope: Scope::Commands, until });
+        }
+        assert_eq!((holds.expired(9), holds.expired(10)), (None, Some(Reason::Failover)));
+        assert!(holds.remove(Reason::ClientPause) && holds.is_paused());
+        assert!(holds.remove(Reason::Failover) && holds.is_empty());
+    }
+}

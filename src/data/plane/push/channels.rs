@@ -1,0 +1,204 @@
+//! The subscriptions of one core's clients, and delivery to them.
+
+use crate::base::glob::{self, Case};
+use crate::base::ids::{ClientSlot, CoreId};
+use crate::base::limits;
+use crate::contract::publications::Published;
+use crate::data::plane::client::Client;
+use crate::data::plane::client::subscriptions::Kind;
+use crate::data::plane::client::table::Clients;
+use crate::data::plane::message::query::{Answer, PubSubQuestion};
+use crate::data::plane::output::Out;
+use crate::data::subscribers::Subscribers;
+use crate::resp::{Error, Proto, Reply};
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+type Table = HashMap<Arc<[u8]>, BTreeSet<ClientSlot>>;
+
+/// See the module's description.
+pub struct PubSub {
+    core: CoreId,
+    /// The node-wide counts, by which publishers route.
+    directory: Subscribers,
+    /// Indexed by [`Kind`].
+    tables: [Table; 3],
+}
+
+fn confirm(client: &mut Client, out: &mut Out, (kind, verb): (Kind, &str), name: Option<&[u8]>) {
+    client.session.subscriptions.take_if(|subscriptions| subscriptions.is_empty());
+    client.refresh_fast_path();
+    let count = client.session.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.told(kind));
+    let mut reply = out.message_to(client);
+    reply.push(3);
+    reply.bulk(verb.as_bytes());
+    reply.bulk_or_null(name);
+    reply.int(count as i64);
+}
+
+/// Sends a message to `subscribers`, encoding it once per protocol version.
+fn broadcast(subscribers: &BTreeSet<ClientSlot>, clients: &mut Clients, out: &mut Out, parts: &[&[u8]]) -> usize {
+    let mut encoded = [Vec::new(), Vec::new()];
+    for at in subscribers {
+        let client = &mut clients[*at];
+        let bytes = &mut encoded[usize::from(client.session.proto == Proto::Resp3)];
+        if bytes.is_empty() {
+            bytes.reserve(parts.iter().map(|part| part.len() + 32).sum());
+            let mut reply = Reply::new(bytes, client.session.proto);
+            reply.push(parts.len());
+            parts.iter().for_each(|part| reply.bulk(part));
+        }
+        out.push_message(client, bytes);
+    }
+    subscribers.len()
+}
+
+impl PubSub {
+    /// Creates the state of a core without subscribers.
+    pub fn new(core: CoreId, directory: Subscribers) -> PubSub {
+        PubSub { core, directory, tables: Default::default() }
+    }
+
+    /// Subscribes a client, and confirms each name.
+    pub fn subscribe(&mut self, client: &mut Client, out: &mut Out, kind: Kind, names: &[&[u8]]) -> Result<(), Error> {
+        for name in names.iter().map(|name| Arc::<[u8]>::from(*name)) {
+            let own = client.session.subscriptions.get_or_insert_default().of(kind);
+            if own.len() >= limits::MAX_SUBSCRIPTIONS {
+                return Err(Error::new("ERR too many subscriptions"));
+            }
+            if own.insert(name.clone()) {
+                self.tables[kind as usize].entry(name.clone()).or_default().insert(client.reference.index);
+                self.count(kind, &name, 1);
+            }
+            confirm(client, out, (kind, kind.words().0), Some(&name));
+        }
+        Ok(())
+    }
+
+    /// Unsubscribes a client from `names`, or without any, from everything of that kind.
+    pub fn unsubscribe(&mut self, client: &mut Client, out: &mut Out, kind: Kind, names: &[&[u8]]) {
+        let names: Vec<Arc<[u8]>> = match (names, &mut client.session.subscriptions) {
+            ([], Some(own)) => own.of(kind).iter().cloned().collect(),
+            _ => names.iter().map(|name| Arc::from(*name)).collect(),
+        };
+        if names.is_empty() {
+            confirm(client, out, (kind, kind.words().1), None);
+        }
+        for name in names {
+            if client.session.subscriptions.as_mut().is_some_and(|own| own.of(kind).remove(&name)) {
+                self.remove(kind, &name, client.reference.index);
+            }
+            confirm(client, out, (kind, kind.words().1), Some(&name));
+        }
+    }
+
+    /// Ends all subscriptions of a client without confirming that.
+    pub fn remove_client(&mut self, client: &mut Client) {
+        let Some(mut own) = client.session.subscriptions.take() else { return };
+        for kind in [Kind::Channel, Kind::Pattern, Kind::Shard] {
+            own.of(kind).iter().for_each(|name| self.remove(kind, name, client.reference.index));
+        }
+    }
+
+    /// Unsubscribes clients from shard channels that have moved to another shard. The proxy follows those of its own clients.
+    pub fn retain_shard_channels(&mut self, clients: &mut Clients, out: &mut Out, is_served: impl Fn(&[u8]) -> bool) {
+        let lost = self.channels(true).iter().filter(|(name, _)| !is_served(name));
+        let lost: Vec<_> =
+            lost.flat_map(|(name, subscribers)| subscribers.iter().map(|at| (name.clone(), *at))).collect();
+        for (name, at) in lost {
+            if !clients[at].session.ends.is_proxied {
+                self.unsubscribe(&mut clients[at], out, Kind::Shard, &[&name]);
+            }
+        }
+    }
+
+    /// Delivers a message. Returns the number of matching subscriptions.
+    pub fn deliver(&self, clients: &mut Clients, out: &mut Out, published: Published<'_>) -> usize {
+        let Published { sharded, channel, message } = published;
+        let parts = [if sharded { &b"smessage"[..] } else { b"message" }, channel, message];
+        let direct =
+            self.channels(sharded).get(channel).map_or(0, |subscribers| broadcast(subscribers, clients, out, &parts));
+        let patterns = self.tables[Kind::Pattern as usize].iter().take_while(|_| !sharded);
+        let matching = patterns.filter(|(pattern, _)| glob::matches(pattern, channel, Case::Sensitive));
+        matching.fold(direct, |count, (pattern, to)| {
+            count + broadcast(to, clients, out, &[b"pmessage", pattern, channel, message])
+        })
+    }
+
+    /// Returns how many channels, patterns and shard channels have subscribers.
+    pub fn counts(&self) -> (usize, usize, usize) {
+        self.tables.each_ref().map(Table::len).into()
+    }
+
+    /// Returns this core's part of the reply to PUBSUB.
+    pub fn answer(&self, question: &PubSubQuestion) -> Answer {
+        let names = |table: &Table, pattern: Option<&[u8]>| {
+            let matches =
+                |name: &&Arc<[u8]>| pattern.is_none_or(|pattern| glob::matches(pattern, name, Case::Sensitive));
+            Answer::Strings(table.keys().filter(matches).map(|name| name.to_vec()).collect())
+        };
+        match question {
+            PubSubQuestion::Channels { pattern, sharded } => names(self.channels(*sharded), pattern.as_deref()),
+            PubSubQuestion::Patterns => names(&self.tables[Kind::Pattern as usize], None),
+            PubSubQuestion::Subscribers { channels, sharded } => {
+                let count = |name: &[u8]| self.channels(*sharded).get(name).map_or(0, |set| set.len() as u64);
+                Answer::Counts(channels.iter().map(|name| count(name)).collect())
+            }
+        }
+    }
+
+    /// Panics unless the tables and the clients have the same numbers of subscriptions.
+    pub fn check_invariants(&self, clients: &Clients) {
+        let own = clients.iter().filter_map(|client| Some(client.session.subscriptions.as_ref()?.counts()));
+        let listed = self.tables.each_ref().map(|table| table.values().map(BTreeSet::len).sum::<usize>());
+        assert_eq!(listed, own.fold([0; 3], |[a, b, c], own| [a + own.0, b + own.1, c + own.2]));
+    }
+
+    fn channels(&self, sharded: bool) -> &Table {
+        &self.tables[if sharded { Kind::Shard } else { Kind::Channel } as usize]
+    }
+
+    fn remove(&mut self, kind: Kind, name: &Arc<[u8]>, at: ClientSlot) {
+        let table = &mut self.tables[kind as usize];
+        if table.get_mut(name).is_some_and(|subscribers| subscribers.remove(&at) && subscribers.is_empty()) {
+            table.remove(name);
+        }
+        self.count(kind, name, -1);
+    }
+
+    fn count(&self, kind: Kind, name: &Arc<[u8]>, change: i32) {
+        match kind {
+            Kind::Pattern => self.directory.count_pattern(name, self.core, change),
+            Kind::Channel | Kind::Shard => self.directory.count_channel(name, kind == Kind::Shard, self.core, change),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deliveries_and_the_directory_follow_the_subscriptions() {
+        let (directory, mut clients, mut out) = (Subscribers::default(), Clients::default(), Out::default());
+        let (mut pubsub, at) = (PubSub::new(CoreId(1), directory.clone()), clients.connect().index);
+        for (kind, name) in
+            [(Kind::Channel, b"ab"), (Kind::Channel, b"ab"), (Kind::Pattern, b"a*"), (Kind::Shard, b"ab")]
+        {
+            pubsub.subscribe(&mut clients[at], &mut out, kind, &[name]).unwrap();
+        }
+        for (sharded, count) in [(true, 1), (false, 2)] {
+            assert_eq!(
+                pubsub.deliver(&mut clients, &mut out, Published { sharded, channel: b"ab", message: b"x" }),
+                count
+            );
+            assert_eq!(directory.of(b"ab", sharded).count, count as u64);
+        }
+        assert!(out.bytes.ends_with(b">4\r\n$8\r\npmessage\r\n$2\r\na*\r\n$2\r\nab\r\n$1\r\nx\r\n"));
+        pubsub.retain_shard_channels(&mut clients, &mut out, |_| false);
+        assert!(out.bytes.ends_with(b"sunsubscribe\r\n$2\r\nab\r\n:0\r\n"));
+        pubsub.check_invariants(&clients);
+        pubsub.remove_client(&mut clients[at]);
+        assert_eq!((pubsub.counts(), directory.of(b"ab", false).cores), ((0, 0, 0), 0));
+    }
+}

@@ -1,0 +1,194 @@
+//! Withholds replies until the bus core confirms them, for `ack-policy` and `read-policy`.
+//!
+//! ```text
+//! command    `guard` its reply, and execute it as usual
+//! turn ends  take the client's replies out of the output; after the turn's log, send Confirm(ticket, policy)
+//! later      Confirmed(ticket): put them back, with errors in place of the guarded ones if it failed
+//! ```
+//!
+//! A turn sends one request per policy. The [`mesh`](crate::mesh) delivers causes first, so the bus core already has the writes
+//! behind a reply, whichever core logged them. The client's later commands keep running, and other clients do not wait.
+
+use super::sync_group::SyncGroup;
+use crate::base::ids::ClientRef;
+use crate::contract::ack_policy::{AckPolicy, Shortfall};
+use crate::data::plane::client::table::Clients;
+use crate::data::plane::client::withheld::Guard;
+use crate::data::plane::client::{Client, NO_SEGMENT, PendingReply};
+use crate::data::plane::output::Out;
+use hashbrown::HashMap;
+
+/// See the module's description.
+#[derive(Default)]
+pub struct Confirmations {
+    is_used: bool,
+    last: u64,
+    /// The clients that wait for each ticket, and their total number.
+    asked: HashMap<u64, Vec<ClientRef>>,
+    waiting: usize,
+    /// The clients that have waited recently.
+    pub group: SyncGroup,
+    unsent: Vec<(u64, AckPolicy)>,
+    unsent_since_ns: Option<u64>,
+    is_postponed: bool,
+    /// Clients with new or newly confirmed replies.
+    due: Vec<ClientRef>,
+}
+
+impl Confirmations {
+    /// Withholds the client's next reply.
+    pub fn guard(&mut self, client: &mut Client, out: &Out, guard: Guard) {
+        self.is_used = true;
+        match client.queue.is_empty() {
+            true => out.guard(client, guard),
+            false => client.queue.push_back(PendingReply::Guard(guard)),
+        }
+    }
+
+    /// Returns whether a reply was ever guarded. Until then, [`end_turn`](Self::end_turn) has nothing to do.
+    pub fn is_used(&self) -> bool {
+        self.is_used
+    }
+
+    /// Returns how many clients wait.
+    pub fn waiting_clients(&self) -> usize {
+        self.waiting
+    }
+
+    /// Returns whether replies were confirmed in this turn.
+    pub fn has_confirmed(&self) -> bool {
+        !self.due.is_empty()
+    }
+
+    /// Keeps this turn's requests for a later one, so that more clients share an fsync.
+    pub fn postpone(&mut self) {
+        self.is_postponed = true;
+    }
+
+    /// Returns since when requests have been postponed, in monotonic nanoseconds.
+    pub fn postponed_since(&self) -> Option<u64> {
+        self.unsent_since_ns
+    }
+
+    /// Withholds this turn's guarded replies and releases the confirmed ones. Returns the requests for the bus core.
+    pub fn end_turn(&mut self, clients: &mut Clients, out: &mut Out, now_ns: u64) -> Vec<(u64, AckPolicy)> {
+        self.withhold(clients, out);
+        let (earlier, mut due) = (self.unsent.len(), std::mem::take(&mut self.due));
+        due.sort_unstable();
+        due.dedup();
+        for reference in due {
+            let Some(client) = clients.get_mut(reference) else { continue };
+            let Some(mut withheld) = client.withheld.take() else { continue };
+            match client.is_in_exec() {
+                true => self.due.push(reference),
+                false => withheld.seal(|policy| self.ticket_for(reference, policy, earlier, now_ns)),
+            }
+            while let Some(bytes) = withheld.release() {
+                out.open(client);
+                out.bytes.extend_from_slice(&bytes);
+            }
+            client.withheld = Some(withheld).filter(|withheld| !withheld.is_empty());
+        }
+        if std::mem::take(&mut self.is_postponed) && !self.unsent.is_empty() {
+            self.unsent_since_ns.get_or_insert(now_ns);
+            return Vec::new();
+        }
+        self.unsent_since_ns = None;
+        std::mem::take(&mut self.unsent)
+    }
+
+    /// Takes the bus core's answer. Returns how many replies have become errors.
+    pub fn settle(&mut self, clients: &mut Clients, ticket: u64, result: Result<(), Shortfall>) -> usize {
+        let mut failed = 0;
+        for client in self.asked.remove(&ticket).into_iter().flatten() {
+            self.waiting -= 1;
+            if let Some(withheld) = clients.get_mut(client).and_then(|client| client.withheld.as_mut()) {
+                failed += withheld.settle(ticket, result);
+                self.due.push(client);
+            }
+        }
+        failed
+    }
+
+    fn withhold(&mut self, clients: &mut Clients, out: &mut Out) {
+        let mut kept = 0;
+        out.close();
+        out.segments.retain(|segment| {
+            if let Some(client) = clients.get_mut(segment.client) {
+                if let Some(withheld) = &mut client.withheld {
+                    let bytes = &out.bytes[segment.start..segment.end];
+                    match out.attachments.bytes_of(segment.client) {
+                        0 => withheld.add(bytes),
+                        _ => {
+                            out.attachments.take_parts(segment.client, bytes).iter().for_each(|part| withheld.add(part))
+                        }
+                    }
+                    (client.segment, client.answered_ns) = (NO_SEGMENT, u64::MAX);
+                    self.due.push(segment.client);
+                    return false;
+                }
+                client.segment = kept;
+            }
+            kept += 1;
+            true
+        });
+    }
+
+    /// Returns this turn's ticket for a policy. The first `earlier` unsent requests are from previous turns.
+    fn ticket_for(&mut self, client: ClientRef, policy: AckPolicy, earlier: usize, now_ns: u64) -> u64 {
+        let known = self.unsent[earlier..].iter().find(|(_, asked)| *asked == policy).map(|(ticket, _)| *ticket);
+        let ticket = known.unwrap_or_else(|| {
+            self.last += 1;
+            self.unsent.push((self.last, policy));
+            self.last
+        });
+        self.asked.entry(ticket).or_default().push(client);
+        self.waiting += 1;
+        if policy.is_strict() {
+            self.group.join(client.index, policy.disk || policy.replica_disks > 0, now_ns);
+        }
+        ticket
+    }
+}
+
+/// Undoes [`Confirmations::guard`] for a command that will be retried.
+pub fn unguard(client: &mut Client) {
+    match client.queue.iter().rposition(|owed| matches!(owed, PendingReply::Guard(_))) {
+        Some(index) => client.queue.truncate(index),
+        None => client.withheld.iter_mut().for_each(|withheld| withheld.unguard()),
+    }
+}
+
+/// Drops this turn's replies for a client that is being closed, if any of them is unconfirmed.
+pub fn discard(client: &Client, out: &mut Out) {
+    if client.withheld.is_some() {
+        out.close();
+        out.segments.get_mut(client.segment as usize).into_iter().for_each(|segment| segment.end = segment.start);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replies_keep_their_order_when_confirmations_do_not() {
+        let (mut state, mut clients) = (Confirmations::default(), Clients::default());
+        let at = clients.connect().index;
+        let tickets = [b":1\r\n", b":2\r\n"].map(|reply| {
+            let mut out = Out::default();
+            state.guard(&mut clients[at], &out, Guard { policy: AckPolicy::default(), is_write: true });
+            out.buffer_for(&mut clients[at], &mut Vec::new()).extend_from_slice(reply);
+            let requests = state.end_turn(&mut clients, &mut out, 0);
+            assert!(out.segments.is_empty() && requests.len() == 1);
+            requests[0].0
+        });
+        for (ticket, released) in [(tickets[1], ""), (tickets[0], ":1\r\n:2\r\n")] {
+            let mut out = Out::default();
+            assert_eq!(state.settle(&mut clients, ticket, Ok(())), 0);
+            state.end_turn(&mut clients, &mut out, 0);
+            assert_eq!(out.bytes, released.as_bytes());
+        }
+        assert_eq!(state.waiting_clients(), 0);
+    }
+}

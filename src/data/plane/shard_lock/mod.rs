@@ -1,0 +1,168 @@
+//! The lock on one core's shard: who holds it, who is next, and which messages wait for it.
+//!
+//! Only the owning core touches it, so it needs no atomics. [`locking`](crate::data::plane::cross_core::locking) describes the protocol.
+
+mod purpose;
+mod requests;
+
+pub(crate) use purpose::{GroupMember, Purpose};
+pub use requests::LockRequests;
+
+use crate::base::ids::BorrowId;
+use crate::data::plane::message::script::LateLock;
+use crate::data::plane::message::{Stalled, ThreadId};
+use std::collections::VecDeque;
+
+/// Who has exclusive use of a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Holder {
+    /// A lock request of that core. If that is another core, the store is there.
+    Request(ThreadId, BorrowId),
+    /// A suspended script of this core.
+    Script,
+    /// A batch that went back to that core to have its ACL permissions checked again.
+    AclCheck(ThreadId),
+    /// The bus core, which moves slots between cores.
+    Halt,
+    /// The first late request in the queue, which has yet to be sent the store.
+    Reserved,
+}
+
+/// See the module's description.
+#[derive(Default)]
+pub struct ShardLock {
+    holder: Option<Holder>,
+    queue: VecDeque<(ThreadId, BorrowId)>,
+    /// Requests of running scripts, which precede everything else.
+    late: VecDeque<LateLock>,
+    deferred: Vec<Stalled>,
+}
+
+impl ShardLock {
+    /// Returns the holder.
+    pub fn holder(&self) -> Option<Holder> {
+        self.holder
+    }
+
+    /// Returns whether there is a holder.
+    #[inline(always)]
+    pub fn is_locked(&self) -> bool {
+        self.holder.is_some()
+    }
+
+    /// Returns whether new work has to queue: the shard is locked, or earlier messages still wait.
+    #[inline(always)]
+    pub fn is_contended(&self) -> bool {
+        self.is_locked() || !self.deferred.is_empty()
+    }
+
+    /// Returns whether nothing holds or awaits the shard.
+    pub fn is_idle(&self) -> bool {
+        !self.is_contended() && self.queue.is_empty() && self.late.is_empty()
+    }
+
+    /// Locks a shard that is free, reserved, or already held by `holder`.
+    pub fn acquire(&mut self, holder: Holder) {
+        let previous = self.holder.replace(holder);
+        debug_assert!(
+            previous.is_none_or(|previous| [holder, Holder::Reserved].contains(&previous)),
+            "{holder:?} takes the lock from {previous:?}"
+        );
+    }
+
+    /// Frees the shard, or reserves it if a late request waits.
+    pub fn release(&mut self) {
+        self.holder = self.late.front().map(|_| Holder::Reserved);
+    }
+
+    /// Frees the shard for work that belongs to the holder's turn. The caller then acquires or releases it.
+    pub fn suspend(&mut self) -> Holder {
+        self.holder.take().expect("only a holder suspends the lock")
+    }
+
+    /// Queues a request.
+    pub fn enqueue(&mut self, from: ThreadId, request: BorrowId) {
+        self.queue.push_back((from, request));
+    }
+
+    /// Returns whether a request is queued.
+    #[inline]
+    pub fn has_queue(&self) -> bool {
+        !self.queue.is_empty()
+    }
+
+    /// Takes the oldest request.
+    pub fn dequeue(&mut self) -> Option<(ThreadId, BorrowId)> {
+        self.queue.pop_front()
+    }
+
+    /// Queues a running script's request.
+    pub fn enqueue_late(&mut self, request: LateLock) {
+        debug_assert!(self.is_locked(), "a free shard is granted at once");
+        self.late.push_back(request);
+    }
+
+    /// Returns the late requests that wait.
+    pub fn late(&self) -> &VecDeque<LateLock> {
+        &self.late
+    }
+
+    /// Takes the request for which the shard is reserved.
+    pub fn dequeue_late(&mut self) -> LateLock {
+        self.late.pop_front().expect("the shard is reserved for a late request")
+    }
+
+    /// Keeps a message until the shard is available.
+    pub(crate) fn defer(&mut self, message: Stalled) {
+        self.deferred.push(message);
+    }
+
+    /// Returns the deferred messages, oldest first.
+    #[inline]
+    pub(crate) fn deferred(&self) -> &[Stalled] {
+        &self.deferred
+    }
+
+    /// Takes the deferred messages that pass `filter`.
+    pub(crate) fn take_deferred(&mut self, filter: impl Fn(&Stalled) -> bool) -> Vec<Stalled> {
+        self.deferred.extract_if(.., |message| filter(message)).collect()
+    }
+
+    /// Panics unless the holder agrees with where the store is.
+    pub fn check_invariants(&self, core: ThreadId, has_store: bool) {
+        let is_remote = matches!(self.holder, Some(Holder::Request(holder, _)) if holder != core);
+        assert_eq!(has_store, !is_remote && self.holder != Some(Holder::Halt), "the holder is {:?}", self.holder);
+        assert!(self.holder != Some(Holder::Reserved) || !self.late.is_empty(), "the shard is reserved for nobody");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::plane::message::Message;
+
+    #[test]
+    fn new_work_cannot_overtake_deferred_messages() {
+        let mut lock = ShardLock::default();
+        lock.acquire(Holder::Script);
+        for stamp in 0..4 {
+            lock.defer(Stalled { from: ThreadId(1), stamp, message: Message::Denied(BorrowId(0)) });
+        }
+        lock.release();
+        for parity in [1, 0] {
+            assert!(!lock.is_locked() && lock.is_contended());
+            let taken = lock.take_deferred(|message| message.stamp % 2 == parity);
+            assert!(taken.iter().map(|message| message.stamp).eq([parity, parity + 2]));
+        }
+        assert!(lock.is_idle());
+    }
+
+    #[test]
+    #[cfg(debug_assertions)]
+    #[should_panic(expected = "Halt takes the lock from Some(Script)")]
+    fn a_second_holder_is_detected() {
+        let mut lock = ShardLock::default();
+        lock.acquire(Holder::Script);
+        lock.acquire(Holder::Halt);
+    }
+}

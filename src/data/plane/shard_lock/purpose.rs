@@ -1,0 +1,51 @@
+//! The kinds of work that lock shards.
+
+use crate::base::ids::{ClientRef, QueryId};
+use crate::data::plane::message::hop::HopBatch;
+use crate::data::plane::message::{GlobalOp, ThreadId};
+use crate::data::plane::request::Work;
+use crate::data::plane::wakeups::ParkedKey;
+
+/// A client and its command, or without one, its transaction. Neither contains a script.
+pub(crate) type GroupMember = (ClientRef, Option<Vec<Vec<u8>>>);
+
+/// What runs once the locks are held.
+pub(crate) enum Purpose {
+    /// Clients that share a request, to save its wake-ups.
+    Group(Vec<GroupMember>),
+    /// A client's script.
+    Script(ClientRef, Vec<Vec<u8>>),
+    /// A client's transaction.
+    Transaction(ClientRef),
+    /// A part of a client's command.
+    Work(ClientRef, Work),
+    /// The commands that are blocked on a key.
+    Wake(ParkedKey),
+    /// A client's MIGRATE, and its number.
+    Migration(ClientRef, u64),
+    /// A request of the bus core.
+    GlobalOp(QueryId, Box<GlobalOp>),
+    /// The script that is running on this core.
+    RunningScript,
+    /// The script of another core's client.
+    ScriptBatch(ThreadId, Box<HopBatch>),
+    /// The rest of a batch whose next command wakes a multi-core waiter.
+    Batch(ThreadId, Box<HopBatch>),
+}
+
+impl Purpose {
+    /// Returns the one client that waits for this.
+    pub(crate) fn client(&self) -> Option<ClientRef> {
+        match self {
+            Purpose::Script(client, _) | Purpose::Transaction(client) => Some(*client),
+            Purpose::Work(client, _) | Purpose::Migration(client, _) => Some(*client),
+            Purpose::Wake(_) | Purpose::GlobalOp(..) | Purpose::RunningScript => None,
+            Purpose::Group(_) | Purpose::ScriptBatch(..) | Purpose::Batch(..) => None,
+        }
+    }
+
+    pub(crate) fn is_for(&self, client: ClientRef) -> bool {
+        self.client() == Some(client)
+            || matches!(self, Purpose::Group(group) if group.iter().any(|member| member.0 == client))
+    }
+}
