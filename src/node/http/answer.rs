@@ -73,7 +73,7 @@ pub(super) fn page(
         },
         "/livez" => return connector.readiness().map(|_| (PLAIN, "ok\n".into())).map_err(unanswered),
         "/readyz" => connector.readiness().map_err(unanswered)?.map_err(Refusal::of)?,
-        "/" | "/healthz" | "/nodes" | "/slowlog" | "/events" => {}
+        "/" | "/healthz" | "/nodes" | "/slowlog" | "/events" | "/latency" => {}
         _ => return Err(Refusal::UNKNOWN),
     }
     let mut node = Node { client: connector.connect(peer, here, host).map_err(unanswered)? };
@@ -88,6 +88,7 @@ pub(super) fn page(
         "/nodes" => Ok((PLAIN, node.ask(&["CLUSTER", "NODES"])?.text())),
         "/slowlog" => Ok((PLAIN, node.slow_commands()?)),
         "/events" => Ok((PLAIN, node.events()?)),
+        "/latency" => Ok((PLAIN, metrics::latency_buckets(&node.ask(&["LATENCY", "HISTOGRAM"])?))),
         // Asked for the password here, a browser has it for all that the page wants.
         _ => {
             node.ask(&["PING"])?;

@@ -4,7 +4,9 @@
 
 use crate::data::command::slowlog::Kind::Slow;
 use crate::data::plane::message::stats::StatsReport;
+use crate::node::simple_client::Reply;
 use indexmap::IndexMap;
+use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 
 /// How a metric moves.
@@ -242,7 +244,7 @@ impl Metrics {
 /// Makes a page of metrics out of the replies to INFO and CLUSTER INFO (empty outside of a cluster), and the slow logs.
 pub(super) fn page(info: &str, cluster: &str, slow_logs: Option<&StatsReport>) -> String {
     let mut metrics = Metrics::default();
-    metrics.add("up", Gauge, "Whether the node answers.", &[], 1);
+    metrics.add("up", Gauge, "1 if the node responds.", &[], 1);
     let fields: IndexMap<&str, &str> = info.lines().filter_map(|line| line.trim_end().split_once(':')).collect();
     let get = |name: &str| fields.get(name).copied().unwrap_or_default();
     add_identity(&mut metrics, &get);
@@ -253,7 +255,7 @@ pub(super) fn page(info: &str, cluster: &str, slow_logs: Option<&StatsReport>) -
         let known = FIELDS.iter().find(|(known, ..)| *known == field);
         let (name, kind) = known.map_or((field, Gauge), |(_, name, kind)| (name, *kind));
         if let Some(value) = number(value) {
-            metrics.add(&name.replace('-', "_"), kind, &format!("{field} of CLUSTER INFO."), &[], value);
+            metrics.add(&name.replace('-', "_"), kind, &format!("CLUSTER INFO field {field}."), &[], value);
         }
     }
     if let Some(StatsReport { cores, state, .. }) = slow_logs {
@@ -261,11 +263,34 @@ pub(super) fn page(info: &str, cluster: &str, slow_logs: Option<&StatsReport>) -
         metrics.add("slowlog_length", Gauge, "SLOWLOG LEN.", &[], count);
     }
     if let Some((id, took)) = slow_logs.and_then(|report| report.cores.iter().filter_map(|core| core.last_slow).max()) {
-        metrics.add("slowlog_last_id", Gauge, "The number of the last slow command.", &[], id);
+        metrics.add("slowlog_last_id", Gauge, "ID of the latest slow log entry.", &[], id);
         let seconds = took as f64 / 1e6;
-        metrics.add("last_slow_execution_duration_seconds", Gauge, "How long it took.", &[], seconds);
+        metrics.add(
+            "last_slow_execution_duration_seconds",
+            Gauge,
+            "Duration of the latest slow command.",
+            &[],
+            seconds,
+        );
     }
     metrics.print()
+}
+
+/// Merges a LATENCY HISTOGRAM reply into `upper bound in microseconds:calls` lines, in ascending order.
+pub(super) fn latency_buckets(histograms: &Reply) -> String {
+    // The status page's own commands would dominate the p99 of a quiet node.
+    const POLLING: [&str; 5] = ["auth", "cluster|nodes", "latency|histogram", "slowlog|get", "slowlog|len"];
+    let mut buckets = BTreeMap::<u64, u64>::new();
+    let (commands, _) = histograms.list().as_chunks::<2>();
+    for [_, histogram] in commands.iter().filter(|[name, _]| !POLLING.contains(&name.text().as_str())) {
+        let mut below = 0;
+        for pair in histogram.field("histogram_usec").map(Reply::list).unwrap_or_default().as_chunks::<2>().0 {
+            let [bound, cumulative] = pair.each_ref().map(|number| number.text().parse::<u64>().unwrap_or_default());
+            *buckets.entry(bound).or_default() += cumulative.saturating_sub(below);
+            below = cumulative;
+        }
+    }
+    buckets.iter().map(|(bound, calls)| format!("{bound}:{calls}\n")).collect()
 }
 
 /// Adds what tells one node from another.
@@ -274,7 +299,7 @@ fn add_identity<'i>(metrics: &mut Metrics, get: &impl Fn(&str) -> &'i str) {
         ["role", "redis_version", "redis_build_id", "redis_mode", "os", "maxmemory_policy", "tcp_port", "run_id"];
     let more = ["process_id", "master_replid", "coreslot_version"];
     let labels: Vec<(&str, &str)> = names.into_iter().chain(more).map(|name| (name, get(name))).collect();
-    metrics.add("instance_info", Gauge, "What the node is.", &labels, 1);
+    metrics.add("instance_info", Gauge, "Role, version and identity of the node.", &labels, 1);
     metrics.add(
         "coreslot_io_backend_info",
         Gauge,
@@ -284,20 +309,20 @@ fn add_identity<'i>(metrics: &mut Metrics, get: &impl Fn(&str) -> &'i str) {
     );
     let uptime: f64 = get("uptime_in_seconds").parse().unwrap_or_default();
     let now = get("server_time_usec").parse::<f64>().unwrap_or_default() / 1e6;
-    metrics.add("start_time_seconds", Gauge, "When the node was started.", &[], (now - uptime).floor());
+    metrics.add("start_time_seconds", Gauge, "Start time as a Unix timestamp.", &[], (now - uptime).floor());
     if get("role") == "slave" {
         let primary = [("master_host", get("master_host")), ("master_port", get("master_port"))];
         let read_only = ("read_only", get("slave_read_only"));
-        metrics.add("slave_info", Gauge, "Whom it copies.", &[primary[0], primary[1], read_only], 1);
+        metrics.add("slave_info", Gauge, "Address of the primary.", &[primary[0], primary[1], read_only], 1);
         let up = u8::from(get("master_link_status") == "up");
-        metrics.add("master_link_up", Gauge, "Whether its primary is connected.", &primary, up);
+        metrics.add("master_link_up", Gauge, "1 if the link to the primary is up.", &primary, up);
         for (field, name) in [
             ("master_last_io_seconds_ago", "master_last_io_seconds_ago"),
             ("master_sync_in_progress", "master_sync_in_progress"),
             ("slave_repl_offset", "slave_repl_offset"),
         ] {
             if let Some(value) = number(get(field)) {
-                metrics.add(name, Gauge, &format!("{field} of INFO."), &primary, value);
+                metrics.add(name, Gauge, &format!("INFO field {field}."), &primary, value);
             }
         }
     }
@@ -305,7 +330,7 @@ fn add_identity<'i>(metrics: &mut Metrics, get: &impl Fn(&str) -> &'i str) {
 
 /// Adds what one field of INFO tells.
 fn add_field<'i>(metrics: &mut Metrics, field: &str, value: &str, get: &impl Fn(&str) -> &'i str) {
-    let about = format!("{field} of INFO.");
+    let about = format!("INFO field {field}.");
     for (_, name, kind) in FIELDS.iter().chain(OWN_FIELDS).filter(|(known, ..)| *known == field) {
         if let Some(value) = number(value) {
             metrics.add(name, *kind, &about, &[], value);
@@ -315,12 +340,12 @@ fn add_field<'i>(metrics: &mut Metrics, field: &str, value: &str, get: &impl Fn(
         add_command(metrics, command, value, get);
     } else if let Some(error) = field.strip_prefix("errorstat_") {
         if let Some((_, count)) = value.split_once('=') {
-            metrics.add("errors_total", Counter, "Errors of each kind.", &[("err", error)], count);
+            metrics.add("errors_total", Counter, "Error replies by error code.", &[("err", error)], count);
         }
     } else if let Some(core) = numbered(field, "core") {
-        metrics.add_parts(value, CORE_FIELDS, "Of each data core.", &[("core", core)]);
+        metrics.add_parts(value, CORE_FIELDS, "INFO coreslot, per data core.", &[("core", core)]);
     } else if numbered(field, "db").is_some() {
-        metrics.add_parts(value, DATABASE_FIELDS, "Of each database.", &[("db", field)]);
+        metrics.add_parts(value, DATABASE_FIELDS, "INFO keyspace, per database.", &[("db", field)]);
     } else if numbered(field, "slave").is_some() {
         add_replica(metrics, value);
     }
@@ -335,13 +360,13 @@ fn add_command<'i>(metrics: &mut Metrics, command: &str, line: &str, get: &impl 
     metrics.add("commands_total", Counter, "Calls of each command.", &labels, calls);
     metrics.add("commands_duration_seconds_total", Counter, "Time spent on each command.", &labels, seconds);
     let (rejected, failed) = (get_part("rejected_calls"), get_part("failed_calls"));
-    metrics.add("commands_rejected_calls_total", Counter, "Calls that were refused.", &labels, rejected);
-    metrics.add("commands_failed_calls_total", Counter, "Calls that ended with an error.", &labels, failed);
+    metrics.add("commands_rejected_calls_total", Counter, "Calls rejected before execution.", &labels, rejected);
+    metrics.add("commands_failed_calls_total", Counter, "Calls that failed during execution.", &labels, failed);
     let percentiles = get(&format!("latency_percentiles_usec_{command}"));
     if percentiles.is_empty() {
         return;
     }
-    let (name, about) = ("latency_percentiles_usec", "How long calls of each command took.");
+    let (name, about) = ("latency_percentiles_usec", "Execution time percentiles per command.");
     for (percentile, value) in parts(percentiles) {
         let quantile = percentile.trim_start_matches('p').parse::<f64>().unwrap_or_default() / 100.0;
         let quantile = format!("{}", (quantile * 1e6).round() / 1e6);
@@ -363,8 +388,8 @@ fn add_replica(metrics: &mut Metrics, line: &str) {
     let get_part = |name: &str| parts(line).find(|(part, _)| *part == name).map_or("", |(_, value)| value);
     let labels = [("slave_ip", get_part("ip")), ("slave_port", get_part("port")), ("slave_state", get_part("state"))];
     let (offset, lag) = ("connected_slave_offset_bytes", "connected_slave_lag_seconds");
-    metrics.add(offset, Gauge, "How much of the stream each replica has.", &labels, get_part("offset"));
-    metrics.add(lag, Gauge, "Since when each replica has said nothing.", &labels, get_part("lag"));
+    metrics.add(offset, Gauge, "Offset acknowledged by each replica.", &labels, get_part("offset"));
+    metrics.add(lag, Gauge, "Time since each replica's last acknowledgement.", &labels, get_part("lag"));
 }
 
 /// The parts of `a=1,b=2`.

@@ -3,6 +3,7 @@
 // (names, keys, commands) becomes text nodes only.
 
 const EVERY_MS = 2000;
+const HISTORY_MS = 5 * 60 * 1000;
 const SLOTS = 16384;
 const SHOWN_COMMANDS = 12;
 const SHOWN_EVENTS = 15;
@@ -10,9 +11,13 @@ const SHOWN_EVENTS = 15;
 /** @typedef {Map<string, string>} Fields */
 /** @typedef {{id: string, address: string, flags: string[], primary: string, linked: boolean, slots: number[][], moves: string[]}} Peer */
 /** @typedef {{text: string, kind?: string, color?: string, share?: number}} Cell */
+/** @typedef {{at: number, throughput: number, p99: number, memory: number}} Sample NaN marks an unknown value. */
 
-/** @type {{at: number, info: Fields} | null} */
+/** @type {{at: number, info: Fields, latency: Fields | null} | null} */
 let before = null;
+
+/** @type {Sample[]} */
+let samples = [];
 
 /** @param {string} id @returns {HTMLElement} */
 function element(id) {
@@ -61,7 +66,7 @@ function readNodes(text) {
 
 /** @param {number} bytes @returns {string} */
 function size(bytes) {
-  const units = ["B", "KB", "MB", "GB", "TB"];
+  const units = ["B", "KiB", "MiB", "GiB", "TiB"];
   let unit = 0;
   while (bytes >= 1024 && unit < units.length - 1) {
     bytes /= 1024;
@@ -131,14 +136,14 @@ function showFigures(info) {
   const limit = number(info, "maxmemory");
   /** @type {[string, string][]} */
   const figures = [
-    ["requests a second", count(number(info, "instantaneous_ops_per_sec"))],
+    ["commands/s", count(number(info, "instantaneous_ops_per_sec"))],
     ["clients", count(number(info, "connected_clients"))],
     ["keys", count(keys)],
     ["memory", size(number(info, "used_memory")) + (limit ? ` of ${size(limit)}` : "")],
-    ["hits", hits + misses ? `${((100 * hits) / (hits + misses)).toFixed(1)} %` : "–"],
+    ["hit rate", hits + misses ? `${((100 * hits) / (hits + misses)).toFixed(1)} %` : "–"],
     ["expired, evicted", `${count(number(info, "expired_keys"))}, ${count(number(info, "evicted_keys"))}`],
-    ["changes since the last save", count(number(info, "rdb_changes_since_last_save"))],
-    ["up for", duration(number(info, "uptime_in_seconds"))],
+    ["unsaved changes", count(number(info, "rdb_changes_since_last_save"))],
+    ["uptime", duration(number(info, "uptime_in_seconds"))],
   ];
   element("figures").replaceChildren(...figures.map(([name, value]) => {
     const [group, term, text] = [document.createElement("div"), document.createElement("dt"), document.createElement("dd")];
@@ -147,6 +152,57 @@ function showFigures(info) {
     group.append(term, text);
     return group;
   }));
+}
+
+/**
+ * Returns the upper bound of the bucket that holds the p99 of the calls between two histograms.
+ * INFO's percentiles cover the whole uptime, so they would hide a spike.
+ * @param {Fields} earlier @param {Fields} later @returns {number}
+ */
+function intervalP99(earlier, later) {
+  const buckets = [...later.keys()].map((bound) => [Number(bound), number(later, bound) - number(earlier, bound)]);
+  const total = buckets.reduce((sum, [, calls]) => sum + calls, 0);
+  if (total === 0 || buckets.some(([, calls]) => calls < 0)) return NaN;
+  let seen = 0;
+  return buckets.find(([, calls]) => (seen += calls) >= 0.99 * total)?.[0] ?? NaN;
+}
+
+/** @param {Fields} info @param {Fields | null} latency @param {number} at @returns {Sample} */
+function measure(info, latency, at) {
+  const sample = { at, throughput: NaN, p99: NaN, memory: number(info, "used_memory") };
+  // A restart or CONFIG RESETSTAT resets the counters.
+  if (!before || before.info.get("run_id") !== info.get("run_id")) return sample;
+  const commands = number(info, "total_commands_processed") - number(before.info, "total_commands_processed");
+  if (commands < 0) return sample;
+  const p99 = before.latency && latency ? intervalP99(before.latency, latency) : NaN;
+  return { ...sample, throughput: (1000 * commands) / (at - before.at), p99 };
+}
+
+/** @param {Sample} sample */
+function addSample(sample) {
+  samples = [...samples.filter(({ at }) => sample.at - at <= HISTORY_MS), sample];
+  plot("throughput", (value) => `${count(value)}/s`);
+  plot("p99", (value) => `≤ ${count(value)} µs`);
+  plot("memory", size);
+}
+
+/**
+ * Draws a metric on a scale from zero to its peak, with gaps for unknown values.
+ * @param {"throughput" | "p99" | "memory"} metric @param {(value: number) => string} format
+ */
+function plot(metric, format) {
+  const latest = samples[samples.length - 1];
+  const peak = Math.max(0, ...samples.map((sample) => sample[metric]).filter(Number.isFinite));
+  const steps = samples.map((sample, index) => {
+    if (!Number.isFinite(sample[metric])) return "";
+    const [x, y] = [300 * (1 - (latest.at - sample.at) / HISTORY_MS), 100 * (1 - sample[metric] / (peak || 1))];
+    const point = `${x.toFixed(1)},${y.toFixed(1)}`;
+    // "h0" makes an isolated sample visible as a dot.
+    return Number.isFinite(samples[index - 1]?.[metric]) ? `L${point}` : `M${point}h0`;
+  });
+  element(`${metric}-line`).setAttribute("d", steps.join(""));
+  element(`${metric}-now`).textContent = Number.isFinite(latest[metric]) ? format(latest[metric]) : "–";
+  element(`${metric}-peak`).textContent = peak ? `peak ${format(peak)}` : "";
 }
 
 /** @param {Fields} info @param {number} at */
@@ -168,13 +224,13 @@ function showCores(info, at) {
       { text: size(number(core, "bytes")), kind: "number" },
     ];
   });
-  fillTable("cores", ["core", "CPU", "commands/s", "sent to other cores/s", "clients", "slots", "keys", "data"], rows, "");
+  fillTable("cores", ["core", "CPU", "commands/s", "forwarded/s", "clients", "slots", "keys", "data"], rows, "");
 }
 
 /** Says which slots are on their way, of those that this node knows of. @param {Peer} node @returns {string} */
 function move({ moves }) {
   const [out, all] = [moves.filter((slot) => slot.includes("->-")).length, moves.length];
-  return [out && `${out} slots are leaving`, all - out && `${all - out} slots are coming`].filter(Boolean).join(", ");
+  return [out && `${out} slots migrating`, all - out && `${all - out} slots importing`].filter(Boolean).join(", ");
 }
 
 /** @param {Peer[]} nodes */
@@ -203,7 +259,7 @@ function showCluster(nodes) {
     return [
       { text: node.address + (node.flags.includes("myself") ? " (this node)" : ""), color: colors.get(shard(node)) },
       { text: node.primary === "-" ? "primary" : "replica" },
-      { text: well ? "well" : flags.join(", ") || "not connected", kind: well ? "good" : "bad" },
+      { text: well ? "ok" : flags.join(", ") || "not connected", kind: well ? "good" : "bad" },
       { text: node.primary === "-" ? count(slots) : "", kind: "number" },
       { text: move(node) },
     ];
@@ -231,7 +287,7 @@ function showReplication(info) {
     rows.push([{ text: primary }, { text: up ? "connected" : "not connected", kind: up ? "good" : "bad" }, { text: "", kind: "number" }, { text: silent, kind: "number" }]);
   }
   element("replication").hidden = rows.length === 0;
-  fillTable("replicas", ["node", "state", "behind by", "last heard of"], rows, "");
+  fillTable("replicas", ["node", "state", "lag", "last contact"], rows, "");
 }
 
 /** @param {Fields} info */
@@ -251,7 +307,7 @@ function showCommands(info) {
       { text: count(number(stats, "failed_calls") + number(stats, "rejected_calls")), kind: "number" },
     ];
   });
-  fillTable("commands", ["command", "of all time", "calls", "mean", "99 of 100 within", "errors"], rows, "None yet.");
+  fillTable("commands", ["command", "time", "calls", "mean", "p99", "errors"], rows, "None yet.");
 }
 
 /** @param {string} text */
@@ -265,7 +321,7 @@ function showSlow(text) {
       { text: name ? `${client} ${name}` : client },
     ];
   });
-  fillTable("slow", ["at", "took", "command", "client"], rows, "None.");
+  fillTable("slow", ["time", "duration", "command", "client"], rows, "None.");
 }
 
 /** @param {string} text */
@@ -275,7 +331,7 @@ function showEvents(text) {
     return [{ text: new Date(Number(at)).toLocaleString() }, { text: what.join("\t"), kind: "text" }];
   });
   element("events").hidden = rows.length === 0;
-  fillTable("happened", ["at", "what the log says"], rows.slice(0, SHOWN_EVENTS), "");
+  fillTable("happened", ["time", "message"], rows.slice(0, SHOWN_EVENTS), "");
 }
 
 /** @param {Fields} info @param {Peer[]} nodes */
@@ -288,14 +344,14 @@ function showSummary(info, nodes) {
   const failed = nodes.filter((node) => node.flags.some((flag) => flag.startsWith("fail"))).length;
   if (failed) troubles.push(`${failed} of ${nodes.length} nodes ${failed === 1 ? "does" : "do"} not answer`);
   const served = nodes.reduce((sum, node) => sum + node.slots.reduce((part, [first, last]) => part + last + 1 - first, 0), 0);
-  if (nodes.length && served < SLOTS) troubles.push(`${SLOTS - served} slots are served by nobody`);
+  if (nodes.length && served < SLOTS) troubles.push(`${SLOTS - served} slots are unassigned`);
   const me = nodes.find((node) => node.flags.includes("myself"))?.address;
   const title = `coreslot ${me ?? `port ${info.get("tcp_port")}`}`;
   element("title").textContent = title;
   document.title = troubles.length ? `! ${title}` : title;
   const role = info.get("role") === "slave" ? "Replica" : "Primary";
   const summary = element("summary");
-  summary.textContent = troubles.length ? `${role}: ${troubles.join("; ")}.` : `${role}. All is well.`;
+  summary.textContent = troubles.length ? `${role}: ${troubles.join("; ")}.` : `${role}, healthy.`;
   summary.className = troubles.length ? "bad" : "good";
 }
 
@@ -303,24 +359,27 @@ async function show() {
   try {
     const info = readInfo(await ask("info"));
     const at = performance.now();
-    const [nodes, slow, events] = await Promise.all([
+    const [nodes, slow, events, latency] = await Promise.all([
       info.get("cluster_enabled") === "1" ? ask("nodes").then(readNodes) : [],
       // A user who may see INFO only sees the rest of the page.
       ask("slowlog").catch(() => ""),
       ask("events").catch(() => ""),
+      ask("latency").then(readInfo, () => null),
     ]);
     showSummary(info, nodes);
     showFigures(info);
+    addSample(measure(info, latency, at));
     showCores(info, at);
     showCluster(nodes);
     showReplication(info);
     showCommands(info);
     showSlow(slow);
     showEvents(events);
-    before = { at, info };
+    before = { at, info, latency };
   } catch (error) {
+    addSample({ at: performance.now(), throughput: NaN, p99: NaN, memory: NaN });
     const summary = element("summary");
-    summary.textContent = `No answer: ${error instanceof Error ? error.message : error}. The figures below are old.`;
+    summary.textContent = `Update failed: ${error instanceof Error ? error.message : error}. The values below are stale.`;
     summary.className = "bad";
   }
   setTimeout(show, EVERY_MS);
