@@ -17,7 +17,7 @@ fn main() -> ExitCode {
         return cluster::main(std::env::args_os().skip(1));
     }
     if let Err(error) = service::outlive_terminal() {
-        eprintln!("SIGHUP and SIGALRM will end this process: {error}");
+        eprintln!("Cannot ignore SIGHUP and SIGALRM, so they will terminate this process: {error}");
     }
     if std::env::args_os().nth(1).is_some_and(|argument| argument == pinning::TRIAL) {
         return if pinning::try_to_pin() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
@@ -53,26 +53,24 @@ fn main() -> ExitCode {
 fn other_work(argument: &str) -> Option<&'static str> {
     match argument {
         "--test-memory" => Some("coreslot does not test memory. Use memtester or memtest86+."),
-        "--check-system" => {
-            Some("coreslot does not check the system. tuning/show of its sources tells how a host is set up.")
-        }
+        "--check-system" => Some("--check-system is not supported. Run tuning/show from the source tree."),
         "--sentinel" => Some(NO_SENTINEL),
         _ => None,
     }
 }
 
-const NO_SENTINEL: &str = "coreslot is no Sentinel. Use redis-sentinel of Redis, which can watch over its nodes.";
+const NO_SENTINEL: &str = "coreslot has no Sentinel mode. Use redis-sentinel, which can monitor coreslot nodes.";
 
 /// Returns what to use in the place of this program, if it was called by the name of another tool: Redis's packages
 /// have those as links to the server.
 fn other_tool(name: &str) -> Option<&'static str> {
     let name = name.rsplit('/').next()?;
     match name.split_once('-')?.1 {
-        "check-aof" => Some(
-            "coreslot check DIR looks at a data folder. To mend an append-only file, use redis-check-aof of Redis.",
-        ),
+        "check-aof" => {
+            Some("Use coreslot check DIR to verify a data directory, and Redis's redis-check-aof to repair an AOF.")
+        }
         "check-rdb" => {
-            Some("coreslot check DIR looks at a data folder. Its snapshots are Redis's: redis-check-rdb reads them.")
+            Some("Use coreslot check DIR to verify a data directory, or Redis's redis-check-rdb for one RDB file.")
         }
         "sentinel" => Some(NO_SENTINEL),
         _ => None,

@@ -2,7 +2,7 @@
 """redis-py and ioredis against a node, plain and cluster-aware, redis-py over TLS as well: every type, many threads at
 once, not one error allowed.
 
-  scripts/check/clients.py [--cores 3]      $CORESLOT names the program to test (default: target/release/coreslot)
+  scripts/check/clients.py [--cores 3]      $CORESLOT selects the binary (default: target/release/coreslot)
 
 ioredis needs node and npm.
 """

@@ -22,7 +22,7 @@ pub fn log(config: &Config, users: &Users, cores: usize, cpus: usize) {
         log::warn!("{warning}");
     }
     if cores > cpus {
-        log::warn!("{cores} data cores share {cpus} CPUs: they wait for each other. data-cores {cpus} is enough.");
+        log::warn!("{cores} data cores share {cpus} CPUs, which adds latency. Set data-cores to {cpus} or less.");
     }
 }
 
@@ -43,13 +43,9 @@ fn unread_log(config: &Config) -> Option<String> {
     changed(manifest)?;
     let last = std::fs::read_dir(&folder).ok()?.flatten().filter_map(|file| changed(file.path())).max();
     let advice = match last > config.path("dbfilename").and_then(changed) {
-        true => {
-            "It is newer than the snapshot. To have what it holds, end this node by SHUTDOWN NOSAVE and start it with \
-             appendonly yes."
-        }
+        true => "It is newer than the snapshot. To load it, run SHUTDOWN NOSAVE and restart with appendonly yes.",
         false => {
-            "Turn it on again by CONFIG SET appendonly yes, which writes it anew: a start with appendonly yes would \
-             bring back its old data."
+            "To enable it, use CONFIG SET appendonly yes. Restarting with appendonly yes would load its stale data."
         }
     };
     Some(format!("appendonly is off: the append-only file in {} is not read. {advice}", folder.display()))
@@ -67,9 +63,9 @@ fn node_state(config: &Config, users: &Users) -> String {
         (false, true) => "append-only file and snapshots",
     };
     let clients = match (users.default_user().is_open(), config.flag("protected-mode")) {
-        (false, _) => "with a password",
-        (true, true) => "of this host only, since there is no password (protected-mode)",
-        (true, false) => "anybody, without a password",
+        (false, _) => "password required",
+        (true, true) => "local only (protected-mode, no password)",
+        (true, false) => "any host, no password",
     };
     format!("Memory: {memory}; persistence: {persistence}; clients: {clients}")
 }
@@ -88,15 +84,12 @@ mod tests {
     fn a_node_tells_how_it_stands_with_memory_persistence_and_passwords() {
         assert_eq!(
             of(""),
-            "Memory: no limit (maxmemory 0); persistence: snapshots; clients: of this host only, since there is no password \
-             (protected-mode)"
+            "Memory: no limit (maxmemory 0); persistence: snapshots; clients: local only (protected-mode, no password)"
         );
         assert_eq!(
             of("maxmemory 1gb\nsave \"\"\nappendonly yes\nrequirepass x"),
-            "Memory: 1024 MiB (maxmemory); persistence: append-only file; clients: with a password"
+            "Memory: 1024 MiB (maxmemory); persistence: append-only file; clients: password required"
         );
-        assert!(
-            of("protected-mode no\nsave \"\"").ends_with("persistence: none; clients: anybody, without a password")
-        );
+        assert!(of("protected-mode no\nsave \"\"").ends_with("persistence: none; clients: any host, no password"));
     }
 }

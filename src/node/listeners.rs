@@ -150,7 +150,7 @@ fn bind_all(config: &Config, cores: usize, patience: Duration) -> Result<Vec<Lis
     .map(|(name, tls, is_proxied)| (config.number::<u16>(name), Way { handed_out: true, tls, is_proxied }));
     let backlog: i32 = config.number("tcp-backlog");
     if config.core_port_base(false).is_none() && config.number::<u16>("core-port-base") != 0 {
-        log::warn!("No core ports are open for plain text, which port 0 shuts out");
+        log::warn!("Plaintext core ports are disabled because port is 0");
     }
     let mut all = Vec::new();
     for address in config.addresses("bind") {
@@ -192,7 +192,7 @@ fn set_options(listener: &TcpListener, config: &Config) -> Result<(), StartError
         return Ok(());
     }
     let marked = socket2::SockRef::from(listener).set_mark(mark);
-    marked.map_err(|error| format!("socket-mark-id {mark} can't be set (it takes CAP_NET_ADMIN): {error}").into())
+    marked.map_err(|error| format!("Cannot set socket-mark-id {mark} (requires CAP_NET_ADMIN): {error}").into())
 }
 
 /// A listener; none if the address may be missing (`-::1`) and is.
@@ -211,9 +211,9 @@ fn bind(address: &str, port: u16, backlog: i32, patience: Duration) -> Result<Op
         Err(error) => {
             let cure = match error.kind() {
                 io::ErrorKind::AddrInUse => {
-                    " Cure: stop what uses the port, or choose others (port, core-port-base, proxy-port, cluster-port, http-port)."
+                    " Free the port, or change port, core-port-base, proxy-port, cluster-port or http-port."
                 }
-                io::ErrorKind::AddrNotAvailable => " Cure: let bind name addresses that this host has.",
+                io::ErrorKind::AddrNotAvailable => " Set bind to addresses of this host.",
                 _ => "",
             };
             Err(format!(

@@ -205,7 +205,7 @@ impl Kept {
         check: Check,
         tell: &impl Fn(Event),
     ) -> Result<(Box<Loaded>, bool), String> {
-        let unwanted = || "nobody wants it any more".to_owned();
+        let unwanted = || "loading was cancelled".to_owned();
         self.keep(incoming, check)?;
         tell(Event::Kept);
         incoming.next().ok_or_else(unwanted)?;
@@ -217,17 +217,17 @@ impl Kept {
         let loaded = load(read, loader, delay)?;
         self.wanted.upgrade().ok_or_else(unwanted)?;
         let saved = self.give_name().unwrap_or_else(|error| {
-            log::error!("The snapshot of the master can't take the place of this replica's own: {error}");
+            log::error!("Cannot replace the local RDB file with the primary's snapshot: {error}");
             false
         });
         Ok((loaded, saved))
     }
 
     fn keep(&mut self, incoming: &mut impl Iterator<Item = Vec<u8>>, mut check: Check) -> Result<(), String> {
-        let failed = |error: io::Error| format!("it can't be kept in a file: {error}");
+        let failed = |error: io::Error| format!("cannot write the snapshot to disk: {error}");
         let mut unsynced = 0;
         loop {
-            let piece = incoming.next().ok_or("nobody wants it any more")?;
+            let piece = incoming.next().ok_or("loading was cancelled")?;
             if piece.is_empty() {
                 break;
             }

@@ -26,7 +26,7 @@ fn raise_locked_memory() {
         && soft < hard
         && let Err(error) = rlimit::Resource::MEMLOCK.set(hard, hard)
     {
-        log::warn!("The limit of locked memory stays at {soft} bytes: {error}");
+        log::warn!("Cannot raise the locked memory limit above {soft} bytes: {error}");
     }
 }
 
@@ -37,8 +37,8 @@ fn raise_address_space() {
     let left = if soft < hard && rlimit::Resource::AS.set(hard, hard).is_ok() { hard } else { soft };
     if left != rlimit::INFINITY {
         log::warn!(
-            "The address space of this process is limited to {} MiB: where it ends, the node ends at once. Cure: ulimit -v \
-             unlimited, LimitAS=infinity. maxmemory limits the memory of the data.",
+            "The address space is limited to {} MiB, and the node aborts if it runs out. Set ulimit -v unlimited \
+                 or LimitAS=infinity, and limit the data with maxmemory.",
             left >> 20
         );
     }
@@ -72,6 +72,6 @@ pub fn adjust(config: &mut Config) {
     );
     let clients = clients.to_string();
     if let Err(error) = config.set(&[b"maxclients", clients.as_bytes()], Caller { local: true, loading: true }) {
-        log::warn!("maxclients can't be reduced: {error}");
+        log::warn!("Cannot reduce maxclients: {error}");
     }
 }

@@ -52,9 +52,7 @@ impl Pinning {
         match Pinning::claim(&all, cores) {
             Ok(pinning) => Pinning { usable: all, ..pinning },
             Err(reason) => {
-                log::info!(
-                    "The cores are not pinned to CPUs: {reason}. (pin-cores yes pins them, cpu-list says where to.)"
-                );
+                log::info!("The cores are not pinned to CPUs: {reason}. To override, set pin-cores yes or cpu-list.");
                 Pinning::none(cores)
             }
         }
@@ -83,14 +81,14 @@ impl Pinning {
             return Err("there are more cores than CPUs");
         }
         if std::thread::available_parallelism().is_ok_and(|time| time.get() < cpus.len()) {
-            return Err("this process has a quota of CPU time");
+            return Err("this process has a CPU quota");
         }
         // Containers cannot see each other's claims, and would all choose the first CPUs.
         if std::process::id() == 1 && cores + 1 < cpus.len() {
             return Err("this container may share its CPUs with others");
         }
         if is_filtered() && !may_pin() {
-            return Err("a filter of system calls forbids it (sched_setaffinity; systemd: SystemCallFilter)");
+            return Err("seccomp blocks sched_setaffinity (systemd: SystemCallFilter)");
         }
         let mut pinning = Pinning::default();
         for cpu in cpus {
@@ -103,7 +101,7 @@ impl Pinning {
             }
         }
         if pinning.data.len() < cores {
-            return Err("other nodes of this machine have pinned theirs");
+            return Err("other nodes on this host are pinned to them");
         }
         pinning.bus = cpus.iter().find(|cpu| !pinning.data.contains(&Some(**cpu))).map(|cpu| cpu.id);
         Ok(pinning)

@@ -151,7 +151,9 @@ impl Worker {
                 }
                 Ok(Job::Move(path)) => {
                     if let Err(error) = self.file().move_to(&path) {
-                        log::error!("The cluster configuration file stays in the former 'dir': {error}");
+                        log::error!(
+                            "Cannot move the cluster configuration file, so it stays in the former 'dir': {error}"
+                        );
                     }
                 }
                 Err(RecvTimeoutError::Timeout) => self.sync(),
@@ -193,7 +195,7 @@ impl Worker {
         }
         let synced = self.file().sync();
         if let Err(error) = synced {
-            log::error!("The cluster configuration file can't be brought to the disk: {error}");
+            log::error!("fsync of the cluster configuration file failed: {error}");
             self.sync_at = Some(Instant::now() + SYNC_AFTER);
         }
     }

@@ -37,7 +37,7 @@ impl Syslog {
             None => 1,
         };
         if !Path::new(SOCKET).exists() {
-            log::warn!("There is no syslog here ({SOCKET}). Start a syslog daemon, or set syslog-enabled no.");
+            log::warn!("Cannot reach syslog at {SOCKET}. Start a syslog daemon, or set syslog-enabled no.");
         }
         let name = escape::line(config.text("syslog-ident")).into_owned();
         Syslog::connect(Path::new(SOCKET), name, facility).map(Some)

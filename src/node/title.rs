@@ -40,7 +40,7 @@ impl Title {
         title.truncate(room - 1);
         title.resize(room, 0);
         if let Err(error) = write(start, &title) {
-            log::debug!("The title of the process can't be set: {error}");
+            log::debug!("Cannot set the process title: {error}");
         }
     }
 

@@ -272,7 +272,7 @@ impl Replication {
         let stream = &self.stream;
         let is_misplaced = |replica: &&Replica| replica.needs().is_some_and(|place| !stream.has(place));
         let links: Vec<LinkId> = self.replicas.iter().filter(is_misplaced).map(|replica| replica.link).collect();
-        links.into_iter().for_each(|link| self.close_replica(link, "its place is not in the replication stream"));
+        links.into_iter().for_each(|link| self.close_replica(link, "its offset is outside the replication stream"));
     }
 
     /// Lets go of those that wanted a snapshot only, when it has left.
@@ -280,7 +280,7 @@ impl Replication {
         let over = |replica: &Replica| replica.state == State::Done && replica.in_flight == 0;
         while let Some(replica) = self.replicas.iter().find(|replica| over(replica)) {
             log::info!("RDB transfer completed, rdb only replica ({}) is disconnected", replica.name());
-            self.close_replica(replica.link, "it wanted no stream");
+            self.close_replica(replica.link, "it requested only an RDB");
         }
     }
 

@@ -141,7 +141,7 @@ impl Sequencer {
         } else if self.batches.front().is_some_and(|held| now.saturating_sub(held.came_at) > limits::SEQUENCER_WAIT_MS)
         {
             log::warn!(
-                "A data core has not executed its part of a pipeline for {} ms. Replicas and the append-only file get the later \
+                "A data core has delayed its part of a pipeline for {} ms. Replicas and the AOF will receive later \
                  commands of that pipeline first.",
                 limits::SEQUENCER_WAIT_MS
             );

@@ -393,7 +393,7 @@ impl Replication {
                 if diverged || skipped > 0 {
                     self.snapshot_incomplete(if diverged { Cause::Inherited } else { Cause::Skipped }, skipped);
                 }
-                self.disconnect_replicas("this node has another history now");
+                self.disconnect_replicas("the replication history changed");
                 let Some(upstream) = &mut self.upstream else { return };
                 self.history.id = id;
                 self.history.forget_former();
@@ -407,7 +407,11 @@ impl Replication {
                 upstream.splitter.push(&rest);
                 let has_link = upstream.link.is_some();
                 self.up();
-                if has_link { self.dispatch() } else { self.upstream_lost("it ended while the snapshot was loaded") }
+                if has_link {
+                    self.dispatch()
+                } else {
+                    self.upstream_lost("the link closed while the snapshot was loading")
+                }
             }
             (Err(reason), _) if upstream.is_synchronising() => {
                 self.refuse(reason);
@@ -424,7 +428,7 @@ impl Replication {
         let times = refused.as_ref().map_or(0, |(_, times)| times + 1);
         let wait = (1000 << times.min(6)).min(LONGEST_WAIT);
         if refused.is_some_and(|(before, _)| before == reason) {
-            self.fail(&format!("its snapshot can't be loaded, as before; next try in {} s", wait / 1000));
+            self.fail(&format!("loading its snapshot failed again; next try in {} s", wait / 1000));
         } else {
             self.fail(&format!("Failed trying to load the MASTER synchronization DB: {reason}"));
         }
@@ -447,7 +451,9 @@ impl Replication {
         let Some(upstream) = &mut self.upstream else { return };
         upstream.link = None;
         if matches!(upstream.state, State::Loading) && upstream.target.is_some() {
-            return log::warn!("The link to the master has ended: {reason}. Its snapshot is whole, and is loaded.");
+            return log::warn!(
+                "The link to the primary closed: {reason}. Its snapshot is complete and will be loaded."
+            );
         }
         if upstream.leaving {
             log::info!("The link to the former master is closed: {reason}");

@@ -46,9 +46,9 @@ pub fn inspect(config: &Config, names: Names) -> Inspection {
     inspection.add_log(names);
     inspection.add(config.dir(), &text("cluster-config-file"), nodes);
     if inspection.lines.len() == 1 {
-        inspection.lines.push("  nothing that a node would read: it starts empty".into());
+        inspection.lines.push("  no data files: a node would start empty".into());
     }
-    let verdict = if inspection.is_whole { "All of it is whole." } else { "Some of it is damaged: see above." };
+    let verdict = if inspection.is_whole { "All files are valid." } else { "Some files are damaged: see above." };
     inspection.lines.push(verdict.into());
     inspection
 }
@@ -126,13 +126,13 @@ impl Display for Contents {
         let keys: u64 = self.databases.values().map(|(keys, _)| keys).sum();
         write!(out, "snapshot{} by version {}: {keys} keys", self.made, self.version)?;
         for (db, (keys, mortal)) in &self.databases {
-            write!(out, ", db{db}: {keys}, {mortal} of them with a deadline")?;
+            write!(out, ", db{db}: {keys}, {mortal} with a TTL")?;
         }
         if self.functions > 0 {
-            write!(out, ", {} libraries of functions", self.functions)?;
+            write!(out, ", {} function libraries", self.functions)?;
         }
         if self.skipped > 0 {
-            write!(out, "; {} keys that can't be held here (see rdb-skip-unsupported-keys)", self.skipped)?;
+            write!(out, "; {} keys of unsupported types (see rdb-skip-unsupported-keys)", self.skipped)?;
         }
         Ok(())
     }
@@ -158,7 +158,7 @@ fn read_snapshot(file: &mut File) -> Result<(Contents, u64), String> {
     while !reader.is_ended() {
         let length = file.read(&mut piece).map_err(|error| error.to_string())?;
         if length == 0 {
-            return Err(format!("it ends too early, at byte {}", reader.position()));
+            return Err(format!("truncated at byte {}", reader.position()));
         }
         reader.push(&piece[..length]);
         while let Some(item) = reader.item().map_err(|error| format!("{error} (about byte {})", reader.position()))? {
@@ -205,15 +205,14 @@ fn log_file(path: &Path, registry: &Registry, is_last: bool) -> Finding {
     match ended {
         Ok(()) => Ok(told),
         Err(Fault::Short | Fault::Unfinished) if is_last => Ok(format!(
-            "{told}; then a part of one, as after a crash: a start cuts these {} bytes off (aof-load-truncated)",
+            "{told}; an incomplete tail of {} bytes is removed at startup (aof-load-truncated)",
             size - valid
         )),
-        Err(Fault::Short | Fault::Unfinished) => Err(format!("it ends in the midst of a command, after byte {valid}")),
-        Err(Fault::Unknown(name, why)) => Err(format!(
-            "the command '{}' after byte {valid} is not known{why}",
-            String::from_utf8_lossy(&name).escape_debug()
-        )),
-        Err(Fault::Format) => Err(format!("what follows byte {valid} is no command")),
+        Err(Fault::Short | Fault::Unfinished) => Err(format!("truncated inside a command, after byte {valid}")),
+        Err(Fault::Unknown(name, why)) => {
+            Err(format!("unknown command '{}' after byte {valid}{why}", String::from_utf8_lossy(&name).escape_debug()))
+        }
+        Err(Fault::Format) => Err(format!("invalid data after byte {valid}")),
         Err(Fault::Unreadable(error)) => Err(error.to_string()),
     }
 }
@@ -226,7 +225,7 @@ fn nodes(path: &Path) -> Finding {
     }
     let conf = NodesConf::parse(&text).map_err(|error| error.to_string())?;
     let myself = conf.nodes.iter().find(|node| node.flags.any(NodeFlags::MYSELF));
-    let myself = myself.ok_or("no line of it is this node's own")?;
+    let myself = myself.ok_or("no line has the myself flag")?;
     let slots: usize = myself.slots.iter().map(|(first, last)| last.index() + 1 - first.index()).sum();
     let role = match &myself.replicaof {
         Some(primary) => format!("a replica of {primary}"),

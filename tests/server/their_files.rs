@@ -179,7 +179,7 @@ fn an_ignored_append_only_file_is_logged() {
     assert_eq!(node.connect().run("SAVE"), "+OK\r\n");
     assert!(node.terminate().success());
     node.restart(&[]);
-    eventually("the log names the older file", || node.log().contains("would bring back its old data"));
+    eventually("the log names the older file", || node.log().contains("would load its stale data"));
 }
 
 #[test]

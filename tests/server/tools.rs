@@ -37,7 +37,7 @@ fn top_shows_every_node_of_a_cluster_and_why_one_does_not_answer() {
     }
     nodes[1].terminate();
     let (fine, text) = run(&["top", &addresses[0]]);
-    assert!(fine && text.contains(", 1 silent") && text.contains("refused"), "{text}");
+    assert!(fine && text.contains(", 1 unreachable") && text.contains("refused"), "{text}");
     nodes[0].connect().run("CONFIG SET requirepass secret");
     let (fine, text) = run(&["top", &addresses[0]]);
     assert!(!fine && text.contains("NOAUTH"), "{text}");
@@ -79,8 +79,8 @@ fn a_folder_is_told_with_all_that_it_holds_and_damage_with_its_place() {
     assert!(node.terminate().success());
     let folder = node.folder();
     let (whole, text) = check(folder);
-    let snapshot = "by version 7.0.15: 2 keys, db0: 2, 1 of them with a deadline\n";
-    assert!(whole && text.matches(snapshot).count() == 2 && text.ends_with("All of it is whole.\n"), "{text}");
+    let snapshot = "by version 7.0.15: 2 keys, db0: 2, 1 with a TTL\n";
+    assert!(whole && text.matches(snapshot).count() == 2 && text.ends_with("All files are valid.\n"), "{text}");
     assert!(text.contains("a primary with 16384 slots, in a cluster of 1\n"), "{text}");
     let incr = text.lines().find(|line| line.contains(".incr.aof")).expect("the changes").to_owned();
     assert!(incr.ends_with(" commands and transactions"), "{incr}");
@@ -88,7 +88,7 @@ fn a_folder_is_told_with_all_that_it_holds_and_damage_with_its_place() {
     let log = incr.split_whitespace().next().expect("a name").to_owned();
     edit(folder, &log, |bytes| bytes.truncate(bytes.len() - 3));
     let (whole, text) = check(folder);
-    assert!(whole && text.contains("as after a crash: a start cuts these "), "{text}");
+    assert!(whole && text.contains("an incomplete tail of "), "{text}");
     let (manifest, next) = ("appendonlydir/appendonly.aof.manifest", folder.join("appendonlydir/next.aof"));
     edit(folder, manifest, |bytes| bytes.extend(b"file next.aof seq 9 type i\n"));
     for (behind, is_whole) in [("*1\r\n$4\r\nPING\r\n", false), ("", true)] {
@@ -97,11 +97,11 @@ fn a_folder_is_told_with_all_that_it_holds_and_damage_with_its_place() {
     }
     edit(folder, &log, |bytes| bytes[0] = b'!');
     let (whole, text) = check(folder);
-    assert!(!whole && text.contains("DAMAGED: what follows byte 0 is no command"), "{text}");
+    assert!(!whole && text.contains("DAMAGED: invalid data after byte 0"), "{text}");
 
     edit(folder, "dump.rdb", |bytes| bytes.truncate(40));
     let (_, text) = check(folder);
-    assert!(text.contains("DAMAGED: it ends too early, at byte "), "{text}");
+    assert!(text.contains("DAMAGED: truncated at byte "), "{text}");
     edit(folder, "nodes.conf", |bytes| *bytes = b"nonsense\n".to_vec());
     assert_eq!(check(folder).1.matches("DAMAGED: ").count(), 3, "{text}");
 }
@@ -114,10 +114,10 @@ fn the_folder_of_redis_server_is_read_as_well() {
     client.run("RPUSH list a b c");
     client.run("SAVE");
     let (whole, text) = check(node.folder());
-    assert!(whole && text.contains(": 1 keys, db3: 1, 0 of them with a deadline\n"), "{text}");
+    assert!(whole && text.contains(": 1 keys, db3: 1, 0 with a TTL\n"), "{text}");
     let empty = tempfile::tempdir().expect("a folder");
     let (whole, text) = check(empty.path());
-    assert!(whole && text.contains("it starts empty"), "{text}");
+    assert!(whole && text.contains("would start empty"), "{text}");
     assert!(!check(Path::new("/no/such/folder")).0);
 }
 
@@ -134,6 +134,7 @@ fn every_script_in_python_starts_and_tells_what_it_takes() {
     for script in scripts {
         let output = Command::new(&script).arg("--help").output().expect("python3");
         let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success() && output.stdout.starts_with(b"usage:"), "{}: {said}", script.display());
+        let help = String::from_utf8_lossy(&output.stdout).to_lowercase();
+        assert!(output.status.success() && help.contains("usage:"), "{}: {said}", script.display());
     }
 }

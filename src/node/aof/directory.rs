@@ -69,7 +69,7 @@ impl Names {
         let (path, kept) = (self.path(name), format!("{name}.unlisted"));
         if fs::metadata(&path).is_ok_and(|found| found.len() > 0) {
             wrong(fs::rename(&path, self.path(&kept)), format_args!("Can't rename the append-only file {name}"))?;
-            log::warn!("No manifest lists the append-only file {name}: it is not loaded, and is kept as {kept}");
+            log::warn!("AOF file {name} is not in the manifest and was not loaded. Renamed it to {kept}");
         }
         // An empty file is still there, and so is one that had both names.
         let _ = fs::remove_file(path);
@@ -155,7 +155,7 @@ impl Directory {
         let there = fs::hard_link(snapshot, &path).or_else(|_| fs::copy(snapshot, &path).map(drop));
         // Whoever has put the snapshot there need not have synced it.
         let synced = there.and_then(|()| File::open(&path)?.sync_all());
-        wrong(synced, format_args!("Can't begin the append-only file {name} with the snapshot"))?;
+        wrong(synced, format_args!("Cannot create the AOF base file {name} from the snapshot"))?;
         self.put(manifest)
     }
 
@@ -291,7 +291,7 @@ impl Directory {
         for part in history {
             log::info!("Removing the history file {} in the background", part.name);
             if let Err(error) = fs::remove_file(self.names.path(&part.name)) {
-                log::warn!("The history file {} can't be removed: {error}", part.name);
+                log::warn!("Cannot remove the AOF history file {}: {error}", part.name);
             }
         }
         Ok(())
@@ -311,7 +311,7 @@ impl Directory {
             self.manifest = manifest;
             folder::sync(&self.names.path(""))
         });
-        wrong(written, format_args!("The AOF manifest file {name} can't be written"))
+        wrong(written, format_args!("Cannot write the AOF manifest {name}"))
     }
 }
 

@@ -19,7 +19,7 @@ impl Moving {
     /// # Errors
     /// When that can't be done, in words for the log.
     pub fn begin(names: Names) -> Outcome<Moving> {
-        log::info!("The append-only file moves to {}", names.dir.display());
+        log::info!("Moving the AOF to {}", names.dir.display());
         let mut directory = Directory::open(names)?;
         let file = Some(directory.new_incr(true)?);
         Ok(Moving { directory, file, size: 0 })
@@ -32,7 +32,7 @@ impl Moving {
     pub fn write(&mut self, bytes: &[u8]) -> Outcome<()> {
         self.size += bytes.len() as u64;
         let written = self.file.as_mut().map_or(Ok(()), |file| file.write_all(bytes));
-        written.map_err(|error| format!("Error writing to the AOF file in its new folder: {error}"))
+        written.map_err(|error| format!("Error writing to the AOF file in its new directory: {error}"))
     }
 
     /// Makes the new log whole: its base is the file at `written`. Returns it, its last file, and how long that is.
@@ -40,7 +40,7 @@ impl Moving {
     /// # Errors
     /// When that can't be done, in words for the log; the old log is what it was then.
     pub fn finish(mut self, written: &Path, snapshot: bool) -> Outcome<(Directory, File, u64)> {
-        let file = self.file.take().ok_or("The AOF file in its new folder is gone")?;
+        let file = self.file.take().ok_or("The AOF file is missing from its new directory")?;
         let result = file.sync_data().map_err(|error| format!("Fail to fsync the AOF file: {error}"));
         if let Err(error) = result.and_then(|()| self.directory.rewritten(written, snapshot, true, true)) {
             // For it to be deleted.

@@ -206,7 +206,7 @@ impl LogFile<'_> {
     /// Loads a snapshot; where it ends.
     fn load_base(&mut self, file: &mut File) -> Result<u64, String> {
         if self.based {
-            return Err("a snapshot can only be the beginning".to_owned());
+            return Err("RDB data is allowed only at the start of the AOF".to_owned());
         }
         let plan = Plan { keep_expired: true, ..self.request.plan.clone() };
         let (tell, before) = (self.tell, self.before);
@@ -256,7 +256,7 @@ impl LogFile<'_> {
                 self.tell.event(Event::Progress(self.before + scan.valid()));
                 if over {
                     if passed.get() > 0 {
-                        log::warn!("{} commands on keys of unsupported types were left out", passed.get());
+                        log::warn!("Skipped {} commands on keys of unsupported types", passed.get());
                     }
                     return more.map(drop);
                 }

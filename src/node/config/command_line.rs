@@ -83,7 +83,7 @@ pub fn parse(args: impl IntoIterator<Item = OsString>, input: impl Read) -> Resu
     if matches.get_flag("check-config") {
         config.check_what_it_names()?;
         let mut report = config.warnings();
-        report.push("The configuration is good.".into());
+        report.push("The configuration is valid.".into());
         return Ok(Invocation::Print(report.join("\n") + "\n"));
     }
     let config = Box::new(config);
@@ -224,12 +224,9 @@ fn command() -> Command {
         .disable_help_subcommand(true)
         .arg(Arg::new("file").value_name("redis.conf").value_parser(value_parser!(PathBuf)).help(FILE_HELP))
         .arg(switch("version", "Print the version.").short('v'))
-        .arg(switch("check-config", "Read the configuration, tell what is wrong with it or has no effect, and exit."))
-        .arg(switch(
-            "check-data",
-            "Tell what the data folder holds and whether it is whole, and exit; short: coreslot check DIR.",
-        ))
-        .arg(switch("help-directives", "Print all directives as a page of markdown."))
+        .arg(switch("check-config", "Report configuration errors and directives that have no effect, then exit."))
+        .arg(switch("check-data", "Verify the files in the data directory, then exit. Short form: coreslot check DIR."))
+        .arg(switch("help-directives", "Print the directive reference as Markdown."))
         .args(PAGES.map(|(name, _)| switch(name, "Print this page, for a package.").hide(true)));
     for group in &table::GROUPS {
         command = command.next_help_heading(group.title);
@@ -258,29 +255,29 @@ fn help(row: &super::directive::Directive) -> String {
     let default = if row.default.is_empty() { String::new() } else { format!(" [{}]", row.default) };
     let note = match row.meaning {
         Meaning::Accepted(reason) => format!(" (No effect: {reason}.)"),
-        Meaning::Always(how) => format!(" (In any case: {how}.)"),
+        Meaning::Always(how) => format!(" (Always on: {how}.)"),
         Meaning::Active | Meaning::Refused(_) => String::new(),
     };
     format!("{}{default}{note}", row.doc)
 }
 
-const FILE_HELP: &str = "The configuration file; - reads lines from standard input. Later lines win, options last.";
+const FILE_HELP: &str = "The configuration file, or - for standard input. Options override it.";
 
 const EXAMPLES: &str = "\
 Examples:
   coreslot                                        a node on port 6379 with defaults
-  coreslot /etc/redis/7000.conf                   what the file says
-  coreslot 7000.conf --loglevel verbose           what the file says, but for one directive
-  coreslot --port 7000 --cluster-enabled yes      a node of a cluster
-  coreslot --save 900 1 --save 300 10             a directive more than once
+  coreslot /etc/redis/7000.conf                   use a configuration file
+  coreslot 7000.conf --loglevel verbose           override one directive
+  coreslot --port 7000 --cluster-enabled yes      a cluster node
+  coreslot --save 900 1 --save 300 10             repeat a directive
   coreslot --client-output-buffer-limit normal 0 0 0
-  echo 'maxmemory 128mb' | coreslot -             lines from standard input
-  coreslot 7000.conf --check-config               only look whether the file is good
-  coreslot check /var/lib/coreslot                only look whether the data there are whole
-  coreslot top localhost:7000                     show a node, or its cluster, at work
+  echo 'maxmemory 128mb' | coreslot -             read the configuration from standard input
+  coreslot 7000.conf --check-config               validate the configuration
+  coreslot check /var/lib/coreslot                verify the data files
+  coreslot top localhost:7000                     show live statistics
   coreslot cluster --help                         create, rebalance or migrate a cluster
 
-Every directive of Redis 7.0's redis.conf is taken, in a file or as an option.";
+Redis 7.0's directives are accepted in a file or as options, except loadmodule and sentinel.";
 
 /// The directives clap found, as lines, in the order they were given.
 fn directive_lines(matches: &ArgMatches) -> Vec<u8> {
@@ -459,10 +456,10 @@ mod tests {
     fn a_checked_configuration_tells_what_has_no_effect() {
         let report = printed(&["--always-show-logo", "yes", "--check-config"]);
         assert!(report.starts_with("Accepted without effect: always-show-logo: "), "{report}");
-        assert!(report.ends_with("\nThe configuration is good.\n"), "{report}");
+        assert!(report.ends_with("\nThe configuration is valid.\n"), "{report}");
         assert!(refused(&["--check-config", "--hz", "x"]).contains("integer"));
         assert!(refused(&["--check-config", "--bind", "127.0.0.1 192.0.2.1"]).contains("192.0.2.1"));
-        assert!(printed(&["--check-config", "--bind", "127.0.0.1 -192.0.2.1"]).contains("good"));
+        assert!(printed(&["--check-config", "--bind", "127.0.0.1 -192.0.2.1"]).contains("valid"));
         assert!(refused(&["--check-config", "--port", "0"]).contains("not listen anywhere"));
     }
 

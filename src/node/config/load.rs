@@ -99,7 +99,7 @@ impl Loader<'_> {
 
     fn order(&mut self, row: &Directive, order: Line, words: &[&[u8]]) -> Result<(), ConfigError> {
         if let Meaning::Refused(reason) = row.meaning {
-            return Err(ConfigError::new(format!("{} is not possible: {reason}", row.name)));
+            return Err(ConfigError::new(format!("{} is not supported: {reason}", row.name)));
         }
         match (order, words) {
             (Line::Include, [pattern]) => self.include(pattern),
@@ -129,7 +129,7 @@ impl Loader<'_> {
 
     fn include(&mut self, pattern: &[u8]) -> Result<(), ConfigError> {
         if self.depth == MAX_DEPTH {
-            return Err(ConfigError::new(format!("Files include each other more than {MAX_DEPTH} deep")));
+            return Err(ConfigError::new(format!("Includes are nested more than {MAX_DEPTH} deep")));
         }
         let pattern = Path::new(std::ffi::OsStr::from_bytes(pattern));
         for path in include::files(self.config.dir(), pattern).into_iter().filter(|path| !path.is_dir()) {
@@ -169,7 +169,7 @@ fn is_command(renames: &[(Vec<u8>, Vec<u8>)], name: &[u8]) -> bool {
 /// Refuses a `value` that asks for what this build must not pretend to do.
 pub(super) fn refuse(row: &Directive, value: &Value) -> Result<(), String> {
     match row.meaning {
-        Meaning::Refused(reason) if !value.asks_nothing() => Err(format!("{} is not possible: {reason}", row.name)),
+        Meaning::Refused(reason) if !value.asks_nothing() => Err(format!("{} is not supported: {reason}", row.name)),
         _ => Ok(()),
     }
 }

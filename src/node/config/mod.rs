@@ -203,7 +203,7 @@ impl Config {
         self.check_disk()?;
         match self.path("unixsocket").as_deref().and_then(Path::parent) {
             Some(folder) if !folder.as_os_str().is_empty() && !folder.is_dir() => {
-                Err(ConfigError::new(format!("There is no folder {} for the Unix socket", folder.display())))
+                Err(ConfigError::new(format!("The directory {} for the Unix socket does not exist", folder.display())))
             }
             _ => Ok(()),
         }

@@ -6,11 +6,11 @@ use std::fmt::Write;
 
 /// Every directive in its group: name, values, default, whether CONFIG SET may change it, and what it does.
 pub fn markdown() -> String {
-    let mut page = String::from("# Directives of coreslot\n");
-    for group in &GROUPS {
+    let mut page = String::from("# Directive reference\n");
+    for group in GROUPS.iter().filter(|group| group.rows.iter().any(|row| !row.hidden)) {
         let _ = write!(
             page,
-            "\n## {}\n\n| directive | values | default | CONFIG SET | |\n|---|---|---|---|---|\n",
+            "\n## {}\n\n| directive | values | default | CONFIG SET | description |\n|---|---|---|---|---|\n",
             group.title
         );
         for row in group.rows.iter().filter(|row| !row.hidden) {
@@ -28,8 +28,8 @@ fn line(row: &Directive) -> String {
     let note = match row.meaning {
         Meaning::Active => String::new(),
         Meaning::Accepted(reason) => format!(" *Accepted without effect: {reason}.*"),
-        Meaning::Always(how) => format!(" *In any case: {how}.*"),
-        Meaning::Refused(reason) => format!(" *Refused: {reason}.*"),
+        Meaning::Always(how) => format!(" *Always on: {how}.*"),
+        Meaning::Refused(reason) => format!(" *Rejected: {reason}.*"),
     };
     format!("| `{}`{alias} | {values} | {default} | {mutable} | {}{note} |\n", row.name, row.doc)
 }

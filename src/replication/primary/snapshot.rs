@@ -71,7 +71,10 @@ impl Replication {
         let target = if diskless { "replicas sockets" } else { "disk" };
         log::info!("Starting BGSAVE for SYNC with target: {target}");
         // Redis's words, here and below, though nothing forks: whoever watches logs looks for them.
-        log::info!("Background RDB transfer started by pid {}", std::process::id());
+        log::info!(
+            "Background RDB transfer started by pid {} (the server itself: coreslot does not fork)",
+            std::process::id()
+        );
         self.actions.push(Action::Cut(self.snapshots | kind));
     }
 
@@ -254,7 +257,10 @@ impl Replication {
             return;
         }
         if snapshot.cores > 0 {
-            log::info!("Diskless rdb transfer, last replica dropped, killing fork child.");
+            log::info!(
+                "Diskless rdb transfer, last replica dropped, killing fork child (no process is killed: coreslot does \
+                 not fork)."
+            );
             self.actions.push(Action::Abandon(snapshot.number));
         }
         if snapshot.kept > 0 {

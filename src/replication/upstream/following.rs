@@ -117,7 +117,10 @@ impl Replication {
     pub fn resume(&mut self, place: SnapshotFacts, replica: bool, expired: &[(Db, Vec<u8>)]) {
         if replica && !expired.is_empty() {
             // It began to load as a primary. The stream may prolong the lives of these keys, and would not bring them again.
-            return log::info!("{} expired keys were not loaded: I need all of my master's data.", expired.len());
+            return log::info!(
+                "{} expired keys were not loaded, so a full resynchronization is required.",
+                expired.len()
+            );
         }
         let SnapshotFacts { db, id, offset, diverged } = place;
         debug_assert!(!diverged, "an incomplete snapshot has no position in the stream");
@@ -166,7 +169,7 @@ impl Replication {
             self.history.id
         );
         // They must hear of the new name; they can go on from where they are.
-        self.disconnect_replicas("the history has a new name");
+        self.disconnect_replicas("the replication ID changed");
         self.selected = None;
         self.alone_since = self.now;
         self.stand();

@@ -94,7 +94,7 @@ impl Replication {
             }
             let Some(end) = memchr::memchr(b'\n', &upstream.input) else {
                 if upstream.input.len() > LONGEST_LINE {
-                    self.fail("the primary's answer is too long");
+                    self.fail("the primary's reply is too long");
                 }
                 return;
             };
@@ -121,7 +121,7 @@ impl Replication {
     fn read_line(&mut self, line: &str) {
         let Some(upstream) = &mut self.upstream else { return };
         let State::Handshake(asked) = &mut upstream.state else { return self.read_length(line) };
-        let Some(question) = asked.pop_front() else { return self.fail("the primary talks out of turn") };
+        let Some(question) = asked.pop_front() else { return self.fail("unexpected reply from the primary") };
         let last = asked.is_empty();
         let refused = line.strip_prefix('-');
         match (question, refused) {
@@ -186,7 +186,7 @@ impl Replication {
         if let Some(id) = id.filter(|id| id.len() == 40 && *id != self.history.id) {
             log::info!("Master replication ID changed to {id}");
             self.history.fork(id, self.stream.end());
-            self.disconnect_replicas("the history has a new name");
+            self.disconnect_replicas("the replication ID changed");
         }
         self.stream.activate();
         self.up();
@@ -213,7 +213,7 @@ impl Replication {
                 Some(_) => return self.fail("Bad end mark from MASTER"),
                 None => match text.parse() {
                     Ok(length) => End::After(length),
-                    Err(_) => return self.fail("Bad protocol from MASTER: the length of the snapshot"),
+                    Err(_) => return self.fail("Bad protocol from MASTER: invalid snapshot length"),
                 },
             },
             None if line.starts_with('-') => return self.fail(&format!("MASTER aborted replication: {line}")),
@@ -248,7 +248,7 @@ impl Replication {
     /// The old data makes place for the new: from now on it is no more what any history says.
     fn give_up_old_data(&mut self) {
         // What they have is not what will be here.
-        self.disconnect_replicas("this node has another history now");
+        self.disconnect_replicas("the replication history changed");
         self.stream.deactivate();
         if let Some(upstream) = &mut self.upstream {
             (upstream.consistent, upstream.emptied) = (false, true);

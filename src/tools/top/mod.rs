@@ -43,13 +43,11 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
 fn command() -> Command {
     Command::new("coreslot top")
         .bin_name("coreslot top")
-        .about("Shows a node, or all nodes of its cluster, at work. $REDISCLI_AUTH is the password, as for redis-cli.")
+        .about("Show live statistics of a node or its cluster. The password is read from $REDISCLI_AUTH.")
         .arg(Arg::new("address").value_name("HOST:PORT").help("A node [localhost:6379]"))
-        .arg(Arg::new("user").long("user").value_name("NAME").help("The user to log in as, if not the default one"))
-        .arg(
-            Arg::new("once").long("once").action(ArgAction::SetTrue).help("Print one picture, as into a pipe, and end"),
-        )
-        .after_help("In the terminal: up and down choose the node whose slots and clients are shown, q ends.")
+        .arg(Arg::new("user").long("user").value_name("NAME").help("The ACL user"))
+        .arg(Arg::new("once").long("once").action(ArgAction::SetTrue).help("Print one report and exit"))
+        .after_help("Keys: Up and Down select a node, q quits.")
 }
 
 /// Prints one picture as text. It takes two looks, since rates need them.

@@ -45,7 +45,7 @@ pub fn draw(frame: &mut Frame<'_>, picture: &Picture, chosen: usize, trouble: Op
     let rows = picture.clients.iter().map(|client| Row::new(client.iter().map(escape::line)));
     let table = Table::new(rows, [24, 20, 16, 10].map(Constraint::Min))
         .header(Row::new(["client", "name", "last command", "bytes"]).style(Style::new().add_modifier(Modifier::DIM)))
-        .block(Block::bordered().title(format!("largest clients of {address}   (up, down: another node; q: end)")));
+        .block(Block::bordered().title(format!("largest clients of {address}   (up, down: select node; q: quit)")));
     frame.render_widget(table, clients);
 }
 
@@ -69,10 +69,10 @@ fn summary(picture: &Picture) -> String {
     let commands: f64 = nodes.iter().filter_map(|node| node.rates).map(|(commands, _)| commands).sum();
     let mut line = format!("coreslot top: {} nodes, {} commands/s", nodes.len(), round(commands));
     if silent > 0 {
-        line += &format!(", {silent} silent");
+        line += &format!(", {silent} unreachable");
     }
     if slots > 0 && slots < crate::base::limits::SLOTS {
-        line += &format!(", {} slots served by nobody", crate::base::limits::SLOTS - slots);
+        line += &format!(", {} slots not served", crate::base::limits::SLOTS - slots);
     }
     line
 }

@@ -266,7 +266,7 @@ impl Thread {
         }
         if !self.buffer.is_empty() {
             // In the new file it would be executed a second time, behind the base that has it.
-            return Err("The AOF file does not take what came before the rewrite".to_owned());
+            return Err("Cannot flush pending writes to the AOF before the rewrite".to_owned());
         }
         let temporary = incr == Incr::Temporary;
         if let Some(before) = self.file.replace(self.directory.new_incr(temporary)?) {
@@ -282,7 +282,7 @@ impl Thread {
         let mut result = match std::mem::take(&mut self.rewrite) {
             Rewrite::InPlace => self.directory.rewritten(path, snapshot, self.file.is_some(), self.temporary),
             Rewrite::Moving(moving) => moving.finish(path, snapshot).map(|(directory, file, size)| {
-                log::info!("The append-only file is in {} now", directory.names.dir.display());
+                log::info!("Moved the AOF to {}", directory.names.dir.display());
                 (self.directory, self.file, self.size, self.synced) = (directory, Some(file), size, size);
                 // What the old file has not taken is in the base, or in the new one.
                 self.buffer.clear();

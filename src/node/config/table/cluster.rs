@@ -7,35 +7,39 @@ use crate::node::config::value::Value;
 const ENDPOINTS: &[&str] = &["ip", "hostname", "unknown-endpoint"];
 
 pub(super) const ROWS: &[Directive] = &[
-    flag("cluster-enabled", "no", "Be a node of a Redis Cluster.").immutable(),
+    flag("cluster-enabled", "no", "Run in cluster mode.").immutable(),
     number("cluster-databases", 1, INT, "1", "How many logical databases a node in a cluster has.").immutable(),
-    text("cluster-config-file", "nodes.conf", "The file in which the node keeps what it knows of the cluster.")
-        .immutable(),
+    text("cluster-config-file", "nodes.conf", "File in which the node saves its cluster state.").immutable(),
     number(
         "cluster-node-timeout",
         0,
         LONG,
         "15000",
-        "Milliseconds of silence after which a node is suspected to fail.",
+        "Milliseconds without a response before a node is suspected of failure.",
     ),
     number("cluster-port", 0, PORT, "0", "The port of the cluster bus; 0 means port plus 10000.").immutable(),
-    text("cluster-announce-ip", "", "The address that others are told, where it is not the one they see."),
-    text("cluster-announce-hostname", "", "The host name that others are told.").check(hostname),
-    number("cluster-announce-port", 0, PORT, "0", "The client port that others are told; 0 means the real one."),
-    number("cluster-announce-tls-port", 0, PORT, "0", "The TLS port that others are told; 0 means the real one."),
-    number("cluster-announce-bus-port", 0, PORT, "0", "The bus port that others are told; 0 means the real one."),
+    text("cluster-announce-ip", "", "IP address to advertise, for example behind NAT."),
+    text(
+        "cluster-announce-hostname",
+        "",
+        "Hostname to advertise; peers also use it to find this node after an IP change.",
+    )
+    .check(hostname),
+    number("cluster-announce-port", 0, PORT, "0", "Client port to advertise; 0 uses port."),
+    number("cluster-announce-tls-port", 0, PORT, "0", "TLS port to advertise; 0 uses tls-port."),
+    number("cluster-announce-bus-port", 0, PORT, "0", "Bus port to advertise; 0 uses the listening port."),
     choice("cluster-preferred-endpoint-type", ENDPOINTS, "ip", "How redirections and CLUSTER SLOTS name nodes."),
     flag("cluster-require-full-coverage", "yes", "Refuse all queries while a slot has no owner."),
     flag("cluster-allow-reads-when-down", "no", "Answer reads while the cluster is down."),
     flag("cluster-allow-pubsubshard-when-down", "yes", "Serve shard channels while the cluster is down."),
-    flag("cluster-replica-no-failover", "no", "As a replica, never try to become primary by itself.")
+    flag("cluster-replica-no-failover", "no", "Exclude this replica from automatic failover.")
         .alias("cluster-slave-no-failover"),
     number(
         "cluster-replica-validity-factor",
         0,
         INT,
         "10",
-        "A replica that lagged longer than so many node timeouts does not try a failover; 0 means it always may.",
+        "Node timeouts a replica may be disconnected and still run for election; 0 is no limit.",
     )
     .alias("cluster-slave-validity-factor"),
     flag(
@@ -48,7 +52,7 @@ pub(super) const ROWS: &[Directive] = &[
         0,
         INT,
         "1",
-        "Replicas a primary must keep before one may leave for an orphan.",
+        "Replicas a primary must retain when one migrates to a primary that has none.",
     ),
     flag("cluster-allow-replica-migration", "yes", "Let this node's replicas move to orphaned primaries."),
     flag("cluster-fast-failure-detection", "yes", "Detect a crashed node before the node timeout."),
@@ -61,7 +65,7 @@ pub(super) const ROWS: &[Directive] = &[
         "Bytes that the target may lack when writes are held for the end of a move; -1 is any number.",
     )
     .hidden(),
-    memory("cluster-link-sendbuf-limit", 0, ULONG, "0", "Cut a bus link that has more unsent bytes; 0 is no limit."),
+    memory("cluster-link-sendbuf-limit", 0, ULONG, "0", "Maximum send buffer of a bus link; 0 is no limit."),
     number(
         "cluster-lease-time",
         0,

@@ -11,30 +11,39 @@ pub(super) const ROWS: &[Directive] = &[
         0,
         MAX_CORES as i128,
         "0",
-        "How many cores serve clients, each with its own part of the slots; 0 means every CPU but one.",
+        "Number of threads that own slots and serve clients; 0 means all CPUs but one.",
     ),
-    choice("io-backend", &["auto", "io_uring", "epoll"], "auto", "The kernel interface for sockets; auto uses epoll if io_uring cannot be set up.")
-        .immutable(),
-    choice("io-uring-multishot", &["auto", "yes", "no"], "auto", "Use multishot receives; auto avoids them on kernels with known bugs.")
-        .immutable(),
-    flag("core-balancing", "yes", "Move hot slots off a busy data core, and connections to the core of their keys; not with core ports."),
+    choice(
+        "io-backend",
+        &["auto", "io_uring", "epoll"],
+        "auto",
+        "The kernel interface for sockets; auto uses epoll if io_uring cannot be set up.",
+    )
+    .immutable(),
+    choice(
+        "io-uring-multishot",
+        &["auto", "yes", "no"],
+        "auto",
+        "Use multishot receives; auto avoids them on kernels with known bugs.",
+    )
+    .immutable(),
+    flag(
+        "core-balancing",
+        "yes",
+        "Move hot slots off a busy data core, and connections to the core of their keys; not with core ports.",
+    ),
     number(
         "core-port-base",
         0,
         PORT,
         "0",
-        "Data core i also listens on this port plus i, so that cluster clients reach it without a hop; 0 is off. These ports \
-         take plain text: there are none while port is 0.",
+        "Data core i also listens on this port plus i, so cluster clients reach it directly; 0 is off. \
+         Plaintext only, and disabled if port is 0.",
     )
     .immutable(),
-    number("tls-core-port-base", 0, PORT, "0", "The same as core-port-base for clients with TLS; there are none while tls-port is 0.")
-        .immutable(),
-    flag(
-        "core-port-shards",
-        "no",
-        "Each core port answers SCAN, KEYS, DBSIZE and FUNCTION as a shard of its own, for clients that ask all primaries.",
-    ),
-    flag("pin-cores", "yes", "Pin each core to a CPU of its own; unasked, only where no other node has it and nothing forbids it.")
+    number("tls-core-port-base", 0, PORT, "0", "Like core-port-base, for TLS; requires tls-port.").immutable(),
+    flag("core-port-shards", "no", "Treat each core port as a separate shard for SCAN, KEYS, DBSIZE and FUNCTION."),
+    flag("pin-cores", "yes", "Pin each core to a CPU; unless set explicitly, only if the CPUs are not shared.")
         .immutable(),
     special(
         "cpu-list",
@@ -44,30 +53,27 @@ pub(super) const ROWS: &[Directive] = &[
     )
     .immutable(),
     number("bus-cpu", -1, 4095, "-1", "The CPU for the bus core; -1 means one that no data core has.").immutable(),
-    number(
-        "hop-spin-us",
-        0,
-        INT,
-        "5",
-        "How many microseconds a core that waits for other cores' answers looks at its queues before it sleeps.",
-    ),
+    number("hop-spin-us", 0, INT, "5", "Microseconds a core spins for replies from other cores before sleeping."),
     number(
         "batch-wait-us",
         0,
         10000,
         "500",
-        "How many microseconds a core that many clients keep busy all the time may wait for more requests before it \
-         serves those it has; one at half load waits for a quarter of that, and one with few active clients never. 0 \
-         always serves at once. Up to four times as long where writes share a sync.",
+        "Maximum microseconds a busy core waits to batch requests; 0 is off. Shorter under light load, and up \
+         to four times longer for group commit.",
     ),
     number(
         "busy-poll-us",
         0,
         INT,
         "0",
-        "How many microseconds an idle core looks for work before it sleeps; worth it on isolated CPUs only.",
+        "Microseconds an idle core polls before sleeping; useful only on isolated CPUs.",
     ),
-    flag("debug-tiny-io", "no", "For tests: shrink rings, receive buffers, mesh queues and socket buffers so that they overflow.")
-        .immutable()
-        .hidden(),
+    flag(
+        "debug-tiny-io",
+        "no",
+        "For tests: shrink rings, receive buffers, mesh queues and socket buffers so that they overflow.",
+    )
+    .immutable()
+    .hidden(),
 ];

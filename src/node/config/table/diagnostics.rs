@@ -5,13 +5,19 @@ use crate::node::config::directive::{Directive, flag, number, special};
 use crate::node::config::value::Kind;
 
 pub(super) const ROWS: &[Directive] = &[
-    number("slowlog-log-slower-than", -1, LONG, "10000", "Log commands that take more microseconds; 0 all, -1 none.")
+    number("slowlog-log-slower-than", -1, LONG, "10000", "Slow log threshold in microseconds; 0 logs all, -1 none.")
         .later_called("commandlog-execution-slower-than"),
     number("slowlog-max-len", 0, LONG, "128", "How many commands the slow log keeps.")
         .later_called("commandlog-slow-execution-max-len"),
-    number("commandlog-request-larger-than", -1, LONG, "1048576", "Log requests of as many bytes; 0 all, -1 none."),
+    number(
+        "commandlog-request-larger-than",
+        -1,
+        LONG,
+        "1048576",
+        "Large request threshold in bytes; 0 logs all, -1 none.",
+    ),
     number("commandlog-large-request-max-len", 0, LONG, "128", "How many large requests COMMANDLOG keeps."),
-    number("commandlog-reply-larger-than", -1, LONG, "1048576", "Log replies of as many bytes; 0 all, -1 none."),
+    number("commandlog-reply-larger-than", -1, LONG, "1048576", "Large reply threshold in bytes; 0 logs all, -1 none."),
     number("commandlog-large-reply-max-len", 0, LONG, "128", "How many large replies COMMANDLOG keeps."),
     special(
         "cluster-slot-stats-enabled",
@@ -19,12 +25,12 @@ pub(super) const ROWS: &[Directive] = &[
         "no",
         "Count time and bytes of commands for each slot, for CLUSTER SLOT-STATS; memory is not counted.",
     ),
-    number("latency-monitor-threshold", 0, LONG, "0", "Record events that take as many milliseconds; 0 is off."),
+    number("latency-monitor-threshold", 0, LONG, "0", "Latency monitor threshold in milliseconds; 0 is off."),
     flag("latency-tracking", "yes", "Keep a histogram of the latency of every command."),
     special(
         "latency-tracking-info-percentiles",
         Kind::Percentiles,
         "50 99 99.9",
-        "The percentiles that INFO latencystats tells.",
+        "Percentiles reported by INFO latencystats.",
     ),
 ];

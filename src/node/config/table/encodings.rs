@@ -4,25 +4,25 @@ use super::{INT, INT_MIN, LONG};
 use crate::node::config::directive::{Directive, memory, number};
 
 pub(super) const ROWS: &[Directive] = &[
-    number("hash-max-listpack-entries", 0, LONG, "512", "A hash of at most so many fields is a listpack.")
+    number("hash-max-listpack-entries", 0, LONG, "512", "Maximum fields in a listpack-encoded hash.")
         .alias("hash-max-ziplist-entries"),
-    memory("hash-max-listpack-value", 0, LONG, "64", "A hash whose fields and values are no longer is a listpack.")
+    memory("hash-max-listpack-value", 0, LONG, "64", "Maximum field or value size in a listpack-encoded hash.")
         .alias("hash-max-ziplist-value"),
     number(
         "list-max-listpack-size",
         INT_MIN,
         INT,
         "-2",
-        "How large one node of a list may be: entries, or from -1 (4 KiB) to -5 (64 KiB) bytes.",
+        "Maximum size of a list node: a number of entries, or -1 (4 KiB) to -5 (64 KiB).",
     )
     .alias("list-max-ziplist-size"),
-    number("list-compress-depth", 0, INT, "0", "Compress all nodes of a list but so many at each end; 0 is none."),
-    number("set-max-intset-entries", 0, LONG, "512", "A set of at most so many integers is an intset."),
-    number("zset-max-listpack-entries", 0, LONG, "128", "A sorted set of at most so many members is a listpack.")
+    number("list-compress-depth", 0, INT, "0", "Uncompressed nodes at each end of a list; 0 disables compression."),
+    number("set-max-intset-entries", 0, LONG, "512", "Maximum members in an intset-encoded set."),
+    number("zset-max-listpack-entries", 0, LONG, "128", "Maximum members in a listpack-encoded sorted set.")
         .alias("zset-max-ziplist-entries"),
-    memory("zset-max-listpack-value", 0, LONG, "64", "A sorted set whose members are no longer is a listpack.")
+    memory("zset-max-listpack-value", 0, LONG, "64", "Maximum member size in a listpack-encoded sorted set.")
         .alias("zset-max-ziplist-value"),
-    memory("hll-sparse-max-bytes", 0, LONG, "3000", "A HyperLogLog of at most so many bytes stays sparse."),
-    memory("stream-node-max-bytes", 0, LONG, "4kb", "The most bytes of one node of a stream; 0 is no limit."),
-    number("stream-node-max-entries", 0, LONG, "100", "The most entries of one node of a stream; 0 is no limit."),
+    memory("hll-sparse-max-bytes", 0, LONG, "3000", "Maximum size of a sparse HyperLogLog."),
+    memory("stream-node-max-bytes", 0, LONG, "4kb", "Maximum size of a stream node; 0 is no limit."),
+    number("stream-node-max-entries", 0, LONG, "100", "Maximum entries in a stream node; 0 is no limit."),
 ];

@@ -4,18 +4,13 @@ use super::NO_MODULES;
 use crate::node::config::directive::{Directive, special};
 use crate::node::config::value::{Kind, Line};
 
-const OBSOLETE: &str = "Redis 7.0 reads this and forgets it, too";
+const OBSOLETE: &str = "Redis 7.0 ignores it too";
 
 pub(super) const ROWS: &[Directive] = &[
-    special("include", Kind::Line(Line::Include), "", "Read another file, or all that match a pattern, at this place."),
-    special(
-        "rename-command",
-        Kind::Line(Line::RenameCommand),
-        "",
-        "Call a command by another name, or by none if that is empty.",
-    ),
+    special("include", Kind::Line(Line::Include), "", "Include a file, or all files that match a glob pattern."),
+    special("rename-command", Kind::Line(Line::RenameCommand), "", "Rename a command; an empty name disables it."),
     special("user", Kind::Line(Line::User), "", "Define an ACL user by its name and rules."),
-    special("sentinel", Kind::Line(Line::Sentinel), "", "Configure Sentinel.").refused("coreslot is no Sentinel"),
+    special("sentinel", Kind::Line(Line::Sentinel), "", "Configure Sentinel.").refused("coreslot has no Sentinel mode"),
     special("loadmodule", Kind::Line(Line::LoadModule), "", "Load a module from a shared library.").refused(NO_MODULES),
     special("list-max-ziplist-entries", Kind::Line(Line::Forgotten), "", "An obsolete limit of lists.")
         .hidden()

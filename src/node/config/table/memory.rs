@@ -1,6 +1,6 @@
 //! Memory limits, eviction, expiry and freeing.
 
-use super::{FREED_IN_STEPS, INT, LONG, OWN_TABLES, ULONG};
+use super::{FREED_IN_STEPS, INT, LONG, NO_DEFRAG, OWN_TABLES, ULONG};
 use crate::node::config::directive::{Directive, choice, flag, memory, number};
 use crate::node::config::value::Value;
 
@@ -16,10 +16,10 @@ const POLICIES: &[&str] = &[
 ];
 
 pub(super) const ROWS: &[Directive] = &[
-    memory("maxmemory", 0, ULONG, "0", "How much memory data may use, all cores together; 0 is no limit."),
+    memory("maxmemory", 0, ULONG, "0", "Limit on used_memory (not RSS), across all cores; 0 is no limit."),
     choice("maxmemory-policy", POLICIES, "noeviction", "Which keys are evicted when memory is full."),
-    number("maxmemory-samples", 1, INT, "5", "How many keys are compared to choose one to evict."),
-    number("maxmemory-eviction-tenacity", 0, 100, "10", "How long eviction may hold up clients; 100 is without end.")
+    number("maxmemory-samples", 1, INT, "5", "Keys sampled per eviction."),
+    number("maxmemory-eviction-tenacity", 0, 100, "10", "How long eviction may block clients; 100 is no limit.")
         .without_effect(FREED_IN_STEPS),
     number("lfu-log-factor", 0, INT, "10", "How slowly the access counter of LFU grows."),
     number("lfu-decay-time", 0, INT, "1", "Minutes after which the access counter of LFU is lowered."),
@@ -30,24 +30,23 @@ pub(super) const ROWS: &[Directive] = &[
     flag("lazyfree-lazy-expire", "no", "Free expired values in the background.").always(FREED_IN_STEPS),
     flag("lazyfree-lazy-server-del", "no", "Free values that a command replaces in the background.")
         .always(FREED_IN_STEPS),
-    flag("lazyfree-lazy-user-del", "no", "Let DEL do what UNLINK does.").always(FREED_IN_STEPS),
-    flag("lazyfree-lazy-user-flush", "no", "Let FLUSHALL and FLUSHDB be ASYNC unless told SYNC.")
-        .always(FREED_IN_STEPS),
+    flag("lazyfree-lazy-user-del", "no", "Make DEL behave like UNLINK.").always(FREED_IN_STEPS),
+    flag("lazyfree-lazy-user-flush", "no", "Make FLUSHALL and FLUSHDB default to ASYNC.").always(FREED_IN_STEPS),
     flag("activerehashing", "yes", "Use idle time to resize hash tables.").without_effect(OWN_TABLES),
     flag("jemalloc-bg-thread", "yes", "Return freed memory to the system in the background, on the bus core's CPU."),
-    flag("activedefrag", "no", "Move values to reduce fragmentation.").check_set(no_defrag).without_effect(OWN_TABLES),
-    memory("active-defrag-ignore-bytes", 1, LONG, "100mb", "Do not defragment for less waste than this.")
-        .without_effect(OWN_TABLES),
-    number("active-defrag-threshold-lower", 0, 1000, "10", "Percent of waste at which defragmentation starts.")
-        .without_effect(OWN_TABLES),
-    number("active-defrag-threshold-upper", 0, 1000, "100", "Percent of waste at which it uses most effort.")
-        .without_effect(OWN_TABLES),
-    number("active-defrag-cycle-min", 1, 99, "1", "The least percent of CPU for defragmentation.")
-        .without_effect(OWN_TABLES),
-    number("active-defrag-cycle-max", 1, 99, "25", "The most percent of CPU for defragmentation.")
-        .without_effect(OWN_TABLES),
-    number("active-defrag-max-scan-fields", 1, LONG, "1000", "Fields of a collection that are defragmented in one go.")
-        .without_effect(OWN_TABLES),
+    flag("activedefrag", "no", "Move values to reduce fragmentation.").check_set(no_defrag).without_effect(NO_DEFRAG),
+    memory("active-defrag-ignore-bytes", 1, LONG, "100mb", "Minimum fragmented bytes to start defragmentation.")
+        .without_effect(NO_DEFRAG),
+    number("active-defrag-threshold-lower", 0, 1000, "10", "Fragmentation percentage that starts defragmentation.")
+        .without_effect(NO_DEFRAG),
+    number("active-defrag-threshold-upper", 0, 1000, "100", "Fragmentation percentage for maximum effort.")
+        .without_effect(NO_DEFRAG),
+    number("active-defrag-cycle-min", 1, 99, "1", "Minimum CPU percentage for defragmentation.")
+        .without_effect(NO_DEFRAG),
+    number("active-defrag-cycle-max", 1, 99, "25", "Maximum CPU percentage for defragmentation.")
+        .without_effect(NO_DEFRAG),
+    number("active-defrag-max-scan-fields", 1, LONG, "1000", "Maximum fields defragmented per step.")
+        .without_effect(NO_DEFRAG),
 ];
 
 /// Redis's words where its allocator cannot do it either; its test suite knows them. In a file it is as common as without

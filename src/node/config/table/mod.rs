@@ -42,7 +42,7 @@ pub static GROUPS: [Group; 13] = [
     Group { title: "Diagnostics", rows: diagnostics::ROWS },
     Group { title: "TLS", rows: tls::ROWS },
     Group { title: "Configuration files", rows: files::ROWS },
-    Group { title: "Of newer versions", rows: newer::ROWS },
+    Group { title: "Newer Redis and Valkey versions", rows: newer::ROWS },
 ];
 
 /// Every row.
@@ -80,11 +80,12 @@ const PORT: i128 = u16::MAX as i128;
 const MIB: i128 = 1024 * 1024;
 
 // Why rows have no effect. One text for all rows that wait for the same thing.
-const FREED_IN_STEPS: &str = "coreslot always frees memory in small steps between commands";
+const FREED_IN_STEPS: &str = "coreslot always frees memory incrementally";
 const NO_MODULES: &str = "coreslot has no modules";
 const NO_FORK: &str = "coreslot never forks";
 const OWN_THREADS: &str = "coreslot has its own threads; see data-cores, cpu-list and bus-cpu";
-const OWN_TABLES: &str = "coreslot's tables and allocator need no such work";
+const OWN_TABLES: &str = "coreslot schedules its own background work";
+const NO_DEFRAG: &str = "active defragmentation is not implemented";
 
 #[cfg(test)]
 mod tests {

@@ -15,43 +15,38 @@ pub(super) const ROWS: &[Directive] = &[
         "save",
         Kind::Save,
         "3600 1 300 100 60 10000",
-        "Take a snapshot after so many seconds with so many changes.",
+        "Save a snapshot after the given seconds if at least the given number of changes occurred.",
     ),
     text("dbfilename", "dump.rdb", "The name of the snapshot file.").check(snapshot_name).protected(),
     flag("rdbcompression", "yes", "Compress strings in snapshots."),
     flag("rdbchecksum", "yes", "End snapshots with a checksum, and verify it.").immutable(),
-    choice(
-        "rdb-version",
-        VERSIONS,
-        "0",
-        "Write snapshots as this version; 0: as the first one that can hold the data.",
-    )
-    .immutable(),
+    choice("rdb-version", VERSIONS, "0", "RDB version to write; 0 picks the oldest that can represent the data.")
+        .immutable(),
     choice("rdb-version-check", &["strict", "relaxed"], "strict", "Refuse snapshots of versions that are not known.")
         .hidden(),
-    flag("rdb-skip-unsupported-keys", "no", "Load snapshots without keys of types that coreslot does not have."),
+    flag("rdb-skip-unsupported-keys", "no", "Skip keys of unsupported types instead of failing to load."),
     flag("rdb-del-sync-files", "no", "Delete snapshots that only replication needed."),
-    flag("rdb-save-incremental-fsync", "yes", "Sync a snapshot to disk piece by piece."),
+    flag("rdb-save-incremental-fsync", "yes", "Call fsync incrementally while saving a snapshot."),
     number("rdb-key-save-delay", INT_MIN, INT, "0", "Microseconds to wait at each key of a snapshot, for tests.")
         .hidden(),
     number("key-load-delay", INT_MIN, INT, "0", "Microseconds to wait at each key that is loaded, for tests.").hidden(),
     number("loading-process-events-interval-bytes", 1024, INT, "2097152", "How often loading lets clients be served.")
         .hidden(),
     flag("stop-writes-on-bgsave-error", "yes", "Refuse writes after a snapshot failed."),
-    choice("sanitize-dump-payload", &["no", "yes", "clients"], "no", "Whose RESTORE payloads are checked in depth.")
-        .without_effect("every payload is checked in depth, whoever sends it"),
-    flag("appendonly", "no", "Log every write to disk.").not_while_loading(),
-    choice("appendfsync", FSYNC, "everysec", "When logged writes are synced to disk."),
-    text("appendfilename", "appendonly.aof", "The base name of the log's files.").check(log_name).immutable(),
-    text("appenddirname", "appendonlydir", "The directory of the log's files.").check(log_directory).immutable(),
-    flag("no-appendfsync-on-rewrite", "no", "Do not sync the log while it is rewritten."),
-    number("auto-aof-rewrite-percentage", 0, INT, "100", "Rewrite the log when it has grown so many percent."),
-    memory("auto-aof-rewrite-min-size", 0, LONG, "64mb", "Do not rewrite a log that is smaller."),
-    flag("aof-load-truncated", "yes", "Load a log whose end is cut off."),
-    flag("aof-use-rdb-preamble", "yes", "Begin a rewritten log with a snapshot."),
-    flag("aof-timestamp-enabled", "no", "Write the time into the log."),
-    flag("aof-rewrite-incremental-fsync", "yes", "Sync a rewritten log to disk piece by piece."),
-    flag("aof-disable-auto-gc", "no", "Keep old files of the log."),
+    choice("sanitize-dump-payload", &["no", "yes", "clients"], "no", "When to fully validate RESTORE payloads.")
+        .without_effect("every payload is fully validated"),
+    flag("appendonly", "no", "Log every write to the append-only file (AOF).").not_while_loading(),
+    choice("appendfsync", FSYNC, "everysec", "When to fsync the AOF."),
+    text("appendfilename", "appendonly.aof", "Base name of the AOF files.").check(log_name).immutable(),
+    text("appenddirname", "appendonlydir", "Directory of the AOF files.").check(log_directory).immutable(),
+    flag("no-appendfsync-on-rewrite", "no", "Do not fsync the AOF during a rewrite."),
+    number("auto-aof-rewrite-percentage", 0, INT, "100", "Rewrite the AOF when it has grown by this percentage."),
+    memory("auto-aof-rewrite-min-size", 0, LONG, "64mb", "Minimum AOF size for an automatic rewrite."),
+    flag("aof-load-truncated", "yes", "Load an AOF whose last command is truncated."),
+    flag("aof-use-rdb-preamble", "yes", "Write the AOF base file in RDB format."),
+    flag("aof-timestamp-enabled", "no", "Write timestamp annotations to the AOF."),
+    flag("aof-rewrite-incremental-fsync", "yes", "Call fsync incrementally during an AOF rewrite."),
+    flag("aof-disable-auto-gc", "no", "Keep obsolete AOF files."),
 ];
 
 fn snapshot_name(value: &Value) -> Result<(), &'static str> {

@@ -8,43 +8,33 @@ const FACILITIES: &[&str] = &["user", "local0", "local1", "local2", "local3", "l
 const SHUTDOWN: &[&str] = &["default", "save", "nosave", "now", "force", "safe", "failover"];
 
 pub(super) const ROWS: &[Directive] = &[
-    special("dir", Kind::Directory, ".", "The working directory: relative paths and all files of the node are there.")
+    special("dir", Kind::Directory, ".", "Working directory, for data files and relative paths.")
         .protected()
         .not_while_loading(),
     flag("daemonize", "no", "Run in the background.").immutable(),
-    choice("supervised", &["upstart", "systemd", "auto", "no"], "no", "Which service manager to tell about readiness.")
+    choice("supervised", &["upstart", "systemd", "auto", "no"], "no", "Service manager to notify of readiness.")
         .immutable(),
     text("pidfile", "", "The file that holds the process id while the node runs.").immutable(),
-    choice(
-        "loglevel",
-        &["debug", "verbose", "notice", "warning", "nothing"],
-        "notice",
-        "The least weight of what is logged.",
-    ),
-    choice(
-        "log-format",
-        &["legacy", "logfmt", "json"],
-        "legacy",
-        "The form of lines in the log: Redis's, or one that log systems take apart.",
-    ),
-    choice("log-timestamp-format", &["legacy", "iso8601", "milliseconds"], "legacy", "The form of times in the log."),
+    choice("loglevel", &["debug", "verbose", "notice", "warning", "nothing"], "notice", "Minimum severity to log."),
+    choice("log-format", &["legacy", "logfmt", "json"], "legacy", "Log line format; legacy is Redis's."),
+    choice("log-timestamp-format", &["legacy", "iso8601", "milliseconds"], "legacy", "Log timestamp format."),
     text("logfile", "", "The file to log to; empty means standard output.").immutable(),
     flag("syslog-enabled", "no", "Log to syslog too.").immutable(),
-    text("syslog-ident", "redis", "The name that entries in syslog carry.").immutable(),
+    text("syslog-ident", "redis", "Program name in syslog entries.").immutable(),
     choice("syslog-facility", FACILITIES, "local0", "The syslog facility.").immutable(),
     flag("always-show-logo", "no", "Begin the log with a logo.").immutable().without_effect("coreslot has no logo"),
     flag("set-proc-title", "yes", "Show the node's address and mode in process lists.").immutable(),
-    text("proc-title-template", "{title} {listen-addr} {server-mode}", "The form of the title in process lists.")
+    text("proc-title-template", "{title} {listen-addr} {server-mode}", "Template for the process title.")
         .check(title_template),
     flag("crash-log-enabled", "yes", "Log a report when the process crashes."),
     flag("crash-memcheck-enabled", "yes", "Test the memory when the process crashes.")
-        .without_effect("a crash leaves its report; memory is tested by tools of the host"),
+        .without_effect("coreslot has no memory test"),
     flag("use-exit-on-panic", "no", "Exit instead of aborting on an internal error.")
         .hidden()
         .without_effect("an internal error always aborts, and leaves a report"),
     number("watchdog-period", 0, INT, "0", "Log a stack when a turn takes so many milliseconds; 0 is off.")
         .hidden()
-        .without_effect("latency-monitor-threshold has long turns recorded"),
+        .without_effect("use latency-monitor-threshold to record stalls"),
     special("shutdown-on-sigint", Kind::Choices(SHUTDOWN), "default", "How SIGINT shuts the node down.")
         .check(save_or_nosave),
     special("shutdown-on-sigterm", Kind::Choices(SHUTDOWN), "default", "How SIGTERM shuts the node down.")
@@ -55,15 +45,13 @@ pub(super) const ROWS: &[Directive] = &[
         "oom-score-adj-values",
         Kind::OomScores,
         "0 200 800",
-        "The out-of-memory scores of a primary, a replica and a child process.",
+        "OOM scores of a primary and a replica; the third value is unused.",
     ),
     flag("disable-thp", "yes", "Turn transparent huge pages off for this process.").immutable().without_effect(NO_FORK),
-    text("ignore-warnings", "", "Start despite these known dangers of the system.")
-        .without_effect("coreslot does not fork, so that the one danger Redis knows is none"),
-    number("io-threads", 1, 128, "1", "How many threads do the input and output of Redis.")
-        .immutable()
-        .without_effect(OWN_THREADS),
-    flag("io-threads-do-reads", "no", "Whether those threads read, too.").immutable().without_effect(OWN_THREADS),
+    text("ignore-warnings", "", "Startup warnings to ignore.")
+        .without_effect("Redis's only such warning concerns fork, which coreslot does not use"),
+    number("io-threads", 1, 128, "1", "Number of Redis I/O threads.").immutable().without_effect(OWN_THREADS),
+    flag("io-threads-do-reads", "no", "Use Redis I/O threads for reads.").immutable().without_effect(OWN_THREADS),
     text("server_cpulist", "", "The CPUs of Redis's server threads.")
         .immutable()
         .later_called("server-cpulist")

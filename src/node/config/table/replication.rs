@@ -8,64 +8,62 @@ const LOADS: &[&str] = &["disabled", "on-empty-db", "swapdb"];
 const ON_ERROR: &[&str] = &["ignore", "panic", "panic-on-replicas"];
 
 pub(super) const ROWS: &[Directive] = &[
-    special("replicaof", Kind::ReplicaOf, "", "The primary to copy, outside of a cluster.")
-        .alias("slaveof")
-        .immutable(),
-    text("masteruser", "", "The user name to give to the primary.").sensitive().later_called("primaryuser"),
-    text("masterauth", "", "The password to give to the primary.").sensitive().later_called("primaryauth"),
-    flag("replica-serve-stale-data", "yes", "Answer from old data while the primary is away.")
+    special("replicaof", Kind::ReplicaOf, "", "Primary to replicate, in standalone mode.").alias("slaveof").immutable(),
+    text("masteruser", "", "User for authenticating to the primary.").sensitive().later_called("primaryuser"),
+    text("masterauth", "", "Password for authenticating to the primary.").sensitive().later_called("primaryauth"),
+    flag("replica-serve-stale-data", "yes", "Serve reads while the link to the primary is down.")
         .alias("slave-serve-stale-data"),
-    flag("replica-read-only", "yes", "Refuse writes of clients on a replica.").alias("slave-read-only"),
+    flag("replica-read-only", "yes", "Reject client writes on a replica.").alias("slave-read-only"),
     flag("replica-ignore-maxmemory", "yes", "Leave eviction to the primary.").alias("slave-ignore-maxmemory"),
     flag("replica-lazy-flush", "no", "Free the old data in the background before a full synchronisation.")
         .alias("slave-lazy-flush")
         .always(FREED_IN_STEPS),
-    number("replica-priority", 0, INT, "100", "Sentinel prefers the replica with the lowest; 0 is never.")
+    number("replica-priority", 0, INT, "100", "Sentinel promotes the lowest value first; 0 means never.")
         .alias("slave-priority"),
-    flag("replica-announced", "yes", "Let Sentinel tell of this replica."),
-    text("replica-announce-ip", "", "The address that the primary is told.").alias("slave-announce-ip"),
-    number("replica-announce-port", 0, PORT, "0", "The port that the primary is told; 0 means the real one.")
+    flag("replica-announced", "yes", "Include this replica in Sentinel's replies."),
+    text("replica-announce-ip", "", "Address to advertise to the primary.").alias("slave-announce-ip"),
+    number("replica-announce-port", 0, PORT, "0", "Port to advertise to the primary; 0 uses the listening port.")
         .alias("slave-announce-port"),
-    flag("replica-ignore-disk-write-errors", "no", "Go on as a replica when the disk cannot be written."),
-    number("min-replicas-to-write", 0, INT, "0", "Refuse writes with fewer good replicas; 0 is off.")
+    flag("replica-ignore-disk-write-errors", "no", "Keep replicating after a disk write error."),
+    number("min-replicas-to-write", 0, INT, "0", "Minimum healthy replicas to accept writes; 0 is off.")
         .alias("min-slaves-to-write"),
-    number("min-replicas-max-lag", 0, INT, "10", "Seconds of silence up to which a replica counts as good.")
+    number("min-replicas-max-lag", 0, INT, "10", "Maximum lag of a healthy replica, in seconds.")
         .alias("min-slaves-max-lag"),
     special(
         "ack-policy",
         Kind::AckPolicy,
         "memory",
-        "Who has a write before its reply: memory, disk, replicas N, replicas-disk N.",
+        "Where a write must be stored before the reply: memory, disk, replicas N or replicas-disk N.",
     ),
-    number(
-        "ack-timeout",
-        1,
-        INT,
-        "2000",
-        "Milliseconds after which a reply that waits for that becomes the error UNCONFIRMED.",
-    ),
+    number("ack-timeout", 1, INT, "2000", "Milliseconds to wait for ack-policy before replying UNCONFIRMED."),
     choice(
         "read-policy",
         &["local", "lease"],
         "local",
-        "With lease, a primary's reads wait as its writes do: none is stale.",
+        "With lease, a primary never returns stale or unconfirmed data.",
     ),
     choice(
         "ack-in-mixed-cluster",
         &["refuse", "try"],
         "refuse",
-        "What becomes of these policies among Redis or Valkey nodes.",
+        "Reject or attempt ack-policy and read-policy in a cluster with Redis or Valkey nodes.",
     ),
-    memory("repl-backlog-size", 1, LONG, "1mb", "How much of the stream is kept for replicas that reconnect.")
+    memory("repl-backlog-size", 1, LONG, "1mb", "Size of the backlog for partial resynchronization.")
         .clamped(16 * 1024, LONG),
-    number("repl-backlog-ttl", 0, LONG, "3600", "Seconds without a replica after which that is freed; 0 is never."),
-    number("repl-timeout", 1, INT, "60", "Seconds of silence after which a replication link is cut."),
+    number("repl-backlog-ttl", 0, LONG, "3600", "Seconds without replicas before the backlog is freed; 0 is never."),
+    number("repl-timeout", 1, INT, "60", "Timeout of replication links, in seconds."),
     number("repl-ping-replica-period", 1, INT, "10", "Seconds between a primary's pings to its replicas.")
         .alias("repl-ping-slave-period"),
     flag("repl-disable-tcp-nodelay", "no", "Trade delay for fewer packets to replicas."),
-    flag("repl-diskless-sync", "yes", "Send snapshots to replicas without a file in between."),
+    flag("repl-diskless-sync", "yes", "Stream snapshots directly to replica sockets."),
     number("repl-diskless-sync-delay", 0, INT, "5", "Seconds to wait for more replicas before a snapshot is sent."),
-    number("repl-diskless-sync-max-replicas", 0, INT, "0", "Do not wait longer once so many replicas are there."),
+    number(
+        "repl-diskless-sync-max-replicas",
+        0,
+        INT,
+        "0",
+        "Start the transfer early once this many replicas are waiting.",
+    ),
     choice("repl-diskless-load", LOADS, "disabled", "When a replica loads a snapshot straight from the socket.")
         .not_while_loading(),
     choice("propagation-error-behavior", ON_ERROR, "ignore", "What a replica does when a replicated command fails."),

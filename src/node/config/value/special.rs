@@ -239,7 +239,7 @@ pub fn decimal(number: f64) -> String {
 }
 
 pub fn cpu_list(list: &[u8]) -> Result<Vec<usize>, Refusal> {
-    const WRONG: &str = "CPUs are numbers and ranges divided by commas, such as 0-3,6";
+    const WRONG: &str = "expected comma-separated CPU numbers and ranges, such as 0-3,6";
     let mut cpus = Vec::new();
     if list.is_empty() {
         return Ok(cpus);
