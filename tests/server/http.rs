@@ -1,6 +1,7 @@
 //! The HTTP endpoint: metrics, the status page, health, and who may see them.
 
 use crate::common::{Node, eventually};
+use crate::status_page::render;
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -22,7 +23,7 @@ fn request(port: u16, text: &str) -> String {
     answer
 }
 
-fn get(port: u16, path: &str) -> String {
+pub fn get(port: u16, path: &str) -> String {
     request(port, &format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n"))
 }
 
@@ -204,20 +205,8 @@ fn a_browser_shows_the_cluster_and_the_words_of_users_as_text() {
     client.call(&["CLIENT", "SETNAME", "<u>name</u>"]);
     client.call(&["SET", "<img/src=key>", "1"]);
     client.run("CONFIG SET slowlog-log-slower-than -1");
-    let browser = Command::new("chromium")
-        .args([
-            "--headless",
-            "--no-sandbox",
-            "--disable-background-networking",
-            "--virtual-time-budget=3000",
-            "--dump-dom",
-        ])
-        .args(["--disable-gpu", "--disable-quic", "--no-first-run", "--disable-component-update", "--disable-sync"])
-        .arg(format!("--user-data-dir={}", node.folder().join("browser").display()))
-        .arg(format!("http://127.0.0.1:{port}/"))
-        .output();
-    let output = browser.expect("chromium on PATH: apt-get install chromium");
-    let page = String::from_utf8_lossy(&output.stdout);
+    let page = render(&format!("http://127.0.0.1:{port}/"), 3);
+    assert!(page.contains(r#"id="memory-line" d="M"#), "{page}");
     for shown in ["&lt;u&gt;name&lt;/u&gt;", "&lt;img/src=key&gt;", &format!(":{}", node.port())] {
         assert!(page.contains(shown), "no {shown} in {page}");
     }
@@ -234,7 +223,10 @@ fn protected_mode_serves_only_monitoring_routes_to_unknown_host_names() {
     let mut client = node.connect();
     client.run(&format!("CONFIG SET http-port {port}"));
     for host in ["other.example", "localhost.example:80", "127.0.0.1.example", "notlocalhost"] {
-        assert_eq!(["/", "/info", "/nodes", "/slowlog", "/events"].map(|path| status(port, path, host)), ["403"; 5]);
+        assert_eq!(
+            ["/", "/info", "/nodes", "/slowlog", "/events", "/latency"].map(|path| status(port, path, host)),
+            ["403"; 6]
+        );
         assert_eq!(["/metrics", "/healthz"].map(|path| status(port, path, host)), ["200"; 2]);
     }
     // The default user accepts any password here, so credentials prove nothing.

@@ -1,22 +1,23 @@
-//! The commands of docs/operation.md, as they stand there. `scripts/check/package` tries those that install.
+//! Runs the manual's procedures as written. `scripts/check/package` covers installation.
 
 use crate::common::writer::{Counting, Writer};
 use crate::common::{Node, eventually};
+use crate::manual::{read, shell};
 use std::os::unix::fs::MetadataExt;
-use std::process::Command;
 
 const ARGS: [&str; 8] =
     ["--cluster-enabled", "yes", "--data-cores", "2", "--pin-cores", "no", "--repl-diskless-sync-delay", "0"];
 
 /// Runs a block of commands of the section with this title; `HOST` and `PORT` are those of `node`.
 fn follow(title: &str, block: usize, node: &Node, words: &[(&str, &str)]) {
-    let section = include_str!("../../docs/operation.md").split("\n## ").find(|section| section.starts_with(title));
+    let manual = ["operation", "security", "migration"].map(|page| read(format!("docs/{page}.md"))).concat();
+    let section = manual.split("\n## ").find(|section| section.starts_with(title));
     let mut blocks = section.expect(title).split("\n\n").filter(|block| block.starts_with("    "));
     let mut script = blocks.nth(block).expect("commands").to_owned();
     for (word, value) in [("HOST", "127.0.0.1"), ("PORT", &node.port().to_string())].iter().chain(words) {
         script = script.replace(word, value);
     }
-    let output = Command::new("timeout").args(["200", "bash", "-ec", &script]).output().expect("bash");
+    let output = shell(&script).output().expect("bash");
     assert!(output.status.success(), "{script}\n{output:?}");
 }
 
@@ -110,11 +111,11 @@ fn all_nodes_are_started_anew_while_a_client_writes() {
     let renew = |node: &mut Node| {
         assert!(node.terminate().success());
         node.restart(&ARGS);
-        follow("A new version", 0, node, &[("REPLICA", &address(node))]);
+        follow("Upgrading", 0, node, &[("REPLICA", &address(node))]);
     };
     let counting = Counting::start(&primary);
     renew(&mut replica);
-    follow("A new version", 1, &primary, &[("REPLICA", &address(&replica)), ("PRIMARY", &address(&primary))]);
+    follow("Upgrading", 1, &primary, &[("REPLICA", &address(&replica)), ("PRIMARY", &address(&primary))]);
     counting.finish(&replica);
     let counting = Counting::start(&replica);
     renew(&mut primary);
@@ -125,12 +126,12 @@ fn all_nodes_are_started_anew_while_a_client_writes() {
 fn cores_and_nodes_come_and_go_while_a_client_writes() {
     let (old, new) = (start_primaries(), Node::start(&ARGS));
     let counting = Counting::start(&old[0]);
-    follow("More cores", 0, &old[0], &[]);
-    follow("More nodes", 0, &old[0], &[("NEW", &address(&new))]);
+    follow("Changing the number of cores", 0, &old[0], &[]);
+    follow("Adding and removing", 0, &old[0], &[("NEW", &address(&new))]);
     assert!(new.connect().run("DBSIZE").int() > 100);
     await_reply(&old[0], "INFO coreslot", "data_cores:4\r\ncore_slots_to_move:0");
     counting.finish(&new);
-    follow("More nodes", 1, &old[0], &[("OLD", &address(&old[1]))]);
+    follow("Adding and removing", 1, &old[0], &[("OLD", &address(&old[1]))]);
     await_reply(&new, "CLUSTER INFO", "cluster_known_nodes:2");
     eventually("all keys are left", || old[0].connect().run("DBSIZE").int() + new.connect().run("DBSIZE").int() == 500);
 }
@@ -139,6 +140,6 @@ fn cores_and_nodes_come_and_go_while_a_client_writes() {
 fn a_single_redis_moves_in() {
     let (old, new) = (Node::redis(&["--repl-diskless-sync-delay", "0"]), Node::start(&[]));
     old.connect().run("SET a 1");
-    (0..2).for_each(|block| follow("Moving in", block, &old, &[("NEW", &address(&new))]));
+    (0..2).for_each(|block| follow("A standalone server", block, &old, &[("NEW", &address(&new))]));
     assert_eq!(new.connect().run("INCR a").int(), 2);
 }

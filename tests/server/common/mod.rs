@@ -390,7 +390,7 @@ pub fn program() -> String {
 /// Tests run in several processes at once, so a block is reserved by holding the UDP socket of its first port: the
 /// kernel gives it to one process only, and takes it back however that process ends. All ports lie below those that
 /// the kernel gives to outgoing connections.
-struct Ports {
+pub struct Ports {
     mark: UdpSocket,
 }
 
@@ -398,7 +398,7 @@ impl Ports {
     const SIZE: u16 = 16;
     const BUS_OFFSET: u16 = 10000;
 
-    fn reserve() -> Ports {
+    pub fn reserve() -> Ports {
         let blocks = (11000..20900).step_by(usize::from(Ports::SIZE));
         // Start at different places, so that a port that was just given up rests a while.
         let first = std::process::id() as usize * 7 % blocks.len();
@@ -412,7 +412,7 @@ impl Ports {
         panic!("no free block of ports between 11000 and 20900");
     }
 
-    fn base(&self) -> u16 {
+    pub fn base(&self) -> u16 {
         self.mark.local_addr().expect("a bound socket").port()
     }
 
