@@ -119,10 +119,10 @@ impl Nodes {
     }
 
     /// Takes out all but those that `stays` is true of.
-    pub fn retain(&mut self, stays: impl FnMut(&Node) -> bool) {
+    pub fn retain(&mut self, mut stays: impl FnMut(&Node) -> bool) {
         match self {
             Nodes::Few(few) => change(few, |nodes| nodes.retain(stays)),
-            Nodes::Many(nodes) => **nodes = nodes.range(0..nodes.len()).cloned().filter(stays).collect(),
+            Nodes::Many(nodes) => **nodes = nodes.range(0..nodes.len()).filter(|node| stays(node)).cloned().collect(),
         }
         self.settle();
     }

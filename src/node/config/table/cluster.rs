@@ -1,5 +1,6 @@
 //! Redis Cluster.
 
+use super::newer::newer;
 use super::{INT, LONG, PORT, ULONG};
 use crate::node::config::directive::{Directive, choice, flag, memory, number, text};
 use crate::node::config::value::Value;
@@ -74,6 +75,17 @@ pub(super) const ROWS: &[Directive] = &[
         "Milliseconds of silence after which a primary that has a replica is replaced, where all nodes are coreslot; 0 means \
          cluster-node-timeout, or 3000 if ack-policy waits for replicas and the node timeout has its default.",
     ),
+    newer("cluster-announce-human-nodename", "", "A name of the node for the log."),
+    newer("cluster-compatibility-sample-ratio", "0", "How many commands are checked for use in a cluster."),
+    newer("cluster-announce-client-ipv4", "", "The IPv4 address that clients are told."),
+    newer("cluster-announce-client-ipv6", "", "The IPv6 address that clients are told."),
+    newer("cluster-announce-client-port", "0", "The port that clients are told."),
+    newer("cluster-announce-client-tls-port", "0", "The port with TLS that clients are told."),
+    newer("cluster-blacklist-ttl", "60", "Seconds for which a forgotten node stays forgotten."),
+    newer("cluster-config-save-behavior", "sync", "Whether a node ends that can't write nodes.conf."),
+    newer("cluster-manual-failover-timeout", "5000", "Milliseconds for which writes wait in a manual failover."),
+    newer("cluster-slot-migration-handoff-max-lag-bytes", "1048576", "How far a target may lag when it takes slots."),
+    newer("cluster-slot-migration-write-pause-timeout", "10000", "Milliseconds for which writes wait then."),
 ];
 
 fn hostname(value: &Value) -> Result<(), &'static str> {

@@ -1,5 +1,6 @@
 //! Up to which size collections keep their compact encodings.
 
+use super::newer::newer;
 use super::{INT, INT_MIN, LONG};
 use crate::node::config::directive::{Directive, memory, number};
 
@@ -25,4 +26,9 @@ pub(super) const ROWS: &[Directive] = &[
     memory("hll-sparse-max-bytes", 0, LONG, "3000", "Maximum size of a sparse HyperLogLog."),
     memory("stream-node-max-bytes", 0, LONG, "4kb", "Maximum size of a stream node; 0 is no limit."),
     number("stream-node-max-entries", 0, LONG, "100", "Maximum entries in a stream node; 0 is no limit."),
+    newer("set-max-listpack-entries", "128", "Members up to which a set has Redis 7.2's small encoding."),
+    newer("set-max-listpack-value", "64", "The longest member of a set in that encoding."),
+    newer("locale-collate", "", "The locale by which strings are compared."),
+    newer("stream-idmp-duration", "100", "Seconds for which a stream knows what a producer has sent."),
+    newer("stream-idmp-maxsize", "100", "How many such entries it knows."),
 ];

@@ -1,5 +1,6 @@
 //! Memory limits, eviction, expiry and freeing.
 
+use super::newer::newer;
 use super::{FREED_IN_STEPS, INT, LONG, NO_DEFRAG, OWN_TABLES, ULONG};
 use crate::node::config::directive::{Directive, choice, flag, memory, number};
 use crate::node::config::value::Value;
@@ -47,6 +48,7 @@ pub(super) const ROWS: &[Directive] = &[
         .without_effect(NO_DEFRAG),
     number("active-defrag-max-scan-fields", 1, LONG, "1000", "Maximum fields defragmented per step.")
         .without_effect(NO_DEFRAG),
+    newer("active-defrag-cycle-us", "500", "Microseconds of defragmentation in one go."),
 ];
 
 /// Redis's words where its allocator cannot do it either; its test suite knows them. In a file it is as common as without
