@@ -1,8 +1,7 @@
-//! The doors of a data core: the listeners it accepts on.
+//! The listeners of a data core.
 //!
-//! They are watched through one epoll descriptor, and the ring watches that. The ring must not hold a listener itself:
-//! what a ring holds outlives a killed process for a moment, and for that long the port would be taken and clients
-//! would connect to nobody. An epoll descriptor keeps none of the sockets in it alive.
+//! The ring polls an epoll descriptor instead of the listeners. Files held by a ring briefly outlive a killed process,
+//! which would keep the port bound and accepting. Epoll does not keep its sockets alive.
 
 use crate::data::plane::message::{ClientListener, Way};
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
@@ -11,28 +10,29 @@ use socket2::Socket;
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
-/// Connections taken from one listener before others get their turn.
+/// Maximum consecutive accepts per listener.
 const AT_ONCE: usize = 64;
 
-/// See the module's header.
+/// A set of listeners behind one pollable descriptor.
 pub struct Acceptor {
     epoll: OwnedFd,
     listeners: Vec<(Socket, Way)>,
 }
 
 impl Acceptor {
-    /// No doors yet.
+    /// Creates an acceptor with no listeners.
     ///
     /// # Errors
-    /// When the process has no descriptor left.
+    ///
+    /// If the process is out of file descriptors.
     pub fn new() -> io::Result<Acceptor> {
         Ok(Acceptor { epoll: epoll::create(CreateFlags::CLOEXEC)?, listeners: Vec::new() })
     }
 
-    /// Accepts on these from now on, and on no others.
+    /// Replaces the listeners.
     pub fn replace(&mut self, listeners: Vec<ClientListener>) -> io::Result<()> {
         for (listener, _) in self.listeners.drain(..) {
-            // Other descriptors of the socket may stay open, so it does not leave by itself.
+            // Closing does not deregister a socket that has other descriptors.
             let _ = epoll::delete(&self.epoll, &listener);
         }
         for ClientListener { listener, way } in listeners {
@@ -44,25 +44,26 @@ impl Acceptor {
         Ok(())
     }
 
-    /// The descriptor that is readable when somebody is at a door.
+    /// Returns a descriptor that is readable while connections are pending.
     pub fn raw_fd(&self) -> RawFd {
         self.epoll.as_raw_fd()
     }
 
-    /// Lets in who is at the doors, some at once.
+    /// Accepts a bounded number of pending connections.
     ///
     /// # Errors
-    /// When connections can't be taken (no descriptor left): try again later.
-    pub fn open(&mut self, mut let_in: impl FnMut(OwnedFd, Way)) -> io::Result<()> {
+    ///
+    /// If accepting fails, for example without free descriptors. The caller should retry later.
+    pub fn open(&mut self, mut on_accept: impl FnMut(OwnedFd, Way)) -> io::Result<()> {
         let mut trouble = Ok(());
         self.listeners.retain(|(listener, way)| {
             for _ in 0..AT_ONCE {
                 match listener.accept() {
-                    Ok((socket, _)) => let_in(socket.into(), *way),
+                    Ok((socket, _)) => on_accept(socket.into(), *way),
                     Err(error) if ended_before_accepted(&error) => {}
                     Err(error) => match error.kind() {
                         ErrorKind::WouldBlock => break,
-                        // It was shut, to be replaced.
+                        // The listener was shut down for replacement.
                         ErrorKind::InvalidInput => {
                             let _ = epoll::delete(&self.epoll, listener);
                             return false;
@@ -80,9 +81,9 @@ impl Acceptor {
     }
 }
 
-/// Returns whether accepting failed for this one connection, so that the next can be taken at once. Who makes such
-/// connections must not keep others out (CVE-2025-48367). Nothing that can last is among these, for it would be tried
-/// again without end. Source: accept(2), "Error handling".
+/// Returns whether an error affects only one connection, so that accepting can continue. Such connections must not lock
+/// out other clients (CVE-2025-48367). Persistent errors are excluded, because they would cause a busy loop. Source:
+/// accept(2), "Error handling".
 pub(crate) fn ended_before_accepted(error: &io::Error) -> bool {
     matches!(
         Errno::from_io_error(error),

@@ -33,7 +33,7 @@ pub struct WritePath {
     pub aof: Option<Arc<dyn AofAppender>>,
     /// The database that is selected at the end of the AOF.
     pub aof_db: Option<Db>,
-    /// For each core, the last batch that has its place.
+    /// The last sequenced batch of each core.
     pub ordered: Vec<u64>,
 }
 

@@ -1,10 +1,8 @@
-//! The loop of a data core: at most one `io_uring_enter` ends a turn.
+//! The event loop of a data core.
 //!
-//! A turn: take messages of the other cores; feed received bytes to the plane, which come behind those (why: see
-//! [`mesh`](crate::mesh)); run what background work is due; hand over messages; send every client's replies and sleep, in
-//! one system call.
-//! The thread sleeps only when nothing is left to do, and says so to the mesh before it does, so that
-//! whoever has something for it wakes it.
+//! Each turn handles mesh messages, then client input (see [`mesh`](crate::mesh) for why), runs background work and
+//! flushes messages. At most one `io_uring_enter` then sends all replies and waits. The thread sleeps only when idle,
+//! and first marks itself parked in the mesh so that senders wake it.
 
 use super::clock;
 use super::sockets::{Sockets, client_of, socket_of};
@@ -25,24 +23,23 @@ use std::io;
 use std::os::fd::RawFd;
 use std::sync::Arc;
 
-/// The watch number of the bell.
-const EAR: u16 = 0;
+/// Poll token of the wake socket.
+const WAKE_TOKEN: u16 = 0;
 
-/// The watch number of the doors.
-const DOORS: u16 = 1;
+/// Poll token of the acceptor.
+const ACCEPT_TOKEN: u16 = 1;
 
-/// What a data core is made of. Made on its own thread, since a ring can't move.
+/// The I/O driver of one plane. Created on its own thread, because a ring cannot move.
 pub struct DataCore {
     plane: Plane,
     ring: Ring,
     port: Endpoint<Message>,
     sockets: Sockets,
-    /// The listeners this core accepts on.
     doors: Acceptor,
-    /// Whether they are shut until the data is loaded, or is told to take long.
-    doors_shut: bool,
+    /// Whether accepting is suspended until loading finishes or turns out to be slow.
+    accept_paused: bool,
     /// Whether accepting failed and must be tried again.
-    doors_stuck: bool,
+    accept_failed: bool,
     next_core: u16,
     /// The rings of the data cores, to wake them.
     rings: Vec<RawFd>,
@@ -55,7 +52,7 @@ pub struct DataCore {
     intake: intake::Intake,
     /// Messages that found a full queue.
     backlog: VecDeque<(ThreadId, Message)>,
-    /// Whether a round is among the messages that have not left: a full queue or the gate can keep it for some turns.
+    /// Whether unsent messages include a round. A full queue or the reply gate can delay it for several turns.
     has_round: bool,
     /// Whether the append-only log is far behind.
     log_full: bool,
@@ -66,10 +63,10 @@ pub struct DataCore {
     next_tick_ns: u64,
     /// When the last turn's work was done.
     rests_since: u64,
-    /// A time by which all is in the core's log that the replies of this turn are about; `u64::MAX`: it is not yet.
+    /// A time by which the writes behind this turn's replies were in the core's log, or `u64::MAX` if they are not yet.
     logged_by: u64,
     stopping: bool,
-    clients_told: usize,
+    clients_reported: usize,
     connections: Vec<usize>,
     policy: WaitPolicy,
     /// Sockets to close once this turn's replies have left.
@@ -79,7 +76,7 @@ pub struct DataCore {
     links: links::LinkSockets,
 }
 
-/// The parts the start of the node provides.
+/// The resources that a data core is built from.
 pub struct Parts {
     /// The plane, with its store.
     pub plane: Plane,
@@ -95,18 +92,18 @@ pub struct Parts {
     pub rings: Vec<RawFd>,
     /// Wakes the bus core.
     pub bus_waker: Waker,
-    /// Hears the bus core.
+    /// Receives wakeups from the bus core.
     pub wake_socket: WakeSocket,
-    /// Sockets it can have.
+    /// The maximum number of sockets.
     pub sockets: u32,
-    /// What the node shows to clients with TLS.
+    /// The node's TLS identity.
     pub identity: Identity,
     /// Whether outgoing connections get tiny socket buffers (`debug-tiny-io`).
     pub tiny_io: bool,
 }
 
 impl DataCore {
-    /// Puts the parts together.
+    /// Creates a data core.
     pub fn new(parts: Parts) -> DataCore {
         let cores = parts.rings.len();
         DataCore {
@@ -115,8 +112,8 @@ impl DataCore {
             port: parts.port,
             sockets: Sockets::new(parts.sockets),
             doors: parts.doors,
-            doors_shut: true,
-            doors_stuck: false,
+            accept_paused: true,
+            accept_failed: false,
             next_core: 0,
             rings: parts.rings,
             bus_waker: parts.bus_waker,
@@ -136,7 +133,7 @@ impl DataCore {
             rests_since: u64::MAX,
             logged_by: u64::MAX,
             stopping: false,
-            clients_told: 0,
+            clients_reported: 0,
             connections: vec![0; cores],
             policy: WaitPolicy::default(),
             to_close: Vec::new(),
@@ -146,7 +143,7 @@ impl DataCore {
         }
     }
 
-    /// Accepts on these from now on, and on no others.
+    /// Replaces the listeners.
     fn listen(&mut self, share: Vec<ClientListener>) {
         if let Err(error) = self.doors.replace(share) {
             log::warn!("Accepting client connections: {error}");
@@ -158,7 +155,7 @@ impl DataCore {
     /// # Errors
     /// When the ring becomes unusable.
     pub fn run(mut self) -> io::Result<()> {
-        self.ring.watch(self.wake_socket.raw_fd(), EAR);
+        self.ring.watch(self.wake_socket.raw_fd(), WAKE_TOKEN);
         while !self.stopping {
             self.turn()?;
         }
@@ -167,7 +164,7 @@ impl DataCore {
 
     fn turn(&mut self) -> io::Result<()> {
         let started = clock::monotonic_ns();
-        // A system call of half a microsecond: for those who look for latency.
+        // This system call costs about 0.5 µs, so make it only for the latency monitor.
         let cpu = (self.plane.settings.latency_monitor_threshold > 0).then(clock::thread_cpu_ns);
         self.policy.activity.at(started, clock::thread_cpu_ns);
         self.logged_by = u64::MAX;
@@ -179,13 +176,13 @@ impl DataCore {
         if !self.completions.is_empty() {
             self.policy.record_event(started);
         }
-        self.plane.weigh_changed();
-        // Messages first: whatever a client has seen before it sent this, other cores have told before. That does not hold for
-        // what completes while large output leaves in mid-turn, so that is left to the next turn.
+        self.plane.measure_changed_clients();
+        // Handle messages first: they include everything a client observed before sending its input. That does not hold
+        // for completions reaped by a mid-turn flush, which wait for the next turn.
         let completed = self.completions.len();
         if self.take_messages(started)? {
             if self.plane.replication.confirmations.has_confirmed() && completed > 1 {
-                // Later these replies would wait for the log to have this turn's writes.
+                // Send now, or these replies would also wait for this turn's writes to be logged.
                 self.plane.replication.confirmations.postpone();
                 self.send_in_mid_turn()?;
             }
@@ -203,21 +200,21 @@ impl DataCore {
             }
             self.intake.end_turn(&mut self.completions);
         }
-        self.unlock_doors();
+        self.start_accepting();
         self.plane.end_waits();
         self.plane.end_late_migrations(&self.bump);
-        let mut more = self.plane.has_leftovers();
+        let mut more = self.plane.has_end_of_turn_work();
         if more {
-            self.plane.take_up_leftovers(&self.bump);
+            self.plane.run_end_of_turn_work(&self.bump);
         }
-        self.plane.weigh_changed();
+        self.plane.measure_changed_clients();
         if self.plane.has_long_work() && !self.plane.output.replies.bytes.is_empty() {
-            // These clients have waited for the last piece of it already.
+            // These clients have already waited for one step of background work.
             self.send_in_mid_turn()?;
         }
         more |= self.cron(started);
         self.serve_links();
-        self.plane.show_taken();
+        self.plane.publish_usage();
         self.act();
         self.postpone_confirmations();
         self.hand_over();
@@ -226,7 +223,7 @@ impl DataCore {
         let took = self.rests_since.saturating_sub(started);
         self.plane.stats.counters.took_turn(took, cpu.map(|cpu| clock::thread_cpu_ns().saturating_sub(cpu)));
         if took > limits::STOP_NS {
-            // Stopped in mid-turn: the next one's writes wait.
+            // The thread was suspended mid-turn, so hold the next turn's writes.
             self.plane.now.unix_ms = clock::unix_us() / 1000;
             self.plane.was_stopped();
         }
@@ -239,7 +236,7 @@ impl DataCore {
         Ok(())
     }
 
-    /// Lets the plane look ahead at what has come from clients.
+    /// Prefetches keys for the received input.
     fn prefetch_inputs(&self) {
         let inputs = self.completions.iter().take(limits::INPUTS_AHEAD).filter_map(|completion| match completion {
             Completion::Received(socket, buffer, length) if !self.secure.has(*socket) => {
@@ -250,7 +247,6 @@ impl DataCore {
         self.plane.prefetch_inputs(inputs, &self.bump);
     }
 
-    /// Deals with one completion.
     fn complete(&mut self, completion: Completion) -> io::Result<()> {
         match completion {
             Completion::Received(socket, buffer, length) => {
@@ -259,7 +255,7 @@ impl DataCore {
                     self.received_secure(socket, &buffer, length);
                 } else {
                     let bytes = self.ring.buffer(&buffer, length);
-                    hear(&mut self.plane, &mut self.handoffs, &self.bump, socket, bytes);
+                    feed_input(&mut self.plane, &mut self.handoffs, &self.bump, socket, bytes);
                 }
                 self.ring.release(buffer);
                 if length == self.ring.buffer_size() {
@@ -277,7 +273,7 @@ impl DataCore {
                     _ if self.handoffs.has(socket) || self.plane.is_relocating(client_of(socket)) => {
                         self.ring.install(socket)
                     }
-                    // Buffers ran out, or a pause is over or beginning: the socket decides whether to go on.
+                    // Out of buffers, or cancelled for a pause. The socket's state decides whether to rearm.
                     Err(error) if matches!(error.raw_os_error(), Some(libc::ENOBUFS | libc::ECANCELED)) => {
                         self.receive_more(socket);
                     }
@@ -296,7 +292,7 @@ impl DataCore {
                 if let Some(client) = self.plane.clients.get_mut(client) {
                     client.backlog.in_flight = client.backlog.in_flight.saturating_sub(bytes.len());
                     if result.is_err() {
-                        // What it has sent is still to be read.
+                        // Its remaining input must still be read.
                         self.plane.silence(client_of(socket).index);
                     } else {
                         self.send_rest(socket);
@@ -305,17 +301,17 @@ impl DataCore {
             }
             Completion::Installed(socket, fd) if self.handoffs.has(socket) => self.departed(socket, fd),
             Completion::Installed(socket, fd) => self.send_connection(socket, fd),
-            Completion::Readable(DOORS) => self.open_doors(),
+            Completion::Readable(ACCEPT_TOKEN) => self.accept_pending(),
             Completion::Readable(_) => {
                 self.wake_socket.hush();
-                self.ring.watch(self.wake_socket.raw_fd(), EAR);
+                self.ring.watch(self.wake_socket.raw_fd(), WAKE_TOKEN);
             }
             Completion::Woken | Completion::SendShort(..) => {}
         }
         Ok(())
     }
 
-    /// Notes that nothing more comes from a socket, and nobody is there to get anything.
+    /// Handles a connection that is broken in both directions.
     fn peer_is_gone(&mut self, socket: Socket) {
         let client = client_of(socket);
         if self.plane.clients.get(client).is_some() {
@@ -324,8 +320,8 @@ impl DataCore {
         }
     }
 
-    /// Takes what other threads sent, a bounded number of messages. Returns whether clients' bytes may be read next: not while
-    /// there are older messages.
+    /// Handles a bounded number of messages. Returns whether client input may follow, which it must not while older
+    /// messages remain.
     fn take_messages(&mut self, started: u64) -> io::Result<bool> {
         self.port.look();
         let mut cut = None;
@@ -348,8 +344,8 @@ impl DataCore {
             match message {
                 Message::Adopt(new) => {
                     self.adopt(*new);
-                    // Core 0 has counted it in advance: it must be told, also if it was refused.
-                    self.clients_told = usize::MAX;
+                    // Core 0 counted this client in advance, so report the count even if it was rejected.
+                    self.clients_reported = usize::MAX;
                 }
                 Message::Relocate(connection) => self.take_connection(from, *connection),
                 Message::Attach(link, ring) => {
@@ -368,7 +364,7 @@ impl DataCore {
                 Message::Apply(batch) => {
                     self.plane.message(from, Message::Apply(batch), &self.bump);
                     if clock::monotonic_ns().saturating_sub(started) > limits::APPLY_NS {
-                        // A replica's clients read what there is of the stream, however much more has come.
+                        // A replica's clients need not wait for the rest of the replication stream.
                         return Ok(true);
                     }
                 }
@@ -379,7 +375,7 @@ impl DataCore {
         Ok(false)
     }
 
-    /// Sends what there is in the middle of a turn, if that is much.
+    /// Flushes mid-turn if the output exceeds its limit.
     fn flush_large_output(&mut self) -> io::Result<()> {
         if self.plane.output.replies.size() <= limits::FLUSH_OUTPUT {
             return Ok(());
@@ -392,39 +388,39 @@ impl DataCore {
         self.flush(Wait::Poll)
     }
 
-    /// Has what this core has said in the log written before the replies leave that follow from it.
-    fn heed_words(&mut self) {
+    /// Delays subsequent replies until this core's server log lines are written.
+    fn issue_log_barrier(&mut self) {
         if log_barrier::take() {
             let number = self.reply_gate.said();
             self.plane.output.messages.push((self.plane.bus(), Message::Tell(Notice::Said(number))));
         }
     }
 
-    /// Background work that is due; whether there is more that should not wait.
+    /// Runs due background work. Returns whether more is pending.
     fn cron(&mut self, now: u64) -> bool {
-        self.tell_clients();
+        self.report_client_count();
         if now < self.next_tick_ns {
             return self.plane.idle_work();
         }
         self.next_tick_ns = now + 1_000_000_000 / u64::from(self.plane.settings.hz.max(1));
-        if std::mem::take(&mut self.doors_stuck) {
-            self.ring.watch(self.doors.raw_fd(), DOORS);
+        if std::mem::take(&mut self.accept_failed) {
+            self.ring.watch(self.doors.raw_fd(), ACCEPT_TOKEN);
         }
         self.plane.tick(&self.bump)
     }
 
-    /// Tells core 0, which watches over `maxclients`, how many clients are here.
-    fn tell_clients(&mut self) {
+    /// Reports the client count to core 0, which enforces `maxclients`.
+    fn report_client_count(&mut self) {
         let clients = self.plane.clients.len();
         if self.plane.core().0 == 0 {
             self.connections[0] = clients;
-        } else if clients != self.clients_told {
-            self.clients_told = clients;
+        } else if clients != self.clients_reported {
+            self.clients_reported = clients;
             self.plane.output.messages.push((ThreadId(0), Message::Tell(Notice::Clients(clients))));
         }
     }
 
-    /// Does what the plane asks for.
+    /// Executes the plane's pending actions.
     fn act(&mut self) {
         for action in std::mem::take(&mut self.plane.output.actions) {
             match action {
@@ -436,9 +432,9 @@ impl DataCore {
         }
     }
 
-    /// Messages to others: into the queues, and a wake-up for those who sleep.
+    /// Flushes messages to the mesh and wakes parked receivers.
     fn hand_over(&mut self) {
-        self.heed_words();
+        self.issue_log_barrier();
         self.has_round |= self.plane.end_turn();
         self.commit();
         if self.reply_gate.must_wait(self.plane.awaited_batch()) {
@@ -480,9 +476,9 @@ use crate::cores::data_core::reply_gate::ReplyGate;
 use crate::cores::data_core::wait_policy::WaitPolicy;
 use secure::Secure;
 
-/// Bytes came from a client, or from one that is leaving.
-fn hear(plane: &mut Plane, handoffs: &mut ReplicaHandoffs, bump: &Bump, socket: Socket, bytes: &[u8]) {
-    handoffs.hear(socket, bytes);
+/// Passes received bytes to the plane or to a pending replica handoff.
+fn feed_input(plane: &mut Plane, handoffs: &mut ReplicaHandoffs, bump: &Bump, socket: Socket, bytes: &[u8]) {
+    handoffs.feed_input(socket, bytes);
     if plane.clients.get(client_of(socket)).is_some_and(|client| !client.session.closing) {
         plane.received(client_of(socket).index, bytes, bump);
     }

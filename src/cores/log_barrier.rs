@@ -1,5 +1,5 @@
-//! What this thread has said in the log since it last looked: a data core sends the replies that follow from it only
-//! when it is written, so that who sees one finds its reason.
+//! Tracks whether this thread wrote to the server log. A data core delays subsequent replies until the lines are
+//! written, so that a client can find the reason for a reply in the log.
 
 use std::cell::Cell;
 
@@ -7,12 +7,12 @@ thread_local! {
     static SAID: Cell<bool> = const { Cell::new(false) };
 }
 
-/// This thread has said something that may be the reason of a reply.
+/// Records that this thread logged a line that may explain a reply.
 pub fn said() {
     SAID.set(true);
 }
 
-/// Returns whether it has since this was last asked.
+/// Returns and clears the flag.
 #[inline]
 pub fn take() -> bool {
     SAID.replace(false)

@@ -1,5 +1,5 @@
-//! The threads of a node: the loop of a data core, and the bus core. Here, and only here, planes meet
-//! sockets, queues and clocks.
+//! The node's threads: the data cores and the bus core. Only these drivers connect the planes to sockets, queues and
+//! clocks.
 
 pub mod acceptor;
 pub mod bus;

@@ -1,8 +1,7 @@
-//! The sockets of one data core: which slots of the ring's file table are in use, and by whom.
+//! Allocation and state of the sockets in a ring's file table.
 //!
-//! A socket is closed in steps, because the kernel may still hold requests for it: its receive must have
-//! ended and its owned send be over before the descriptor goes; and the slot is used again only after the
-//! close has been handed to the kernel.
+//! Closing takes several steps, because the kernel may have requests in flight. The receive and any owned send must
+//! complete first, and the slot is reused only after the close is submitted.
 
 use crate::base::ids::{ClientRef, ClientSlot};
 use crate::base::parcel::Parcel;
@@ -13,7 +12,7 @@ struct State {
     generation: u32,
     open: bool,
     receiving: bool,
-    /// Whether that receive ends by itself, or has been told to.
+    /// Whether the receive is single-shot or has been cancelled.
     ends_soon: bool,
     /// Whether the last bytes were of a long argument.
     sends_long: bool,
@@ -26,13 +25,13 @@ struct State {
 pub struct Sockets {
     states: Vec<State>,
     free: Vec<u32>,
-    /// Closed in this turn; free once the kernel has been told.
+    /// Slots closed in this turn, reusable after submission.
     closed: Vec<u32>,
     limit: u32,
 }
 
 impl Sockets {
-    /// Room for `limit` sockets.
+    /// Creates a table for up to `limit` sockets.
     pub fn new(limit: u32) -> Sockets {
         Sockets { states: Vec::new(), free: Vec::new(), closed: Vec::new(), limit }
     }
@@ -61,8 +60,8 @@ impl Sockets {
         self.receive_or_land(ring, socket, || None);
     }
 
-    /// Does the same, into the memory that `lend` may give, and so many bytes. After a long argument only one buffer is taken:
-    /// another one is likely to begin in it.
+    /// Like `receive`, but into the buffer and length from `lend`, if any. After a long argument, receives only one
+    /// buffer, because another is likely to follow.
     pub fn receive_or_land(
         &mut self,
         ring: &mut Ring,
@@ -82,7 +81,7 @@ impl Sockets {
         }
     }
 
-    /// Has the receive end, as a long argument has begun.
+    /// Cancels the multishot receive at the start of a long argument.
     pub fn expect_long(&mut self, ring: &mut Ring, socket: Socket) {
         let Some(state) = self.state(socket) else { return };
         state.sends_long = true;
@@ -103,13 +102,13 @@ impl Sockets {
         }
     }
 
-    /// Stops reading from a socket that is to be given away; whether nothing was being received any more.
+    /// Stops reading before a handoff. Returns true if no receive is in flight.
     pub fn stop(&mut self, ring: &mut Ring, socket: Socket) -> bool {
         self.pause(ring, socket, true);
         self.state(socket).is_some_and(|state| !state.receiving)
     }
 
-    /// The kernel has ended the receive.
+    /// Handles the end of a receive.
     pub fn receive_ended(&mut self, ring: &mut Ring, socket: Socket) {
         if let Some(state) = self.state(socket) {
             state.receiving = false;
@@ -117,7 +116,7 @@ impl Sockets {
         }
     }
 
-    /// Returns whether an owned send is under way.
+    /// Returns whether an owned send is in flight.
     pub fn is_sending(&mut self, socket: Socket) -> bool {
         self.state(socket).is_some_and(|state| state.sending)
     }
@@ -127,7 +126,7 @@ impl Sockets {
         self.state(socket).is_some_and(|state| !state.closing)
     }
 
-    /// Sends `bytes` in the ring's own time.
+    /// Starts an asynchronous send that owns `bytes`.
     pub fn send_owned(&mut self, ring: &mut Ring, socket: Socket, bytes: impl Into<Parcel>) {
         if let Some(state) = self.state(socket) {
             state.sending = true;
@@ -135,7 +134,7 @@ impl Sockets {
         }
     }
 
-    /// An owned send is over.
+    /// Handles the completion of an owned send.
     pub fn sent(&mut self, ring: &mut Ring, socket: Socket) {
         if let Some(state) = self.state(socket) {
             state.sending = false;
@@ -167,7 +166,7 @@ impl Sockets {
         }
     }
 
-    /// The kernel has been handed all closes so far.
+    /// Frees the slots of closed sockets. Call after submitting to the kernel.
     pub fn turn_over(&mut self) {
         self.free.append(&mut self.closed);
     }

@@ -1,5 +1,5 @@
-//! Waking threads that sleep in the kernel. A data core is woken by another data core through its ring,
-//! and by the bus core through a socket that its ring watches; the bus core by writing to its socket.
+//! Cross-thread wakeups. Data cores wake each other through their rings. Wakeups to and from the bus core use socket
+//! pairs.
 
 use std::io::{self, Read, Write};
 use std::os::fd::{AsRawFd, RawFd};
@@ -13,7 +13,7 @@ pub struct Waker(UnixStream);
 #[derive(Debug)]
 pub struct WakeSocket(UnixStream);
 
-/// A bell and the ear that hears it.
+/// Creates a connected waker and wake socket.
 pub fn waker() -> io::Result<(Waker, WakeSocket)> {
     let (waker, wake_socket) = UnixStream::pair()?;
     waker.set_nonblocking(true)?;
@@ -22,12 +22,12 @@ pub fn waker() -> io::Result<(Waker, WakeSocket)> {
 }
 
 impl Waker {
-    /// Wakes the listener. A full socket is fine: then it is awake or about to be.
+    /// Wakes the thread. A full socket means that a wakeup is already pending.
     pub fn ring(&self) {
         let _ = (&self.0).write(&[1]);
     }
 
-    /// Another handle on the same bell.
+    /// Duplicates the waker.
     pub fn try_clone(&self) -> io::Result<Waker> {
         self.0.try_clone().map(Waker)
     }
@@ -44,13 +44,13 @@ impl WakeSocket {
         self.0.as_raw_fd()
     }
 
-    /// Forgets all rings so far.
+    /// Drains pending wakeups.
     pub fn hush(&self) {
         let mut sink = [0; 64];
         while matches!((&self.0).read(&mut sink), Ok(count) if count == sink.len()) {}
     }
 
-    /// Another handle on it.
+    /// Duplicates the underlying stream.
     pub fn to_stream(&self) -> io::Result<UnixStream> {
         self.0.try_clone()
     }

@@ -1,35 +1,33 @@
-//! How busy a data core is: how much of the time it works, and how many of its sockets send within a short time.
+//! Estimates a data core's load and active clients, for wakeup batching.
 //!
-//! When many clients keep a core busy, it need not wake up for each one's request: it can sleep until
-//! half of them have sent one, and then does one turn, one system call and one wake-up for all of them, while the
-//! other half makes its next requests. How many it may wait for follows from how many clients sent something lately; a
-//! lone client is never kept waiting. How long it may wait follows from how much it works: at half load a quarter of the
-//! most, at a tenth nearly nothing, for a core with time to spare saves nothing that anybody needs.
+//! A busy core can sleep until half of its recently active clients have sent a request, and serve them with one wakeup
+//! and one system call while the other half prepares. A lone client is never delayed. The timeout scales with the
+//! square of the load, because a mostly idle core gains nothing from batching.
 //!
-//! Cores that send each other long batches do not wait: their turns are full already, and each would hold up the other.
+//! Cores that exchange long batches do not wait: their turns are already full, and they would delay each other.
 
 use std::time::Duration;
 
-/// The time that counts as lately, in nanoseconds.
+/// The measurement window.
 const WINDOW_NS: u64 = 1_000_000;
 
-/// With a sync a write takes so many times as long as on its data core alone: so much busier the node is, and more patient.
+/// How much longer a write takes with fsync. Scales both the load and the timeout.
 const SYNC_FACTOR: u32 = 4;
 
-/// Of those who sent lately, one in this many is waited for.
+/// Divides the active clients to give the batch size.
 const SHARE: usize = 2;
 
-/// Fewer completions than this are not worth waiting for: measured, that costs more than it saves.
+/// The minimum batch size. Smaller batches were measured to cost more than they save.
 const FEWEST: usize = 4;
 
 /// The most completions to wait for.
 const MOST: usize = 32;
 
-/// Of the time that others may wait, one part in this many where other cores have lately asked for more than hops: who waits
-/// for a store keeps all its clients waiting.
+/// Divides the timeout after recent lock requests or queries, because a core that waits for a shard stalls all its
+/// clients.
 const SHARE_IF_ASKED: u32 = 4;
 
-/// Counts the sockets that sent something in the current window of time, and remembers the last one.
+/// Counts active sockets in the current and previous windows.
 #[derive(Default)]
 pub struct Activity {
     window: u64,
@@ -41,15 +39,15 @@ pub struct Activity {
     asked: u64,
     /// The last window for which a long batch of hops counts.
     hurries_until: u64,
-    /// When the window began, and what the thread had worked by then.
+    /// The window's start time, and the thread's CPU time at that point.
     began_ns: u64,
     worked_ns: u64,
-    /// How much of the last windows it worked, 0 to 1.
+    /// Smoothed CPU utilization, from 0 to 1.
     load: f32,
 }
 
 impl Activity {
-    /// The time is `now`; `worked` tells how much of it the thread has worked so far. Both in nanoseconds.
+    /// Advances to `now`. `worked` returns the thread's CPU time. Both are in nanoseconds.
     pub fn at(&mut self, now: u64, worked: impl FnOnce() -> u64) {
         let window = now / WINDOW_NS + 1;
         if window != self.window {
@@ -63,7 +61,7 @@ impl Activity {
         }
     }
 
-    /// This socket sent something.
+    /// Records input on a socket.
     pub fn saw(&mut self, slot: u32) {
         let slot = slot as usize;
         if self.seen.len() <= slot {
@@ -74,28 +72,28 @@ impl Activity {
         }
     }
 
-    /// Another core asked for something.
+    /// Records a request from another core.
     pub fn was_asked(&mut self) {
         self.asked = self.window;
     }
 
-    /// Notes that a long batch of hops has come, or come back.
+    /// Records the arrival or return of a long hop batch.
     pub fn had_long_batch(&mut self) {
         self.hurries_until = self.window + 1;
     }
 
-    /// Returns how many completions are worth waiting for, and how long at most, if the busiest core may wait for `most`.
+    /// Returns the number of completions to wait for and the timeout, which is `most` at full load.
     pub fn gathers(&self, most: Duration) -> Option<(usize, Duration)> {
-        self.weigh((self.before.max(self.senders) / SHARE).min(MOST), self.load, most)
+        self.batch_limits((self.before.max(self.senders) / SHARE).min(MOST), self.load, most)
             .filter(|_| self.window > self.hurries_until)
     }
 
-    /// Returns the same for so many clients that are to share a sync.
+    /// Like `gathers`, for `clients` that should share an fsync.
     pub fn gathers_for_sync(&self, clients: usize, most: Duration) -> Option<(usize, Duration)> {
-        self.weigh(clients, (self.load * SYNC_FACTOR as f32).min(1.0), most * SYNC_FACTOR)
+        self.batch_limits(clients, (self.load * SYNC_FACTOR as f32).min(1.0), most * SYNC_FACTOR)
     }
 
-    fn weigh(&self, events: usize, load: f32, most: Duration) -> Option<(usize, Duration)> {
+    fn batch_limits(&self, events: usize, load: f32, most: Duration) -> Option<(usize, Duration)> {
         let is_asked = self.window <= self.asked + 1;
         (events >= FEWEST)
             .then(|| (events, most.mul_f32(load * load) / if is_asked { SHARE_IF_ASKED } else { 1 }))

@@ -1,6 +1,6 @@
-//! New connections: which core serves them, and who is turned away.
+//! Accepts or rejects new connections, and assigns them to cores.
 
-use super::{DOORS, DataCore};
+use super::{ACCEPT_TOKEN, DataCore};
 use crate::cores::sockets::client_of;
 use crate::data::plane::Plane;
 use crate::data::plane::message::{Ends, Message, NewClient, ThreadId, Way};
@@ -10,30 +10,30 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 
 impl DataCore {
-    /// Nobody is let in while the data is being loaded, unless that takes long: then they are told so.
-    pub(super) fn unlock_doors(&mut self) {
+    /// Starts accepting once loading has finished, or is slow enough that clients should get LOADING errors.
+    pub(super) fn start_accepting(&mut self) {
         let disk = &self.plane.replication.state.disk;
-        if self.doors_shut && (!disk.loading || disk.loads_long) {
-            self.doors_shut = false;
-            self.ring.watch(self.doors.raw_fd(), DOORS);
+        if self.accept_paused && (!disk.loading || disk.loads_long) {
+            self.accept_paused = false;
+            self.ring.watch(self.doors.raw_fd(), ACCEPT_TOKEN);
         }
     }
 
-    /// Takes the connections that wait.
-    pub(super) fn open_doors(&mut self) {
+    /// Accepts pending connections.
+    pub(super) fn accept_pending(&mut self) {
         let mut new = Vec::new();
         match self.doors.open(|fd, way| new.push((fd, way))) {
-            Ok(()) => self.ring.watch(self.doors.raw_fd(), DOORS),
+            Ok(()) => self.ring.watch(self.doors.raw_fd(), ACCEPT_TOKEN),
             Err(error) => {
-                // The next tick tries again; until then the kernel keeps who waits.
+                // Retry on the next tick. Connections stay in the listen backlog.
                 log::warn!("Accepting client connection: {error}");
-                self.doors_stuck = true;
+                self.accept_failed = true;
             }
         }
         new.into_iter().for_each(|(fd, way)| self.accepted(way, fd));
     }
 
-    /// Takes a connection, or hands it to the core whose turn it is.
+    /// Serves a connection here, or assigns it round-robin.
     fn accepted(&mut self, way: Way, fd: OwnedFd) {
         let new = Box::new(describe(fd, way));
         let me = self.plane.core().0 as u16;
@@ -57,7 +57,7 @@ impl DataCore {
     }
 
     pub(super) fn adopt(&mut self, new: NewClient) {
-        // With TLS, it has to be greeted before it can be told.
+        // A TLS client can only get the error after the handshake.
         if !new.ends.tls && is_protected(&self.plane, new.ends.local) {
             refuse(new, PROTECTED);
             return;
@@ -83,25 +83,25 @@ impl DataCore {
         self.sockets.receive(&mut self.ring, socket);
     }
 
-    /// Puts a descriptor into the ring. Returns whether that has worked; if not, the socket is closed.
+    /// Registers a descriptor with the ring. On failure, closes the socket and returns false.
     pub(super) fn put_into_ring(&mut self, socket: Socket, fd: OwnedFd) -> bool {
         if !self.ring.can_install() {
             self.handoffs.keep(socket, &fd);
         }
         let Err(error) = self.ring.adopt(socket, fd) else { return true };
-        log::warn!("A connection could not be taken over: {error}");
+        log::warn!("Failed to register a connection with the ring: {error}");
         self.handoffs.take_spare(socket);
         self.sockets.close(&mut self.ring, socket);
         false
     }
 }
 
-/// Returns whether a client that comes from this machine, or does not, is kept out.
+/// Returns whether protected mode rejects a client.
 pub(super) fn is_protected(plane: &Plane, local: bool) -> bool {
     plane.settings.protected_mode && plane.access.users.default_user().is_without_password() && !local
 }
 
-/// Closes a connection that is not taken, with the reason. One with TLS would take that for nonsense.
+/// Closes a rejected connection, sending the reason unless it expects TLS.
 fn refuse(new: NewClient, reason: &str) {
     use std::io::Write;
     if new.ends.tls {
@@ -126,7 +126,7 @@ pub(super) fn prepare(fd: &OwnedFd, keepalive: u32) {
     }
 }
 
-/// Returns who is at the other end.
+/// Looks up a connection's endpoints.
 fn describe(fd: OwnedFd, Way { handed_out, tls, is_proxied }: Way) -> NewClient {
     let socket = socket2::SockRef::from(&fd);
     let name = |address: io::Result<socket2::SockAddr>| address.ok().and_then(|address| address.as_socket());

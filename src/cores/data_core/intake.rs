@@ -1,12 +1,13 @@
-//! Bounds what a turn takes from clients that send very much at once, so that others need not wait for all of it.
+//! Limits bulk input per turn, so that heavy senders do not starve other clients.
 //!
-//! Only full receive buffers count. Beyond the bound, all that comes of their sockets is put off to the next turn, in its order.
+//! Only full receive buffers count. Above the limit, all completions of their sockets are deferred to the next turn, in
+//! order.
 
 use crate::base::limits;
 use crate::ring::{Completion, Socket};
 use std::collections::VecDeque;
 
-/// What the current turn has taken, and put off.
+/// The current turn's bulk input and deferred completions.
 #[derive(Default)]
 pub struct Intake {
     /// Bytes in full buffers.
@@ -16,7 +17,7 @@ pub struct Intake {
 }
 
 impl Intake {
-    /// Returns a completion that is for this turn, and keeps any other. Buffers are full with `buffer_size` bytes.
+    /// Returns the completion, or defers it. A buffer is full at `buffer_size` bytes.
     #[inline(always)]
     pub fn admit(&mut self, completion: Completion, buffer_size: usize) -> Option<Completion> {
         if self.bulk >= limits::BULK_INPUT_PER_TURN {
@@ -42,7 +43,7 @@ impl Intake {
         None
     }
 
-    /// Puts what was kept in front of what is left for the next turn.
+    /// Prepends the deferred completions to the next turn's.
     #[inline(always)]
     pub fn end_turn(&mut self, completions: &mut VecDeque<Completion>) {
         if std::mem::take(&mut self.bulk) >= limits::BULK_INPUT_PER_TURN {

@@ -1,7 +1,7 @@
-//! Long arguments of clients without TLS are received into their own memory ([`Ring::receive_into`](crate::ring::Ring)).
+//! Receives long arguments of non-TLS clients in place ([`Ring::receive_into`](crate::ring::Ring)).
 //!
-//! A multishot receive takes all that a socket has before anybody has seen what it is. So it is ended when a long argument
-//! begins, and begun again after the first buffer without one.
+//! A multishot receive drains the socket before its data is parsed. It is therefore cancelled when a long argument
+//! starts, and rearmed after the first buffer without one.
 
 use super::DataCore;
 use crate::base::limits;
@@ -9,21 +9,21 @@ use crate::cores::sockets::client_of;
 use crate::ring::{Landing, Socket};
 
 impl DataCore {
-    /// Ends the receive of a socket that has just filled a buffer, if much of a long argument is still to come.
+    /// Cancels the multishot receive after a full buffer if much of a long argument is missing.
     pub(super) fn look_for_long_argument(&mut self, socket: Socket) {
         if self.may_land(socket) && self.plane.awaits_long_argument(client_of(socket)) {
             self.sockets.expect_long(&mut self.ring, socket);
         }
     }
 
-    /// Goes on receiving from a client whose receive has ended.
+    /// Rearms a client's receive.
     pub(super) fn receive_more(&mut self, socket: Socket) {
         let may_land = self.may_land(socket);
         let lend = || may_land.then(|| self.plane.lend_long_argument(client_of(socket))).flatten();
         self.sockets.receive_or_land(&mut self.ring, socket, lend);
     }
 
-    /// Gives a client the memory of its long argument back.
+    /// Returns a long argument's buffer to its client.
     pub(super) fn landed(&mut self, socket: Socket, mut landing: Box<Landing>) {
         self.policy.activity.saw(socket.slot);
         let bytes = std::mem::take(&mut landing.bytes);

@@ -12,7 +12,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 
-/// See the module's header.
+/// Maps between links and sockets.
 #[derive(Default)]
 pub(super) struct LinkSockets {
     sockets: HashMap<LinkId, (Socket, Option<Session>)>,
@@ -25,7 +25,7 @@ impl LinkSockets {
         LinkSockets { tiny_io, ..LinkSockets::default() }
     }
 
-    /// Returns the link that a completion is of, if any.
+    /// Returns the link that a completion belongs to, if any.
     #[inline]
     pub(super) fn link_of(&self, completion: &Completion) -> Option<LinkId> {
         match completion {
@@ -39,7 +39,7 @@ impl LinkSockets {
 }
 
 impl DataCore {
-    /// Does what the plane asks for.
+    /// Executes the plane's pending link operations.
     #[inline]
     pub(super) fn serve_links(&mut self) {
         if self.plane.has_link_orders() {
@@ -67,7 +67,7 @@ impl DataCore {
         }
     }
 
-    /// Begins to connect. The first send waits for that, and tells if it fails.
+    /// Starts a nonblocking connect. The first send waits for it and reports any failure.
     fn dial(&mut self, link: LinkId, address: SocketAddr) -> io::Result<()> {
         let session = self.plane.settings.proxy.tls.then(|| self.secure.identity.connect()).transpose();
         let session = session.map_err(|error| io::Error::other(error.to_string()))?;
@@ -106,7 +106,7 @@ impl DataCore {
         }
     }
 
-    /// Deals with one completion of a link.
+    /// Handles a completion on a link.
     pub(super) fn complete_for_link(&mut self, link: LinkId, completion: Completion) -> io::Result<()> {
         let is_alive = match completion {
             Completion::Received(_, buffer, length) => {

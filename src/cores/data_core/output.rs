@@ -1,4 +1,4 @@
-//! What leaves a data core: the replies of a turn, and what slow sockets did not take of earlier ones.
+//! Sends each turn's replies and the backlog of slow sockets.
 
 use super::DataCore;
 use crate::base::ids::ClientRef;
@@ -11,7 +11,7 @@ use std::io;
 use std::ops::Range;
 
 impl DataCore {
-    /// Sends all replies that may leave and waits as told; completions are queued for the next turn.
+    /// Sends all releasable replies, then waits according to `wait`. Completions are queued for the next turn.
     pub(super) fn flush(&mut self, wait: Wait) -> io::Result<()> {
         let awaited = self.plane.awaited_batch();
         // A reply must not overtake the messages of its command: the client could ask another core that lacks them.
@@ -27,7 +27,7 @@ impl DataCore {
         self.send(wait)
     }
 
-    /// Keeps the replies made so far until the append-only log has batch `awaited`.
+    /// Withholds the replies so far until batch `awaited` is committed.
     fn withhold(&mut self, awaited: u64) {
         let mut out = std::mem::take(&mut self.plane.output.replies);
         out.close();
@@ -44,7 +44,7 @@ impl DataCore {
     fn send(&mut self, wait: Wait) -> io::Result<()> {
         self.plan_sends();
         debug_assert!(self.send_buffer.has_distinct_sockets(), "a second send could overtake the rest of a short one");
-        // An earlier send of this turn may have fetched the very completion that was to end the sleep.
+        // An earlier send in this turn may have reaped the completion that would end the sleep.
         self.ring.turn(&self.send_buffer, if self.completions.is_empty() { wait } else { Wait::Poll })?;
         self.sockets.turn_over();
         self.ring.completions(&mut self.fresh)?;
@@ -64,7 +64,7 @@ impl DataCore {
         Ok(())
     }
 
-    /// Returns whether connections are closed or handed over after this turn's replies, which must not wait for a sleep.
+    /// Returns whether a close or handoff follows this turn's replies, in which case the core must not sleep.
     #[inline]
     pub(super) fn has_finished(&self) -> bool {
         let is_done =
@@ -80,7 +80,7 @@ impl DataCore {
         finished.any(|client| !self.reply_gate.has_replies_for(client))
     }
 
-    /// Makes sends of the plane's segments; those of busy sockets wait behind what they owe already.
+    /// Plans a send for each segment, or appends it to a busy socket's backlog.
     fn plan_sends(&mut self) {
         self.plane.output.replies.close();
         std::mem::swap(&mut self.plane.output.replies.bytes, &mut self.send_buffer.bytes);
@@ -115,7 +115,8 @@ impl DataCore {
         self.plane.output.replies.segments.clear();
     }
 
-    /// Sends the segment of a client that gets long strings, now (`attached` bytes) or still: in this turn if they are not too much.
+    /// Sends a segment for a client with new (`attached` bytes) or queued attachments, in this turn if they are small
+    /// enough.
     fn send_with_strings(&mut self, segment: &Segment, attachments: &mut Attachments, attached: usize) {
         let Segment { client, start, end } = *segment;
         let (socket, is_owed_nothing) = (socket_of(client), self.plane.clients[client.index].backlog.bytes() == 0);
@@ -133,12 +134,12 @@ impl DataCore {
         self.send_parcels(socket, parts);
     }
 
-    /// Has replies leave piece by piece, behind all that the socket is owed.
+    /// Appends replies to the socket's backlog, to be sent in chunks.
     #[cold]
     fn send_parcels(&mut self, socket: Socket, parcels: Vec<Parcel>) {
         let client = client_of(socket).index;
         self.plane.clients[client].backlog.add_parcels(parcels);
-        self.plane.weigh(client);
+        self.plane.mark_memory_changed(client);
         self.send_rest(socket);
     }
 
@@ -150,7 +151,7 @@ impl DataCore {
                 || client.gets_more_soon() && client.backlog.unsent.len() + part.len() < limits::HELD_REPLIES
             {
                 client.backlog.unsent.extend_from_slice(&bytes[part]);
-                return self.plane.weigh(client_of(socket).index);
+                return self.plane.mark_memory_changed(client_of(socket).index);
             }
             if !client.backlog.unsent.is_empty() {
                 let start = bytes.len();
@@ -164,7 +165,7 @@ impl DataCore {
         }
     }
 
-    /// A socket took only a part.
+    /// Handles a short or failed send.
     fn sent_short(&mut self, index: u32, result: io::Result<usize>) {
         let send = *self.send_buffer.sends.get(index as usize).expect("a short send is reported in its own turn");
         self.plane.stats.counters.short_sends += 1;
@@ -178,12 +179,12 @@ impl DataCore {
             Ok(taken) => {
                 if let Some(client) = self.plane.clients.get_mut(client) {
                     client.backlog.unsent.extend_from_slice(&self.send_buffer.bytes[send.start + taken..send.end]);
-                    self.plane.weigh(client_of(send.socket).index);
+                    self.plane.mark_memory_changed(client_of(send.socket).index);
                     self.send_rest(send.socket);
                 }
             }
             Err(_) => {
-                // What it has sent is still to be read.
+                // Its remaining input must still be read.
                 if self.plane.clients.get(client).is_some() {
                     self.plane.silence(client.index);
                 }
@@ -191,7 +192,7 @@ impl DataCore {
         }
     }
 
-    /// Sends what a slow socket is owed: all its bytes at once, then the next piece of its parcels.
+    /// Sends a slow socket's backlog: first its unsent bytes, then its parcels chunk by chunk.
     pub(super) fn send_rest(&mut self, socket: Socket) {
         let Some(client) = self.plane.clients.get_mut(client_of(socket)) else { return };
         if client.backlog.in_flight > 0 {
@@ -212,12 +213,12 @@ impl DataCore {
         }
     }
 
-    /// Marks a socket to be closed after this turn's replies have left.
+    /// Schedules a close after this turn's replies are sent.
     pub(super) fn close_later(&mut self, socket: Socket) {
         self.to_close.push(socket);
     }
 
-    /// Closes clients that said goodbye and have all their replies, and what else is due.
+    /// Closes or hands off finished clients whose replies are sent.
     fn close_finished(&mut self) {
         for client in std::mem::take(&mut self.plane.output.closing) {
             if self.plane.clients.get(client).is_none() {

@@ -11,7 +11,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 
 impl DataCore {
-    /// Stops reading from clients that are to move, and whose replies have all left.
+    /// Stops reading from relocating clients whose replies are sent.
     pub(super) fn begin_relocations(&mut self) {
         while let Some(client) = self.plane.begin_relocation(|client| !self.reply_gate.has_replies_for(client)) {
             if self.sockets.stop(&mut self.ring, socket_of(client)) {
@@ -20,7 +20,7 @@ impl DataCore {
         }
     }
 
-    /// Sends a connection off with its descriptor. Without one it stays.
+    /// Sends a connection to its new core, or cancels the move if no descriptor is available.
     pub(super) fn send_connection(&mut self, socket: Socket, fd: io::Result<OwnedFd>) {
         let client = client_of(socket);
         if !self.plane.is_relocating(client) {

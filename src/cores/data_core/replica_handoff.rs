@@ -1,8 +1,8 @@
-//! Connections that leave this core for the bus core: those of replicas.
+//! Hands replica connections to the bus core.
 //!
-//! A socket is in the ring's file table. First its receive must have ended, so that no byte is lost; then the ring makes a
-//! descriptor of it, which goes to the bus core with all that was received. Kernels before 6.8 can't do that: there a
-//! second descriptor of each connection is kept from its start.
+//! The receive must end first, so that no bytes are lost. The ring then converts its registered file into a descriptor,
+//! which is sent along with the buffered input. Kernels before 6.8 cannot do this, so there each connection keeps a
+//! duplicate descriptor from the start.
 
 use crate::cores::data_core::DataCore;
 use crate::data::plane::message::Message;
@@ -13,22 +13,22 @@ use std::collections::HashMap;
 use std::io;
 use std::os::fd::OwnedFd;
 
-/// See the module's header.
+/// Handoffs in progress.
 #[derive(Default)]
 pub(crate) struct ReplicaHandoffs {
     leaving: HashMap<Socket, Box<ReplicaHandoff>>,
-    /// Second descriptors, where the ring can't make them.
+    /// Duplicate descriptors for kernels before 6.8.
     spares: HashMap<Socket, OwnedFd>,
 }
 
 impl ReplicaHandoffs {
-    /// Returns whether this socket is leaving.
+    /// Returns whether this socket is being handed off.
     pub fn has(&self, socket: Socket) -> bool {
         !self.leaving.is_empty() && self.leaving.contains_key(&socket)
     }
 
-    /// Bytes came from a socket, which may be leaving.
-    pub fn hear(&mut self, socket: Socket, bytes: &[u8]) {
+    /// Buffers received bytes if the socket is being handed off.
+    pub fn feed_input(&mut self, socket: Socket, bytes: &[u8]) {
         if !self.leaving.is_empty()
             && let Some(handoff) = self.leaving.get_mut(&socket)
         {
@@ -36,21 +36,21 @@ impl ReplicaHandoffs {
         }
     }
 
-    /// Keeps a second descriptor of a new connection.
+    /// Keeps a duplicate of a new connection's descriptor.
     pub fn keep(&mut self, socket: Socket, fd: &OwnedFd) {
         if let Ok(fd) = fd.try_clone() {
             self.spares.insert(socket, fd);
         }
     }
 
-    /// Takes the second descriptor of a socket that leaves or is closed.
+    /// Takes a socket's duplicate descriptor.
     pub fn take_spare(&mut self, socket: Socket) -> Option<OwnedFd> {
         self.spares.remove(&socket)
     }
 }
 
 impl DataCore {
-    /// A client has become a replica, and has all its replies.
+    /// Starts the handoff of a replica whose replies are sent.
     pub(crate) fn depart(&mut self, socket: Socket, handoff: Box<ReplicaHandoff>) {
         self.handoffs.leaving.insert(socket, handoff);
         if self.sockets.stop(&mut self.ring, socket) {
@@ -58,7 +58,7 @@ impl DataCore {
         }
     }
 
-    /// The descriptor is here, or can't be had.
+    /// Completes the handoff with the ring's descriptor or the duplicate.
     pub(crate) fn departed(&mut self, socket: Socket, fd: io::Result<OwnedFd>) {
         let Some(mut handoff) = self.handoffs.leaving.remove(&socket) else { return };
         let spare = self.handoffs.take_spare(socket);
@@ -69,7 +69,7 @@ impl DataCore {
                 let bus = self.plane.bus();
                 self.plane.output.messages.push((bus, Message::Depart(handoff)));
             }
-            Err(error) => log::warn!("A replica's connection can't be taken from the ring: {error}"),
+            Err(error) => log::warn!("Failed to detach a replica connection from the ring: {error}"),
         }
         self.sockets.close(&mut self.ring, socket);
     }

@@ -1,9 +1,8 @@
-//! Replies that may not leave a data core before the append-only log has what they are about, or the sockets of the replicas.
-//! The same holds for what the core has said in the node's log ([`words`](crate::cores::log_barrier)): what follows leaves when
-//! that is written. Messages to other data cores wait for words only; their receivers are told which batches to wait for.
+//! Withholds replies until their writes have reached the AOF and the replicas' sockets, and preceding server log lines
+//! are written ([`log_barrier`](crate::cores::log_barrier)).
 //!
-//! Everything waits for a batch of the core's log and for words, and both are awaited in order: so what is withheld leaves
-//! in the order in which it came, and nothing overtakes it.
+//! Messages to other data cores wait only for the log lines. Their receivers are notified of the batches to wait for.
+//! Both watermarks are monotonic, so output is released in FIFO order.
 
 use crate::base::ids::ClientRef;
 use crate::base::limits;
@@ -12,69 +11,69 @@ use crate::data::plane::output::Out;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Of so many recent waits the mean is taken, about.
+/// The smoothing factor of the average delay.
 const RECENT: u64 = 8;
 
-/// See the module's header.
+/// One core's withheld replies and messages.
 #[derive(Default)]
 pub(crate) struct ReplyGate {
-    /// The last batch that the log has.
+    /// The last committed batch.
     logged: u64,
-    /// How often the core has said something, and up to which time that is written.
+    /// The last log barrier issued. `written` is the last one completed.
     said: u64,
     written: u64,
     /// Replies, and what they wait for.
     replies: VecDeque<(Awaited, Out)>,
     messages: VecDeque<(u64, ThreadId, Message)>,
     bytes: usize,
-    /// How long replies have lately waited.
+    /// Moving average of the reply delay.
     delay_ns: u64,
 }
 
-/// A batch of the core's log, and words of it.
+/// The write batch and log barrier that replies wait for.
 #[derive(Clone, Copy)]
 struct Awaited {
     batch: u64,
-    words: u64,
-    /// Since when, by the monotonic clock.
+    barrier: u64,
+    /// Monotonic time at which the wait started.
     since_ns: u64,
 }
 
 impl ReplyGate {
-    /// The log has the batches up to this one.
+    /// Records that batches up to `number` are committed.
     pub(crate) fn logged(&mut self, number: u64) {
         self.logged = self.logged.max(number);
     }
 
-    /// The core has said something; its number.
+    /// Issues a log barrier and returns its number.
     pub(crate) fn said(&mut self) -> u64 {
         self.said += 1;
         self.said
     }
 
-    /// Notes that what the core said up to this number is written.
+    /// Records that log barriers up to `number` have completed.
     pub(crate) fn written(&mut self, number: u64) {
         self.written = self.written.max(number);
     }
 
-    /// Returns whether what is about batch `awaited`, or what the core has said, has to wait.
+    /// Returns whether batch `awaited` or a log barrier is outstanding.
     pub(crate) fn must_wait(&self, awaited: u64) -> bool {
         awaited > self.logged || self.said > self.written
     }
 
-    /// Returns whether this still has to wait, if batches are awaited at all.
-    fn waits(&self, thing: Awaited, batches: bool) -> bool {
-        thing.batch > self.logged && batches || thing.words > self.written
+    /// Returns whether `target` is outstanding. Its batch counts only if `batches` is set.
+    fn waits(&self, target: Awaited, batches: bool) -> bool {
+        target.batch > self.logged && batches || target.barrier > self.written
     }
 
-    /// Returns whether there is one for this client.
+    /// Returns whether this client has withheld replies.
     pub(crate) fn has_replies_for(&self, client: ClientRef) -> bool {
         self.replies.iter().any(|(_, out)| out.segments.iter().any(|segment| segment.client == client))
     }
 
-    /// Returns for how many clients there are replies that can't leave yet.
+    /// Returns the number of clients whose replies cannot be released yet.
     pub(crate) fn waiting_clients(&self) -> usize {
-        self.replies.iter().filter(|(thing, _)| self.waits(*thing, true)).map(|(_, out)| out.segments.len()).sum()
+        self.replies.iter().filter(|(target, _)| self.waits(*target, true)).map(|(_, out)| out.segments.len()).sum()
     }
 
     /// Returns whether messages wait.
@@ -82,28 +81,28 @@ impl ReplyGate {
         !self.messages.is_empty()
     }
 
-    /// Returns whether there is so much that no more is to be made.
+    /// Returns whether to apply backpressure.
     pub(crate) fn is_full(&self) -> bool {
         self.bytes > limits::GATED_REPLIES
     }
 
-    /// Returns how long replies have lately waited.
+    /// Returns the average recent delay.
     pub(crate) fn delay(&self) -> Duration {
         Duration::from_nanos(self.delay_ns)
     }
 
-    /// Keeps replies until the log has batch `awaited`.
+    /// Withholds replies until batch `awaited` is committed.
     pub(crate) fn replies(&mut self, awaited: u64, out: Out, now_ns: u64) {
         if !out.segments.is_empty() {
             self.bytes += out.size();
-            self.replies.push_back((Awaited { batch: awaited, words: self.said, since_ns: now_ns }, out));
+            self.replies.push_back((Awaited { batch: awaited, barrier: self.said, since_ns: now_ns }, out));
         }
     }
 
-    /// Replies that may leave now: those the log has, or all if nothing is awaited any more.
+    /// Takes the next releasable replies. If `awaited` is 0, batches are no longer waited for.
     pub(crate) fn next_ready(&mut self, awaited: u64, now_ns: u64) -> Option<Out> {
-        let (thing, _) = self.replies.front()?;
-        if self.waits(*thing, awaited > 0) {
+        let (target, _) = self.replies.front()?;
+        if self.waits(*target, awaited > 0) {
             return None;
         }
         let (Awaited { since_ns, .. }, out) = self.replies.pop_front()?;
@@ -112,15 +111,15 @@ impl ReplyGate {
         Some(out)
     }
 
-    /// Moves messages that may leave to `leaving`: earlier ones, then `new` ones, unless they have to wait for words.
-    /// The bus core waits for nothing: it is what the log goes through.
+    /// Moves earlier and then `new` messages to `leaving`, unless a log barrier delays them. Messages to the bus core
+    /// never wait, because it completes the barriers.
     pub(crate) fn messages(
         &mut self,
         new: impl Iterator<Item = (ThreadId, Message)>,
         bus: ThreadId,
         leaving: &mut VecDeque<(ThreadId, Message)>,
     ) {
-        while self.messages.front().is_some_and(|(words, ..)| *words <= self.written) {
+        while self.messages.front().is_some_and(|(barrier, ..)| *barrier <= self.written) {
             leaving.extend(self.messages.pop_front().map(|(_, peer, message)| (peer, message)));
         }
         let waits = self.said > self.written;

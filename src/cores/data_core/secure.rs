@@ -1,12 +1,13 @@
-//! Clients that speak TLS: what comes from their sockets is decrypted before the plane sees it, and what the plane says to
-//! them is encrypted when its send is planned. So everything behind that, which waits for a slow socket, is ready for it.
-//! Only replies with very long strings wait as they are, and are encrypted piece by piece as they leave.
+//! TLS for client connections.
 //!
-//! Invariants: what a session has to say leaves in the order in which it was encrypted; a client without TLS costs one look
-//! at a table, which is empty on a node without such clients.
+//! Input is decrypted before the plane sees it. Output is encrypted when its send is planned, so backlogs hold
+//! ciphertext. Only replies with very long strings are queued as plaintext and encrypted chunk by chunk.
+//!
+//! Invariants: records are sent in encryption order. A plaintext client costs one lookup in a table that is empty
+//! without TLS clients.
 
 use super::admission::{PROTECTED, is_protected};
-use super::{DataCore, hear};
+use super::{DataCore, feed_input};
 use crate::base::limits;
 use crate::base::parcel::Parcel;
 use crate::cores::sockets::client_of;
@@ -17,29 +18,29 @@ use std::ops::Range;
 /// Bytes that are encrypted at once.
 const PIECE: usize = 64 * 1024;
 
-/// See the module's header.
+/// The TLS sessions of one core.
 pub(super) struct Secure {
     pub(super) identity: Identity,
-    /// By the slots of their sockets.
+    /// Indexed by socket slot.
     sessions: Vec<Option<Box<Session>>>,
-    /// Those that have something to say that is no reply.
-    speaking: Vec<Socket>,
-    /// What was decrypted last: the memory is used again.
+    /// Sessions with pending protocol output, such as handshake records.
+    pending_output: Vec<Socket>,
+    /// Reusable decryption buffer.
     plain: Vec<u8>,
 }
 
 impl Secure {
     pub(super) fn new(identity: Identity) -> Secure {
-        Secure { identity, sessions: Vec::new(), speaking: Vec::new(), plain: Vec::new() }
+        Secure { identity, sessions: Vec::new(), pending_output: Vec::new(), plain: Vec::new() }
     }
 
-    /// Returns whether this socket speaks TLS.
+    /// Returns whether this socket uses TLS.
     #[inline]
     pub(super) fn has(&self, socket: Socket) -> bool {
         self.sessions.get(socket.slot as usize).is_some_and(Option::is_some)
     }
 
-    /// A connection was accepted; whether it can be served.
+    /// Creates a session for a new connection. Returns whether that succeeded.
     pub(super) fn accept(&mut self, socket: Socket) -> bool {
         match self.identity.accept() {
             Ok(session) => self.put(socket, Box::new(session)),
@@ -55,12 +56,12 @@ impl Secure {
         self.sessions[place] = Some(session);
     }
 
-    /// The session of a socket that is given away or closed.
+    /// Removes a socket's session.
     pub(super) fn take(&mut self, socket: Socket) -> Option<Box<Session>> {
         self.sessions.get_mut(socket.slot as usize)?.take()
     }
 
-    /// Encrypts a part of `bytes`, if this socket wants that: where in `bytes` that is which is to be sent.
+    /// Encrypts `part` if the socket uses TLS. Returns the range of `bytes` to send.
     #[inline]
     pub(super) fn seal(&mut self, socket: Socket, bytes: &mut Vec<u8>, part: Range<usize>) -> Range<usize> {
         match self.sessions.get_mut(socket.slot as usize) {
@@ -69,7 +70,7 @@ impl Secure {
         }
     }
 
-    /// Returns what is to be sent for a parcel.
+    /// Encrypts a parcel if the socket uses TLS.
     pub(super) fn seal_parcel(&mut self, socket: Socket, parcel: Parcel) -> Parcel {
         if !self.has(socket) {
             return parcel;
@@ -79,20 +80,20 @@ impl Secure {
         sealed.into()
     }
 
-    /// Appends to `wire` what the session of this socket makes of `parcels`.
+    /// Encrypts `parcels` and appends them to `wire`.
     pub(super) fn seal_parcels(&mut self, socket: Socket, parcels: &[Parcel], wire: &mut Vec<u8>) {
         let Some(Some(session)) = self.sessions.get_mut(socket.slot as usize) else { return };
-        // If that fails, nothing can be received either, which ends the connection.
+        // After a failure, receiving fails too and closes the connection.
         let _ = parcels.iter().try_for_each(|parcel| session.send_into(parcel, wire));
     }
 }
 
-/// Puts what `session` makes of a part of `bytes` behind them, with all else that it has to say.
+/// Appends the encrypted `part` and any other pending records to `bytes`.
 fn encrypt(session: &mut Session, bytes: &mut Vec<u8>, part: Range<usize>) -> Range<usize> {
     let start = bytes.len();
     for piece in part.clone().step_by(PIECE) {
         if session.send(&bytes[piece..part.end.min(piece + PIECE)]).is_err() {
-            // Then nothing can be received, either: that ends the connection.
+            // Receiving fails too and closes the connection.
             break;
         }
         session.take_output(bytes);
@@ -102,7 +103,7 @@ fn encrypt(session: &mut Session, bytes: &mut Vec<u8>, part: Range<usize>) -> Ra
 }
 
 impl DataCore {
-    /// Bytes came from a client that speaks TLS, or from one that is leaving.
+    /// Decrypts and handles received bytes.
     pub(super) fn received_secure(&mut self, socket: Socket, buffer: &BufferId, length: usize) {
         let Some(Some(session)) = self.secure.sessions.get_mut(socket.slot as usize) else { return };
         let mut plain = std::mem::take(&mut self.secure.plain);
@@ -110,13 +111,13 @@ impl DataCore {
         let result = session.receive(self.ring.buffer(buffer, length), &mut plain);
         let (is_greeting, is_closed) = (session.is_handshaking(), session.is_closed());
         if session.has_output() {
-            self.secure.speaking.push(socket);
+            self.secure.pending_output.push(socket);
         }
         if was_greeting && !is_greeting && self.denies(socket) {
             return;
         }
         if !plain.is_empty() {
-            hear(&mut self.plane, &mut self.handoffs, &self.bump, socket, &plain);
+            feed_input(&mut self.plane, &mut self.handoffs, &self.bump, socket, &plain);
             plain.clear();
             plain.shrink_to(limits::KEEP_INPUT);
         }
@@ -137,13 +138,13 @@ impl DataCore {
         }
     }
 
-    /// Closes a client that has no business here, now that it can be told so.
+    /// Enforces protected mode after the handshake. Returns whether the client was closed.
     fn denies(&mut self, socket: Socket) -> bool {
         let client = self.plane.clients.get(client_of(socket));
         let denied = client.is_some_and(|client| is_protected(&self.plane, client.session.ends.local));
         if denied {
             if let Some(Some(session)) = self.secure.sessions.get_mut(socket.slot as usize) {
-                // What can't be said does not matter to one that is closed.
+                // Best effort: the client is closed anyway.
                 let _ = session.send(PROTECTED.as_bytes());
             }
             self.plane.close(client_of(socket).index);
@@ -151,13 +152,13 @@ impl DataCore {
         denied
     }
 
-    /// Plans to send what sessions have to say that was in no reply. One that leaves takes it along.
+    /// Plans sends for TLS records that no reply carried. A session being handed off keeps its records.
     pub(super) fn plan_handshakes(&mut self) {
-        for socket in std::mem::take(&mut self.secure.speaking) {
+        for socket in std::mem::take(&mut self.secure.pending_output) {
             if self.handoffs.has(socket) {
                 continue;
             }
-            // A client can make its session speak without end, and not listen.
+            // A client can trigger unbounded TLS output without reading it.
             if self.plane.clients.get(client_of(socket)).is_some()
                 && self.plane.over_output_limit(client_of(socket).index, 0)
             {
@@ -169,7 +170,7 @@ impl DataCore {
         }
     }
 
-    /// A socket is about to be closed: the other side is told, if the socket takes that at once.
+    /// Sends a best-effort `close_notify` before the socket closes.
     pub(super) fn end_session(&mut self, socket: Socket) {
         let Some(mut session) = self.secure.take(socket) else { return };
         session.close();

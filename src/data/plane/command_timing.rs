@@ -1,4 +1,4 @@
-//! Counting and timing commands: what INFO commandstats, the slow log and the latency monitor tell.
+//! Command counts and timings for INFO commandstats, the slow log and the latency monitor.
 
 use crate::base::ids::ClientSlot;
 use crate::data::command::redact::redacted;
@@ -25,8 +25,7 @@ impl Plane {
         }
     }
 
-    /// Counts and times commands that were executed one after the other since the last reading of the clock; how many
-    /// nanoseconds ago that was.
+    /// Records the commands executed since the clock was last read. Returns the elapsed nanoseconds.
     pub(crate) fn count(&mut self, of: Option<ClientSlot>, requests: &[Request<'_>]) -> u64 {
         let now = (self.options.clock)();
         let elapsed = now.saturating_sub(self.now.mono_ns);
@@ -47,8 +46,7 @@ impl Plane {
         elapsed
     }
 
-    /// A command of client `at` begins to wait for others. One that waits for a command of its own (EXEC) does not: that
-    /// one has the clock.
+    /// Starts timing a command that completes asynchronously, unless an enclosing EXEC is already being timed.
     pub(crate) fn start_timer(&mut self, at: ClientSlot, request: &Request<'_>) {
         let session = &mut self.clients[at].session;
         if let Some(command) = request.command
@@ -60,12 +58,12 @@ impl Plane {
         }
     }
 
-    /// It is done.
+    /// Records the completion of the client's timed command.
     pub(crate) fn stop_timer(&mut self, at: ClientSlot) {
         self.stop_timer_after_reply(at, 0);
     }
 
-    /// The same, where its reply may be large.
+    /// Like `stop_timer`, and logs the command if its reply is large.
     pub(crate) fn stop_timer_after_reply(&mut self, at: ClientSlot, bytes: usize) {
         let reference = self.clients.at(at).map(|client| client.reference);
         let Some(client) = reference.and_then(|client| self.clients.get_mut(client)) else { return };
@@ -81,7 +79,7 @@ impl Plane {
         self.log_if_large(at, command, &args, bytes);
     }
 
-    /// Returns whether a command that took so long is worth a note.
+    /// Returns whether a duration reaches the slow log or latency monitor threshold.
     pub(crate) fn is_slow(&self, microseconds: u64) -> bool {
         let threshold = self.settings.latency_monitor_threshold;
         SlowLog::is_slow(microseconds, &self.settings) || threshold > 0 && microseconds / 1000 >= threshold

@@ -1,28 +1,24 @@
-//! The life of a connection: how it begins, and how it ends.
+//! Connection setup and teardown.
 //!
-//! What a client has sent is done whether the client is still there or not, as in Redis, which has executed a command
-//! before it learns that nobody waits for the reply. So a connection that ends early stays until then, and its socket
-//! with it:
+//! As in Redis, received commands run even if the client has disconnected, so the client and its socket are kept until
+//! they finish:
+//! - On EOF ([`Plane::input_ended`]), all received commands run and their replies are sent.
+//! - On a socket error ([`Plane::silence`]), they run and their replies are discarded.
+//! - When killed or over a limit ([`Plane::close`]), only the command, script or transaction in flight finishes.
 //!
-//! | what happens | what is still done |
-//! |---|---|
-//! | the client sends no more ([`Plane::input_ended`]) | all that has come; the replies are sent |
-//! | its socket is broken ([`Plane::silence`]) | the same, for nobody |
-//! | it is killed, or above a limit ([`Plane::close`]) | the command, script or transaction that has begun |
-//!
-//! A client that waits for a key or for replicas is not kept: that may never end.
+//! A client blocked on a key or on replicas is not kept, because it could wait forever.
 
 use crate::base::ids::{ClientId, ClientRef, ClientSlot};
 use crate::data::plane::Plane;
 use crate::data::plane::client::session::{ReplyMode, Session};
-use crate::data::plane::client::{Client, NO_SEGMENT, PendingReply, Weight};
+use crate::data::plane::client::{Client, MeasuredMemory, NO_SEGMENT, PendingReply};
 use crate::data::plane::message::Ends;
 use crate::data::plane::output::Action;
 use crate::data::plane::replication::confirmations;
 use crate::data::plane::request::StallReason;
 
 impl Plane {
-    /// Takes a new connection, which was accepted as descriptor `fd`.
+    /// Registers a connection accepted as `fd`.
     pub fn connected(&mut self, reference: ClientRef, ends: Ends, fd: i32) {
         self.input.last_serial += 1;
         let id = ClientId::new(self.input.last_serial, self.options.core);
@@ -35,7 +31,7 @@ impl Plane {
         self.clients.insert(Client::new(reference, session));
     }
 
-    /// Closes a client: at once, or when what it has begun is done. Nothing more of it is executed, and it is told nothing.
+    /// Closes a client once its work in flight finishes, discarding its remaining input and replies.
     pub fn close(&mut self, at: ClientSlot) {
         if self.has_begun(at) {
             self.leave_debugger(at);
@@ -46,15 +42,14 @@ impl Plane {
             if !client.session.closing {
                 self.close_after_reply(at);
             }
-            return self.weigh_now(reference);
+            return self.measure_client(reference);
         }
         let reference = self.clients[at].reference;
         self.forget_client(at);
         self.output.actions.push(Action::Close(reference));
     }
 
-    /// Returns whether a command or transaction of a client has begun and is not done. One that still waits for stores has
-    /// not begun.
+    /// Returns whether the client has a command or transaction in flight. Waiting for shard locks does not count.
     fn has_begun(&self, at: ClientSlot) -> bool {
         let client = &self.clients[at];
         let answered_later = client.stall == Some(StallReason::Answer)
@@ -65,7 +60,7 @@ impl Plane {
                 && !self.cross_core.requests.purposes().any(|(purpose, _)| purpose.is_for(client.reference))
     }
 
-    /// Forgets a client.
+    /// Removes a client from all subsystems.
     pub(crate) fn forget_client(&mut self, at: ClientSlot) {
         self.leave_debugger(at);
         self.close_at_next_core(at);
@@ -80,11 +75,11 @@ impl Plane {
         confirmations::discard(&self.clients[at], &mut self.output.replies);
         let reference = self.clients[at].reference;
         if let Some(client) = self.clients.remove(reference) {
-            self.memory.clients.replace(client.weight, Weight::default());
+            self.memory.clients.replace(client.weight, MeasuredMemory::default());
         }
     }
 
-    /// Closes a client that sends no more, when all that it sent is done and it has its replies.
+    /// Handles EOF: closes the client once its commands have run and its replies are sent.
     pub fn input_ended(&mut self, at: ClientSlot) {
         self.leave_debugger(at);
         let client = &mut self.clients[at];
@@ -97,7 +92,7 @@ impl Plane {
         }
     }
 
-    /// Throws away what a client is owed, now and later: nobody is there to get it.
+    /// Discards the client's pending and future replies.
     pub fn silence(&mut self, at: ClientSlot) {
         let client = &mut self.clients[at];
         client.session.reply_mode = ReplyMode::Nobody;
@@ -111,7 +106,7 @@ impl Plane {
         }
     }
 
-    /// Closes a client once it has its replies; executes nothing more of it.
+    /// Stops executing the client's commands, and closes it once its replies are sent.
     pub(crate) fn close_after_reply(&mut self, at: ClientSlot) {
         let client = &mut self.clients[at];
         client.session.closing = true;
@@ -119,7 +114,7 @@ impl Plane {
         self.output.closing.push(client.reference);
     }
 
-    /// Returns whether nothing more is to be done for a client that is to be closed, or sent to it.
+    /// Returns whether a closing client has no work or output left.
     pub fn may_close(&self, at: ClientSlot) -> bool {
         let client = &self.clients[at];
         if client.ended

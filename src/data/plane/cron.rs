@@ -1,7 +1,7 @@
-//! The background work of a core, in bounded pieces: expiry, eviction, freeing, idle clients, rates.
+//! Incremental background work: expiry, eviction, lazy freeing, client timeouts and rate sampling.
 //!
-//! Owned by the data core. The driver calls [`Plane::tick`] about `hz` times a second and
-//! [`Plane::idle_work`] after every turn; neither takes longer than a few hundred microseconds.
+//! The driver calls [`Plane::tick`] about `hz` times a second and [`Plane::idle_work`] after every turn. Each takes at
+//! most a few hundred microseconds.
 
 use crate::base::ids::ClientSlot;
 use crate::base::limits;
@@ -15,10 +15,10 @@ use crate::resp::parse::ProtocolError;
 use crate::resp::quote::quote;
 use bumpalo::Bump;
 
-/// Samples a rate is the mean of, as Redis's 16 of 100 ms.
+/// Samples averaged per rate, as in Redis.
 const SAMPLES: usize = 16;
 
-/// Rates and what else the background work remembers.
+/// Background work state.
 #[derive(Default)]
 pub struct Cron {
     /// DEBUG PAUSE-CRON.
@@ -31,15 +31,15 @@ pub struct Cron {
     sampled_ns: u64,
     last: [u64; 3],
     rates: [[u64; SAMPLES]; 3],
-    /// Whether the last pass of active expiry found so much that it should go on soon.
+    /// Whether active expiry found enough expired keys to run again soon.
     more_to_expire: bool,
     /// Whether values wait to be freed.
     more_to_free: bool,
-    /// Whether the store was lent when there was work to do with it.
-    kept_waiting: bool,
-    /// The most bytes that the data and clients of all cores have had together, as far as this core has seen.
+    /// Whether background work was skipped because the shard was locked.
+    maintenance_skipped: bool,
+    /// Peak node-wide data and client memory observed by this core, in bytes.
     pub(super) peak_memory: u64,
-    /// Until when the core does not sleep, in ns: it expects the next step of a move of slots.
+    /// Monotonic time (ns) until which the core polls for the next slot migration step.
     pub awake_until: u64,
 }
 
@@ -50,7 +50,7 @@ impl Cron {
         [mean(&self.rates[0]), mean(&self.rates[1]), mean(&self.rates[2])]
     }
 
-    /// Notes how many bytes the data and clients of all cores have now.
+    /// Updates the peak with the current node-wide usage.
     pub(super) fn note_memory(&mut self, bytes: u64) {
         self.peak_memory = self.peak_memory.max(bytes);
     }
@@ -76,8 +76,8 @@ impl Cron {
 }
 
 impl Plane {
-    /// Holds back a cluster node's writes until the bus core has answered: this core did not run for a while. If the whole
-    /// process did not, another node may have its slots by now, and the bus core tells that first.
+    /// Handles a thread suspension. In cluster mode, holds writes until the bus core acknowledges it: if the whole
+    /// process was suspended, another node may have taken over, which the bus core reports first.
     pub fn was_stopped(&mut self) {
         if self.settings.cluster_enabled {
             self.cron.stops += 1;
@@ -86,7 +86,7 @@ impl Plane {
         }
     }
 
-    /// Lets writes go on: the bus core knows of the stop with this number, and has told what follows from it.
+    /// Resumes writes if the bus core has acknowledged the latest suspension.
     pub(crate) fn stop_noticed(&mut self, number: u64, bump: &Bump) {
         if self.cron.stops == number {
             self.lift(Reason::Suspended);
@@ -96,13 +96,13 @@ impl Plane {
         }
     }
 
-    /// Keeps this core awake for a moment, as the next step of a move of slots is about to come. Such steps follow one another
-    /// across three threads or more, and waking a CPU takes longer than any of them.
+    /// Polls briefly for the next slot migration step. Steps cross three or more threads, and each is faster than a CPU
+    /// wakeup.
     pub(crate) fn expect_next_step(&mut self) {
         self.cron.awake_until = self.now.mono_ns + limits::NEXT_STEP_NS;
     }
 
-    /// The regular work. Returns whether [`idle_work`](Self::idle_work) has something to do.
+    /// Runs periodic tasks. Returns whether [`idle_work`](Self::idle_work) has work.
     pub fn tick(&mut self, bump: &Bump) -> bool {
         self.cron.sample(
             self.now.mono_ns,
@@ -118,7 +118,7 @@ impl Plane {
             self.release_held(bump);
         }
         self.apply_after_pause();
-        self.tend_proxy(bump);
+        self.tick_proxy(bump);
         self.cross_core.migrations.close_idle(self.now.unix_ms);
         self.refresh_profile();
         let samples = std::mem::take(&mut self.stats.sampler.samples);
@@ -143,35 +143,35 @@ impl Plane {
         self.idle_work()
     }
 
-    /// Returns whether a snapshot is being made, or keys expire or are freed in many steps.
+    /// Returns whether a snapshot, incremental expiry or lazy freeing is in progress.
     #[inline]
     pub fn has_long_work(&self) -> bool {
         self.cron.has_more() || self.wants_parts()
     }
 
-    /// A bounded piece of background work; whether there is more.
+    /// Runs one step of background work. Returns whether more remains.
     pub fn idle_work(&mut self) -> bool {
         if self.scripts.wants_time() {
             self.continue_script(&Bump::new());
             return true;
         }
         if self.cross_core.lock.is_locked() {
-            self.cron.kept_waiting = true;
+            self.cron.maintenance_skipped = true;
             return false;
         }
-        self.tend_store()
+        self.maintain_store()
     }
 
-    /// Does a piece of what waits for this core's store before it is lent again: under many transactions over several cores it is
-    /// away at the end of every turn, and no snapshot would ever end, no memory be freed.
-    pub(crate) fn tend_before_lending(&mut self) {
-        if std::mem::take(&mut self.cron.kept_waiting) {
-            self.tend_store();
+    /// Runs skipped background work before the next grant. Otherwise a contended shard lock would starve snapshots and
+    /// lazy freeing.
+    pub(crate) fn maintain_before_grant(&mut self) {
+        if std::mem::take(&mut self.cron.maintenance_skipped) {
+            self.maintain_store();
         }
     }
 
-    /// A bounded piece of all that is done with this core's store, which is here; whether there is more.
-    fn tend_store(&mut self) -> bool {
+    /// Runs one maintenance step on this core's store, which must be present. Returns whether more remains.
+    fn maintain_store(&mut self) -> bool {
         self.make_part();
         if !self.cron.has_more() && !self.memory.evictor.is_due() {
             return self.wants_parts();
@@ -201,7 +201,7 @@ impl Plane {
         self.cron.has_more() || self.memory.evictor.is_due() || self.wants_parts()
     }
 
-    /// Announces keys that expired or were evicted.
+    /// Publishes keyspace events for expired and evicted keys.
     pub(crate) fn announce_removed(&mut self, removed: Vec<Removed>) {
         let notify = self.settings.notify;
         let mut events = Vec::new();
@@ -222,14 +222,14 @@ impl Plane {
         self.announce(events);
     }
 
-    /// Looks at each client once a second at least: whether it is idle or over a limit, and what it weighs.
+    /// Checks each client's idle time, limits and memory usage at least once a second.
     fn check_clients(&mut self) {
         let now = self.now.unix_ms;
         let timeout = self.settings.timeout * 1000;
         let share = self.clients.len() / self.settings.hz.max(1) as usize + 1;
         for reference in self.clients.next_references(share.max(limits::CLIENTS_PER_TICK)) {
             let client = &self.clients[reference.index];
-            // Who only listens says nothing for as long as it likes.
+            // Subscribers and monitors never time out.
             let listens = client.session.subscriptions.is_some() || client.session.monitors;
             let idle = timeout > 0
                 && !listens
@@ -241,7 +241,7 @@ impl Plane {
             if idle || self.over_output_limit(reference.index, 0) {
                 self.close(reference.index);
             }
-            self.weigh_now(reference);
+            self.measure_client(reference);
         }
         if self.stats.is_scraped {
             self.take_census();
@@ -250,8 +250,8 @@ impl Plane {
         self.evict_clients();
     }
 
-    /// Tells whether a client is to be closed for `client-output-buffer-limit`, and logs it then. `fresh`: bytes of replies
-    /// that are about to be sent.
+    /// Returns whether a client exceeds `client-output-buffer-limit`, and logs it if so. `fresh` counts reply bytes
+    /// about to be sent.
     pub fn over_output_limit(&mut self, at: ClientSlot, mut fresh: usize) -> bool {
         let now = self.now.unix_ms;
         let client = &mut self.clients[at];
@@ -266,7 +266,7 @@ impl Plane {
         if !client.session.login.authenticated {
             limit.hard = limits::MAX_STRANGER_OUTPUT;
             if client.backlog.in_flight == 0 {
-                // Its socket may take all of them: only what it leaves unread counts, which is known after the send.
+                // Count only what remains unsent: the socket may accept all of it.
                 fresh = 0;
             }
         }
@@ -300,7 +300,7 @@ impl Plane {
         );
     }
 
-    /// Logs that a client is closed for bytes that are no command, of which `input` is the beginning and the end.
+    /// Logs a protocol error with the start and end of `input`.
     #[cold]
     pub(crate) fn log_protocol_error(&self, at: ClientSlot, error: &ProtocolError, input: &[u8]) {
         const SHOWN: usize = 64;
@@ -320,7 +320,7 @@ impl Plane {
         log::debug!("Protocol error ({reason}) from client: {line}. Query buffer during protocol error: {sample}");
     }
 
-    /// Messages for others, if there are any.
+    /// Takes the pending messages for other threads.
     pub fn take_outgoing(&mut self) -> Vec<(ThreadId, Message)> {
         self.flush_publications();
         std::mem::take(&mut self.output.messages)

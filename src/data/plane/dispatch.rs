@@ -1,4 +1,4 @@
-//! From commands to replies: find out what a command is, route it, execute what is ours.
+//! Command dispatch: lookup, admission checks, routing and local execution.
 
 use super::Plane;
 use super::client::session::ReplyMode;
@@ -9,7 +9,7 @@ use crate::data::command::spec::flag;
 use crate::data::exec::Handler;
 use crate::data::key::Key;
 use crate::data::origin::Origin;
-use crate::data::plane::execute::{Call, Surroundings};
+use crate::data::plane::execute::{Call, HandlerContext};
 use crate::data::plane::holds::Reason;
 use crate::data::plane::request::{Command, Flow, Outcome, Request, Run, SessionHandler, StallReason};
 use crate::data::plane::wakeups;
@@ -20,7 +20,7 @@ use bumpalo::Bump;
 use std::cell::Cell;
 
 impl Plane {
-    /// Finds out what `args` are.
+    /// Looks up the command in `args` and hashes its first key.
     pub fn resolve<'a>(&self, args: &'a [&'a [u8]], bump: &'a Bump) -> Request<'a> {
         self.request(self.registry.find(args), args, bump)
     }
@@ -36,7 +36,7 @@ impl Plane {
         Request { command, args, key, bump, outcome: Cell::new(Outcome::Not) }
     }
 
-    /// Brings nearer what the requests will look at: tables, lines of tables, entries.
+    /// Prefetches the tables, buckets and entries that the requests will access.
     pub(super) fn prefetch(&self, db: Db, requests: &[Request<'_>]) {
         self.prefetch_keys(requests.iter().filter_map(|request| Some((db, request.key?))));
         let is_of_collection = |request: &&Request<'_>| request.command.is_some_and(|command| command.is_of_collection);
@@ -51,8 +51,7 @@ impl Plane {
         }
     }
 
-    /// Brings nearer what several clients are about to ask for, by a guess at the key in what has come from each. Without
-    /// pipelines, this is all that lets the waits for memory overlap.
+    /// Prefetches the likely key in each client's input, so that cache misses overlap even without pipelining.
     pub fn prefetch_inputs<'a>(&self, inputs: impl Iterator<Item = (ClientRef, &'a [u8])>, bump: &Bump) {
         if self.cross_core.lock.is_locked() {
             return;
@@ -71,7 +70,7 @@ impl Plane {
         self.stores.home().prefetch(keys);
     }
 
-    /// Executes one command, or sends it where it belongs.
+    /// Executes or forwards one command.
     #[inline(always)]
     pub(super) fn dispatch(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
         if self.holds.is_empty()
@@ -83,7 +82,7 @@ impl Plane {
         self.dispatch_other(at, request)
     }
 
-    /// Returns a command with keys and its code, if nothing about it or its client needs to be checked.
+    /// Returns the handler of a keyed command that qualifies for the fast path.
     #[inline(always)]
     fn admit_plain(&mut self, at: ClientSlot, request: &Request<'_>) -> Option<(&'static Command, Handler)> {
         if self.clients[at].fast_path
@@ -97,7 +96,7 @@ impl Plane {
         None
     }
 
-    /// Takes the shortest way that there is for any other command.
+    /// Dispatches a command that missed the fast path, skipping checks where possible.
     #[inline(never)]
     fn dispatch_other(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
         let is_plain = |command: &&Command| {
@@ -117,7 +116,7 @@ impl Plane {
         self.dispatch_checked(at, request)
     }
 
-    /// Returns whether a command is for the transaction of a plain client, and has one key that this node serves.
+    /// Returns whether a single-key command can be queued in MULTI without further checks.
     #[inline(always)]
     fn may_simply_queue(&mut self, at: ClientSlot, request: &Request<'_>, command: &Command) -> bool {
         let session = &self.clients[at].session;
@@ -129,7 +128,7 @@ impl Plane {
             && !self.lacks_room(flag::DENYOOM, &[self.core()])
     }
 
-    /// The long way: for commands and clients of which not everything is plain.
+    /// Dispatches on the checked path.
     #[inline(never)]
     fn dispatch_checked(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
         let client = &mut self.clients[at];
@@ -143,12 +142,12 @@ impl Plane {
             self.output.unwanted.clear();
         }
         let caching = self.begin_tracked(at, request);
-        let is_still = self.leaves_keys_unused(at, request);
-        if is_still {
+        let is_quiescent = self.leaves_keys_unused(at, request);
+        if is_quiescent {
             self.pause_access_clocks(true);
         }
         let flow = self.dispatch_in_order(at, request);
-        if is_still {
+        if is_quiescent {
             self.pause_access_clocks(false);
         }
         self.remember_read(at, request);
@@ -164,7 +163,7 @@ impl Plane {
         flow
     }
 
-    /// Everything that can stand between a command and its execution, in Redis's order.
+    /// Runs all admission checks in the same order as Redis.
     fn dispatch_in_order(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
         if self.holds.pauses_input() {
             return Flow::Retry(StallReason::Pause);
@@ -183,7 +182,7 @@ impl Plane {
         self.dispatch_here(at, request, command)
     }
 
-    /// Goes on with a command that is for this node.
+    /// Dispatches a command that is not proxied.
     pub(super) fn dispatch_here(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
         if let Err(error) = self.admit(at, request, command) {
             return self.refuse(at, request, error);
@@ -209,12 +208,12 @@ impl Plane {
         self.dispatch_guarded(at, request, command)
     }
 
-    /// Has the reply of an admitted command wait for what its policy asks.
+    /// Dispatches an admitted command, withholding its reply if a policy requires confirmation.
     #[inline(always)]
     fn dispatch_guarded(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
         let guard = match self.guard_for(at, request, command) {
             Ok(None) => return self.dispatch_admitted(at, request, command),
-            // Another node may be serving by the end of that.
+            // Another node may own the slot when the pause ends.
             Ok(Some(_)) if self.holds.has(Reason::Failover) || self.holds.pauses_slot(only_slot(request, command)) => {
                 return Flow::Retry(StallReason::Pause);
             }
@@ -229,7 +228,7 @@ impl Plane {
         flow
     }
 
-    /// Executes a command that nothing stands against, or sends it where it belongs.
+    /// Executes or forwards a command that has passed all checks.
     fn dispatch_admitted(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
         let shown = self.push.monitors.is_on() && command.spec.full_name() != "exec";
         if shown {
@@ -257,7 +256,7 @@ impl Plane {
                 self.note_store();
                 let flow = self.script(at, request, command);
                 if flow == Flow::Wait {
-                    // It is counted when it is over.
+                    // Counted on completion.
                     request.outcome.set(Outcome::Later);
                 }
                 flow
@@ -273,7 +272,7 @@ impl Plane {
         flow
     }
 
-    /// Returns whether this client may use this command at all.
+    /// Checks that the client may use the command, regardless of node state.
     #[inline]
     pub(super) fn admit_client(
         &mut self,
@@ -297,7 +296,7 @@ impl Plane {
         self.admit_user(at, request, command)
     }
 
-    /// Returns whether it may use it here and now.
+    /// Checks the command against both client and node state.
     fn admit(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Result<(), Error> {
         self.admit_client(at, request, command)?;
         if self.clients[at].session.monitors
@@ -308,7 +307,7 @@ impl Plane {
         if self.clients[at].session.multi.is_some() {
             self.admit_to_transaction(at, request, command)?;
         } else if self.replication.state.restricts() || self.replication.lacks_replicas {
-            // In Redis's order: another node may do what this one can't.
+            // As in Redis, redirects come first: another node may accept the command.
             self.admit_slot(at, request, command)?;
         }
         if command.spec.full_name() == "exec" && self.is_elsewhere(at, request.bump) {
@@ -326,12 +325,12 @@ impl Plane {
         admit_subscriber(&self.clients[at].session, command)
     }
 
-    /// Returns where the next reply byte of a client goes, within the buffer it goes to.
+    /// Returns the write offset in the client's current reply buffer.
     fn out_position(&mut self, at: ClientSlot) -> usize {
         self.reply(at).position()
     }
 
-    /// Returns how many bytes a client gets in this turn so far, if it is still there.
+    /// Returns the client's reply bytes in this turn, or 0 if it is gone.
     fn replied_to(&self, at: ClientSlot) -> usize {
         self.clients.at(at).map_or(0, |client| self.output.replies.bytes_of(client))
     }
@@ -359,7 +358,7 @@ impl Plane {
         }
     }
 
-    /// Goes on with a session command that waited; `next` writes its reply.
+    /// Resumes a suspended session command. `next` writes its reply.
     pub(super) fn resume(&mut self, at: ClientSlot, next: impl FnOnce(&mut Plane) -> Result<Flow, Error>) -> Flow {
         let (before, had) = (self.out_position(at), self.replied_to(at));
         match next(self) {
@@ -381,13 +380,13 @@ impl Plane {
         }
     }
 
-    /// Answers an error, and counts it.
+    /// Writes and counts an error reply.
     pub(super) fn reply_error(&mut self, at: ClientSlot, error: &Error) {
         self.stats.errors.replied(error.to_string().as_bytes());
         self.reply(at).error(error);
     }
 
-    /// Refuses a command: it is not executed, and a transaction it belongs to won't be either.
+    /// Rejects a command and aborts its transaction, if any.
     pub(super) fn refuse(&mut self, at: ClientSlot, request: &Request<'_>, error: Error) -> Flow {
         if let Some(command) = request.command {
             self.stats.commands.rejected(command.id());
@@ -398,7 +397,7 @@ impl Plane {
         Flow::Done
     }
 
-    /// Executes a keyed command here, sends it to the core that owns its slot, or borrows what it needs.
+    /// Executes a keyed command locally, hops it to its owner, or locks the shards it needs.
     #[inline(always)]
     fn keyed(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command, handler: Handler) -> Flow {
         let here = self.core();
@@ -434,8 +433,7 @@ impl Plane {
         }
     }
 
-    /// Runs the handler of a keyed command that has waited for the stores that are here now, if its client may still use
-    /// it.
+    /// Executes a keyed command once its shards are locked, repeating the admission checks.
     pub(super) fn execute(&mut self, at: ClientSlot, request: &Request<'_>, handler: Handler) -> Flow {
         match request.command.map(|command| self.admit_again(at, request, command)) {
             Some(Err(error)) => self.refuse(at, request, error),
@@ -443,7 +441,7 @@ impl Plane {
         }
     }
 
-    /// Runs the handler of a keyed command on the stores that are here.
+    /// Executes a keyed command on the stores held by this core.
     #[inline(always)]
     fn execute_at_once(&mut self, at: ClientSlot, request: &Request<'_>, handler: Handler) -> Flow {
         request.outcome.set(Outcome::Done);
@@ -453,7 +451,7 @@ impl Plane {
         let may_block = client.session.multi.is_none();
         let out = self.output.replies.buffer_for(client, &mut self.output.unwanted);
         let (now, key, bump) = (self.now.unix_ms, request.key.as_ref(), request.bump);
-        let surroundings = Surroundings {
+        let surroundings = HandlerContext {
             stores: &mut self.stores,
             effects: &mut self.effects,
             settings: &self.settings,
@@ -483,7 +481,7 @@ impl Plane {
         Flow::Done
     }
 
-    /// Completes a reply with the long string that its command has left. Returns how many bytes that adds.
+    /// Appends the command's attachment, if any, to its reply. Returns the bytes added.
     #[cold]
     fn attach_string(&mut self, at: ClientSlot) -> usize {
         let Some(string) = self.effects.attachment.take() else { return 0 };
@@ -494,7 +492,7 @@ impl Plane {
         bytes
     }
 
-    /// The same, unless the node's memory is used up and the command may take more.
+    /// Executes a keyed command unless `maxmemory` rejects it.
     #[inline(always)]
     fn execute_within_limits(
         &mut self,
@@ -509,7 +507,7 @@ impl Plane {
         self.execute_at_once(at, request, handler)
     }
 
-    /// Returns whether a pause stands against this command.
+    /// Returns whether a pause applies to this command.
     pub(super) fn paused(&self, at: ClientSlot, request: &Request<'_>, command: &Command) -> bool {
         self.holds.pauses(only_slot(request, command), || self.flags_of(at, request.args, command))
     }

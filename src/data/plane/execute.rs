@@ -1,4 +1,4 @@
-//! Running the handler of a keyed command: the one place where its surroundings are put together.
+//! Builds the execution context for keyed command handlers.
 
 use super::Plane;
 use super::request::Command;
@@ -11,34 +11,34 @@ use crate::data::store::Stores;
 use crate::resp::{Error, Proto, Reply};
 use bumpalo::Bump;
 
-/// What one call of a handler has of its own.
+/// Per-call handler context.
 pub(crate) struct Call<'c> {
     /// The command whose handler runs.
     #[cfg_attr(not(debug_assertions), expect(dead_code, reason = "only assertions read it"))]
     pub command: Option<&'c Command>,
     /// The selected database.
     pub db: Db,
-    /// The time by which it goes: Unix time in milliseconds.
+    /// The command's Unix time in milliseconds.
     pub now: u64,
-    /// How to write the reply.
+    /// The reply protocol.
     pub proto: Proto,
     /// The command's first key if routing has hashed it already.
     pub key: Option<&'c Key<'c>>,
-    /// Memory that lives until the end of the turn.
+    /// The per-turn arena.
     pub bump: &'c Bump,
-    /// Whether the command may leave its client waiting.
+    /// Whether the command may block.
     pub may_block: bool,
-    /// The key whose readiness made a waiting command run again.
+    /// The ready key that woke a blocked command.
     pub woken: Option<&'c [u8]>,
-    /// Whether it deletes the expired keys that it meets, also where a store keeps them: see [`Plane::deletes_expired`].
+    /// Whether to delete expired keys even in a store that retains them. See [`Plane::deletes_expired`].
     pub deletes_expired: bool,
 }
 
-/// What all calls of a core share: parts of its [`Plane`].
-pub(crate) struct Surroundings<'p> {
-    /// The stores that are here.
+/// Per-core handler context, borrowed from the [`Plane`].
+pub(crate) struct HandlerContext<'p> {
+    /// The stores held by this core.
     pub stores: &'p mut Stores,
-    /// What the command changes, for those who must know.
+    /// Collects the command's side effects.
     pub effects: &'p mut Effects,
     /// The settings of this turn.
     pub settings: &'p Settings,
@@ -46,8 +46,8 @@ pub(crate) struct Surroundings<'p> {
     pub hasher: KeyHasher,
 }
 
-impl Surroundings<'_> {
-    /// Runs a handler, whose reply goes to the end of `out`. An error takes the place of what it has written.
+impl HandlerContext<'_> {
+    /// Runs a handler and appends its reply to `out`. An error replaces any partial reply.
     #[inline(always)]
     pub fn run(self, handler: Handler, args: &[&[u8]], call: Call<'_>, out: &mut Vec<u8>) -> Result<(), Error> {
         let start = out.len();
@@ -96,8 +96,10 @@ fn run_deleting_expired(handler: Handler, exec: &mut Exec<'_>, args: &[&[u8]]) -
 }
 
 impl Plane {
-    /// Returns whether this is a primary's write that may meet a store which keeps expired keys. Cores begin and end a pause one
-    /// after the other, so writes do reach paused stores. Replicas would apply them to keys that count as absent here.
+    /// Returns whether this is a write on a primary that may reach a store which retains expired keys.
+    ///
+    /// Cores enter and leave a pause at different times, so writes can reach paused stores. Without a deletion,
+    /// replicas would apply them to keys that the primary treats as absent.
     #[inline(always)]
     pub(crate) fn deletes_expired(&self, command: &Command) -> bool {
         (!self.holds.is_empty() || self.stores.has_lent())
@@ -105,7 +107,7 @@ impl Plane {
             && !self.replication.state.replica
     }
 
-    /// Runs a handler on the stores that are here, as [`Surroundings::run`] does.
+    /// Calls [`HandlerContext::run`] with the stores held by this core.
     #[inline(always)]
     pub(crate) fn run_handler(
         &mut self,
@@ -115,6 +117,6 @@ impl Plane {
         out: &mut Vec<u8>,
     ) -> Result<(), Error> {
         let Plane { stores, effects, settings, options, .. } = self;
-        Surroundings { stores, effects, settings, hasher: options.hasher }.run(handler, args, call, out)
+        HandlerContext { stores, effects, settings, hasher: options.hasher }.run(handler, args, call, out)
     }
 }

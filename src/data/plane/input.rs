@@ -1,8 +1,7 @@
-//! A client's input: parsed in batches, executed in order, and kept where it has to wait.
+//! Client input: batch parsing, in-order execution and buffering.
 //!
-//! A batch is parsed first, its keys are hashed and their table lines prefetched, and only then is it
-//! executed, so that the cache misses of many commands overlap. What was computed in advance is advice:
-//! a command decides by the state it finds when its turn comes.
+//! A batch is parsed, hashed and prefetched before it runs, so that its cache misses overlap. Precomputed results are
+//! only hints: each command acts on the state at execution time.
 
 use super::Plane;
 use crate::base::bytes::are_equal;
@@ -20,25 +19,24 @@ use std::ops::ControlFlow::{Break, Continue};
 /// Commands parsed ahead of their execution.
 const BATCH: usize = 32;
 
-/// The next commands of a client, and what follows them.
+/// Parsed commands awaiting execution.
 #[derive(Default)]
 struct Batch {
     /// The arguments of all commands.
     spans: Args,
     /// Where each command begins in the input.
     starts: [usize; BATCH],
-    /// Where each ends, in the input and among the spans of arguments.
+    /// Each command's end offset in the input and in `spans`.
     ends: [(usize, usize); BATCH],
-    /// How many commands there are.
     count: usize,
     /// The end of what was parsed.
     position: usize,
-    /// What came in the place of another command.
+    /// The parse result that ended the batch early.
     interruption: Option<Parsed>,
 }
 
 impl Batch {
-    /// Returns the bytes of each command from number `first` on, and where its arguments lie in them.
+    /// Returns the bytes and argument spans of each command from index `first`.
     #[inline(always)]
     fn texts<'a>(&'a self, first: usize, input: &'a [u8]) -> impl Iterator<Item = (&'a [u8], &'a [Span])> {
         let mut next = first.checked_sub(1).map_or(0, |before| self.ends[before].1);
@@ -49,29 +47,29 @@ impl Batch {
     }
 }
 
-/// What the plane keeps of clients' input.
+/// Input state shared by a core's clients.
 #[derive(Default)]
 pub struct Input {
-    /// How many bytes to have room for, of the command that has just come in part.
+    /// Buffer capacity needed for the last incomplete command.
     needed: usize,
-    /// Clients whose input waits for the store, the end of a pause, or for output to leave.
+    /// Clients stalled on the shard lock, a pause or an output flush.
     pub stalled_clients: Vec<ClientRef>,
     /// Scratch memory for a batch.
     batch: Option<Box<Batch>>,
     /// The serial number of the last client.
     pub last_serial: u64,
-    /// Unix time in ms of the last warning of HTTP.
+    /// Unix time in milliseconds of the last warning about an HTTP request.
     pub warned_of_http: u64,
 }
 
 impl Plane {
-    /// Takes bytes from a client and executes what can be executed.
+    /// Handles received bytes, executing commands until the client stalls.
     pub fn received(&mut self, at: ClientSlot, bytes: &[u8], bump: &Bump) {
         let client = &mut self.clients[at];
         client.session.activity.active = self.now.unix_ms;
         self.stats.counters.net_input += bytes.len() as u64;
         self.stats.counters.reads += 1;
-        self.weigh(at);
+        self.mark_memory_changed(at);
         let client = &mut self.clients[at];
         if client.stall.is_some() || !client.input.is_empty() {
             let rest = client.long_argument.as_mut().map_or(bytes, |long| long.fill(bytes));
@@ -82,7 +80,7 @@ impl Plane {
             if self.clients[at].stall.is_none() {
                 self.run_input(at, bump);
             } else if self.talks_to_debugger(at) {
-                self.told_debugger(at, bump);
+                self.debugger_input(at, bump);
             } else {
                 self.limit_input(at);
             }
@@ -99,7 +97,7 @@ impl Plane {
         }
     }
 
-    /// Returns whether much of a client's long argument is still to come.
+    /// Returns whether enough of a long argument is missing to receive it in place.
     pub fn awaits_long_argument(&self, client: ClientRef) -> bool {
         self.clients
             .get(client)
@@ -107,13 +105,13 @@ impl Plane {
             .is_some_and(|long| long.missing() >= limits::LANDED_FROM)
     }
 
-    /// Returns the memory of a long argument that is not whole, and for how many more bytes it has room.
+    /// Lends the buffer of an incomplete long argument to the driver, with the number of bytes it can take.
     pub fn lend_long_argument(&mut self, client: ClientRef) -> Option<(Vec<u8>, usize)> {
         let long = self.clients.get_mut(client)?.long_argument.as_mut()?;
         (long.missing() > 0).then(|| long.lend())
     }
 
-    /// Takes that memory back, and the bytes that have come behind what it had room for.
+    /// Takes back a long argument's buffer. `tail` holds the bytes received beyond it.
     pub fn long_argument_landed(&mut self, client: ClientRef, bytes: Vec<u8>, tail: &[u8], bump: &Bump) {
         let open = self.clients.get_mut(client).filter(|client| !client.session.closing);
         if let Some(long) = open.and_then(|client| client.long_argument.as_mut()) {
@@ -122,7 +120,7 @@ impl Plane {
         }
     }
 
-    /// Goes on with input that was kept.
+    /// Executes the client's buffered input.
     pub fn run_input(&mut self, at: ClientSlot, bump: &Bump) {
         let client = &mut self.clients[at];
         let mut input = std::mem::take(&mut client.input);
@@ -144,7 +142,7 @@ impl Plane {
         }
     }
 
-    /// Stops reading from a client that sends more than is executed; closes one beyond its limit.
+    /// Applies backpressure to a stalled client, or closes one that exceeds `client-query-buffer-limit`.
     pub(super) fn limit_input(&mut self, at: ClientSlot) {
         let client = &mut self.clients[at];
         let waiting = client.stall.is_some();
@@ -201,7 +199,7 @@ impl Plane {
         result
     }
 
-    /// Executes commands of `input` as [`run`](Self::run) does, where the first has a long argument.
+    /// Like [`run`](Self::run), when the first command has a long argument.
     #[cold]
     fn run_long(
         &mut self,
@@ -244,7 +242,7 @@ impl Plane {
         }
     }
 
-    /// Executes a command that is of no batch, and keeps the client waiting where it has to.
+    /// Dispatches a command outside a batch, stalling the client if needed.
     fn dispatch_alone(&mut self, at: ClientSlot, args: &[&[u8]], bump: &Bump) -> Flow {
         let request = [self.resolve(args, bump)];
         let flow = self.dispatch(at, &request[0]);
@@ -293,7 +291,7 @@ impl Plane {
         }
     }
 
-    /// Finds out what the commands of a batch are: arguments, command, first key.
+    /// Resolves the arguments, command and first key of each batch entry.
     #[inline(always)]
     fn resolve_batch<'b>(&self, input: &'b [u8], batch: &Batch, bump: &'b Bump) -> &'b [Request<'b>] {
         let mut first = 0;
@@ -303,7 +301,7 @@ impl Plane {
             let bytes = &input[batch.starts[index]..];
             let args: &[&[u8]] = bump.alloc_slice_fill_iter(batch.spans[first..last].iter().map(|span| span.of(bytes)));
             first = last;
-            // A pipeline mostly repeats one command: then its name needs no look-up.
+            // Pipelines usually repeat one command, so reuse the lookup.
             if named.is_none_or(|command| command.is_subcommand) || !are_equal(name, args[0]) {
                 (name, named) = (args[0], self.registry.find(args));
             }
@@ -311,7 +309,7 @@ impl Plane {
         })
     }
 
-    /// Returns the place of the first command that hops, from which on all do. Fetches the tables' lines for those before it.
+    /// Prefetches for the leading local commands and returns their count. All later commands hop.
     #[inline(always)]
     fn prefetch_local(&self, at: ClientSlot, requests: &[Request<'_>]) -> usize {
         let hops =
@@ -328,8 +326,7 @@ impl Plane {
         local
     }
 
-    /// Executes the commands of a batch. Breaks off where the client has to wait, or is gone. Quick commands are timed
-    /// together, others each for itself.
+    /// Executes a batch until the client stalls or closes. Quick commands are timed together, others individually.
     #[inline(always)]
     fn dispatch_batch(
         &mut self,
@@ -367,7 +364,7 @@ impl Plane {
             if executed {
                 *used = batch.ends[index].0;
             }
-            // Short commands can have long replies: the socket's limits must have their say in between.
+            // Short commands can have long replies, so enforce output limits within the batch.
             let is_long = self.output.replies.size() > limits::FLUSH_OUTPUT && *used < input.len();
             if let Some(reason) = stalled.or(is_long.then_some(StallReason::Output)) {
                 self.record_time(at, &requests[timed..index + usize::from(executed)]);
@@ -384,7 +381,7 @@ impl Plane {
         Continue(())
     }
 
-    /// Deals with what follows a batch: nothing, an incomplete command, an inline one, or nonsense.
+    /// Handles the incomplete command, inline command or protocol error that follows a batch, if any.
     #[inline(always)]
     fn end_batch(
         &mut self,

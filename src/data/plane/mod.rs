@@ -1,20 +1,18 @@
-//! The data plane of one core: bytes of clients in, replies and messages to other cores out.
+//! The data plane of one core: turns client input into replies and cross-core messages.
 //!
-//! A [`Plane`] belongs to one data core's thread. It is sans-I/O: the driver (`cores::data_core`) feeds
-//! it received bytes and messages, and carries away what it leaves in [`Plane::output`]. It never blocks, never reads a
-//! clock and never touches a socket.
+//! A [`Plane`] is owned by one thread and is sans-I/O. The driver (`cores::data_core`) feeds it bytes and messages,
+//! drains [`Plane::output`], and injects the clocks through [`PlaneOptions`]. The plane never touches a socket or
+//! blocks on I/O. A *turn* is one iteration of the driver's event loop.
 //!
-//! Reading order: [`message`] (what cores say to each other), [`request`] (a command as it is called), [`client`] (a
-//! connection), [`input`] and [`dispatch`] (bytes to commands to replies), then the rooms, each with a page of its own:
-//! [`cross_core`], [`scripts`], [`replication`], [`push`], [`memory_limit`], [`reassign`], [`proxy`], [`commands`].
-//! Types that several rooms need are
-//! in the first three; a room's file holds its methods of the plane, and the state that only it knows.
+//! Start with the shared types in [`message`], [`request`] and [`client`], then the command path in [`input`] and
+//! [`dispatch`]. The subsystems are [`cross_core`], [`scripts`], [`replication`], [`push`], [`memory_limit`],
+//! [`reassign`], [`proxy`] and [`commands`].
 //!
 //! Invariants:
-//! - A command executes on stores that are here: this core's own, or borrowed ones. While this core's
-//!   store is lent or reserved (`locked`), no other command touches it.
-//! - Replies of a client leave in the order of its commands.
-//! - Everything a client can make grow has a bound (`base::limits`).
+//! - A command runs only on stores that this core holds: its own, or those granted with a shard lock. Only the lock
+//!   holder accesses a locked shard.
+//! - Each client receives replies in command order.
+//! - Every resource that a client can grow is bounded (`base::limits`).
 
 pub mod client;
 pub mod command_timing;
@@ -88,65 +86,65 @@ use std::sync::Arc;
 pub struct Now {
     /// Unix time in milliseconds.
     pub unix_ms: u64,
-    /// Nanoseconds on a clock that never goes back.
+    /// Monotonic time in nanoseconds.
     pub mono_ns: u64,
 }
 
-/// How the node was started, as far as a data core must know.
+/// Startup parameters of a data core.
 #[derive(Clone)]
 pub struct PlaneOptions {
     /// Which core this is.
     pub core: CoreId,
-    /// How many data cores there are.
+    /// The number of data cores.
     pub cores: usize,
-    /// Which of them owns which slots.
+    /// The assignment of slots to cores.
     pub owners: OwnerMap,
     /// The process's key hash.
     pub hasher: KeyHasher,
-    /// Nanoseconds on a clock that never goes back: the driver's, so that the plane reads none itself.
+    /// Returns monotonic time in nanoseconds.
     pub clock: fn() -> u64,
-    /// Seed of this core's random choices.
+    /// The random number generator's seed.
     pub seed: u64,
     /// Unix time in microseconds.
     pub wall_clock: fn() -> u64,
-    /// Nanoseconds of CPU that the calling thread has taken.
+    /// Returns the calling thread's CPU time in nanoseconds.
     pub cpu_clock: fn() -> u64,
-    /// What INFO and others say of the node as a whole.
+    /// Static node information for INFO.
     pub facts: Arc<NodeFacts>,
-    /// What all cores share.
+    /// State shared by all cores.
     pub common: SharedState,
 }
 
-/// One data core's clients, store and everything between them.
+/// The state machine of one data core.
 pub struct Plane {
-    /// How the node was started.
+    /// Startup parameters.
     pub options: PlaneOptions,
     /// The time of this turn.
     pub now: Now,
-    /// Settings by which this core goes.
+    /// This core's current settings.
     pub settings: Arc<Settings>,
-    /// Topology by which this core goes.
+    /// This core's current topology.
     pub topology: Arc<Topology>,
     /// For each slot, the core that serves it; made from `topology`.
     pub routes: Routes,
     /// All commands.
     pub registry: &'static Registry,
-    /// This core's store and those lent to it.
+    /// This core's store and those granted to it.
     pub stores: Stores,
     /// Clients of this core.
     pub clients: Clients,
-    /// Commands on their way to being executed.
+    /// Input processing state.
     pub input: input::Input,
     /// Why commands are delayed or checked.
     holds: Holds,
     random: Xoshiro256PlusPlus,
     /// Effects of the command that is being executed.
     effects: Effects,
-    /// Replies, messages and orders that leave with this turn.
+    /// This turn's replies, messages and driver actions.
     pub output: Output,
-    /// Users and what they were denied.
+    /// ACL users and the ACL log.
     pub access: Access,
-    /// Work that takes several cores.
+    /// Cross-core work.
     pub cross_core: CrossCore,
     /// Scripts and functions.
     pub scripts: Scripts,
@@ -156,16 +154,16 @@ pub struct Plane {
     pub proxy: proxy::Proxy,
     /// Subscribers, monitors, and clients that track keys.
     pub push: Push,
-    /// Limits of memory.
+    /// Memory limits.
     pub memory: MemoryLimits,
-    /// Counters, and what INFO and others tell.
+    /// Statistics.
     pub stats: Stats,
     /// Background work.
     pub cron: cron::Cron,
 }
 
 impl Plane {
-    /// A core without clients.
+    /// Creates a plane with no clients.
     pub fn new(
         options: PlaneOptions,
         settings: Arc<Settings>,
@@ -214,7 +212,7 @@ impl Plane {
         ThreadId::BUS
     }
 
-    /// All data cores, this one among them.
+    /// Returns all data cores, including this one.
     pub fn data_cores(&self) -> impl Iterator<Item = ThreadId> + use<> {
         (0..self.options.cores as u16).map(ThreadId)
     }
@@ -242,7 +240,7 @@ impl Plane {
         self.clients[at].session.proto
     }
 
-    /// Sends a message, behind the commands that clients have sent elsewhere so far: the message may tell of what came after them.
+    /// Sends a message after flushing pending hops, because it may depend on them.
     fn send(&mut self, to: ThreadId, message: Message) {
         if self.cross_core.has_hops {
             self.flush_batches();
@@ -261,7 +259,7 @@ impl Plane {
         self.hold_until(reason, scope, u64::MAX);
     }
 
-    /// Does the same, at most until a Unix time in milliseconds.
+    /// Like `hold`, but expires at a Unix time in milliseconds.
     fn hold_until(&mut self, reason: Reason, scope: Scope, until: u64) {
         self.holds.insert(Hold { reason, scope, until });
         self.sync_store();

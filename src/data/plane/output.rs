@@ -1,6 +1,6 @@
-//! The output of a turn: replies, messages to other threads, and what only the driver can do.
+//! The output of a turn: replies, messages to other threads and driver actions.
 //!
-//! Owned by the data core. A client's replies are one segment of one buffer, and the long strings that are attached to it.
+//! Each client's replies form one segment of a shared buffer. Long strings are attached by reference.
 
 use super::client::withheld::Guard;
 use super::client::{Client, NO_SEGMENT};
@@ -12,7 +12,7 @@ use crate::data::plane::message::replication::ReplicaHandoff;
 use crate::resp::Reply;
 use std::sync::Arc;
 
-/// See the module's header.
+/// Output for the driver to drain.
 #[derive(Default)]
 pub struct Output {
     /// Replies of this turn.
@@ -21,13 +21,13 @@ pub struct Output {
     pub messages: Vec<(ThreadId, Message)>,
     /// Clients to close once they have their replies.
     pub closing: Vec<ClientRef>,
-    /// What the driver is to do.
+    /// Pending driver actions.
     pub actions: Vec<Action>,
-    /// Replies nobody wants: CLIENT REPLY OFF and SKIP.
+    /// Sink for replies suppressed by CLIENT REPLY OFF and SKIP.
     pub unwanted: Vec<u8>,
 }
 
-/// Something only the driver can do.
+/// A socket operation for the driver.
 #[derive(Debug)]
 pub enum Action {
     /// Close the socket; `remove` was called already.
@@ -36,14 +36,14 @@ pub enum Action {
     Depart(ClientRef, Box<ReplicaHandoff>),
     /// Stop reading from the socket.
     PauseReading(ClientRef),
-    /// Read from it again.
+    /// Resume reading from the socket.
     ResumeReading(ClientRef),
 }
 
 /// One client's replies within the outbox of a turn.
 #[derive(Clone, Copy, Debug)]
 pub struct Segment {
-    /// Who gets them.
+    /// The recipient.
     pub client: ClientRef,
     /// First byte.
     pub start: usize,
@@ -54,55 +54,55 @@ pub struct Segment {
 /// The replies of a turn.
 #[derive(Default)]
 pub struct Out {
-    /// All of them one after the other.
+    /// The concatenated replies.
     pub bytes: Vec<u8>,
-    /// Whose is what; one segment a client.
+    /// One range of `bytes` per client.
     pub segments: Vec<Segment>,
     /// The segment being written, whose end is the end of `bytes`.
     open: Option<u32>,
-    /// Long strings that are a part of segments, though not of `bytes`.
+    /// Long strings that belong to segments but are not copied into `bytes`.
     pub attachments: Attachments,
-    /// By segment, messages that are to follow it; and their bytes in all.
+    /// Push messages to append to each segment. `spilled` is their total size.
     spills: Vec<Vec<u8>>,
     spilled: usize,
 }
 
-/// Long strings among the replies, each with its client and the place in that one's segment where it belongs.
+/// Zero-copy reply strings, each with its client and segment offset.
 #[derive(Default)]
 pub struct Attachments {
     strings: Vec<(ClientRef, usize, Arc<Vec<u8>>)>,
-    /// Of all strings.
+    /// Total size of `strings`.
     bytes: usize,
 }
 
 impl Attachments {
-    /// Returns how many bytes of them are a client's.
+    /// Returns the size of a client's attachments.
     #[inline]
     pub fn bytes_of(&self, client: ClientRef) -> usize {
         self.strings.iter().filter(|(of, ..)| *of == client).map(|(.., string)| string.len()).sum()
     }
 
-    /// Takes a client's strings out, each with its place. Its segment has `length` bytes: none if it was thrown away.
+    /// Takes a client's attachments and their offsets. `length` is the size of its segment, or 0 if that was discarded.
     pub fn take(&mut self, client: ClientRef, length: usize) -> impl Iterator<Item = (usize, Parcel)> {
         let taken = self.strings.extract_if(.., move |(of, ..)| *of == client);
         let counted = taken.inspect(|(.., string)| self.bytes -= string.len());
         counted.filter(move |(_, place, _)| *place <= length).map(|(_, place, string)| (place, string.into()))
     }
 
-    /// Returns all that a client gets, in order: `bytes` of its segment, and its strings between them.
+    /// Takes a client's attachments and interleaves them with its segment `bytes`.
     pub fn take_parts(&mut self, client: ClientRef, bytes: &[u8]) -> Vec<Parcel> {
         interleave(bytes, self.take(client, bytes.len()))
     }
 }
 
 impl Out {
-    /// Returns how many bytes there are, with those that are attached.
+    /// Returns the total size, including attachments.
     #[inline(always)]
     pub fn size(&self) -> usize {
         self.bytes.len() + self.attachments.bytes
     }
 
-    /// Returns where the client's next reply goes.
+    /// Returns the buffer for the client's next reply.
     #[inline]
     pub fn buffer_for<'o>(&'o mut self, client: &'o mut Client, unwanted: &'o mut Vec<u8>) -> &'o mut Vec<u8> {
         if client.session.reply_mode.is_silent() {
@@ -115,7 +115,7 @@ impl Out {
         &mut self.bytes
     }
 
-    /// Makes the end of `bytes` a part of the client's segment.
+    /// Opens the client's segment for appending.
     #[inline(always)]
     pub fn open(&mut self, client: &mut Client) {
         if self.open != Some(client.segment) {
@@ -156,8 +156,8 @@ impl Out {
         Reply::new(client.tail(), proto)
     }
 
-    /// Adds a published message to what a client gets. Subscribers get theirs in turns, so it waits beside the segment, which
-    /// would otherwise move for each.
+    /// Appends a published message. Deliveries alternate between subscribers, so a spill buffer avoids moving the
+    /// segment each time.
     pub fn push_message(&mut self, client: &mut Client, message: &[u8]) {
         if !client.takes_messages_at_once() {
             return client.tail().extend_from_slice(message);
@@ -175,7 +175,7 @@ impl Out {
         }
     }
 
-    /// Goes on with a reply that is the head of `string` so far: without a copy if nothing holds up the client's replies.
+    /// Completes a bulk reply whose header is written. Copies `string` only if the client has queued replies.
     #[cold]
     pub fn attach(&mut self, client: &mut Client, string: Arc<Vec<u8>>) {
         if !client.queue.is_empty() {
@@ -186,7 +186,7 @@ impl Out {
         self.attach_in_place(client, string);
     }
 
-    /// The same, where that head is the last of the client's segment.
+    /// Attaches `string` after the bulk header that ends the client's segment.
     pub fn attach_in_place(&mut self, client: &mut Client, string: Arc<Vec<u8>>) {
         self.open(client);
         self.attachments.bytes += string.len();
@@ -194,12 +194,12 @@ impl Out {
         self.bytes.extend_from_slice(b"\r\n");
     }
 
-    /// Returns how many bytes a client has of these replies.
+    /// Returns the size of a client's replies, including attachments.
     pub fn bytes_of(&self, client: &Client) -> usize {
         self.length_of(client) + self.attachments.bytes_of(client.reference)
     }
 
-    /// The same without its attachments.
+    /// Returns the size of a client's replies, excluding attachments.
     fn length_of(&self, client: &Client) -> usize {
         let index = client.segment as usize;
         let end = |segment: &Segment| if self.open == Some(client.segment) { self.bytes.len() } else { segment.end };
@@ -207,14 +207,14 @@ impl Out {
         self.segments.get(index).map_or(0, |segment| end(segment).saturating_sub(segment.start) + spilled)
     }
 
-    /// Has the next reply that is written here for a client wait to be confirmed.
+    /// Withholds the client's next reply until it is confirmed.
     #[inline(never)]
     pub fn guard(&self, client: &mut Client, guard: Guard) {
         let made = self.bytes_of(client);
         client.withheld.get_or_insert_default().guard(made, guard);
     }
 
-    /// Makes the segments tell all that was written.
+    /// Finalizes the segments and merges their spill buffers.
     pub fn close(&mut self) {
         self.end_segment();
         while self.spilled > 0
@@ -234,9 +234,9 @@ impl Out {
         }
     }
 
-    /// Forgets all of it, keeping a bounded amount of memory.
+    /// Clears the buffer, retaining bounded capacity.
     pub fn clear(&mut self) {
-        // A turn that is cut short has more than the limit, and room for twice that.
+        // An early flush happens above the limit, and capacity can be twice the length.
         const KEEP: usize = 4 * limits::FLUSH_OUTPUT;
         self.bytes.clear();
         self.bytes.shrink_to(KEEP);

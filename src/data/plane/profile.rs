@@ -1,7 +1,7 @@
-//! What single commands cost: large requests and replies for COMMANDLOG, time and bytes by slot (CLUSTER SLOT-STATS) and by key
-//! (HOTKEYS). Costs are counted where a command is executed, large ones logged where its client is.
+//! Per-command profiling for COMMANDLOG, CLUSTER SLOT-STATS and HOTKEYS.
 //!
-//! While nobody wants costs, a command pays one comparison: of its reply's length with [`Profile::notable_reply`].
+//! The executing core records costs, and the client's core logs large requests and replies. With profiling off, the
+//! overhead is one comparison with [`Profile::notable_reply`].
 
 use crate::base::ids::{ClientSlot, CoreId};
 use crate::base::limits::SLOTS;
@@ -13,26 +13,26 @@ use crate::data::plane::request::{Command, Request, command_keys};
 use crate::resp::Error;
 use crate::slot::Slot;
 
-/// See the module's header.
+/// One core's profiling state.
 #[derive(Default)]
 pub(crate) struct Profile {
-    /// Whether anybody wants costs.
+    /// Whether costs are recorded.
     pub is_on: bool,
-    /// Bytes of a reply from which its command is looked at.
+    /// The minimum reply size at which a command is profiled.
     pub notable_reply: usize,
-    /// Nanoseconds, and bytes of requests and of replies, of each slot; empty until there are any.
+    /// Nanoseconds, request bytes and reply bytes per slot. Allocated lazily.
     pub slots: Vec<[u64; 3]>,
     pub hotkeys: Option<Box<Tracker>>,
 }
 
-/// Returns the bytes of a command as clients send it.
+/// Returns the RESP-encoded size of a command.
 fn request_bytes(args: &[&[u8]]) -> u64 {
     let header = |number: usize| 4 + u64::from(number.checked_ilog10().unwrap_or(0));
     header(args.len()) + args.iter().map(|arg| header(arg.len()) + arg.len() as u64 + 2).sum::<u64>()
 }
 
 impl Plane {
-    /// Works out what is to be counted, by the settings and the time.
+    /// Recomputes what to profile from the settings and the current time.
     pub(crate) fn refresh_profile(&mut self) {
         let (profile, settings) = (&mut self.stats.profile, &self.settings);
         profile.hotkeys.iter_mut().for_each(|tracker| tracker.pass(self.now.unix_ms, self.options.cpu_clock));
@@ -42,14 +42,14 @@ impl Plane {
         self.stats.time_each_command = profile.is_on || (0..1000).contains(&settings.slowlog_log_slower_than);
     }
 
-    /// Forgets what slots have cost that have gone to other nodes.
+    /// Resets the statistics of slots that moved to other nodes.
     pub(crate) fn forget_costs_of_lost_slots(&mut self) {
         let mut slots = std::mem::take(&mut self.stats.profile.slots);
         Slot::all().zip(&mut slots).filter(|(slot, _)| !self.has_slot(*slot)).for_each(|(_, costs)| *costs = [0; 3]);
         self.stats.profile.slots = slots;
     }
 
-    /// Takes note of a command of client `at` that began at `began_ns` and has just written a notable reply.
+    /// Profiles a command whose reply reached `notable_reply` bytes.
     #[cold]
     pub(crate) fn note_reply(&mut self, at: ClientSlot, request: &Request<'_>, began_ns: u64, bytes: usize) {
         let Some(command) = request.command else { return };
@@ -75,10 +75,10 @@ impl Plane {
         }
     }
 
-    /// Counts what a command with keys has cost since `began_ns`, if that is wanted.
+    /// Records a keyed command's cost since `began_ns`, if profiling is on.
     pub(crate) fn note_cost(&mut self, command: &Command, args: &[&[u8]], began_ns: u64, replied: usize) {
         let profile = &mut self.stats.profile;
-        // One that waits for a key counts when it has one.
+        // A blocked command is counted when it is served.
         if !profile.is_on || replied == 0 {
             return;
         }
@@ -94,8 +94,8 @@ impl Plane {
         }
     }
 
-    /// Returns the keys of a core whose store is here, and its costs if it is this one.
-    pub(crate) fn tell_slot_stats(&mut self, core: CoreId) -> Answer {
+    /// Returns per-slot key counts for a held store, with costs if it is this core's.
+    pub(crate) fn report_slot_stats(&mut self, core: CoreId) -> Answer {
         let costs = if core == self.core() { self.stats.profile.slots.as_slice() } else { &[] };
         let Some(store) = self.stores.at(core) else { return Answer::Done };
         let figures = Slot::all().map(|slot| {
@@ -105,13 +105,13 @@ impl Plane {
         Answer::SlotStats(figures.filter(|(_, figures)| *figures != [0; 4]).collect())
     }
 
-    /// Returns what this core has counted by key, if anything.
-    pub(crate) fn tell_hotkeys(&mut self) -> Answer {
+    /// Returns this core's HOTKEYS summary, if any.
+    pub(crate) fn report_hotkeys(&mut self) -> Answer {
         self.refresh_profile();
         self.stats.profile.hotkeys.as_ref().map_or(Answer::Done, |tracker| Answer::Hotkeys(tracker.summary().into()))
     }
 
-    /// Begins or ends to count by key.
+    /// Handles HOTKEYS START, STOP and RESET.
     pub(crate) fn order_hotkeys(&mut self, order: &Order) -> Answer {
         self.refresh_profile();
         let refuse = |text: &'static str| Answer::Reply(Err(Error::new(text)));

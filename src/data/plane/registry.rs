@@ -1,6 +1,6 @@
-//! What this node can do: for each command of the table, the code that runs it and where.
+//! Maps command table entries to their handlers.
 //!
-//! Built once at the start and shared by all cores; never changes.
+//! Built at startup, immutable, and shared by all cores.
 
 use crate::data::command::spec::{self, Spec, flag};
 use crate::data::command::{bitmap, generic, geo, hash, hyperloglog, list, memory, set, sort, stream, string, zset};
@@ -18,7 +18,7 @@ use std::collections::HashMap;
 /// All commands of this node.
 pub struct Registry {
     commands: Vec<Option<Command>>,
-    /// Names that `rename-command` changed, in lower case, and what they stand for; none: nothing any more.
+    /// Maps lowercase names changed by `rename-command` to the originals. `None` disables the name.
     renames: HashMap<Vec<u8>, Option<Vec<u8>>>,
 }
 
@@ -26,10 +26,11 @@ pub struct Registry {
 const QUICK: &[&str] = &["set", "setex", "psetex", "getset"];
 
 impl Registry {
-    /// Joins the table and the families' handlers.
+    /// Builds the registry from the command table and the handler lists.
     ///
     /// # Panics
-    /// When a handler names a command that is not in the table: a mistake in the source, found by any test.
+    ///
+    /// If a handler names a command that is not in the table.
     pub fn new() -> Registry {
         let mut commands: Vec<Option<Command>> = spec::all().iter().map(|_| None).collect();
         let mut add = |name: &'static str, run: Run| {
@@ -106,7 +107,7 @@ impl Registry {
         Registry { commands, renames: HashMap::new() }
     }
 
-    /// Gives commands new names, one after the other; an empty one takes the command away.
+    /// Applies renames in order. An empty new name disables the command.
     pub fn rename(&mut self, renames: &[(Vec<u8>, Vec<u8>)]) {
         for (old, new) in renames {
             let (old, new) = (old.to_ascii_lowercase(), new.to_ascii_lowercase());
@@ -118,7 +119,7 @@ impl Registry {
         }
     }
 
-    /// Returns what a name stands for, if anything.
+    /// Resolves a possibly renamed command to its original name.
     pub fn real_name<'n>(&'n self, name: &'n [u8]) -> Option<&'n [u8]> {
         match self.renames.get(&name.to_ascii_lowercase()) {
             Some(real) => real.as_deref(),
@@ -126,7 +127,7 @@ impl Registry {
         }
     }
 
-    /// The command `args` call, if this node has it.
+    /// Looks up the command in `args`.
     #[inline]
     pub fn find(&self, args: &[&[u8]]) -> Option<&Command> {
         if !self.renames.is_empty() {
@@ -142,40 +143,40 @@ impl Registry {
         self.commands[spec::lookup(&words[..args.len().min(2)])?.id()].as_ref()
     }
 
-    /// The command that a log or a primary calls by `args`: one that has another name here is there by its own, too. What
-    /// a node adds to its log itself (MULTI, DEL) has no other, and a log may be older than the names.
+    /// Looks up a command from the AOF or the primary, also accepting original names. Generated commands (MULTI, DEL)
+    /// use those, and the AOF may predate a rename.
     pub fn find_logged(&self, args: &[&[u8]]) -> Option<&Command> {
         self.find(args).or_else(|| self.commands[spec::lookup(args)?.id()].as_ref())
     }
 
-    /// Returns the own name of what clients call `name`, which may have a subcommand behind a `|`; none: nothing.
+    /// Resolves a possibly renamed `command` or `command|subcommand` to its original name.
     pub fn full_name(&self, name: &[u8]) -> Option<Vec<u8>> {
         let end = name.iter().position(|byte| *byte == b'|').unwrap_or(name.len());
         let (container, rest) = name.split_at(end);
         Some([self.real_name(container)?, rest].concat())
     }
 
-    /// The command with this number, which came from a [`Command`].
+    /// Returns the command for an ID obtained from a [`Command`].
     pub fn by_id(&self, id: u16) -> &Command {
         self.commands[id as usize].as_ref().expect("ids travel only from commands that exist")
     }
 
-    /// Returns how many numbers there are.
+    /// Returns the number of command IDs.
     pub fn len(&self) -> usize {
         self.commands.len()
     }
 
-    /// Returns whether there are none; there always are.
+    /// Returns whether the registry is empty, which it never is.
     pub fn is_empty(&self) -> bool {
         self.commands.is_empty()
     }
 
-    /// The row with this full name, in any case.
+    /// Looks up a table entry by full name, ignoring case.
     pub fn find_by_full_name(&self, name: &[u8]) -> Option<&'static Spec> {
         spec::all().iter().find(|spec| name.eq_ignore_ascii_case(spec.full_name().as_bytes()))
     }
 
-    /// Returns whether there is code for exactly this row.
+    /// Returns whether this exact entry has a handler.
     pub fn runs(&self, spec: &Spec) -> bool {
         self.commands[spec.id()].is_some()
     }
@@ -185,13 +186,13 @@ impl Registry {
         self.commands[spec.id()].is_some() || spec.subcommands().iter().any(|sub| self.commands[sub.id()].is_some())
     }
 
-    /// Returns what a client is told who calls what this node has not.
+    /// Returns the error for an unknown command or subcommand.
     pub fn refusal(&self, args: &[&[u8]]) -> Error {
         let Some((name, rest)) = args.split_first() else { return Error::unknown_command(b"", &[]) };
         let Some(real) = self.real_name(name) else { return Error::unknown_command(name, rest) };
         let called = [&[real], rest].concat();
         if let Some(word) = rest.first().filter(|_| real != *name && spec::lookup(&called).is_none()) {
-            // It is told by the name that the client knows.
+            // Report the name that the client used.
             return Error::unknown_subcommand(name, word);
         }
         match spec::resolve(&called, |spec| self.has(spec)) {

@@ -1,4 +1,4 @@
-//! A command as it is called: its code, its arguments, and what becomes of it.
+//! Resolved commands, their arguments and their dispatch results.
 
 use crate::base::ids::ClientSlot;
 use crate::data::command::spec::{Keys, Spec, keys};
@@ -14,24 +14,24 @@ use std::cell::Cell;
 pub struct Command {
     /// Its row in the table.
     pub spec: &'static Spec,
-    /// Its code.
+    /// Its handler.
     pub run: Run,
-    /// Whether it takes about the same short time whatever its arguments.
+    /// Whether it runs in short, roughly constant time.
     pub quick: bool,
     /// Whether it has one key, needs nothing but that key's store, and never waits.
     pub is_simple: bool,
     /// Whether its one key is a hash, a set or a sorted set.
     pub is_of_collection: bool,
-    /// Which argument is likely to be a member of that, if one is.
+    /// The index of the argument that is likely a collection member.
     pub member: Option<u8>,
-    /// Whether it is called by two words.
+    /// Whether it is a subcommand.
     pub is_subcommand: bool,
-    /// Its only key's index, when it has exactly one at a fixed place; 0 otherwise.
+    /// The index of its only key if that is fixed, otherwise 0.
     pub single_key: u8,
 }
 
 impl Command {
-    /// Its number.
+    /// Returns the command ID.
     pub fn id(&self) -> u16 {
         self.spec.id() as u16
     }
@@ -55,57 +55,56 @@ impl Command {
 pub enum Run {
     /// On the core that owns its keys' slot.
     Keyed(Handler),
-    /// The same, but it is a script that runs.
+    /// As a script, on the core that owns its keys' slot.
     Script,
-    /// On the core of its connection, in its turn.
+    /// On the client's core.
     Session(SessionHandler),
-    /// The same, but only when all earlier replies of its client have been written.
+    /// On the client's core, after all its earlier replies are written.
     Node(SessionHandler),
 }
 
-/// Code of a command that needs the core and the connection, not just a key. It has written one reply, or
-/// returns an error, or says that the client waits.
+/// A handler with access to the plane and the connection. It writes one reply, fails, or stalls the client.
 pub type SessionHandler = fn(&mut Plane, ClientSlot, &Request<'_>) -> Result<Flow, Error>;
 
 /// A command with its arguments.
 #[derive(Clone)]
 pub struct Request<'a> {
-    /// What it is; none: there is no such command.
+    /// The command, or `None` if unknown.
     pub command: Option<&'static Command>,
     /// Its arguments, the name first.
     pub args: &'a [&'a [u8]],
-    /// Its first key, if it has one where its table row says.
+    /// Its first key, if any.
     pub key: Option<Key<'a>>,
-    /// Memory that lasts for this turn.
+    /// The per-turn arena.
     pub bump: &'a Bump,
-    /// What became of it here.
+    /// The result of local execution.
     pub outcome: Cell<Outcome>,
 }
 
 impl Request<'_> {
-    /// Returns whether it can't take long, so that it needs no clock of its own.
+    /// Returns whether the command is too quick to be timed individually.
     pub(crate) fn is_quick(&self) -> bool {
         self.command.is_none_or(|command| command.quick)
     }
 }
 
-/// What became of a command.
+/// How a client proceeds after a dispatch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flow {
-    /// Its reply is written, or owed by a core it was sent to: on to the next.
+    /// Continue. The reply is written, or pending on another core.
     Done,
-    /// The client must wait; the command is done when its answer comes.
+    /// Stall until the command completes asynchronously.
     Wait,
-    /// The client must wait until the command's reply is there, which may take long: it may wait for a key.
+    /// Stall until the reply arrives. The command may block on a key.
     Blocked,
-    /// The client must wait, then the command is tried again.
+    /// Stall, then retry the command.
     Retry(StallReason),
-    /// The client is closed; nothing of it may be touched.
+    /// The client was closed and must not be accessed.
     Gone,
 }
 
 impl Flow {
-    /// Returns what a client waits for whose command must.
+    /// Returns the stall reason for `Wait` or `Blocked`.
     pub(crate) fn stall(self) -> StallReason {
         if self == Flow::Blocked { StallReason::Blocked } else { StallReason::Answer }
     }
@@ -114,36 +113,36 @@ impl Flow {
 /// Whether and how a command was executed on this core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Not: it was refused, queued, or sent elsewhere.
+    /// Rejected, queued or forwarded.
     Not,
-    /// With a reply.
+    /// Succeeded.
     Done,
-    /// With an error.
+    /// Returned an error.
     Failed,
-    /// And it waits for a key.
+    /// Blocked on a key.
     Blocked,
-    /// And it waits for others: how long it took is known when they have answered.
+    /// In flight. It is timed on completion.
     Later,
 }
 
 /// Why a client's input is not being executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StallReason {
-    /// It waits for the answer of a command that others must take part in.
+    /// Its command is completing asynchronously.
     Answer,
-    /// Nothing more of it runs before all of its replies have left: its last command may wait for a key.
+    /// Its last command may block, so all replies must arrive first.
     Blocked,
     /// Its next command needs all earlier replies first.
     Drain,
     /// It has too many replies outstanding.
     Backlog,
-    /// This core's store is lent to another core.
+    /// This core's shard is locked.
     Store,
-    /// CLIENT PAUSE.
+    /// A hold delays its next command.
     Pause,
-    /// The turn has made so much output that it is to be sent first.
+    /// The turn's output must be flushed first.
     Output,
-    /// It is on its way to another core.
+    /// It is moving to another core.
     Relocation,
 }
 
@@ -154,13 +153,13 @@ impl StallReason {
     }
 }
 
-/// What to do with the answers; they are in the order of those asked.
+/// A callback for a query's answers, which are in recipient order.
 pub type Finish = Box<dyn FnOnce(&mut Plane, ClientSlot, Vec<Answer>)>;
 
-/// The same, for a command that may fail then, or have to wait for something else.
+/// Like [`Finish`], but may fail or wait again.
 pub type Next = Box<dyn FnOnce(&mut Plane, ClientSlot, Vec<Answer>) -> Result<Flow, Error>>;
 
-/// What a command does when it has every store.
+/// A callback that runs with all shards locked.
 pub type Work = Box<dyn FnOnce(&mut Plane, ClientSlot)>;
 
 /// A command's keys.

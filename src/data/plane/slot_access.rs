@@ -1,7 +1,7 @@
-//! Slots that this node does not simply serve: how a client says its commands, and whether the keys that decide are here.
+//! Access checks for slots that are migrating, importing or served by a replica.
 //!
-//! Owned by the data core. [`Routes`](crate::data::route::Routes) decides from the topology alone; the rest of the
-//! decision is made here, on the core that has the keys, right before the command is executed.
+//! [`Routes`](crate::data::route::Routes) decides from the topology alone. Checks that depend on which keys exist run
+//! here, on the core that holds them, just before execution.
 
 use crate::base::ids::{ClientSlot, CoreId, Db};
 use crate::data::command::spec::{Keys, flag};
@@ -17,7 +17,7 @@ use crate::slot::Slot;
 use bumpalo::Bump;
 
 impl Plane {
-    /// Returns how client `at` says `command`.
+    /// Returns the access mode of `command` for client `at`.
     pub(crate) fn slot_access(&self, at: ClientSlot, command: &Command) -> SlotAccess {
         let slot_access = self.clients[at].session.slot_access();
         SlotAccess {
@@ -29,14 +29,14 @@ impl Plane {
         }
     }
 
-    /// The same for a script, which writes if it says something of itself, and not that it doesn't.
+    /// Returns the access mode of a script. It counts as a write if it declares flags without `no-writes`.
     pub(crate) fn script_slot_access(&self, at: ClientSlot, args: &[&[u8]], command: &Command) -> SlotAccess {
         let flags = self.declared_flags(args, command);
         let writes = |flags: Flags| !flags.any(Flags::NO_WRITES);
         SlotAccess { write: flags.is_some_and(writes), ..self.slot_access(at, command) }
     }
 
-    /// Returns what a script says of itself, if it is known and says anything.
+    /// Returns a known script's declared flags, if any.
     fn declared_flags(&self, args: &[&[u8]], command: &Command) -> Option<Flags> {
         let (name, scripts) = (command.spec.full_name(), &self.scripts);
         let flags = match args.get(1)? {
@@ -47,7 +47,7 @@ impl Plane {
         flags.filter(|flags| !flags.any(Flags::COMPATIBLE))
     }
 
-    /// The flags of a command, or of what it stands for: a transaction, or a script that says something of itself.
+    /// Returns a command's effective flags, accounting for queued commands and declared script flags.
     pub(crate) fn flags_of(&self, at: ClientSlot, args: &[&[u8]], command: &Command) -> u32 {
         let flags = self.flags_in_effect(at, command);
         if !matches!(command.run, Run::Script) {
@@ -77,7 +77,7 @@ impl Plane {
         self.check_keys_here(service, self.clients[at].session.db, &command_keys(command, request.args))
     }
 
-    /// Returns whether a command on an open slot can be executed here. Its store must be on this core.
+    /// Checks a command on an open slot. This core must hold the store.
     pub(crate) fn check_command(
         &mut self,
         service: SlotService,
@@ -89,8 +89,8 @@ impl Plane {
         self.check_keys(service, db, &command_keys(command, args))
     }
 
-    /// Refuses to bring a key of an open slot to another database, of which all keys may have been moved by now. (Clients of
-    /// the slot's other node are refused as well.)
+    /// Rejects moving or copying a key of an open slot to another database, which may be fully migrated already. The
+    /// slot's other node does the same.
     pub(crate) fn check_other_database(&self, command: &Command, args: &[&[u8]]) -> Result<(), Error> {
         let moves = match command.spec.full_name() {
             "move" => true,
@@ -100,7 +100,7 @@ impl Plane {
         if moves && self.settings.databases > 1 { Err(try_again()) } else { Ok(()) }
     }
 
-    /// Queues a command of a transaction. Where it depends on keys of another core, that is asked first.
+    /// Queues a command in MULTI, first querying the owning core if admission depends on its keys.
     pub(crate) fn queue_where_keys_are(
         &mut self,
         at: ClientSlot,
@@ -109,7 +109,7 @@ impl Plane {
     ) -> Flow {
         let may_be_open = request.key.is_some_and(|key| self.routes.core(key.slot).is_none());
         let keys = if may_be_open { command_keys(command, request.args) } else { Keys::new() };
-        let Some((owner, question)) = self.question_of_keys(at, command, &keys) else {
+        let Some((owner, question)) = self.key_check_query(at, command, &keys) else {
             return self.queue_command(at, request, command);
         };
         if !self.clients[at].queue.is_empty() {
@@ -130,14 +130,8 @@ impl Plane {
         self.ask_then(at, std::iter::once(owner.into()), question, next).unwrap_or(Flow::Done)
     }
 
-    /// Returns what to ask which core before `command` is executed with these keys; nothing, if their slot is not open or their
-    /// store is here.
-    pub(crate) fn question_of_keys(
-        &self,
-        at: ClientSlot,
-        command: &Command,
-        keys: &[&[u8]],
-    ) -> Option<(CoreId, Query)> {
+    /// Returns the query that checks `keys` and its recipient, if their slot is open and on another core.
+    pub(crate) fn key_check_query(&self, at: ClientSlot, command: &Command, keys: &[&[u8]]) -> Option<(CoreId, Query)> {
         let slot = Slot::of_key(keys.first()?);
         let owner = self.routes.owners().of(slot);
         if !self.settings.cluster_enabled || owner == self.core() || self.routes.core(slot).is_some() {
@@ -148,14 +142,14 @@ impl Plane {
         (service != SlotService::Full).then_some((owner, Query::Store(StoreQuery::CheckKeys(service, db, keys))))
     }
 
-    /// Like [`check_keys`](Plane::check_keys), if the store of the keys is here: otherwise that is for later.
+    /// Calls [`check_keys`](Plane::check_keys) if this core holds the store. Otherwise the check happens later.
     pub(crate) fn check_keys_here(&mut self, service: SlotService, db: Db, keys: &[&[u8]]) -> Result<(), Error> {
         let core = keys.first().map(|key| self.routes.owners().of(Slot::of_key(key)));
         let here = core.is_some_and(|core| self.stores.at(core).is_some());
         if here { self.check_keys(service, db, keys) } else { Ok(()) }
     }
 
-    /// Returns whether the keys that an open slot's service depends on are on this node. Their store must be on this core.
+    /// Checks that the keys needed to serve an open slot exist. This core must hold the store.
     pub(crate) fn check_keys(&mut self, service: SlotService, db: Db, keys: &[&[u8]]) -> Result<(), Error> {
         let Some((first, rest)) = keys.split_first().filter(|_| service != SlotService::Full) else { return Ok(()) };
         let (slot, hasher, now) = (Slot::of_key(first), self.options.hasher, self.now.unix_ms);
@@ -173,9 +167,10 @@ impl Plane {
         }
     }
 
-    /// Deletes the keys of those of `slots` that core `core` owns: they are another node's now. Replicas are told key by
-    /// key, as from Redis 7.2 (those of 7.0 keep such keys); subscribers and watchers are not, as the keys go on
-    /// elsewhere.
+    /// Deletes the keys that `core` has in `slots`, which another node now owns.
+    ///
+    /// Each deletion is replicated, as in Redis 7.2 (7.0 replicas keep such keys). Subscribers and watchers are not
+    /// notified, because the keys still exist elsewhere.
     pub(crate) fn drop_slots(&mut self, core: CoreId, slots: &[Slot]) {
         let Some(store) = self.stores.at(core) else { return };
         for slot in slots.iter().filter(|slot| self.routes.owners().of(**slot) == core) {
@@ -189,7 +184,7 @@ impl Plane {
         }
     }
 
-    /// A command is done: the client's ASKING counts for one, or for one transaction.
+    /// Clears ASKING, which lasts for one command or transaction.
     pub(crate) fn forget_asking(&mut self, at: ClientSlot) {
         let outside = |client: &&Client| client.session.asking && client.session.multi.is_none();
         if let Some(client) = self.clients.at(at).filter(outside) {
@@ -206,7 +201,7 @@ fn try_again() -> Error {
     Error::new("TRYAGAIN Multiple keys request during rehashing of slot")
 }
 
-/// Why the core that was asked refuses the keys.
+/// Returns the first error among `answers`.
 pub(crate) fn refusal_in(answers: Vec<Answer>) -> Option<Error> {
     answers.into_iter().find_map(|answer| if let Answer::Reply(Err(error)) = answer { Some(error) } else { None })
 }

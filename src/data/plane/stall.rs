@@ -1,4 +1,4 @@
-//! Clients whose input waits, and what lets them go on.
+//! Stalling and resuming client input.
 
 use crate::base::ids::{ClientRef, ClientSlot};
 use crate::base::limits;
@@ -8,7 +8,7 @@ use crate::data::plane::request::StallReason;
 use bumpalo::Bump;
 
 impl Plane {
-    /// Keeps a client's input waiting.
+    /// Suspends execution of a client's input.
     pub(crate) fn stall(&mut self, at: ClientSlot, reason: StallReason) {
         let client = &mut self.clients[at];
         client.stall = Some(reason);
@@ -17,7 +17,7 @@ impl Plane {
         }
     }
 
-    /// Lets a client go on, if `reason` is what it waits for.
+    /// Resumes a client if it is stalled for `reason`.
     pub fn release(&mut self, at: ClientSlot, reason: StallReason, bump: &Bump) {
         let client = &mut self.clients[at];
         if client.stall != Some(reason) {
@@ -34,8 +34,8 @@ impl Plane {
         }
     }
 
-    /// Lets a client go on that waits for replies, if it has enough of them now. Whoever delivers a reply calls this.
-    pub(crate) fn replies_came(&mut self, client: ClientRef, bump: &Bump) {
+    /// Resumes a client whose reply queue has drained enough. Must be called after every delivery.
+    pub(crate) fn resume_if_drained(&mut self, client: ClientRef, bump: &Bump) {
         let Some(Client { stall: Some(reason), queue, .. }) = self.clients.get(client) else { return };
         let most = match reason {
             StallReason::Blocked | StallReason::Drain => 0,
@@ -47,7 +47,7 @@ impl Plane {
         }
     }
 
-    /// Tries all clients again that wait for the store, the end of a pause, or for output to leave.
+    /// Retries clients stalled on the shard lock, a pause or an output flush.
     pub fn release_held(&mut self, bump: &Bump) {
         for reference in std::mem::take(&mut self.input.stalled_clients) {
             if let Some(hold) =

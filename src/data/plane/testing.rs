@@ -262,8 +262,8 @@ impl Node {
         if taken < most {
             worked |= self.read(core);
         }
-        if self.planes[core].has_leftovers() {
-            self.planes[core].take_up_leftovers(&self.bump);
+        if self.planes[core].has_end_of_turn_work() {
+            self.planes[core].run_end_of_turn_work(&self.bump);
             worked = true;
         }
         worked |= self.planes[core].wants_parts() || self.planes[core].scripts.wants_time();
@@ -295,7 +295,7 @@ impl Node {
             let works = |plane: &Plane| {
                 // A client that is closed at the end of a turn leaves word for the next.
                 let speaks = !plane.output.messages.is_empty();
-                speaks || plane.has_leftovers() || plane.wants_parts() || plane.scripts.wants_time()
+                speaks || plane.has_end_of_turn_work() || plane.wants_parts() || plane.scripts.wants_time()
             };
             let under_way = !self.unread.is_empty()
                 || self.backlogs.iter().any(|backlog| !backlog.is_empty())
@@ -361,7 +361,7 @@ impl Node {
             assert!(!watched || watching, "keys of {core:?} are watched for nobody");
             assert!(plane.stores.at(core).is_none_or(|store| !store.is_awaited()), "somebody still waits at {core:?}");
             assert!(
-                plane.cross_core.blocked.is_empty() && !plane.has_leftovers(),
+                plane.cross_core.blocked.is_empty() && !plane.has_end_of_turn_work(),
                 "{core:?} still thinks of clients that wait"
             );
             for client in plane.clients.iter() {
@@ -384,7 +384,7 @@ impl Node {
                 plane.link_lost(link, &self.bump);
             }
         }
-        plane.show_taken();
+        plane.publish_usage();
         plane.check_invariants();
         if plane.end_turn() {
             self.endpoints[core].order_next_flush();

@@ -1,13 +1,13 @@
-//! The slots in which commands wait that need the stores of several cores, as all cores know them.
+//! Shared counts of the slots that have multi-core waiters.
 
 use super::Waiting;
 use crate::mesh::shared_stats::Counts;
 use crate::slot::Slot;
 
-/// Slots share so many counts; one more is of all together.
+/// Slots are hashed into this many counters. An extra one holds the total.
 const GROUPS: usize = 1024;
 
-/// See the module's header.
+/// A counting filter over slots, shared by all cores.
 #[derive(Clone)]
 pub struct AwaitedSlots(Counts);
 
@@ -18,7 +18,7 @@ impl Default for AwaitedSlots {
 }
 
 impl AwaitedSlots {
-    /// Counts a command that begins to wait (1) or waits no more (-1), if it is such a one.
+    /// Adds (1) or removes (-1) a waiter if it is multi-core.
     pub fn count(&self, waiting: &Waiting, change: i64) {
         if waiting.cores.len() > 1 {
             let groups = waiting.slots.iter().map(|slot| slot.index() % GROUPS);
@@ -26,7 +26,7 @@ impl AwaitedSlots {
         }
     }
 
-    /// Returns whether one may wait in this slot; none: in any.
+    /// Returns whether `slot`, or any slot if `None`, may have a multi-core waiter.
     #[inline]
     pub fn may_have(&self, slot: Option<Slot>) -> bool {
         self.0.get(GROUPS) > 0 && slot.is_none_or(|slot| self.0.get(slot.index() % GROUPS) > 0)

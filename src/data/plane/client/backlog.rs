@@ -4,14 +4,14 @@ use crate::base::limits;
 use crate::base::parcel::Parcel;
 use std::collections::VecDeque;
 
-/// Replies of a client that may leave, and have not.
+/// A client's released but unsent replies.
 #[derive(Default)]
 pub struct Backlog {
-    /// Bytes that its socket did not take yet, or that wait to leave with more.
+    /// Bytes left by a short send, or buffered for coalescing.
     pub unsent: Vec<u8>,
     /// Bytes of replies in flight to its slow socket, beyond `unsent`.
     pub in_flight: usize,
-    /// Replies with long strings, and all behind them. They follow `unsent` piece by piece, and are not encrypted yet.
+    /// Replies from the first attachment on, unencrypted. Sent in chunks after `unsent`.
     pub parcels: Option<Box<Parcels>>,
     /// Unix time, ms, since which the soft output limit is exceeded; 0: it is not.
     pub over_soft_since: u64,
@@ -25,7 +25,7 @@ pub struct Parcels {
 }
 
 impl Backlog {
-    /// Adds parcels behind all else.
+    /// Appends parcels.
     pub fn add_parcels(&mut self, more: Vec<Parcel>) {
         for parcel in more.into_iter().filter(|parcel| !parcel.is_empty()) {
             let parcels = self.parcels.get_or_insert_default();
@@ -34,7 +34,7 @@ impl Backlog {
         }
     }
 
-    /// Returns how many bytes there are in all.
+    /// Returns the total size.
     pub fn bytes(&self) -> usize {
         self.unsent.len() + self.in_flight + self.parcels.as_ref().map_or(0, |parcels| parcels.bytes)
     }

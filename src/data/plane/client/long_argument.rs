@@ -1,25 +1,26 @@
-//! A long argument, which is received into memory of its own: SET keeps that as the value, without another copy.
+//! Long arguments are received into their own buffer, which SET can store without a copy.
 //!
-//! It is of the first command in its client's input, where an empty argument stands in its place. The driver can borrow
-//! that memory, for the kernel to receive into; nothing else comes from the client meanwhile.
+//! The argument belongs to the first buffered command, where an empty placeholder replaces it. The driver may borrow
+//! the buffer for the kernel to receive into. No other input arrives meanwhile.
 
 use crate::base::limits;
 use crate::resp::parse::{Span, worth_reserving};
 use std::sync::Arc;
 
-/// See the module's header.
+/// A long argument being received.
 pub struct LongArgument {
-    /// What has come of it.
+    /// The bytes received so far.
     pub bytes: Arc<Vec<u8>>,
     length: usize,
-    /// How many bytes it had when its memory was lent, while that is.
+    /// The buffer's length while it is lent to the driver.
     lent: usize,
-    /// The empty argument in the input.
+    /// The placeholder in the input.
     pub place: Span,
 }
 
 impl LongArgument {
-    /// Takes an argument out of `input`, which ends where that begins. `came` follows, and ends within it or its line end.
+    /// Replaces the argument whose header ends `input` with a placeholder. `came` holds its bytes so far, up to its
+    /// CRLF.
     pub fn cut_out(input: &mut Vec<u8>, argument: Span, came: &[u8]) -> LongArgument {
         let digits = argument.len.ilog10() as usize + 1;
         input.truncate(argument.start - digits - 2);
@@ -30,7 +31,7 @@ impl LongArgument {
         long
     }
 
-    /// Takes what belongs to it from the start of `bytes`, and returns the rest.
+    /// Consumes the argument's part of `bytes` and returns the rest.
     pub fn fill<'b>(&mut self, bytes: &'b [u8]) -> &'b [u8] {
         let (own, rest) = bytes.split_at(bytes.len().min(self.missing()));
         if !own.is_empty() {
@@ -39,12 +40,12 @@ impl LongArgument {
         rest
     }
 
-    /// Returns how many of its bytes have come.
+    /// Returns the number of bytes received.
     pub fn received(&self) -> usize {
         self.bytes.len() + self.lent
     }
 
-    /// Gives its memory away, with room for so many more bytes.
+    /// Lends out the buffer, with the number of bytes to receive into it.
     pub fn lend(&mut self) -> (Vec<u8>, usize) {
         let (missing, bytes) = (self.missing(), self.make_room(1));
         let wanted = (bytes.capacity() - bytes.len()).min(missing).min(limits::LANDED_AT_ONCE);
@@ -53,13 +54,13 @@ impl LongArgument {
         (bytes, wanted)
     }
 
-    /// Takes its memory back. Returns how many bytes have come meanwhile.
+    /// Takes the buffer back. Returns the number of new bytes.
     pub fn take_back(&mut self, bytes: Vec<u8>) -> usize {
         *Arc::make_mut(&mut self.bytes) = bytes;
         self.bytes.len() - std::mem::take(&mut self.lent)
     }
 
-    /// Returns how many of its bytes are still to come.
+    /// Returns the number of bytes remaining.
     pub fn missing(&self) -> usize {
         self.length - self.received()
     }

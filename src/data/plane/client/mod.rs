@@ -1,8 +1,6 @@
-//! A connection as the data plane sees it: who it is, what it sent, what it is owed.
+//! Per-connection state: session, buffered input and pending replies. The driver (`cores`) owns the socket.
 //!
-//! Owned by the core that accepted it. The driver (`cores`) owns the socket; here are only bytes.
-//! Invariant: `queue` is empty unless a reply is owed by somebody else (another core, the bus core);
-//! replies that can be written at once go straight to the turn's outbox and never pass through here.
+//! Invariant: `queue` is empty unless a reply is pending. Otherwise replies go straight to the turn's output.
 
 pub mod awaited;
 pub mod backlog;
@@ -27,93 +25,93 @@ use crate::resp::parse::{ParseState, Span};
 use crate::slot::Slot;
 use std::collections::VecDeque;
 
-/// The place of the client that executes the commands of a script, beyond all that sockets can have.
+/// The index of the scripts' pseudo-client, outside the range of socket slots.
 pub const SCRIPT_CLIENT: ClientSlot = ClientSlot(u32::MAX);
 
-/// One place in the order of replies.
+/// An entry in a client's reply queue.
 pub enum PendingReply {
     /// Bytes that wait for an earlier reply.
     Ready(Vec<u8>),
     /// The reply of a command that is being executed on another core.
     Waiting,
-    /// The same, of a client that wants no reply to it.
+    /// Like `Waiting`, but the reply is discarded.
     Unwanted,
-    /// No reply: the next one is to be confirmed.
+    /// Marks the next reply as needing confirmation.
     Guard(Guard),
 }
 
 /// One connection.
 pub struct Client {
-    /// Its place and life.
+    /// Its index and generation.
     pub reference: ClientRef,
-    /// Who it is.
+    /// Its session state.
     pub session: Session,
-    /// Bytes that came and were not executed yet.
+    /// Received bytes not yet executed.
     pub input: Vec<u8>,
     /// An argument that belongs to `input`.
     pub long_argument: Option<Box<LongArgument>>,
-    /// How its input is taken.
+    /// Its read state.
     pub reading: Reading,
-    /// Where the parser stands in `input`.
+    /// The parser's state within `input`.
     pub parse: ParseState,
-    /// Replies owed in order, from the first that is not ready.
+    /// Replies in order, starting at the first pending one.
     pub queue: VecDeque<PendingReply>,
     /// The number of the reply at the front of `queue`.
     pub front: u32,
-    /// Replies that are made, and wait to be confirmed.
+    /// Replies awaiting confirmation.
     pub withheld: Option<Box<Withheld>>,
-    /// Its last commands that have hopped.
+    /// Its most recent hops.
     pub hops: Hops,
     /// The core that most of its commands go to.
     pub affinity: Affinity,
-    /// Why its input waits, if it does.
+    /// Why it is stalled, if it is.
     pub stall: Option<StallReason>,
-    /// How its last command waits for a key, if it does.
+    /// Its blocked command, if any.
     pub waiting: Option<Box<Waiting>>,
-    /// Whether the common case holds: a command can be executed without looking at the session.
+    /// Whether commands can skip the session checks.
     pub fast_path: bool,
-    /// Its part of this turn's outbox, by index; `u32::MAX`: none yet.
+    /// Its segment in this turn's output, or [`NO_SEGMENT`].
     pub segment: u32,
-    /// When its last reply left: a time on the monotonic clock, in ns, by which all is logged that it is about.
+    /// A monotonic time (ns) by which the writes behind its last sent reply were logged.
     pub answered_ns: u64,
     /// Replies on their way to a slow socket.
     pub backlog: Backlog,
-    /// Bytes of memory it took when it was last weighed.
-    pub weight: Weight,
-    /// Whether it will send no more, but is owed replies.
+    /// Its last measured memory usage.
+    pub weight: MeasuredMemory,
+    /// Whether it reached EOF with replies outstanding.
     pub ended: bool,
-    /// Set when it is to leave for the bus core, as soon as it has its replies.
+    /// Set if it moves to the bus core once its replies are sent.
     pub handoff: Option<Box<ReplicaHandoff>>,
 }
 
-/// How a client's input is taken.
+/// A client's read state.
 #[derive(Default)]
 pub struct Reading {
     /// Bytes being executed, which are not in its `input` then.
     pub bytes: usize,
-    /// Whether the driver was told to stop reading from it.
+    /// Whether reading is paused.
     pub is_paused: bool,
 }
 
-/// The commands of a client that have hopped since it last had none under way.
+/// A client's hops since it last had none in flight.
 #[derive(Clone, Copy)]
 pub struct Hops {
-    /// The place of the last one's reply.
+    /// The last hop's reply number.
     pub last: u32,
-    /// The core that has them all; none: they are on several.
+    /// Their core, or `None` if there are several.
     pub core: Option<CoreId>,
     /// The turn in which more may follow them to any core.
     pub turn: u64,
 }
 
-/// The core that owns the keys of most of a client's commands lately.
+/// The core that owns most of a client's recently used keys.
 #[derive(Clone, Copy, Default)]
 pub struct Affinity {
     /// The core.
     pub core: CoreId,
     /// By how many samples it leads.
     pub lead: u8,
-    /// Whether the client stays where it is: others know it by its place.
+    /// Whether the client must not move, because others hold its reference.
     pub is_pinned: bool,
 }
 
@@ -146,7 +144,7 @@ impl Client {
             segment: NO_SEGMENT,
             answered_ns: 0,
             backlog: Backlog::default(),
-            weight: Weight::default(),
+            weight: MeasuredMemory::default(),
             ended: false,
             handoff: None,
         };
@@ -164,7 +162,7 @@ impl Client {
         self.input.len() + self.long_argument.as_ref().map_or(0, |long| long.received())
     }
 
-    /// Keeps `bytes` as its input, for which `needed` are expected. It has none.
+    /// Stores `bytes` in the empty input buffer, reserving `needed` bytes.
     pub fn keep_input(&mut self, bytes: &[u8], needed: usize) {
         let Some(argument) = self.find_long_argument() else {
             self.input.reserve(needed);
@@ -175,7 +173,7 @@ impl Client {
         self.begin_long_argument(argument, came);
     }
 
-    /// Has a long argument that is on its way go to memory of its own, if it is the command's first.
+    /// Moves the command's first long argument, if incomplete, to its own buffer.
     pub fn cut_out_long_argument(&mut self) {
         if let Some(argument) = self.find_long_argument() {
             let came = self.input.split_off(argument.start);
@@ -192,12 +190,12 @@ impl Client {
         self.parse = ParseState::default();
     }
 
-    /// Returns when all was done that it has been answered for; `u64::MAX`: just now.
+    /// Returns when its answered commands had completed. `u64::MAX` means now.
     pub fn answered_at(&self) -> u64 {
         if self.segment == NO_SEGMENT { self.answered_ns } else { u64::MAX }
     }
 
-    /// Takes the next place in the order of replies for a reply that others will make; its number.
+    /// Reserves a queue entry for an asynchronous reply, and returns its number.
     pub fn owe(&mut self) -> u32 {
         let silent = self.session.reply_mode.is_silent();
         if silent {
@@ -206,7 +204,7 @@ impl Client {
         self.take_place(if silent { PendingReply::Unwanted } else { PendingReply::Waiting })
     }
 
-    /// Holds back all replies that are made from now on until others have answered under the returned number.
+    /// Delays all later replies until the returned reply number is delivered.
     pub fn hold_replies_back(&mut self) -> u32 {
         self.take_place(PendingReply::Unwanted)
     }
@@ -216,25 +214,25 @@ impl Client {
         self.front.wrapping_add(self.queue.len() as u32 - 1)
     }
 
-    /// Returns whether commands that have hopped may be under way.
+    /// Returns whether hops may be in flight.
     #[inline(always)]
     pub fn has_hops(&self) -> bool {
         !self.queue.is_empty() && (self.hops.last.wrapping_sub(self.front) as usize) < self.queue.len()
     }
 
-    /// Returns whether all that it has sent is of one round, which is still under way.
+    /// Returns whether all its outstanding commands belong to one round in flight.
     #[inline]
     pub fn gets_more_soon(&self) -> bool {
         self.has_hops() && self.hops.core.is_none() && self.stall.is_none()
     }
 
-    /// Returns whether reply number `number` is still owed by others.
+    /// Returns whether reply `number` is still pending.
     pub fn is_owed(&self, number: u32) -> bool {
         let place = number.wrapping_sub(self.front) as usize;
         matches!(self.queue.get(place), Some(PendingReply::Waiting | PendingReply::Unwanted))
     }
 
-    /// Returns whether a message need not wait for replies: none is owed, or only one that waits for a key, which may take long.
+    /// Returns whether a push message may bypass the reply queue: it is empty, or has only a blocked command.
     pub fn takes_messages_at_once(&self) -> bool {
         self.queue.is_empty() || self.waiting.is_some() && self.queue.len() == 1
     }
@@ -250,14 +248,14 @@ impl Client {
         }
     }
 
-    /// Bytes of memory it takes, about.
+    /// Returns its approximate memory usage in bytes.
     pub fn memory(&self) -> usize {
         let session = &self.session;
         let queued = session.multi.as_ref().map_or(0, |transaction| transaction.bytes);
         let watched: usize = session.watches.iter().map(|watch| size_of_val(watch) + watch.key.len()).sum();
         let heard = session.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.memory());
         let prefixes = match session.tracking.as_deref().map(|tracking| &tracking.mode) {
-            // Once here, once for all of its core's clients, and its part of what every core knows.
+            // Stored per client, per core and node-wide.
             Some(Mode::Broadcast(prefixes)) => {
                 prefixes.iter().map(|prefix| 3 * (size_of_val(prefix) + prefix.len())).sum()
             }
@@ -290,11 +288,11 @@ impl Client {
     }
 }
 
-/// How a client's command waits, as its home core knows it.
+/// The home core's record of a blocked command.
 pub struct Waiting {
-    /// The place of its reply.
+    /// Its reply number.
     pub(crate) number: u32,
-    /// The cores whose stores it needs, in whose queues it is.
+    /// The cores on which it is queued.
     pub(crate) cores: Vec<CoreId>,
     /// The slots of its keys: of the first at least, of all if they lie on several cores.
     pub(crate) slots: Vec<Slot>,
@@ -302,9 +300,9 @@ pub struct Waiting {
     pub(crate) timeout_reply: TimeoutReply,
 }
 
-/// What a client weighed when it was last weighed.
+/// A client's last measured memory usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Weight {
+pub struct MeasuredMemory {
     /// Its bytes of memory.
     pub bytes: u64,
     /// Whether it counts among those that may be evicted.

@@ -1,4 +1,4 @@
-//! What a connection has said of itself, and what follows from that for its commands.
+//! Per-connection session state.
 
 use crate::base::ids::{ClientId, Db};
 use crate::contract::ack_policy::AckPolicy;
@@ -14,19 +14,19 @@ use crate::data::route::SlotAccess;
 use crate::resp::Proto;
 use std::sync::Arc;
 
-/// What CLIENT REPLY asked for.
+/// The CLIENT REPLY mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReplyMode {
     /// Every reply is sent.
     #[default]
     On,
-    /// None is.
+    /// No reply is sent.
     Off,
     /// The reply of the next command is not sent.
     SkipNext,
     /// The reply of this command is not sent.
     Skip,
-    /// None is, whatever is asked for: the client is gone.
+    /// The client is gone. Overrides CLIENT REPLY.
     Nobody,
 }
 
@@ -49,17 +49,17 @@ impl ReplyMode {
 
 /// The user of a connection.
 pub struct Login {
-    /// As whom it acts.
+    /// The ACL user.
     pub user: Arc<User>,
-    /// Whether it has said so with a password, or needed none when it came.
+    /// Whether it authenticated explicitly, or needed no password when it connected.
     pub identified: bool,
     /// Whether it may use commands that need a password: it is identified, or the default user needs none now.
     pub authenticated: bool,
-    /// In a cluster, the password that it has given: the proxy logs in with it at other nodes.
+    /// Its password, kept in cluster mode for the proxy's upstream connections.
     pub password: Option<Arc<[u8]>>,
 }
 
-/// When a connection came, and what it does.
+/// A connection's timestamps and current command.
 pub struct Activity {
     /// The descriptor number it was accepted with (shown only).
     pub fd: i32,
@@ -71,28 +71,28 @@ pub struct Activity {
     pub last: Option<&'static Spec>,
     /// The session command being executed, which may wait.
     pub executing: Option<&'static Command>,
-    /// Its command that waits for others, for the slow log.
+    /// The timer of its asynchronous command.
     pub timer: Option<Box<CommandTimer>>,
 }
 
-/// What a client has said of itself and of what it can do.
+/// Options and capabilities declared by a client.
 #[derive(Clone, Debug, Default)]
 pub struct Library {
     /// SETINFO LIB-NAME.
     pub name: Vec<u8>,
     /// SETINFO LIB-VER.
     pub version: Vec<u8>,
-    /// CAPA REDIRECT: it wants to be sent to the primary by a replica that is no cluster node.
+    /// CAPA REDIRECT: a standalone replica redirects it to the primary.
     pub redirects: bool,
     /// NO-TOUCH: its commands do not count as uses of their keys.
     pub no_touch: bool,
     /// ACK-POLICY.
     pub ack_policy: Option<AckPolicy>,
-    /// ROUTE REPLICA: how many ms a replica may be behind and answer its reads.
+    /// ROUTE REPLICA: the maximum replica lag for reads, in milliseconds.
     pub max_lag_ms: Option<u64>,
 }
 
-/// What a client is that has said nothing.
+/// The defaults for a client that declared nothing.
 pub static UNKNOWN: Library = Library {
     name: Vec::new(),
     version: Vec::new(),
@@ -102,13 +102,13 @@ pub static UNKNOWN: Library = Library {
     max_lag_ms: None,
 };
 
-/// What a connection says of itself and is told by CLIENT LIST.
+/// A connection's settings and protocol state.
 pub struct Session {
     /// CLIENT ID.
     pub id: ClientId,
     /// CLIENT SETNAME.
     pub name: Vec<u8>,
-    /// What its library says of itself, if anything.
+    /// Its declared options, if any.
     pub library: Option<Box<Library>>,
     /// The two ends of its connection.
     pub ends: Ends,
@@ -116,19 +116,19 @@ pub struct Session {
     pub db: Db,
     /// RESP2 or RESP3.
     pub proto: Proto,
-    /// As whom it acts.
+    /// Its authentication state.
     pub login: Login,
-    /// When it came, and what it does.
+    /// Its timestamps and current command.
     pub activity: Activity,
     /// CLIENT REPLY.
     pub reply_mode: ReplyMode,
     /// CLIENT NO-EVICT.
     pub no_evict: bool,
-    /// MONITOR was said.
+    /// Whether it is in MONITOR mode.
     pub monitors: bool,
-    /// READONLY was said.
+    /// Whether it is in READONLY mode.
     pub readonly: bool,
-    /// ASKING was said for the next command.
+    /// Whether ASKING applies to the next command.
     pub asking: bool,
     /// Whether it is to be closed once its replies are sent.
     pub closing: bool,
@@ -136,9 +136,9 @@ pub struct Session {
     pub multi: Option<Box<Transaction>>,
     /// Keys it watches.
     pub watches: Vec<Watch>,
-    /// What it has said of itself as a replica.
+    /// Its REPLCONF options.
     pub replica_info: Option<Box<ReplicaInfo>>,
-    /// Channels and patterns it listens to.
+    /// Its subscriptions.
     pub subscriptions: Option<Box<Subscriptions>>,
     /// How it tracks keys.
     pub tracking: Option<Box<Tracking>>,
@@ -147,7 +147,7 @@ pub struct Session {
 }
 
 impl Session {
-    /// A session that has said nothing yet.
+    /// Creates a session with default settings.
     pub fn new(id: ClientId, now: u64, user: Arc<User>) -> Session {
         let open = user.is_open();
         Session {
@@ -189,7 +189,7 @@ impl Session {
         }
     }
 
-    /// Returns how it says its next command, as far as that is up to the session.
+    /// Returns the session's part of the next command's access mode.
     pub fn slot_access(&self) -> SlotAccess {
         SlotAccess {
             readonly: self.readonly,
@@ -200,7 +200,7 @@ impl Session {
         }
     }
 
-    /// The same with a command, of a client on the fast path, whose library asks for nothing.
+    /// Returns the access mode of `command` for a fast-path client.
     #[inline]
     pub fn plain_slot_access(&self, command: &Spec) -> SlotAccess {
         SlotAccess {
@@ -212,18 +212,18 @@ impl Session {
         }
     }
 
-    /// Returns what its library says of itself.
+    /// Returns its declared options.
     pub fn library(&self) -> &Library {
         self.library.as_deref().unwrap_or(&UNKNOWN)
     }
 
-    /// Returns whether its commands need no look at it.
+    /// Returns whether its commands need no session checks.
     #[inline]
     pub fn is_plain(&self) -> bool {
         self.multi.is_none() && self.is_plain_but_for_multi()
     }
 
-    /// Returns the same, but that its commands may have to be queued.
+    /// Like `is_plain`, but ignores MULTI.
     #[inline]
     pub fn is_plain_but_for_multi(&self) -> bool {
         self.login.authenticated
@@ -244,25 +244,25 @@ impl Session {
         self.library().ack_policy.or(self.login.user.ack_policy)
     }
 
-    /// Sets what CLIENT REPLY asks for, unless nobody is there any more.
+    /// Sets the reply mode, unless the client is gone.
     pub fn set_reply_mode(&mut self, mode: ReplyMode) {
         if self.reply_mode != ReplyMode::Nobody {
             self.reply_mode = mode;
         }
     }
 
-    /// Returns the user whose rights its next command has.
+    /// Returns the user whose permissions apply to the next command.
     pub fn acting_user(&self) -> &Arc<User> {
         self.multi.as_ref().and_then(|transaction| transaction.user.as_ref()).unwrap_or(&self.login.user)
     }
 
-    /// Makes it act as this user from now on.
+    /// Authenticates the session as `user`.
     pub fn become_user(&mut self, user: Arc<User>) {
         self.login = Login { user, identified: true, authenticated: true, password: None };
         self.renew_acting_user();
     }
 
-    /// Has a transaction that is being executed go on with the user of its login, which it has changed itself.
+    /// Applies the current login to a running transaction that changed it.
     pub fn renew_acting_user(&mut self) {
         if let Some(user) = self.multi.as_mut().and_then(|transaction| transaction.user.as_mut()) {
             *user = self.login.user.clone();
@@ -270,7 +270,7 @@ impl Session {
     }
 }
 
-/// A command that waits for others.
+/// Times an asynchronous command.
 pub struct CommandTimer {
     pub(crate) command: &'static Command,
     pub(crate) args: Vec<Vec<u8>>,
@@ -278,11 +278,11 @@ pub struct CommandTimer {
     pub(crate) began_ns: u64,
 }
 
-/// How the scripts of a client are debugged.
+/// The SCRIPT DEBUG mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Debugging {
-    /// YES: what they change is undone.
+    /// YES: changes are rolled back.
     Undone,
-    /// SYNC: it stays.
+    /// SYNC: changes are kept.
     Kept,
 }

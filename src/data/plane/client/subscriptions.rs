@@ -25,7 +25,7 @@ impl Kind {
     }
 }
 
-/// What one client listens to.
+/// One client's subscriptions.
 #[derive(Default)]
 pub struct Subscriptions {
     pub(crate) channels: BTreeSet<Arc<[u8]>>,
@@ -47,22 +47,22 @@ impl Subscriptions {
         (self.channels.len(), self.patterns.len(), self.shards.len())
     }
 
-    /// Bytes of memory they take, about.
+    /// Returns their approximate memory usage in bytes.
     pub fn memory(&self) -> usize {
         const EACH: usize = 64;
         let all = self.channels.iter().chain(&self.patterns).chain(&self.shards);
         all.map(|channel| channel.len() + EACH).sum()
     }
 
-    /// Returns whether a user may hear all of them.
+    /// Returns whether `user` has permission for all of them.
     pub fn all_allowed(&self, user: &User) -> bool {
         let mut channels = self.channels.iter().chain(&self.shards);
         channels.all(|channel| user.may_hear(channel, false))
             && self.patterns.iter().all(|pattern| user.may_hear(pattern, true))
     }
 
-    /// The number a (un)subscribe message tells: shard channels are counted apart.
-    pub(crate) fn told(&self, kind: Kind) -> usize {
+    /// Returns the count for (un)subscribe replies. Shard channels are counted separately.
+    pub(crate) fn reply_count(&self, kind: Kind) -> usize {
         if kind == Kind::Shard { self.shards.len() } else { self.channels.len() + self.patterns.len() }
     }
 

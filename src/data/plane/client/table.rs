@@ -8,9 +8,9 @@ use crate::base::ids::{ClientRef, ClientSlot};
 pub struct Clients {
     places: Vec<Option<Box<Client>>>,
     count: usize,
-    /// The place from which [`next_references`](Self::next_references) goes on.
+    /// Where [`next_references`](Self::next_references) resumes.
     cursor: usize,
-    /// The one at [`SCRIPT_CLIENT`], which is none of the others' business.
+    /// The pseudo-client at [`SCRIPT_CLIENT`], excluded from counts and iteration.
     script: Option<Box<Client>>,
 }
 
@@ -29,12 +29,12 @@ impl Clients {
         self.places[index] = Some(Box::new(client));
     }
 
-    /// Takes the one at [`SCRIPT_CLIENT`] out.
+    /// Removes the pseudo-client at [`SCRIPT_CLIENT`].
     pub fn remove_script_client(&mut self) {
         self.script = None;
     }
 
-    /// Takes a client out.
+    /// Removes a client.
     pub fn remove(&mut self, reference: ClientRef) -> Option<Box<Client>> {
         self.get(reference)?;
         self.count -= 1;
@@ -55,7 +55,7 @@ impl Clients {
         }
     }
 
-    /// The same, to change it.
+    /// Returns the client with this reference mutably.
     pub fn get_mut(&mut self, reference: ClientRef) -> Option<&mut Client> {
         self.at_mut(reference.index).filter(|client| client.reference == reference)
     }
@@ -68,7 +68,7 @@ impl Clients {
         }
     }
 
-    /// Returns how many there are.
+    /// Returns the number of clients.
     pub fn len(&self) -> usize {
         self.count
     }
@@ -78,7 +78,7 @@ impl Clients {
         self.count == 0
     }
 
-    /// All of them.
+    /// Iterates over all clients.
     pub fn iter(&self) -> impl Iterator<Item = &Client> {
         self.places.iter().filter_map(|place| place.as_deref())
     }
@@ -88,7 +88,7 @@ impl Clients {
         self.iter().map(|client| client.reference).collect()
     }
 
-    /// Returns references of the next `most` of them. After the last one it begins again.
+    /// Returns up to `most` references, cycling through the table across calls.
     pub fn next_references(&mut self, most: usize) -> Vec<ClientRef> {
         let next = self.places[self.cursor..].iter().flatten().map(|client| client.reference);
         let next: Vec<ClientRef> = next.take(most).collect();

@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 pub struct Tracking {
     /// Which keys.
     pub mode: Mode,
-    /// Who is told in its place.
+    /// The REDIRECT target.
     pub redirect: Option<Redirect>,
-    /// Whether it is told of what it has changed itself.
+    /// NOLOOP: whether to suppress invalidations for its own writes.
     pub no_loop: bool,
 }
 
@@ -22,14 +22,14 @@ pub enum Mode {
     Broadcast(BTreeSet<Box<[u8]>>),
 }
 
-/// Of which commands the keys count as read.
+/// The commands whose reads are tracked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TrackedCommands {
-    /// Of all that read.
+    /// All reads.
     Every,
-    /// OPTIN: of those that come after CLIENT CACHING YES.
+    /// OPTIN: only after CLIENT CACHING YES.
     Chosen(Caching),
-    /// OPTOUT: of those that do not come after CLIENT CACHING NO.
+    /// OPTOUT: except after CLIENT CACHING NO.
     Others(Caching),
 }
 
@@ -51,21 +51,21 @@ impl TrackedCommands {
     }
 }
 
-/// Whether CLIENT CACHING was said.
+/// The state of CLIENT CACHING.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Caching {
-    /// It was not.
+    /// Not in effect.
     #[default]
     Unsaid,
-    /// Of the next command or transaction.
+    /// Applies to the next command or transaction.
     Next,
-    /// Of this one.
+    /// Applies to the current one.
     This,
 }
 
-/// A client that is told in another's place.
+/// A client that receives another's invalidations.
 pub struct Redirect {
-    /// Its number, as it was given.
+    /// Its client ID.
     pub id: ClientId,
     /// Where it is.
     pub to: Origin,

@@ -20,23 +20,23 @@ pub struct Transaction {
     pub bytes: usize,
     /// Flags that any of them has.
     pub flags: u32,
-    /// Whether a command was refused while queueing, so that EXEC must be.
+    /// Whether a command was rejected while queueing, which aborts EXEC.
     pub broken: bool,
     /// Its slot, from EXEC on, in a cluster and if it has keys.
     pub slot: Option<Slot>,
-    /// Set while it executes: the cores whose stores it needs, and holds unless it has let them go.
+    /// The shards that it needs while executing. They are locked unless temporarily released.
     pub running: Option<Vec<CoreId>>,
-    /// Whether its stores are at home until it has the answer that it waits for.
+    /// Whether it released its locks until a query is answered.
     pub let_go: bool,
-    /// Whether somebody else was served since it began: its next writes are not a matter of course.
+    /// Whether other work ran since it started, so that its writes must be rechecked.
     pub interrupted: bool,
-    /// Unix time in ms at which it began: time stands still for its commands.
+    /// The Unix time in milliseconds that all its commands see.
     pub began_ms: u64,
-    /// The user whose rights it has, once it executes: those it began with, unless it changes them itself.
+    /// The user captured at EXEC. Only the transaction itself can change it.
     pub user: Option<Arc<User>>,
-    /// What the node lacked when it began: its scripts go by that.
+    /// The conditions that rejected writes at EXEC. They also apply to its scripts.
     pub shortages: Shortages,
-    /// How EXEC was written, if that is to be shown.
+    /// The client's spelling of EXEC, for MONITOR.
     pub said: Option<Vec<u8>>,
     /// What it has logged so far, while it executes.
     pub unit: Unit,
@@ -44,12 +44,12 @@ pub struct Transaction {
     pub replies: VecDeque<Vec<u8>>,
 }
 
-/// What a node lacks for writes. That is judged once, before a transaction or script begins, so that none is left half done.
+/// Conditions that reject writes. Evaluated once before a transaction or script, so that it cannot fail halfway.
 #[derive(Clone, Default)]
 pub struct Shortages {
-    /// Whether memory is used up. Keys are evicted when this is judged, never later: what was read must be there for the next write.
+    /// Whether memory is exhausted. Eviction happens only during this check, so that keys cannot vanish midway.
     pub lacks_room: bool,
-    /// What a write is answered, if the disk fails or there are too few replicas.
+    /// The error for writes if persistence fails or there are too few replicas.
     pub refusal: Option<Error>,
 }
 
@@ -60,7 +60,7 @@ impl Shortages {
     }
 }
 
-/// Commands with their arguments, which lie in one piece of memory.
+/// Queued commands, with their arguments in one buffer.
 #[derive(Default)]
 pub struct Queue {
     bytes: Vec<u8>,

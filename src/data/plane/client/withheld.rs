@@ -1,4 +1,4 @@
-//! Replies of one client that wait to be confirmed, and those behind them.
+//! A client's replies that await confirmation, and those queued after them.
 
 use crate::contract::ack_policy::{AckPolicy, Shortfall};
 use crate::resp::frame::first_length;
@@ -8,26 +8,26 @@ use std::collections::VecDeque;
 /// What one reply waits for.
 #[derive(Clone, Copy, Debug)]
 pub struct Guard {
-    /// Who must have what it is about.
+    /// The required acknowledgements.
     pub policy: AckPolicy,
     /// Whether its command may have written.
     pub is_write: bool,
 }
 
-/// Replies that leave together.
+/// Replies that are released together.
 #[derive(Default)]
 struct Parcel {
     bytes: Vec<u8>,
-    /// Where those begin that are guarded.
+    /// The offsets of guarded replies.
     guards: Vec<(usize, Guard)>,
-    /// The question that they wait for; none: they wait only for those before them.
+    /// The pending confirmation, or `None` if only earlier parcels delay this one.
     ticket: Option<u64>,
 }
 
-/// See the module's header.
+/// A FIFO queue of withheld replies.
 #[derive(Default)]
 pub struct Withheld {
-    /// What nobody was asked about yet.
+    /// Replies with no confirmation request yet.
     open: Parcel,
     sealed: VecDeque<Parcel>,
     sealed_bytes: usize,
@@ -44,24 +44,25 @@ impl Withheld {
         self.bytes() == 0 && self.open.guards.is_empty()
     }
 
-    /// Guards the reply that begins behind `made` bytes which were not [`add`](Self::add)ed yet.
+    /// Guards the reply that starts after `made` bytes not yet passed to [`add`](Self::add).
     pub fn guard(&mut self, made: usize, guard: Guard) {
         const USUAL_PIPELINE: usize = 16;
         self.open.guards.reserve(if self.open.guards.is_empty() { USUAL_PIPELINE } else { 0 });
         self.open.guards.push((self.open.bytes.len() + made, guard));
     }
 
-    /// Takes the last guard back.
+    /// Removes the last guard.
     pub fn unguard(&mut self) {
         self.open.guards.pop();
     }
 
-    /// Keeps replies.
+    /// Appends replies.
     pub fn add(&mut self, bytes: &[u8]) {
         self.open.bytes.extend_from_slice(bytes);
     }
 
-    /// Makes a parcel of what was added, which is whole replies. `ask` gives the ticket for a policy. Errors need none.
+    /// Seals the added replies, which must be complete. `ask` returns a ticket for a policy. Errors need no
+    /// confirmation.
     pub fn seal(&mut self, ask: impl FnOnce(AckPolicy) -> u64) {
         if self.open.bytes.is_empty() {
             return;
@@ -72,7 +73,7 @@ impl Withheld {
                 *at += first_length(&bytes[*at..]);
             }
             if *at >= bytes.len() {
-                // Its command is still under way.
+                // Its command is still in flight.
                 self.guard(0, *guard);
             }
             bytes.get(*at).is_some_and(|kind| *kind != b'-')
@@ -82,7 +83,7 @@ impl Withheld {
         self.sealed.push_back(Parcel { bytes, guards, ticket });
     }
 
-    /// Takes the answer to a question. Returns how many replies have become errors.
+    /// Applies a confirmation result. Returns the number of replies replaced by errors.
     pub fn settle(&mut self, ticket: u64, verdict: Result<(), Shortfall>) -> usize {
         let Some(parcel) = self.sealed.iter_mut().find(|parcel| parcel.ticket == Some(ticket)) else { return 0 };
         parcel.ticket = None;
@@ -101,7 +102,7 @@ impl Withheld {
         parcel.guards.len()
     }
 
-    /// Returns the next replies that may leave.
+    /// Takes the next releasable replies.
     pub fn release(&mut self) -> Option<Vec<u8>> {
         let parcel = self.sealed.pop_front_if(|parcel| parcel.ticket.is_none())?;
         self.sealed_bytes -= parcel.bytes.len();

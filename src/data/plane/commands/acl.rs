@@ -1,5 +1,5 @@
-//! ACL on a data core: whether a client may use a command, whose rights a script has, what the ACL commands tell of the
-//! table of users, and what follows when that changes. The bus core makes the changes.
+//! ACL on a data core: permission checks, read-only ACL commands, and installing the user tables that the bus core
+//! produces.
 
 use crate::base::ids::ClientRef;
 use crate::base::ids::{ClientId, ClientSlot};
@@ -15,13 +15,13 @@ use crate::resp::{Error, Reply};
 use bumpalo::Bump;
 use std::sync::Arc;
 
-/// Users as this core knows them.
+/// One core's ACL state.
 pub struct Access {
     /// The table of users.
     pub users: Arc<Users>,
-    /// How many tables of users it has had. All cores get the same ones in the same order, so this names one.
+    /// The user table version. All cores install the same tables in the same order.
     pub users_number: u64,
-    /// What was denied here lately.
+    /// This core's ACL LOG entries.
     pub denials: DenialLog,
 }
 
@@ -31,7 +31,7 @@ impl Default for Access {
     }
 }
 
-/// Handlers of this file that need nobody else.
+/// Handlers that run locally.
 pub const HANDLERS: &[(&str, SessionHandler)] = &[
     ("acl|cat", cat),
     ("acl|dryrun", dry_run),
@@ -166,7 +166,7 @@ fn log(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let count = match request.args {
         [_, _] => SHOWN,
         [_, _, word] if word.eq_ignore_ascii_case(b"reset") => {
-            return plane.tell_all_and_ok(at, Query::DenialsReset);
+            return plane.broadcast_and_reply_ok(at, Query::DenialsReset);
         }
         [_, _, count] => number::parse_i64(count).ok_or(Error::NotAnInteger)?.max(0) as usize,
         args => return Err(help::syntax_error(args)),
@@ -181,7 +181,7 @@ fn log(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 }
 
 impl Plane {
-    /// A client says who it is.
+    /// Authenticates a client.
     pub(crate) fn authenticate(
         &mut self,
         at: ClientSlot,
@@ -201,12 +201,12 @@ impl Plane {
         Ok(())
     }
 
-    /// Returns whether a client may use a command, as far as its user's rights go.
+    /// Checks a command against the client's ACL permissions.
     pub(crate) fn admit_user(&mut self, at: ClientSlot, request: &Request<'_>, command: &Command) -> Result<(), Error> {
         self.check_user(at, request.args, command).map_err(|denied| denied.error(command.spec))
     }
 
-    /// The same for a command that was queued when it was allowed.
+    /// Rechecks a queued command's permissions during EXEC.
     pub(crate) fn admit_queued(
         &mut self,
         at: ClientSlot,
@@ -223,9 +223,8 @@ impl Plane {
         self.admit_sort(at, request, command)
     }
 
-    /// Tells whether a client may still use a command that has waited since it was allowed: the node's role may have changed,
-    /// and its user, and who changed them has heard OK. What has begun goes on: the commands of a transaction are no
-    /// concern of this.
+    /// Rechecks a delayed command, because a role or ACL change may have been acknowledged meanwhile. Commands of a
+    /// running transaction are exempt.
     pub(crate) fn admit_again(
         &mut self,
         at: ClientSlot,
@@ -239,15 +238,14 @@ impl Plane {
             return Err(Error::new("NOAUTH Authentication required."));
         }
         if self.replication.state.restricts() {
-            // The data may have gone, to be replaced by those of a primary.
+            // A full resync may have discarded the data.
             self.admit_in_state(command, self.flags_of(at, request.args, command))?;
         }
         self.admit_user(at, request, command)?;
         self.admit_sort(at, request, command)
     }
 
-    /// Returns `work` of a client's command that is to wait for stores, with the question before it whether the client
-    /// may still have it done.
+    /// Wraps `work` so that admission is rechecked once its shards are locked.
     pub(crate) fn while_allowed(request: &Request<'_>, work: Work) -> Work {
         let args: Vec<Vec<u8>> = request.args.iter().map(|arg| arg.to_vec()).collect();
         Box::new(move |plane, at| {
@@ -261,7 +259,7 @@ impl Plane {
         })
     }
 
-    /// Returns whether a client may have SORT reach keys that it does not name.
+    /// Checks that the client may access undeclared keys through SORT.
     pub(crate) fn admit_sort(&self, at: ClientSlot, request: &Request<'_>, command: &Command) -> Result<(), Error> {
         let user = self.clients[at].session.acting_user();
         if user.is_unrestricted() || self.settings.cluster_enabled {
@@ -314,7 +312,7 @@ impl Plane {
         self.access.denials.record(entry, self.settings.acllog_max_len);
     }
 
-    /// Returns whose rights a script of client `at` has; none: it may do everything.
+    /// Returns the ACL identity for a client's script, or `None` if unrestricted.
     pub(crate) fn run_as(&self, at: ClientSlot) -> Option<Box<RunAs>> {
         let user = self.clients[at].session.acting_user();
         (!user.is_unrestricted()).then(|| Box::new(RunAs { user: user.clone(), client: self.client_line(at) }))
@@ -355,15 +353,15 @@ impl Plane {
         }
     }
 
-    /// Goes by a new table of users, which client `asked_by` has made. Clients whose user is no more, or who listen to
-    /// what it may not hear any more, are closed; that client itself has its reply first.
+    /// Installs a user table, closing clients that lost their user or a subscribed channel. `asked_by`, which made the
+    /// change, gets its reply first.
     pub fn adopt_users(&mut self, users: Arc<Users>, asked_by: Option<ClientId>) {
         self.access.users = users;
         self.access.users_number += 1;
         self.clients.references().into_iter().for_each(|client| self.renew_login(client, asked_by));
     }
 
-    /// Has a client go by what has become of its user, or closes it.
+    /// Updates a client's user from the current table, or closes the client.
     pub(crate) fn renew_login(&mut self, reference: ClientRef, asked_by: Option<ClientId>) {
         let open = self.access.users.default_user().is_open();
         let Some(client) = self.clients.get_mut(reference) else { return };
@@ -375,7 +373,7 @@ impl Plane {
                 let lost = user.may_lose_channels_of(&session.login.user)
                     && session.subscriptions.as_ref().is_some_and(|heard| !heard.all_allowed(user));
                 let former = std::mem::replace(&mut session.login.user, user.clone());
-                // A transaction that changes other users does not learn by that what others have done to its own.
+                // Changing other users must not expose a transaction to concurrent changes of its own.
                 if asked && !Arc::ptr_eq(&former, user) {
                     session.renew_acting_user();
                 }

@@ -1,5 +1,4 @@
-//! What client libraries say of themselves: CLIENT SETINFO, CAPA, NO-TOUCH, ACK-POLICY and ROUTE.
-//! Clients that say none of it pay nothing.
+//! CLIENT SETINFO, CAPA, NO-TOUCH, ACK-POLICY and ROUTE. Clients that do not use them incur no overhead.
 
 use super::connection::is_word;
 use crate::base::ids::ClientSlot;
@@ -40,7 +39,7 @@ fn setinfo(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     Ok(Flow::Done)
 }
 
-/// Capabilities that are not known are none of ours.
+/// Ignores unknown capabilities.
 fn capa(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     if request.args[2..].iter().any(|capability| capability.eq_ignore_ascii_case(b"redirect")) {
         plane.clients[at].session.library.get_or_insert_default().redirects = true;
@@ -108,21 +107,21 @@ fn route(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 }
 
 impl Plane {
-    /// Returns whether a command of this client leaves its keys as unused as they are.
+    /// Returns whether NO-TOUCH applies to this command.
     pub(crate) fn leaves_keys_unused(&self, at: ClientSlot, request: &Request<'_>) -> bool {
         self.clients[at].session.library().no_touch
             && request.command.is_some_and(|command| command.spec.full_name() != "touch")
     }
 
-    /// Has uses of keys in the stores that are here not noticed, or noticed again.
+    /// Pauses or resumes LRU and LFU updates in the held stores.
     pub(crate) fn pause_access_clocks(&mut self, paused: bool) {
         self.stores.iter_mut().for_each(|(_, store)| store.clock.pause(paused));
     }
 
-    /// Sends a client on to the primary that can be, and whose command is for that.
+    /// Enforces the client's replica lag bound and CAPA REDIRECT.
     pub(crate) fn admit_to_replica(&self, at: ClientSlot, command: &Command, flags: u32) -> Result<(), Error> {
         let session = &self.clients[at].session;
-        let lag_ms = (self.now.mono_ns / 1_000_000).saturating_sub(self.replication.level_at_ms);
+        let lag_ms = (self.now.mono_ns / 1_000_000).saturating_sub(self.replication.caught_up_at_ms);
         if self.replication.state.replica
             && flags & flag::READONLY != 0
             && session.library().max_lag_ms.is_some_and(|most| lag_ms > most)

@@ -49,13 +49,13 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("client|unblock", client_unblock),
 ];
 
-/// Returns whether this is a browser that was tricked into talking to this port: no client begins a command so.
+/// Detects HTTP requests, which indicate cross-protocol scripting.
 pub(crate) fn is_http(args: &[&[u8]]) -> bool {
     args.first().is_some_and(|name| name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:"))
 }
 
 impl Plane {
-    /// Closes a connection that speaks HTTP, and tells of it once a minute at most.
+    /// Closes an HTTP connection, logging at most once a minute.
     pub(crate) fn abort_http(&mut self, at: ClientSlot) {
         const QUIET_MS: u64 = 60_000;
         if self.now.unix_ms.saturating_sub(self.input.warned_of_http) > QUIET_MS {
@@ -207,7 +207,7 @@ fn reset(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     session.proto = Proto::Resp2;
     session.name.clear();
     if session.reply_mode != ReplyMode::Skip {
-        // CLIENT REPLY SKIP was said of this very command.
+        // A CLIENT REPLY SKIP for this command stays in effect.
         session.set_reply_mode(ReplyMode::On);
     }
     session.readonly = false;
@@ -291,7 +291,7 @@ fn no_evict(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         mode if mode.eq_ignore_ascii_case(b"off") => false,
         _ => return Err(Error::Syntax),
     };
-    plane.weigh(at);
+    plane.mark_memory_changed(at);
     plane.reply(at).ok();
     Ok(Flow::Done)
 }
@@ -320,7 +320,7 @@ fn client_list(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done
 fn client_kill(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let (filter, old_style) = ClientFilter::for_kill(&request.args[2..], plane.asker(at))?;
     let next: Next = Box::new(move |plane, at, answers| {
-        // One that is between two cores is killed on both.
+        // A relocating client is reported by both cores.
         let ids =
             answers.into_iter().flat_map(|answer| if let Answer::Counts(ids) = answer { ids } else { Vec::new() });
         let killed = ids.collect::<BTreeSet<u64>>().len();
@@ -350,23 +350,23 @@ fn client_pause(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Don
         pause.until = pause.until.max(current.until);
         pause.all |= matches!(current.scope, holds::Scope::Commands);
     }
-    // Who is told that writes pause relies on it: those that were under way come first.
+    // Drain writes in flight before acknowledging the pause.
     let next: Next = Box::new(|plane, at, _| {
         if plane.transacting(at) {
             plane.reply(at).ok();
             return Ok(Flow::Done);
         }
-        tell_everybody(plane, at, Query::Quiet)
+        broadcast_with_bus(plane, at, Query::Quiet)
     });
     plane.ask_then(at, plane.everybody(), Query::Pause(Some(pause)), next)
 }
 
 fn client_unpause(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
-    tell_everybody(plane, at, Query::Pause(None))
+    broadcast_with_bus(plane, at, Query::Pause(None))
 }
 
 /// Replies OK when the data cores have answered, and the bus core, which pauses the primary's stream.
-fn tell_everybody(plane: &mut Plane, at: ClientSlot, query: Query) -> Done {
+fn broadcast_with_bus(plane: &mut Plane, at: ClientSlot, query: Query) -> Done {
     plane.ask(at, plane.everybody(), query, Box::new(|plane, at, _| plane.reply(at).ok()))
 }
 
@@ -469,8 +469,8 @@ impl Plane {
         Ok(Flow::Done)
     }
 
-    /// Has every data core do something, then answers OK.
-    pub(crate) fn tell_all_and_ok(&mut self, at: ClientSlot, query: Query) -> Done {
+    /// Sends a query to all data cores, then replies OK.
+    pub(crate) fn broadcast_and_reply_ok(&mut self, at: ClientSlot, query: Query) -> Done {
         self.ask(at, self.data_cores(), query, Box::new(|plane, at, _| plane.reply(at).ok()))
     }
 
@@ -552,7 +552,7 @@ impl Plane {
         let ids = victims.iter().map(|victim| self.clients[victim.index].session.id.0).collect();
         for victim in &victims {
             if filter.asked_by == Some(self.clients[victim.index].session.id) {
-                // The killer is told how many died before it goes itself.
+                // A client that kills itself gets its reply first.
                 self.close_after_reply(victim.index);
             } else {
                 self.close(victim.index);
@@ -562,7 +562,7 @@ impl Plane {
     }
 }
 
-/// The letters of a client in CLIENT LIST.
+/// Returns a client's CLIENT LIST flags.
 fn flags(client: &Client) -> String {
     let session = &client.session;
     let tracking = session.tracking.as_deref();

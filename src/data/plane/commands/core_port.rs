@@ -1,10 +1,10 @@
-//! Core ports that answer as the shards which CLUSTER SHARDS says they are (`core-port-shards`).
+//! `core-port-shards`: each core port behaves like the shard that CLUSTER SHARDS advertises.
 //!
-//! Clients that do something "on all primaries" do it at each core port. So SCAN, KEYS, DBSIZE and RANDOMKEY keep to the port's core,
-//! and a change of functions that has come by another port is answered once more. Each data core decides for its own clients.
+//! Clients send commands for all primaries to every core port. SCAN, KEYS, DBSIZE and RANDOMKEY therefore cover only
+//! that port's core, and a FUNCTION change repeated on another port gets the original reply.
 //!
-//! Once slots have changed cores, every port answers for the whole node: nothing tells clients of a new port, and a key that SCAN gives
-//! twice does less harm than one that it misses.
+//! After any slot reassignment, every port covers the whole node: clients are not notified of new ports, and duplicate
+//! SCAN results are safer than missing ones.
 
 use crate::base::ids::ClientSlot;
 use crate::data::plane::Plane;
@@ -12,7 +12,7 @@ use crate::data::plane::message::ThreadId;
 use crate::data::plane::message::script::Change;
 
 impl Plane {
-    /// Returns whether a client takes this core for a shard of its own. A replica's core ports are told to nobody.
+    /// Returns whether the client sees this core as a shard. Replicas do not advertise core ports.
     pub(super) fn is_shard_for(&self, at: ClientSlot) -> bool {
         let (ends, myself) = (&self.clients[at].session.ends, self.topology.myself());
         let is_told = !myself.is_replica() && myself.core_ports.has_kind(ends.tls);
@@ -25,9 +25,9 @@ impl Plane {
         self.data_cores().filter(move |core| only.is_none_or(|only| only == *core))
     }
 
-    /// Returns the answer to a change of functions if it is the last one, and a shard's client has not asked for it yet.
+    /// Returns the cached reply, once, if a core port client repeats the last FUNCTION change.
     pub(super) fn repeat_change(&mut self, at: ClientSlot, change: &Change) -> Option<Vec<u8>> {
         let is_shard = self.is_shard_for(at);
-        self.scripts.told_change.take_if(|(told, _)| is_shard && told == change).map(|(_, answer)| answer)
+        self.scripts.last_remote_change.take_if(|(told, _)| is_shard && told == change).map(|(_, answer)| answer)
     }
 }

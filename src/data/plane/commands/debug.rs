@@ -1,4 +1,4 @@
-//! DEBUG: what tests and people who look for trouble use. Allowed by `enable-debug-command`.
+//! DEBUG subcommands for testing and troubleshooting, gated by `enable-debug-command`.
 
 use crate::base::ids::{ClientSlot, Db};
 use crate::base::number;
@@ -28,21 +28,21 @@ fn debug(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Result<Flo
         }
         (b"set-active-expire", [on]) => {
             let on = number::parse_i64(on).ok_or(Error::NotAnInteger)? != 0;
-            plane.tell_all_and_ok(at, Query::Debug(DebugAction::ActiveExpire(on)))
+            plane.broadcast_and_reply_ok(at, Query::Debug(DebugAction::ActiveExpire(on)))
         }
         (b"pause-cron", [on]) => {
             let on = number::parse_i64(on).ok_or(Error::NotAnInteger)? != 0;
             plane.send(plane.bus(), Message::Tell(Notice::PauseCron(on)));
-            plane.tell_all_and_ok(at, Query::Debug(DebugAction::PauseCron(on)))
+            plane.broadcast_and_reply_ok(at, Query::Debug(DebugAction::PauseCron(on)))
         }
         (b"set-disable-deny-scripts", [on]) => {
             let on = number::parse_i64(on).ok_or(Error::NotAnInteger)? != 0;
-            plane.tell_all_and_ok(at, Query::Debug(DebugAction::ScriptsMayAll(on)))
+            plane.broadcast_and_reply_ok(at, Query::Debug(DebugAction::ScriptsMayAll(on)))
         }
         (b"replybuffer", [what, value]) => reply_buffer(plane, at, what, value),
         (b"populate", [count, rest @ ..]) if rest.len() <= 2 => {
             let populate = Populate::parse(plane.clients[at].session.db, count, rest)?;
-            plane.tell_all_and_ok(at, Query::Store(StoreQuery::Debug(StoreDebug::Populate(Arc::new(populate)))))
+            plane.broadcast_and_reply_ok(at, Query::Store(StoreQuery::Debug(StoreDebug::Populate(Arc::new(populate)))))
         }
         (b"object", [key]) => object(plane, at, key),
         (b"digest", []) => digest(plane, at),
@@ -169,8 +169,7 @@ impl Plane {
     }
 }
 
-/// The whole node sleeps, as Redis's one thread does, and other nodes are to notice: the bus core tells all data cores
-/// to, at the same time, and sleeps too.
+/// Blocks the whole node, as in Redis, so that peers notice. The bus core makes all data cores sleep along with it.
 fn sleep(plane: &mut Plane, at: ClientSlot, time: Duration) -> Result<Flow, Error> {
     let finish: Finish = Box::new(|plane, at, _| plane.reply(at).ok());
     plane.ask(at, std::iter::once(plane.bus()), Query::Debug(DebugAction::Sleep(time)), finish)
@@ -191,7 +190,7 @@ fn object(plane: &mut Plane, at: ClientSlot, key: &[u8]) -> Result<Flow, Error> 
     plane.ask_then(at, std::iter::once(owner.into()), query, next)
 }
 
-/// DEBUG LISTPACK: told in the log.
+/// Writes DEBUG LISTPACK output to the server log.
 fn listpack(plane: &mut Plane, at: ClientSlot, key: &[u8]) -> Result<Flow, Error> {
     let db = plane.clients[at].session.db;
     let owner = plane.routes.owners().of(Slot::of_key(key));
@@ -229,7 +228,7 @@ fn table_stats(plane: &mut Plane, at: ClientSlot, db: &[u8]) -> Result<Flow, Err
     plane.ask(at, plane.data_cores(), Query::Store(StoreQuery::Debug(StoreDebug::TableLines(db))), finish)
 }
 
-/// From which size on the elements of lists get nodes of their own.
+/// Sets the size from which list elements get their own nodes.
 fn packed_threshold(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, size: &[u8]) -> Result<Flow, Error> {
     // Source: Redis 7.0 `quicklistisSetPackedThreshold`.
     const BEYOND: u64 = (1 << 32) - (1 << 20);
@@ -275,7 +274,7 @@ fn digest_values(plane: &mut Plane, at: ClientSlot, keys: &[&[u8]]) -> Result<Fl
         let mut reply = plane.reply(at);
         reply.array(count);
         for key in 0..count {
-            // The core that has the key knows; what is nowhere has the digest of nothing.
+            // Only the owner has a digest. A missing key has the zero digest.
             let digest = answers.iter().find_map(|digests| digests[key]).unwrap_or_default();
             reply.simple(&digest::show(&digest));
         }
@@ -284,7 +283,7 @@ fn digest_values(plane: &mut Plane, at: ClientSlot, keys: &[&[u8]]) -> Result<Fl
     plane.ask(at, plane.data_cores(), Query::Store(StoreQuery::Debug(StoreDebug::DigestValues(db, keys))), finish)
 }
 
-/// Puts a command into the log though nobody executed it.
+/// Logs a command without executing it.
 fn replicate(plane: &mut Plane, at: ClientSlot, command: &[&[u8]]) -> Result<Flow, Error> {
     let db = plane.clients[at].session.db;
     plane.log_as_sent(db, command);

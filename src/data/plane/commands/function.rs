@@ -1,5 +1,5 @@
-//! FUNCTION: libraries of functions. Every core has all of them; a change is made while its core holds every store,
-//! and the others hear of it before they have theirs back, so all cores see the same changes in the same order.
+//! FUNCTION commands. Every core has all libraries. Changes are made with all shards locked and broadcast before
+//! unlocking, so all cores apply them in the same order.
 
 use crate::base::glob::{self, Case};
 use crate::base::ids::{ClientSlot, Db};
@@ -31,9 +31,9 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
 impl Plane {
     /// Changes the libraries of this core.
     pub(crate) fn change_functions(&mut self, change: &Change) -> Result<Vec<u8>, Error> {
-        // One of the same name may do something else now.
+        // A function may be redefined under the same name.
         (self.scripts.only_named, self.scripts.unconfined) = Default::default();
-        self.scripts.told_change = None;
+        self.scripts.last_remote_change = None;
         if let Change::Flush = change {
             self.scripts.libraries = Default::default();
             self.scripts.release_engine();
@@ -41,7 +41,7 @@ impl Plane {
         }
         self.engine()?;
         let Scripts { engine: Some(engine), libraries, .. } = &mut self.scripts else { return Ok(Vec::new()) };
-        // What the change before has left: on this core perhaps no script ever runs.
+        // Collect the previous change's garbage, since this core may never run a script.
         engine.collect_some();
         match change {
             Change::Load(code, replace) => return libraries.load(engine, code, *replace),
@@ -55,44 +55,44 @@ impl Plane {
     /// Makes a change that another core has made.
     pub(crate) fn follow_functions(&mut self, change: Change) {
         match self.change_functions(&change) {
-            Ok(answer) => self.scripts.told_change = Some((change, answer)),
-            Err(error) => log::error!("Core {} can't follow a change of functions: {error}", self.core().0),
+            Ok(answer) => self.scripts.last_remote_change = Some((change, answer)),
+            Err(error) => log::error!("Core {} failed to apply a function library change: {error}", self.core().0),
         }
     }
 
-    /// Changes the libraries of all cores, whose stores are here.
+    /// Changes the libraries on all cores. All shards must be held.
     pub(crate) fn change_all_functions(&mut self, change: &Change) -> Result<Vec<u8>, Error> {
         let answer = self.change_functions(change)?;
-        self.tell_of_functions(change);
+        self.broadcast_function_change(change);
         self.stats.counters.changed += 1;
         Ok(answer)
     }
 
-    /// Has the other cores make a change that was made here.
-    fn tell_of_functions(&mut self, change: &Change) {
+    /// Broadcasts a library change.
+    fn broadcast_function_change(&mut self, change: &Change) {
         let me = self.core().into();
         for peer in self.data_cores().filter(|peer| *peer != me).collect::<Vec<_>>() {
             self.send(peer, Message::Tell(Notice::Functions(change.clone())));
         }
     }
 
-    /// Puts these libraries in the place of those of all cores.
+    /// Replaces the libraries on all cores.
     pub(crate) fn replace_functions(&mut self, codes: Vec<Vec<u8>>) -> Result<(), Error> {
         self.restore_functions(codes, Policy::Flush)
     }
 
-    /// Gives all cores these libraries, beside those they have or in their place.
+    /// Restores libraries on all cores according to `policy`.
     pub(crate) fn restore_functions(&mut self, codes: Vec<Vec<u8>>, policy: Policy) -> Result<(), Error> {
         if codes.is_empty() && (policy != Policy::Flush || self.scripts.libraries.libraries.is_empty()) {
             return Ok(());
         }
         let change = Change::Restore(codes.into(), policy);
         self.change_functions(&change)?;
-        self.tell_of_functions(&change);
+        self.broadcast_function_change(&change);
         Ok(())
     }
 
-    /// All libraries, as a snapshot has them.
+    /// Serializes all libraries for a snapshot.
     pub(crate) fn functions_for_snapshot(&self, style: Style) -> Vec<u8> {
         let mut bytes = Vec::new();
         for library in self.scripts.libraries.libraries.values() {
@@ -126,10 +126,11 @@ impl Plane {
     }
 }
 
-/// The change that a command asks for.
+/// Parses a FUNCTION command into a change.
 ///
 /// # Errors
-/// When it is none, or its arguments are wrong.
+///
+/// If the subcommand is not a change, or its arguments are invalid.
 pub fn change_of(args: &[&[u8]]) -> Result<Change, Error> {
     match args[1].to_ascii_lowercase().as_slice() {
         b"load" => load_of(args),

@@ -1,5 +1,4 @@
-//! The text of INFO: Redis's sections and fields, made of the figures of all cores, and a section of our
-//! own (`coreslot`) with what Redis has no field for.
+//! Formats INFO from the metrics of all cores: the Redis sections, plus a `coreslot` section.
 
 use crate::base::ids::Db;
 use crate::base::limits::REDIS_VERSION;
@@ -275,7 +274,7 @@ fn keyspace(out: &mut String, _: &NodeState, report: &StatsReport) {
     Db::all(report.store.databases.len()).zip(&report.store.databases).for_each(|(db, counts)| counts.info(db, out));
 }
 
-/// Returns how many slots of this node, or of the primary that it copies, each core has.
+/// Counts each core's slots among those of this node or its primary.
 fn slots_of_cores(node: &NodeState) -> Vec<usize> {
     let (topology, is_alone) = (&node.topology, !node.settings.cluster_enabled);
     let primary = Some(topology.myself().replicaof).filter(|primary| *primary != NO_NODE).unwrap_or(topology.me);

@@ -1,4 +1,4 @@
-//! Commands that look into the node: COMMAND, SLOWLOG, COMMANDLOG, HOTKEYS, LATENCY, MEMORY.
+//! Introspection commands: COMMAND, SLOWLOG, COMMANDLOG, HOTKEYS, LATENCY and MEMORY.
 
 use crate::base::ids::ClientSlot;
 use crate::data::command::slowlog::Kind;
@@ -54,7 +54,7 @@ fn written(plane: &mut Plane, at: ClientSlot, write: impl FnOnce(&mut Reply<'_>)
 
 fn command(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let registry = plane.registry;
-    // Commands are asked about by the names that clients have for them.
+    // Clients use the renamed command names.
     let named = match request.args.get(1).map(|word| word.to_ascii_lowercase()).as_deref() {
         Some(b"info" | b"docs") => 2..usize::MAX,
         Some(b"getkeys" | b"getkeysandflags") => 2..3,
@@ -85,7 +85,7 @@ fn read_log(plane: &mut Plane, at: ClientSlot, kind: Kind, count: Option<usize>)
 }
 
 fn reset_log(plane: &mut Plane, at: ClientSlot, kind: Kind) -> Done {
-    plane.tell_all_and_ok(at, Query::Stats(StatsQuery::SlowLogReset(kind)))
+    plane.broadcast_and_reply_ok(at, Query::Stats(StatsQuery::SlowLogReset(kind)))
 }
 
 /// `COMMANDLOG GET count SLOW | LARGE-REQUEST | LARGE-REPLY`
@@ -94,7 +94,7 @@ fn commandlog_get(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> D
     read_log(plane, at, Kind::parse(request.args[3])?, Some(count))
 }
 
-/// `HOTKEYS START`, `STOP` and `RESET`. The first core decides, so that of two administrators one is refused.
+/// Handles HOTKEYS START, STOP and RESET. The first core arbitrates concurrent requests.
 fn order_hotkeys(plane: &mut Plane, at: ClientSlot, order: hotkeys::Order) -> Done {
     let query = Query::Stats(StatsQuery::OrderHotkeys(order));
     let for_others = query.clone();

@@ -1,10 +1,10 @@
-//! What is told of memory: INFO memory, and MEMORY STATS, DOCTOR and MALLOC-STATS. Made of the figures of all cores.
+//! INFO memory, and MEMORY STATS, DOCTOR and MALLOC-STATS.
 //!
-//! - `used_memory` is what the stores count, with all buffers. `maxmemory` is compared with it, less what
-//!   `mem_not_counted_for_evict` tells. The memory that the process takes without data is no part of it: the limit is for
-//!   data, and would hold less of it the more cores there are.
-//! - `allocator_allocated` is `used_memory` with that part. The ratios of fragmentation compare the resident memory with this
-//!   sum: compared with `used_memory`, a healthy node with little data would look as if it wasted most of its memory.
+//! `used_memory` covers the stores and all buffers. `maxmemory` limits it, minus `mem_not_counted_for_evict`. It
+//! excludes the process's baseline memory, so that adding cores does not reduce the space for data.
+//!
+//! `allocator_allocated` includes the baseline. Fragmentation ratios compare RSS with it, because against `used_memory`
+//! a nearly empty node would look badly fragmented.
 
 use crate::base::ids::ClientSlot;
 use crate::contract::settings::EvictionPolicy;
@@ -22,17 +22,17 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] =
 
 type Done = Result<Flow, Error>;
 
-/// The sums that all tell.
+/// Node-wide memory totals.
 struct Sums {
     used: u64,
-    /// The most that `used` ever was.
+    /// The peak of `used`.
     peak: u64,
-    /// What is used and what the process takes without data.
+    /// `used` plus the process's baseline.
     allocated: u64,
     resident: u64,
     scripts: u64,
     interpreters: u64,
-    /// What is not the data: of clients, replication, the append-only log, the cluster's links, and scripts.
+    /// Memory for clients, replication, the AOF, cluster links and scripts.
     overhead: u64,
 }
 
@@ -43,7 +43,7 @@ impl Sums {
         let overhead = report.census.bytes + node.stream_bytes + node.link_bytes + log + scripts;
         let (used, resident) = (report.store.used_bytes + overhead, node.process.resident);
         let peak = used.max(report.peak_bytes + node.peak_buffers + scripts);
-        // Some of what the process took at its start may be given back: that is no sign of swapping.
+        // Baseline memory may have been released, which must not look like swapping.
         let allocated = (used + node.own_memory).min(resident.max(used));
         Sums { used, peak, allocated, resident, scripts, interpreters, overhead }
     }
@@ -77,7 +77,7 @@ fn human(bytes: u64) -> String {
 pub fn info(out: &mut String, node: &NodeState, report: &StatsReport) {
     let sums = Sums::of(report);
     let Sums { used, peak, resident, scripts, interpreters, overhead, .. } = sums;
-    // Scripts and functions share an interpreter, which counts as that of functions if there is nothing else for it.
+    // The shared interpreter is attributed to functions only if there are no scripts.
     let functions_alone = report.scripts.scripts == 0 && report.scripts.libraries > 0;
     let (of_scripts, of_functions) = if functions_alone { (0, interpreters) } else { (interpreters, 0) };
     let (total, maxmemory) = (node.facts.total_memory, node.settings.maxmemory);
@@ -92,7 +92,7 @@ pub fn info(out: &mut String, node: &NodeState, report: &StatsReport) {
     allocator(&sums, |name, value| {
         let name = name.replace(['.', '-'], "_");
         field(out, &name, value);
-        // Redis has another word for it here than in MEMORY STATS.
+        // Redis names these differently in INFO and MEMORY STATS.
         if name.contains("_fragmentation_") {
             field(out, &name.replace("fragmentation", "frag"), value);
         }
@@ -126,13 +126,13 @@ pub fn info(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "lazyfreed_objects", report.store.freed_later.1);
 }
 
-/// A number of bytes, and the same for people.
+/// Writes a byte count and its `_human` variant.
 fn both(out: &mut String, name: &str, bytes: u64) {
     field(out, name, bytes);
     field(out, &format!("{name}_human"), human(bytes));
 }
 
-/// Shows what Redis tells of its allocator.
+/// Emits Redis's allocator fields.
 fn allocator(sums: &Sums, mut show: impl FnMut(&str, &dyn Display)) {
     show("allocator.allocated", &sums.allocated);
     show("allocator.active", &sums.allocated);
@@ -223,7 +223,7 @@ fn memory_stats(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
         };
         before.iter().for_each(|(name, value)| number(&mut reply, name, *value as i64));
         for (db, _) in databases {
-            // The tables of keys are part of what each key takes.
+            // Hash table overhead is included in each key's size.
             reply.bulk(format!("db.{db}").as_bytes());
             reply.map(3);
             for name in ["overhead.hashtable.main", "overhead.hashtable.expires", "overhead.hashtable.slot-to-keys"] {

@@ -1,7 +1,7 @@
-//! Commands that need more than a key: the client's connection, the whole node, or what the core knows of itself.
+//! Commands that need the connection, the core or the whole node, one family per file.
 //!
-//! One file a family. Each handler is named in the [registry](crate::data::plane::registry::Registry) and writes one
-//! reply. Commands that need only their keys are in `data/command`.
+//! Each handler is listed in the [registry](crate::data::plane::registry::Registry) and writes one reply. Commands that
+//! need only their keys are in `data/command`.
 
 pub mod acl;
 pub mod client_library;

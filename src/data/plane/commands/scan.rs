@@ -1,7 +1,7 @@
-//! SCAN over all cores, in the order of the slots: so a cursor stays good when slots go from core to core.
+//! SCAN across cores, in slot order so that cursors survive slot reassignment.
 //!
-//! The core that has the cursor's slot is asked first, which is enough where there are many keys. For the slots behind its run all
-//! cores are asked at once, and what they have found counts up to where the first of them has stopped.
+//! The owner of the cursor's slot is queried first, which suffices for a dense keyspace. Beyond its slot range all
+//! cores are queried in parallel, and their results are truncated at the lowest returned cursor.
 
 use crate::base::ids::ClientSlot;
 use crate::base::limits::SLOTS;
@@ -37,12 +37,12 @@ pub(super) fn scan(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> 
     plane.ask_then(at, std::iter::once(core.into()), query, then)
 }
 
-/// Has all cores go on with what is left to do.
+/// Continues the scan on all cores.
 fn scan_all(plane: &mut Plane, at: ClientSlot, left: ScanPart, mut found: KeyBatch) -> Result<Flow, Error> {
     if left.count == 0 || !plane.can_ask_stores(at) {
         return Ok(write(plane, at, left.cursor, &found));
     }
-    // Each looks at its share, but at no fewer keys than are worth a question.
+    // Split COUNT, with a minimum that justifies a query.
     let each = left.count.div_ceil(plane.options.cores).max(left.count.min(16));
     let query = Query::Store(StoreQuery::Scan(Box::new(ScanPart { count: each, ..left.clone() })));
     let then: Next = Box::new(move |plane, at, answers| {
@@ -55,7 +55,7 @@ fn scan_all(plane: &mut Plane, at: ClientSlot, left: ScanPart, mut found: KeyBat
     plane.ask_then(at, plane.data_cores(), query, then)
 }
 
-/// Adds the first `count` keys that the cores have found, and the rest of the last one's slot. Returns where to go on, if anywhere.
+/// Adds the first `count` keys and the rest of the last key's slot. Returns the next cursor, if any.
 fn merge(answers: &[Answer], count: usize, found: &mut KeyBatch) -> Option<u64> {
     let (mut keys, mut cursors) = (Vec::new(), Vec::new());
     for answer in answers {

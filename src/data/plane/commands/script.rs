@@ -1,4 +1,4 @@
-//! SCRIPT: what this node knows of scripts. Every core knows every script, so a change asks them all.
+//! SCRIPT subcommands. Every core caches every script, so changes go to all cores.
 
 use crate::base::ids::ClientSlot;
 use crate::base::limits;
@@ -138,15 +138,15 @@ impl Plane {
 }
 
 impl Scripts {
-    /// Forgets all scripts, and everything that the interpreter holds. A running one ends as it would have.
+    /// Clears the script cache and the interpreter's state. A running script is unaffected.
     pub(crate) fn flush(&mut self) {
         self.known = Known::default();
         (self.multi_core, self.only_named) = Default::default();
         self.release_engine();
     }
 
-    /// Gives the interpreter's memory back: all of it where no script runs and no library is there, unless that takes long.
-    /// The next script makes another one, as Redis does at once.
+    /// Drops an unused interpreter if that is cheap, and otherwise collects garbage. Does nothing while a script runs.
+    /// The next script creates a new interpreter.
     pub(crate) fn release_engine(&mut self) {
         let (Some(engine), None) = (&self.engine, &self.job) else { return };
         let unused = self.known.is_empty() && self.libraries.libraries.is_empty();

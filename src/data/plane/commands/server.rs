@@ -79,7 +79,7 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("cluster|slots", to_bus),
 ];
 
-/// Handlers that need nobody else.
+/// Handlers that run locally.
 pub const HANDLERS: &[(&str, SessionHandler)] =
     &[("time", time), ("lolwut", lolwut), ("module|help", module_help), ("module|list", module_list)];
 
@@ -130,7 +130,7 @@ fn flush(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, scope: Scope)
         Box::new(move |plane, at| {
             plane.flush_stores(scope);
             plane.log_as_sent(plane.clients[at].session.db, &args);
-            if !(scope == Scope::All && plane.settings.has_save_points && plane.save_what_is_left(at)) {
+            if !(scope == Scope::All && plane.settings.has_save_points && plane.save_after_flushall(at)) {
                 plane.reply(at).ok();
             }
         }),
@@ -139,7 +139,7 @@ fn flush(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, scope: Scope)
 }
 
 impl Plane {
-    /// Executes FLUSHALL or FLUSHDB on all stores, which are here. The bus core hears of FLUSHALL: it may want to save that.
+    /// Executes FLUSHALL or FLUSHDB with all shards held. Reports FLUSHALL to the bus core, which may save.
     pub(crate) fn flush_stores(&mut self, scope: Scope) {
         let answers = self.answer_for_all(&StoreQuery::Flush(scope));
         self.stats.counters.changed += counts(&answers) + 1;
@@ -148,10 +148,9 @@ impl Plane {
         }
     }
 
-    /// Has saved what FLUSHALL leaves, where there are save points, and holds its reply back until then, as in Redis: nothing
-    /// before it counts as unsaved. In a transaction the replies behind it wait too, and so does a script's caller. Returns
-    /// whether somebody else writes the reply.
-    fn save_what_is_left(&mut self, at: ClientSlot) -> bool {
+    /// Saves after FLUSHALL and delays its reply until then, as Redis does with save points. Later replies of a
+    /// transaction, or a script's reply, wait too. Returns whether the reply is delivered asynchronously.
+    fn save_after_flushall(&mut self, at: ClientSlot) -> bool {
         let in_script = at == SCRIPT_CLIENT;
         let owed = if in_script {
             self.hold_caller_back()
@@ -163,8 +162,8 @@ impl Plane {
         !in_script
     }
 
-    /// Counts what changes from now on, after FLUSHALL. All cores are told before they have their stores back. `owed` is the
-    /// reply that a client gets when the bus core has saved what is left.
+    /// Resets all cores' change counters after FLUSHALL, before their shards are unlocked. The bus core delivers `owed`
+    /// after saving.
     pub(crate) fn count_anew(&mut self, owed: Option<(ClientRef, u32)>) {
         self.stats.counters.changed = 0;
         let me = self.core().into();
@@ -210,7 +209,7 @@ fn to_bus(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 }
 
 fn set_slot(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    // All primaries are told NODE; only the two ends of a move have more to do.
+    // SETSLOT NODE goes to all primaries, but only the source and target have further steps.
     if !request.args[3].eq_ignore_ascii_case(b"node") {
         plane.expect_next_step();
     }

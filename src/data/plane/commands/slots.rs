@@ -1,4 +1,5 @@
-//! Commands of newer versions that go by slots: CLUSTERSCAN, CLUSTER SLOT-STATS and FLUSHSLOT, TRIMSLOTS.
+//! Slot commands from newer Redis and Valkey versions: CLUSTERSCAN, CLUSTER SLOT-STATS, CLUSTER FLUSHSLOT and
+//! TRIMSLOTS.
 
 use crate::base::ids::{ClientSlot, CoreId};
 use crate::base::limits::SLOTS;
@@ -26,8 +27,8 @@ type Done = Result<Flow, Error>;
 
 /// `CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]`
 ///
-/// The cursor is `who-{tag}-place`: `tag` belongs to the slot where the scan goes on, so that clients find its node, and
-/// `place` is SCAN's cursor of the process `who`. Another one begins the slot again.
+/// The cursor is `fingerprint-{tag}-position`. The tag routes the client to the next slot. The position is a SCAN
+/// cursor valid only in the process with that fingerprint. Any other restarts the slot.
 fn clusterscan(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     cluster_only(plane)?;
     let (mut only, mut words) = (None, Vec::new());
@@ -65,7 +66,6 @@ fn clusterscan(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done
     scan_on(plane, at, part, steps, KeyBatch::default())
 }
 
-/// Where a scan goes on.
 struct Cursor {
     slot: Slot,
     /// SCAN's cursor.
@@ -73,7 +73,7 @@ struct Cursor {
 }
 
 impl Cursor {
-    /// Reads a cursor; `None`: the scan begins. `who` is what those of this process begin with.
+    /// Parses a cursor, or returns `None` for a new scan. `who` is this process's fingerprint.
     fn parse(text: &[u8], who: &str) -> Result<Option<Cursor>, Error> {
         const INVALID: Error = Error::Other(std::borrow::Cow::Borrowed("ERR Invalid cursor"));
         if text == b"0" {
@@ -88,11 +88,10 @@ impl Cursor {
     }
 }
 
-/// How many times one call moves on to another core: slots without keys that match are to be passed quickly, but not for ever.
+/// Maximum core switches per call, which bounds the work spent on slots without matches.
 const STEPS: usize = 64;
 
-/// Scans the slots that one core after the other serves, until there are enough keys, or a slot that this node does not serve
-/// comes next. With no steps left, one slot alone.
+/// Scans core by core until it has enough keys or reaches a slot not served here. With `steps` at 0, scans one slot.
 fn scan_on(plane: &mut Plane, at: ClientSlot, part: ScanPart, steps: usize, mut found: KeyBatch) -> Done {
     let alone = steps == 0;
     let start = slot_of_cursor(part.cursor);
@@ -125,7 +124,7 @@ fn scan_on(plane: &mut Plane, at: ClientSlot, part: ScanPart, steps: usize, mut 
     plane.ask_then(at, std::iter::once(core.into()), query, then)
 }
 
-/// Replies what was found, and that the scan goes on at the beginning of a slot; behind the last it is over.
+/// Replies with the keys and a cursor for slot `next`, or 0 after the last slot.
 fn write_found(plane: &mut Plane, at: ClientSlot, next: usize, found: &KeyBatch) {
     let cursor = match Slot::new(next as u16).filter(|_| next < SLOTS) {
         Some(slot) => format!("0-{{{}}}-0", slot.tag()),
@@ -153,16 +152,16 @@ impl Plane {
         !self.settings.cluster_enabled || self.topology.is_mine(slot) || self.topology.is_my_primarys(slot)
     }
 
-    /// Returns what tells this process's cursors from those of others, where keys lie elsewhere.
+    /// Returns a fingerprint of the key hash, on which cursor positions depend.
     fn scan_fingerprint(&self) -> String {
         format!("{:08x}", self.options.hasher.hash(b"CLUSTERSCAN") as u32)
     }
 }
 
-/// What CLUSTER SLOT-STATS can tell of a slot.
+/// The metrics of CLUSTER SLOT-STATS.
 const METRICS: [&str; 4] = ["key-count", "cpu-usec", "network-bytes-in", "network-bytes-out"];
 
-/// Which slots CLUSTER SLOT-STATS is to tell of.
+/// The slot selection of CLUSTER SLOT-STATS.
 #[derive(Clone, Copy)]
 enum Wanted {
     Range(Slot, Slot),
@@ -224,7 +223,7 @@ impl Wanted {
         Ok(Wanted::First { metric, count: count.unwrap_or(SLOTS), ascending: ascending.unwrap_or(false) })
     }
 
-    /// Chooses among the slots of this shard, with the figures of each.
+    /// Applies the selection to this shard's slots.
     fn choose(self, mut slots: Vec<(Slot, [u64; 4])>) -> Vec<(Slot, [u64; 4])> {
         match self {
             Wanted::Range(first, last) => slots.retain(|(slot, _)| (first..=last).contains(slot)),
@@ -279,7 +278,7 @@ fn empty_slots(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done
         return Err(Error::new(format!("ERR the slot {} is served by this node", slot.number())));
     }
     let work = Box::new(move |plane: &mut Plane, at| {
-        // The source of slots on their way here would not send their keys again.
+        // The source of an import would not resend the keys.
         if plane.stores.iter_mut().any(|(_, store)| slots.iter().any(|slot| store.is_hidden(slot.index()))) {
             return plane.reply_error(at, &Error::new("TRYAGAIN The slot is being imported"));
         }
@@ -289,7 +288,7 @@ fn empty_slots(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done
     Ok(plane.with_all_stores(at, request.bump, Plane::while_allowed(request, work)))
 }
 
-/// Returns the slots that one of these two names.
+/// Parses the slots of FLUSHSLOT or TRIMSLOTS.
 pub(crate) fn slots_to_empty(command: &Command, args: &[&[u8]]) -> Result<Arc<[Slot]>, Error> {
     if command.is_subcommand {
         return Ok([parse_slot(args[2])?].into());

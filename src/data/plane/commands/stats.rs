@@ -1,4 +1,4 @@
-//! What a core counts, and the sum over all cores that INFO is made of.
+//! Per-core statistics and their aggregation for INFO.
 
 use crate::base::escape;
 use crate::base::ids::{ClientSlot, CoreId};
@@ -17,11 +17,11 @@ use crate::data::store::StoreStats;
 use crate::mesh::shared_stats::Sequence;
 use std::fmt::Write;
 
-/// What this core counts and remembers of its commands.
+/// One core's statistics.
 pub struct Stats {
     /// Counters.
     pub counters: Counters,
-    /// Figures of the store from before it was lent.
+    /// Cached store metrics, reported while the shard is locked.
     pub(crate) store_before: StoreReport,
     /// Calls, time and errors by command.
     pub commands: CommandStats,
@@ -33,20 +33,20 @@ pub struct Stats {
     pub(crate) profile: Profile,
     /// Latency events.
     pub latency: latency::Monitor,
-    /// Whether every command is timed for itself (a sharp slow log, a profile), or quick ones together.
+    /// Whether to time quick commands individually, for profiling or a low slow log threshold.
     pub time_each_command: bool,
-    /// Clients of all cores together, as last heard.
+    /// The last reported node-wide client count.
     pub node_clients: usize,
-    /// Its clients, at the last look.
+    /// The result of the last client scan.
     pub(crate) census: Census,
-    /// Whether the HTTP endpoint has ever asked for figures.
+    /// Whether the metrics endpoint has been scraped.
     pub(crate) is_scraped: bool,
     /// Slots of some commands, for the balancer.
     pub(crate) sampler: Sampler,
 }
 
 impl Stats {
-    /// Returns counters at zero for so many commands.
+    /// Creates zeroed statistics for `commands` command IDs.
     pub fn new(commands: usize, log_numbers: [Sequence; 3]) -> Stats {
         Stats {
             counters: Counters::default(),
@@ -70,8 +70,8 @@ pub(crate) fn field(out: &mut String, name: &str, value: impl std::fmt::Display)
     let _ = write!(out, "{name}:{}\r\n", escape::line(&value.to_string()));
 }
 
-/// How many databases are looked at before a store is lent, which is to be quick.
-pub(crate) const QUICKLY: usize = 64;
+/// Maximum databases recounted before a grant, which must be fast.
+pub(crate) const QUICK_SCAN_DATABASES: usize = 64;
 
 impl StatsReport {
     /// The sum of the cores' answers.
@@ -94,7 +94,7 @@ impl StatsReport {
 }
 
 impl Plane {
-    /// Sums up what the cores have told client `at`. One whose transaction or script has stores is told how these are now.
+    /// Sums the cores' reports. A transaction or script sees current values for the shards it holds.
     pub(crate) fn sum_reports(&mut self, at: ClientSlot, mut answers: Vec<Answer>) -> StatsReport {
         if self.transacting(at) {
             let of_cores = answers.iter_mut().filter_map(|answer| match answer {
@@ -104,22 +104,22 @@ impl Plane {
             for (core, report) in (0..).map(CoreId).zip(of_cores) {
                 if let Some(store) = self.stores.at(core) {
                     report.store.look(store, usize::MAX);
-                    report.tell_share();
+                    report.update_core_share();
                 }
             }
         }
         StatsReport::merged(answers)
     }
 
-    /// Remembers how this core's store is, if it is free: a script is about to use it.
+    /// Caches the store's metrics before a script runs, unless the shard is locked.
     pub(crate) fn note_store(&mut self) {
         if !self.cross_core.lock.is_locked() {
-            self.look_at_store(QUICKLY);
+            self.cache_store_metrics(QUICK_SCAN_DATABASES);
         }
     }
 
-    /// Remembers how this core's store is, if it is here and no script uses it.
-    pub(crate) fn look_at_store(&mut self, databases: usize) {
+    /// Caches the store's metrics if it is present and no script is running.
+    pub(crate) fn cache_store_metrics(&mut self, databases: usize) {
         let core = self.core();
         if self.scripts.job.is_none()
             && let Some(store) = self.stores.at(core)
@@ -128,7 +128,7 @@ impl Plane {
         }
     }
 
-    /// Looks at all clients: for who asks by a command, and at each tick for the HTTP endpoint.
+    /// Scans all clients: on demand for commands, and every tick for the metrics endpoint.
     pub(crate) fn take_census(&mut self) {
         self.stats.census = Census::default();
         for client in self.clients.iter() {
@@ -141,10 +141,10 @@ impl Plane {
         }
     }
 
-    /// This core's figures, with those of each command if they are wanted.
+    /// Returns this core's metrics, optionally with per-command statistics.
     pub(crate) fn report(&mut self, commands: bool) -> StatsReport {
         if !self.cross_core.lock.is_locked() {
-            self.look_at_store(usize::MAX);
+            self.cache_store_metrics(usize::MAX);
         }
         let [lately, input, output] = self.cron.rates();
         let slow = &self.stats.logs[Kind::Slow as usize];
@@ -189,12 +189,12 @@ impl Plane {
         };
         self.note_memory(report.census.bytes);
         report.peak_bytes = self.cron.peak_memory;
-        report.tell_share();
+        report.update_core_share();
         report
     }
 
     pub(crate) fn reset_stats(&mut self) {
-        // What has changed since the last snapshot stays so.
+        // The count of unsaved changes survives a reset.
         self.stats.counters = Counters { changed: self.stats.counters.changed, ..Counters::default() };
         self.stats.commands.reset();
         self.stats.errors.reset();

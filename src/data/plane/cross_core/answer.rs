@@ -1,4 +1,4 @@
-//! A core's answers to questions: one match for each kind, without an arm for what was forgotten.
+//! Query handlers. The matches are exhaustive, so that no query goes unhandled.
 
 use crate::base::ids::{CoreId, Db};
 use crate::data::command::keyspace::{KeyBatch, ScanOptions};
@@ -17,7 +17,7 @@ impl Plane {
         match query {
             Query::Store(query) => self.answer_from_store(self.core(), query),
             Query::Stats(query) => self.answer_from_stats(query),
-            Query::Debug(order) => self.obey_debug(order),
+            Query::Debug(order) => self.apply_debug_action(order),
             Query::Ping => Answer::Done,
             Query::PubSub(question) => self.push.pubsub.answer(question),
             Query::ClientList(filter) => Answer::Clients(self.client_lines(filter)),
@@ -58,7 +58,7 @@ impl Plane {
             }
             Query::KillScript { function } => Answer::Kill(self.kill_script(*function)),
             Query::Stand(node_state) => {
-                self.stand(node_state.clone());
+                self.set_node_state(node_state.clone());
                 Answer::Done
             }
             Query::Unblock { id, with_error } => Answer::Count(u64::from(self.unblock_client(*id, *with_error))),
@@ -66,7 +66,7 @@ impl Plane {
                 Some(client) if self.is_relocating(client) => Answer::Done,
                 found => Answer::Client(found.inspect(|client| self.clients[client.index].affinity.is_pinned = true)),
             },
-            Query::HearOf(core, prefixes) => {
+            Query::TrackPrefixes(core, prefixes) => {
                 self.push.invalidations.set_prefixes(&mut self.stores, *core, prefixes.clone());
                 Answer::Done
             }
@@ -76,7 +76,7 @@ impl Plane {
             }
             Query::EvictClients => {
                 self.evict_clients();
-                self.show_taken();
+                self.publish_usage();
                 Answer::Count(self.stats.counters.evicted_clients)
             }
             Query::Barrier | Query::Quiet | Query::Command(_) => Answer::Done,
@@ -91,7 +91,6 @@ impl Plane {
         Answer::Done
     }
 
-    /// Answers from what this core has counted.
     fn answer_from_stats(&mut self, query: &StatsQuery) -> Answer {
         match query {
             StatsQuery::Report { commands } => {
@@ -112,7 +111,7 @@ impl Plane {
             StatsQuery::SlowLog(kind) => {
                 Answer::SlowLog(self.stats.logs[*kind as usize].entries(usize::MAX).cloned().collect())
             }
-            StatsQuery::Hotkeys => self.tell_hotkeys(),
+            StatsQuery::Hotkeys => self.report_hotkeys(),
             StatsQuery::OrderHotkeys(order) => self.order_hotkeys(order),
             StatsQuery::SlowLogReset(kind) => {
                 self.stats.logs[*kind as usize].reset();
@@ -126,8 +125,7 @@ impl Plane {
         }
     }
 
-    /// Does what DEBUG wants of this core.
-    fn obey_debug(&mut self, order: &DebugAction) -> Answer {
+    fn apply_debug_action(&mut self, order: &DebugAction) -> Answer {
         match order {
             DebugAction::Sleep(time) => {
                 std::thread::sleep(*time);
@@ -148,12 +146,12 @@ impl Plane {
         }
     }
 
-    /// Answers from all stores, which are here.
+    /// Answers from every store. This core must hold them all.
     pub(crate) fn answer_for_all(&mut self, query: &StoreQuery) -> Vec<Answer> {
         (0..self.options.cores).map(|core| self.answer_from_store(CoreId(core as u8), query)).collect()
     }
 
-    /// Answers from the store of `core`, which is here.
+    /// Answers from the store of `core`, which this core must hold.
     pub(crate) fn answer_from_store(&mut self, core: CoreId, query: &StoreQuery) -> Answer {
         let now = self.now.unix_ms;
         let store = match query {
@@ -166,7 +164,7 @@ impl Plane {
                 self.drop_slots(core, slots);
                 return Answer::Done;
             }
-            StoreQuery::SlotStats => return self.tell_slot_stats(core),
+            StoreQuery::SlotStats => return self.report_slot_stats(core),
             StoreQuery::Debug(query) => return self.debug_store(core, query),
             _ => self.stores.at(core),
         };
@@ -220,7 +218,6 @@ impl Plane {
         }
     }
 
-    /// Answers what DEBUG asks of the store of `core`, which is here.
     fn debug_store(&mut self, core: CoreId, query: &StoreDebug) -> Answer {
         let now = self.now.unix_ms;
         let Some(store) = self.stores.at(core) else { return Answer::Done };
@@ -261,7 +258,6 @@ fn databases_of(store: &Store, scope: Scope) -> impl Iterator<Item = Db> + use<>
     Db::all(store.databases()).filter(is_meant)
 }
 
-/// Returns how many keys there are.
 fn size(store: &Store, scope: Scope) -> u64 {
     databases_of(store, scope).map(|db| store.len(db) as u64).sum()
 }

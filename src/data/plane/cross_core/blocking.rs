@@ -1,25 +1,23 @@
-//! Waiting commands: BLPOP and its kin, from the moment they find nothing to their reply.
+//! Blocking commands such as BLPOP.
 //!
 //! ```text
-//!  home core: has the client                       owner core: has the keys
-//!    client.waiting: how it waits     <-- deferred --  store.waits: the command in the queues of its keys
-//!    deadline, CLIENT UNBLOCK, close  --  Cancel  -->  takes it out, and says so with the reply it was given
-//!    the reply, in its place          <-- Answered --  key ready: runs it again, and it found something
+//! home core (has the client)                      owner core (has the keys)
+//!   client.waiting                  <-- deferred --  queues the command on its keys
+//!   timeout, CLIENT UNBLOCK, close  --  Cancel  -->  dequeues it and echoes the given reply
+//!   delivers the reply in order     <-- Answered --  reruns it when a key is ready
 //! ```
 //!
-//! Who holds the store decides, so an element is never taken for a client that was told something else. Often both are
-//! one core, and nothing travels. A *multi-core* command, whose keys lie on several cores (standalone nodes only), waits in the
-//! queues of all of them; whether it still waits is for the store of the first to say. It is run again where all stores
-//! are that it needs.
+//! The store's holder resolves races, so an element is never popped for a client that got another reply. No messages
+//! are needed if home and owner coincide. A *multi-core* command (standalone mode only) is queued on each of its
+//! shards, and the first is authoritative. It reruns on a core that holds them all.
 //!
-//! Ready keys are served when the command, transaction or script that made them ready is over, before anybody else
-//! touches the store: first come, first served, for each key. A command that finds nothing keeps its place. So that this
-//! holds for multi-core commands too, a write of a key that one waits for borrows all stores before it is executed
-//! (`wakes_multi_core`), and serves who waits before it gives them back, and is answered. Keys that become ready otherwise, by
-//! what the primary sends or when they expire, stand still until somebody has borrowed all stores for their sake.
+//! Ready keys are served in FIFO order after the command, transaction or script that signaled them, before any other
+//! access to the store. A command that finds nothing keeps its position. To guarantee this for multi-core waiters, a
+//! write to one of their keys locks all shards (`wakes_multi_core`), and serves the waiters before it unlocks and
+//! replies. Keys signaled by replication or expiry are parked until all shards are locked for them.
 //!
-//! Invariants: a client waits for at most one command, and runs no other meanwhile; each waiting command has one
-//! client that lives, or a `Cancel` is on its way to it.
+//! Invariants: a client blocks on at most one command and runs no other meanwhile. Every queued command has a live
+//! client or a `Cancel` in flight.
 
 pub mod clients;
 mod permissions;
@@ -79,7 +77,7 @@ impl Plane {
         fired
     }
 
-    /// Runs again what waits for keys of this core that are ready.
+    /// Reruns the commands blocked on this core's ready keys.
     #[inline]
     pub(crate) fn serve_ready(&mut self, bump: &Bump) {
         if self.has_ready() {
@@ -87,14 +85,14 @@ impl Plane {
         }
     }
 
-    /// Returns whether keys of this core are ready, and nothing stands in between.
+    /// Returns whether this core has ready keys that can be served now.
     #[inline]
     fn has_ready(&self) -> bool {
         !self.cross_core.lock.is_locked() && self.stores.home().has_ready() && self.may_wake()
     }
 
-    /// Returns whether waiting clients may be served: not in a script, and not from a log that is being replayed, whose own pops
-    /// are yet to come.
+    /// Returns whether blocked clients may be served: not during a script, nor while replaying a log, which contains
+    /// its own pops.
     fn may_wake(&self) -> bool {
         self.scripts.job.is_none() && !self.replication.state.loading
     }
@@ -114,7 +112,7 @@ impl Plane {
         }
     }
 
-    /// Runs a waiting command again, for the sake of `key`; answers it unless it goes on waiting.
+    /// Reruns a command woken by `key`, and replies unless it blocks again.
     fn run_again(&mut self, waiter: &Arc<Waiter>, key: &Key<'_>, bump: &Bump) {
         let command = self.registry.by_id(waiter.command);
         let Run::Keyed(handler) = &command.run else { return };
@@ -163,11 +161,14 @@ impl Plane {
     }
 
     fn notify_home(&mut self, id: &WaiterId, notice: Notice) {
-        if id.home == self.core() { self.told(notice) } else { self.send(id.home.into(), Message::Tell(notice)) }
+        if id.home == self.core() {
+            self.handle_notice(notice)
+        } else {
+            self.send(id.home.into(), Message::Tell(notice))
+        }
     }
 
-    /// A command that waits in the queues of this core is to wait no longer. With a reply it is answered, unless it
-    /// was meanwhile; without one its home core has done that.
+    /// Cancels a command if it is still queued here, and sends `reply`. With `None`, its home core handles the reply.
     pub(crate) fn cancelled(&mut self, id: &WaiterId, reply: Option<Vec<u8>>) {
         let Some(waiter) = self.stores.at(self.options.core).and_then(|store| store.remove_waiter(id)) else { return };
         if waiter.is_multi_core() {
@@ -182,7 +183,7 @@ impl Plane {
 
     // ---- The home's side: the client and its reply.
 
-    /// The command just executed here found nothing, and waits.
+    /// Blocks the client on the command that just ran locally.
     pub(crate) fn wait_here(&mut self, at: ClientSlot, request: &Request<'_>, block: Block) -> Flow {
         let Some(command) = request.command else { return Flow::Done };
         let home = self.core();
@@ -213,7 +214,7 @@ impl Plane {
         Flow::Blocked
     }
 
-    /// The core `from` says that a command it was sent waits there.
+    /// Records that a hopped command blocked on core `from`.
     pub(crate) fn deferred(&mut self, from: ThreadId, entry: &HopCommand, deferred: &Deferred) {
         let core = CoreId(from.0 as u8);
         match self.clients.get(entry.client) {
@@ -232,7 +233,7 @@ impl Plane {
         }
     }
 
-    /// Notes that a command of a client of this core waits on other cores than before: its slots have moved.
+    /// Updates a blocked client after its slots moved to other cores.
     pub(crate) fn follow_waiter(&mut self, waiter: &Waiter) {
         let client = waiter.id.client;
         match self.clients.get_mut(client).and_then(|client| self.cross_core.blocked.remove(client)) {
@@ -242,12 +243,12 @@ impl Plane {
                     Waiting { cores: waiter.cores.clone(), slots: waiter.slots.clone(), ..*waiting },
                 );
             }
-            // Word that the client is gone went to the former cores.
+            // The cancellation went to the previous owners.
             None => waiter.cores.iter().for_each(|core| self.notify_queue(*core, waiter.id, None)),
         }
     }
 
-    /// The reply of a command that waited.
+    /// Delivers the reply to a blocked command.
     pub(crate) fn answer_waiting(&mut self, to: ClientRef, number: u32, reply: &[u8], slow: Option<SlowCommand>) {
         self.deliver(to, number, reply);
         if self.clients.get(to).is_none() {
@@ -266,14 +267,14 @@ impl Plane {
         self.cross_core.blocked.resume_later(to);
     }
 
-    /// Gives a client that waits another reply than it waits for, unless that is on its way already.
+    /// Unblocks a client with the given reply, unless its real reply is already in flight.
     fn unblock(&mut self, at: ClientSlot, write: impl FnOnce(&mut Reply<'_>)) {
         let mut reply = Vec::new();
         write(&mut Reply::new(&mut reply, self.proto(at)));
         let client = self.clients[at].reference;
         let Some(waiting) = self.cross_core.blocked.disarm(&mut self.clients[at]) else { return };
         let id = WaiterId { home: self.options.core, client, number: waiting.number };
-        // The store of the first core says whether it waits still.
+        // The first core decides whether it is still blocked.
         let first = waiting.cores[0];
         self.notify_queue(first, id, Some(reply));
     }
@@ -283,7 +284,7 @@ impl Plane {
         self.unblock(at, |reply| reply.error(error));
     }
 
-    /// A client waits no more, and gets no reply.
+    /// Unblocks a client without a reply.
     pub(crate) fn leave_queues(&mut self, at: ClientSlot) {
         let Some(waiting) = self.cross_core.blocked.remove(&mut self.clients[at]) else { return };
         let id = WaiterId { home: self.core(), client: self.clients[at].reference, number: waiting.number };
@@ -299,19 +300,19 @@ impl Plane {
         } else if self.cross_core.lock.is_locked() {
             self.cross_core.stall(core.into(), notice);
         } else if let Message::Tell(notice) = notice {
-            self.told(notice);
+            self.handle_notice(notice);
         }
     }
 
-    /// Returns when the next client has waited long enough: Unix time in milliseconds.
+    /// Returns the next blocking or MIGRATE timeout as Unix time in milliseconds.
     pub fn next_deadline(&self) -> Option<u64> {
         let blocked = self.cross_core.blocked.next_timeout().filter(|_| !self.holds.has(Reason::Halt));
         let both = blocked.map(|(deadline, _)| deadline).into_iter().chain(self.cross_core.migrations.next_deadline());
-        // A deadline is over when it lies in the past, as in Redis.
+        // As in Redis, a timeout fires strictly after its deadline.
         both.min().map(|deadline| deadline.saturating_add(1))
     }
 
-    /// Answers clients that have waited long enough.
+    /// Unblocks clients that have timed out.
     pub fn end_waits(&mut self) {
         while let Some((deadline, client)) = self.cross_core.blocked.next_timeout() {
             if deadline >= self.now.unix_ms || self.holds.has(Reason::Halt) {
@@ -322,7 +323,7 @@ impl Plane {
         }
     }
 
-    /// CLIENT UNBLOCK: whether that client waited.
+    /// Handles CLIENT UNBLOCK. Returns whether the client was blocked.
     pub(crate) fn unblock_client(&mut self, id: ClientId, with_error: bool) -> bool {
         let Some(client) = self.clients.iter().find(|client| client.session.id == id) else { return false };
         let at = client.reference.index;
@@ -343,8 +344,7 @@ impl Plane {
         true
     }
 
-    /// The node has become a replica: nothing will come to those who wait, and no replica will acknowledge what others wait
-    /// for. As in Redis they are closed, too.
+    /// Unblocks and closes clients waiting for keys or replicas when the node becomes a replica, as Redis does.
     pub(crate) fn unblock_all(&mut self) {
         let error =
             Error::new("UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)");
@@ -359,7 +359,7 @@ impl Plane {
         }
     }
 
-    /// The topology has changed: redirects those who wait for keys that this node does not serve any more.
+    /// Redirects clients blocked on slots that this node no longer serves.
     pub(crate) fn redirect_waiting(&mut self) {
         for client in self.cross_core.blocked.to_vec() {
             let session = &self.clients[client.index].session;
@@ -372,22 +372,22 @@ impl Plane {
         }
     }
 
-    // ---- What the turn has left.
+    // ---- End-of-turn work.
 
-    /// Returns whether the turn has left something to do for its end.
-    pub fn has_leftovers(&self) -> bool {
+    /// Returns whether end-of-turn work is pending.
+    pub fn has_end_of_turn_work(&self) -> bool {
         let unblocked = self.cross_core.blocked.has_answered() || self.cross_core.wakeups.has_parked();
         self.has_ready() || unblocked || self.has_runnable_waiters() || self.is_drained()
     }
 
-    /// Serves keys that no client's command made ready, lets clients go on that waited and those who want the store.
-    pub fn take_up_leftovers(&mut self, bump: &Bump) {
+    /// Serves keys signaled outside client commands, then resumes unblocked clients and shard lock waiters.
+    pub fn run_end_of_turn_work(&mut self, bump: &Bump) {
         self.serve_ready(bump);
         for key in self.cross_core.wakeups.take_parked() {
             self.lock_shards(self.all_cores(), Purpose::Wake(key), bump);
         }
         for client in self.cross_core.blocked.take_answered() {
-            self.replies_came(client, bump);
+            self.resume_if_drained(client, bump);
         }
         self.after_unlock(bump);
         self.answer_if_drained(bump);

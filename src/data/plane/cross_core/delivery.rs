@@ -1,4 +1,4 @@
-//! Replies that other cores have made: each takes its place in its client's order, and leaves when all before it have.
+//! Delivers replies from other cores to each client in command order.
 
 use crate::base::ids::ClientRef;
 use crate::data::plane::Plane;
@@ -9,21 +9,21 @@ use crate::data::plane::output::Out;
 use std::sync::Arc;
 
 impl Plane {
-    /// Puts the reply number `number` of a client in its place; sends what has become ready.
+    /// Fills in reply `number`, and outputs the replies that are now in order.
     pub(crate) fn deliver(&mut self, to: ClientRef, number: u32, reply: &[u8]) {
         if let Some(client) = self.clients.get_mut(to) {
             deliver(&mut self.output.replies, client, number, reply);
         }
     }
 
-    /// Delivers the replies of a batch. Returns whether the input of one of their clients may be waiting.
+    /// Delivers a batch's replies. Returns whether any of its clients may be stalled.
     pub(super) fn deliver_batch(&mut self, from: ThreadId, batch: &HopBatch) -> bool {
         if !batch.deferred.is_empty() || !batch.attachments.is_empty() || !batch.is_done() {
             self.deliver_one_by_one(from, batch);
             return true;
         }
         let (mut ends, mut next, mut is_stalled) = (batch.ends.as_slice(), 0, false);
-        // Clients without pipelines leave no runs worth looking for.
+        // Without pipelining there are no runs to coalesce.
         if matches!(&batch.commands[..], [one, other, ..] if one.client != other.client) {
             for (entry, end) in batch.commands.iter().zip(ends) {
                 let reply = &batch.replies[std::mem::replace(&mut next, *end)..*end];
@@ -41,7 +41,7 @@ impl Plane {
             is_stalled |= client.stall.is_some();
             if client.queue.len() == run.len() && client.queue.iter().all(|owed| matches!(owed, PendingReply::Waiting))
             {
-                // All that it is owed, by one copy.
+                // Copy all its pending replies at once.
                 self.output.replies.open(client);
                 self.output.replies.bytes.extend_from_slice(&batch.replies[start..*end]);
                 client.front = client.front.wrapping_add(run.len() as u32);
@@ -69,7 +69,7 @@ impl Plane {
         }
     }
 
-    /// Delivers a reply that is `head` and a long string: without a copy, if it waits for no other.
+    /// Delivers a bulk header and a long string, without a copy if no earlier reply is pending.
     fn deliver_string(&mut self, to: ClientRef, number: u32, head: &[u8], string: &Arc<Vec<u8>>) {
         let (Some(client), out) = (self.clients.get_mut(to), &mut self.output.replies) else { return };
         if number != client.front || !matches!(client.queue.front(), Some(PendingReply::Waiting)) {

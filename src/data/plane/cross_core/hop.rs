@@ -1,9 +1,7 @@
-//! Hops: commands that another core of this node executes.
+//! Hops: commands forwarded to another core of this node.
 //!
-//! All commands of a turn for one core travel in one batch, which comes back with the replies. A batch
-//! is a value: whoever holds it owns it. Commands keep their order within a batch, and batches theirs
-//! within a queue, so two commands of a client for one core are executed in the order they were sent. Those for
-//! several cores: see [`round`](super::round).
+//! A turn's commands for one core move there in one batch, which returns with the replies. Batches and queues are FIFO,
+//! so a client's commands for one core run in order. See [`round`](super::round) for ordering across cores.
 
 use super::CrossCore;
 use crate::base::ids::{ClientSlot, CoreId};
@@ -19,7 +17,7 @@ use crate::data::plane::message::hop::{Deferred, HopBatch, HopCommand, RunAs};
 use crate::data::plane::message::{Message, ThreadId};
 use crate::data::plane::push::tracking::reads;
 use crate::data::plane::request::{Command, Flow, Outcome, Request, Run, StallReason, command_keys};
-use crate::data::plane::scripts::job::Borrowed;
+use crate::data::plane::scripts::job::LockedShards;
 use crate::data::plane::shard_lock::Holder;
 use crate::data::plane::shard_lock::Purpose;
 use crate::data::plane::wakeups;
@@ -28,10 +26,10 @@ use crate::resp::parse::Span;
 use crate::resp::{Error, Reply};
 use bumpalo::Bump;
 
-/// Bytes of input that take less time to send off than the clock to be read: that time counts for the next command.
+/// Forwarding this little input is cheaper than reading the clock, so its time is charged to the next command.
 const UNTIMED_INPUT: usize = 256;
 
-/// The batches that are on other cores.
+/// Hop batches in flight.
 #[derive(Default)]
 pub struct Away {
     count: usize,
@@ -62,22 +60,22 @@ impl CrossCore {
 }
 
 impl Plane {
-    /// Returns whether they owe it something that may come sooner than it could fall asleep.
+    /// Returns whether a batch in flight may return before this core could go to sleep.
     pub fn awaits_short_hop(&self) -> bool {
         !self.cross_core.away.is_empty() && self.cross_core.away.is_short
     }
 
-    /// Returns whether they owe it answers, or its store.
+    /// Returns whether a query is in flight or this core's shard is locked.
     pub fn awaits_more_than_hops(&self) -> bool {
         !self.cross_core.queries.is_empty() || self.cross_core.lock.is_locked()
     }
 
-    /// Sends off a command alone, behind what is for the same core already: it can take long, and is answered later.
+    /// Sends a potentially slow command in its own batch, after the pending commands for `core`.
     fn send_alone(&mut self, core: CoreId, command: HopCommand, args: &[&[u8]], run_as: Option<Box<RunAs>>) {
         let mut alone = self.cross_core.spare_batches.pop().unwrap_or_default();
         (alone.run_as, alone.allowed_by) = (run_as, self.access.users_number);
         alone.pass = Some(self.cross_core.gate.enter());
-        // What a script will do is not known.
+        // A script may write.
         alone.flags = flag::MAY_REPLICATE;
         alone.push(command, args);
         alone.grants.extend(self.grant_to_block(&command));
@@ -138,8 +136,7 @@ impl Plane {
         if command.spec.is(flag::BLOCKING) { Flow::Blocked } else { Flow::Done }
     }
 
-    /// Does as [`hop`](Self::hop) with the first of these commands, as far as they and their client are of the common kind.
-    /// Returns how many these are.
+    /// Forwards the leading commands that qualify for a fast path of [`hop`](Self::hop). Returns their count.
     #[inline(never)]
     pub(crate) fn hop_simple<'a>(
         &mut self,
@@ -194,13 +191,13 @@ impl Plane {
         count
     }
 
-    /// Sends off this turn's batches.
+    /// Sends this turn's MONITOR lines and hop batches.
     pub(crate) fn flush_hops(&mut self) {
         self.flush_lines();
         self.flush_batches();
     }
 
-    /// The same without what monitors see.
+    /// Sends this turn's hop batches.
     pub(crate) fn flush_batches(&mut self) {
         self.cross_core.has_hops = false;
         for (core, batch) in self.cross_core.hops.iter_mut().enumerate() {
@@ -215,7 +212,7 @@ impl Plane {
     /// Executes another core's batch and sends it back.
     pub(crate) fn execute_batch(&mut self, from: ThreadId, batch: Box<HopBatch>, bump: &Bump) {
         if batch.is_rest && self.cross_core.lock.holder() == Some(Holder::AclCheck(from)) {
-            return self.execute_judged(from, batch, bump);
+            return self.execute_rechecked(from, batch, bump);
         }
         if let Some(behind) = self.cross_core.unfinished.get_mut(&from)
             && !batch.is_rest
@@ -232,25 +229,25 @@ impl Plane {
             return;
         }
         if batch.allowed_by < self.access.users_number {
-            return self.have_judged(from, batch);
+            return self.request_acl_recheck(from, batch);
         }
         self.execute_admitted(from, batch, bump);
     }
 
-    /// Asks the core that has sent a batch, and has its clients, what is still allowed of it: users have changed since.
-    /// The batch keeps its place: nobody uses the store meanwhile.
+    /// Returns a batch to its sender for an ACL recheck after users changed. The shard stays locked to preserve
+    /// ordering.
     #[cold]
-    fn have_judged(&mut self, from: ThreadId, batch: Box<HopBatch>) {
+    fn request_acl_recheck(&mut self, from: ThreadId, batch: Box<HopBatch>) {
         self.lock_own_shard(Holder::AclCheck(from));
         self.send(from, Message::HopDone(batch));
     }
 
-    /// Executes what is still allowed of a batch, then what had to wait for that.
+    /// Executes a rechecked batch, then the work deferred meanwhile.
     #[cold]
-    fn execute_judged(&mut self, from: ThreadId, batch: Box<HopBatch>, bump: &Bump) {
+    fn execute_rechecked(&mut self, from: ThreadId, batch: Box<HopBatch>, bump: &Bump) {
         self.cross_core.lock.suspend();
         if batch.allowed_by < self.access.users_number {
-            return self.have_judged(from, batch);
+            return self.request_acl_recheck(from, batch);
         }
         self.execute_admitted(from, batch, bump);
         if !self.cross_core.lock.is_locked() {
@@ -261,7 +258,7 @@ impl Plane {
 
     fn execute_admitted(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
         if self.replication.state.loading {
-            // Its core did not know that yet: the data may have gone already.
+            // The sender did not know about the load, and the data may already be gone.
             return self.refuse_batch(from, batch, &Error::Loading, bump);
         }
         if let (Some(share), Some(stamp)) = (batch.share, batch.stamp)
@@ -274,7 +271,7 @@ impl Plane {
         {
             self.note_store();
             self.replication.log.set_place(batch.place_of(entry));
-            self.execute_script_batch(from, batch, Borrowed::default(), bump);
+            self.execute_script_batch(from, batch, LockedShards::default(), bump);
             return self.replication.log.set_place(None);
         }
         if batch.commands.len() == 1 && batch.commands[0].slot_access.no_touch {
@@ -285,8 +282,8 @@ impl Plane {
         self.run_batch(from, batch, &[], bump);
     }
 
-    /// Executes what is left of a batch, up to a command that needs all stores unless they are here (`held`), and sends
-    /// it back when it is done or its replies are many.
+    /// Executes the rest of a batch, stopping at a command that needs all shards unless they are `held`. Sends the
+    /// batch back when it is done or its replies are large.
     pub(crate) fn run_batch(&mut self, from: ThreadId, mut batch: Box<HopBatch>, held: &[CoreId], bump: &Bump) {
         let mut replies = std::mem::take(&mut batch.replies);
         let mut ends = std::mem::take(&mut batch.ends);
@@ -301,7 +298,7 @@ impl Plane {
         }
         let done = ends.len();
         let mut first = batch.commands[..done].iter().map(|entry| entry.argc as usize).sum();
-        // Nobody begins to wait on several cores meanwhile: that takes a borrow.
+        // No multi-core waiter can appear meanwhile, because that needs the shard lock.
         let (mut wakes, may_wake) = (false, held.is_empty() && self.holds.has(Reason::MultiCoreWaiter));
         for entry in &batch.commands[done..] {
             let last = first + entry.argc as usize;
@@ -364,9 +361,8 @@ impl Plane {
         self.send_back(from, batch, bump);
     }
 
-    /// Sends a batch back with its replies. One that is not done comes again when its core has handed these to its clients,
-    /// so that clients who do not read are seen in time, and no more replies lie about than that. Batches of that core
-    /// that come meanwhile wait, for they may be of the same clients.
+    /// Returns a batch with its replies. The sender delivers them before resending an unfinished batch, which bounds
+    /// reply memory and detects slow readers. Its later batches are deferred, because they may have the same clients.
     pub(crate) fn send_back(&mut self, from: ThreadId, batch: Box<HopBatch>, bump: &Bump) {
         let is_done = batch.is_done();
         if let Some(share) = batch.share.filter(|_| is_done) {
@@ -399,7 +395,7 @@ impl Plane {
         args: &[&[u8]],
     ) -> Result<(), Error> {
         if self.routes.core(entry.slot) != Some(self.options.core) {
-            // The slot is open, or it went away while the command travelled.
+            // The slot is open, or moved while the command was in flight.
             let service = self.routes.service(entry.slot, entry.slot_access, &self.topology)?;
             self.check_command(service, entry.db, command, args)?;
         }
@@ -462,7 +458,7 @@ impl Plane {
         }
         if self.deliver_batch(from, &batch) {
             for of_one_client in batch.commands.chunk_by(|one, next| one.client == next.client) {
-                self.replies_came(of_one_client[0].client, bump);
+                self.resume_if_drained(of_one_client[0].client, bump);
             }
         }
         if !batch.is_done() {
@@ -480,8 +476,8 @@ impl Plane {
         }
     }
 
-    /// Returns what is still allowed of a batch that was sent before users have changed, and answers the rest. A client
-    /// that is gone may have been closed for that change, so its commands are not executed.
+    /// Rechecks a batch after an ACL change, rejecting denied commands and returning the rest. Commands of closed
+    /// clients are dropped, because the change may have closed them.
     #[cold]
     fn admit_batch_again(&mut self, batch: &HopBatch, bump: &Bump) -> Box<HopBatch> {
         let mut allowed = self.cross_core.spare_batches.pop().unwrap_or_default();
@@ -510,7 +506,7 @@ impl Plane {
                     self.stats.commands.rejected(entry.command);
                     let reply = self.error_reply(&error, entry.proto);
                     self.deliver(entry.client, entry.number, &reply);
-                    self.replies_came(entry.client, bump);
+                    self.resume_if_drained(entry.client, bump);
                 }
             }
         }

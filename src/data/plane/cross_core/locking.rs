@@ -17,7 +17,7 @@ use crate::data::plane::Plane;
 use crate::data::plane::client::transaction::Queue;
 use crate::data::plane::message::{Message, ThreadId};
 use crate::data::plane::request::{Flow, Request, Run, StallReason, Work};
-use crate::data::plane::scripts::job::Borrowed;
+use crate::data::plane::scripts::job::LockedShards;
 use crate::data::plane::shard_lock::{GroupMember, Holder, Purpose};
 use crate::data::plane::wakeups;
 use crate::data::store::Store;
@@ -174,7 +174,7 @@ impl Plane {
         let (cores, (purpose, pass)) = self.cross_core.requests.remove(id).expect("the request is pending");
         debug_assert!(cores.iter().all(|core| self.stores.at(*core).is_some()), "all locked stores are here");
         self.cross_core.wakeups.begin_command(&mut self.stores);
-        let borrowed = || Borrowed { cores: cores.clone(), pass: Some(pass) };
+        let shards = || LockedShards { cores: cores.clone(), pass: Some(pass) };
         let is_gone = purpose.client().is_some_and(|client| self.clients.get(client).is_none());
         let (mut flow, mut keeps_locks) = (Flow::Done, false);
         match purpose {
@@ -199,11 +199,11 @@ impl Plane {
                 }
             }
             Purpose::Script(client, args) => {
-                flow = self.execute_with_stores(client.index, &args, borrowed(), bump);
+                flow = self.execute_with_stores(client.index, &args, shards(), bump);
                 keeps_locks = flow == Flow::Wait;
             }
             Purpose::ScriptBatch(from, batch) => {
-                flow = self.execute_script_batch(from, batch, borrowed(), bump);
+                flow = self.execute_script_batch(from, batch, shards(), bump);
                 keeps_locks = flow == Flow::Wait;
             }
             Purpose::GlobalOp(number, order) => self.carry_out(number, *order),
@@ -234,9 +234,12 @@ impl Plane {
             self.serve_held(cores, bump);
             self.cross_core.wakeups.begin_command(&mut self.stores);
             let flow = match command {
-                Some(args) => {
-                    self.execute_with_stores(client.index, &args, Borrowed { cores: cores.to_vec(), pass: None }, bump)
-                }
+                Some(args) => self.execute_with_stores(
+                    client.index,
+                    &args,
+                    LockedShards { cores: cores.to_vec(), pass: None },
+                    bump,
+                ),
                 None => self.begin_transaction(client.index, cores, false, bump),
             };
             served.push((client, flow));
@@ -249,12 +252,12 @@ impl Plane {
     }
 
     /// Executes a command that has its stores. [`Flow::Wait`]: a script keeps them.
-    fn execute_with_stores(&mut self, at: ClientSlot, args: &[Vec<u8>], borrowed: Borrowed, bump: &Bump) -> Flow {
+    fn execute_with_stores(&mut self, at: ClientSlot, args: &[Vec<u8>], shards: LockedShards, bump: &Bump) -> Flow {
         let args: &[&[u8]] = bump.alloc_slice_fill_iter(args.iter().map(|arg| &*bump.alloc_slice_copy(arg)));
         let request = self.resolve(args, bump);
         let mut flow = Flow::Done;
         match request.command.map(|command| (&command.run, command.spec.flags())) {
-            Some((_, flags)) if self.lacks_room(flags, &borrowed.cores) => {
+            Some((_, flags)) if self.lacks_room(flags, &shards.cores) => {
                 self.refuse(at, &request, Error::OutOfMemory);
             }
             Some((Run::Keyed(handler), _)) => {
@@ -262,7 +265,7 @@ impl Plane {
                 self.remember_read(at, &request);
             }
             Some((Run::Script, _)) => {
-                flow = self.execute_multi_core_script(at, &request, borrowed);
+                flow = self.execute_multi_core_script(at, &request, shards);
                 if flow == Flow::Wait {
                     return flow;
                 }

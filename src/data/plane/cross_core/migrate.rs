@@ -1,25 +1,23 @@
-//! MIGRATE: keys of this node move to another one.
+//! MIGRATE: moves keys to another node.
 //!
 //! ```text
-//! the client's core                                            target
-//!   borrow the stores: are there such keys? -> NOKEY
-//!   without a kept connection: give them back, connect,
-//!     AUTH, SELECT  <------------------------------------------>
-//!     and borrow them again
-//!   RESTORE ..., a piece in each turn  ------------------------>
-//!   delete what the target has  <-------------------------------
-//!   give the stores back, answer
+//! the client's core                                      target
+//!   lock the shards; reply NOKEY if no key exists
+//!   without a cached connection:
+//!     unlock, connect, AUTH, SELECT, lock again  <------->
+//!   RESTORE ..., one chunk per turn  -------------------->
+//!   delete the acknowledged keys  <-----------------------
+//!   unlock, reply
 //! ```
 //!
-//! The core talks to the target over its own ring ([`links`](crate::data::plane::links)); only a host name goes to the bus core.
+//! The core uses its own ring ([`links`](crate::data::plane::links)). The bus core only resolves host names.
 //!
-//! The keys' stores stay borrowed while the keys are under way, so that no write is lost and no client finds a key on
-//! both nodes or on neither: what needs those stores waits, as for a transaction; the cores themselves go on serving
-//! everything else. Redis holds the whole node meanwhile. Connecting, which can take as long as the timeout when the
-//! target is down, comes before. In a transaction or a script, which hold their stores anyway, it does not.
+//! The shards stay locked during the transfer, so that no write is lost and no client sees a key on both nodes or
+//! neither. Unlike in Redis, work that does not need them continues. Connecting can take the full timeout, so it
+//! happens unlocked, except in a transaction or script.
 //!
-//! A pause for a failover waits for all of it, so that the successor hears which keys have left. Where the node is made a
-//! replica without one, its keys are its new primary's: none is sent any more, and none that was is deleted.
+//! A failover pause waits for the migration, so that the new primary receives the deletions. A node demoted without a
+//! pause stops sending and deletes nothing: its keys now belong to its primary.
 
 mod args;
 mod connection;
@@ -52,61 +50,61 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[("migrate", migrate)];
 /// What a MIGRATE waits for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// The stores of its keys.
-    Borrowing,
+    /// The shard locks.
+    Locking,
     /// The addresses of its target.
     Resolving,
     /// A connection, and the replies to AUTH and SELECT.
     Greeting,
-    /// The replies to its keys.
+    /// The replies to RESTORE.
     Sending,
 }
 
-/// A MIGRATE that waits for something.
+/// A MIGRATE in flight.
 struct Migration {
     client: ClientRef,
     /// The database the keys are in.
     db: Db,
     wanted: MigrateArgs,
     stage: Stage,
-    /// When the target has taken too long: Unix time in ms.
+    /// The timeout as Unix time in milliseconds.
     deadline: u64,
     connection: Option<Connection>,
     is_link_lost: bool,
     /// Further addresses of the target, the next one last.
     untried: Vec<SocketAddr>,
     transfer: Transfer,
-    /// When the keys were last found to be there: one that expires while it waits for its turn is sent all the same.
+    /// When the keys were last looked up. Keys that expire later are still sent.
     found_at: u64,
-    /// Whether the node copied another when the command came, and was writable all the same.
+    /// Whether the command started on a writable replica.
     of_replica: bool,
     /// Whether it is part of a transaction or a script, which holds the stores.
     is_part: bool,
-    /// The cores whose stores are borrowed while the keys are under way.
+    /// The shards locked for the transfer.
     cores: Vec<CoreId>,
 }
 
 impl Migration {
-    /// Gives the target its time anew.
+    /// Enters `stage` and restarts the timeout.
     fn enter(&mut self, stage: Stage, now: u64) {
         (self.stage, self.deadline) = (stage, now.saturating_add(self.wanted.timeout_ms));
     }
 }
 
-/// The commands under way, by number, and their connections.
+/// MIGRATE commands in flight and their connections.
 #[derive(Default)]
 pub struct Migrations {
     pending: BTreeMap<u64, Migration>,
-    /// The last number of a command or a link.
+    /// The last command or link ID.
     last: u64,
-    /// Connections that no command uses, by their targets.
+    /// Idle connections by target.
     kept: HashMap<(String, u16), Connection>,
-    /// What the driver is to do, in this order.
+    /// Pending driver operations, in order.
     pub(crate) orders: Vec<Order>,
 }
 
 impl Migrations {
-    /// Returns how many there are.
+    /// Returns the number of migrations in flight.
     pub fn under_way(&self) -> usize {
         self.pending.len()
     }
@@ -129,7 +127,7 @@ fn migrate(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Result<F
         client,
         db,
         wanted,
-        stage: Stage::Borrowing,
+        stage: Stage::Locking,
         deadline: 0,
         connection: None,
         is_link_lost: false,
@@ -155,7 +153,7 @@ impl Plane {
         cores.into_iter().collect()
     }
 
-    /// The stores of the keys are here. True: they are to stay.
+    /// Continues once the shards are locked. Also returns whether to keep the locks.
     pub(crate) fn migration_has_stores(&mut self, number: u64, cores: &[CoreId]) -> (Flow, bool) {
         let migrations = &mut self.cross_core.migrations;
         let Some(migration) = migrations.pending.get_mut(&number) else { return (Flow::Done, false) };
@@ -195,10 +193,10 @@ impl Plane {
         migrations.orders.extend(migration.connection.map(|connection| Order::Send(connection.link)));
     }
 
-    /// Serialises as many keys as make a piece, and returns that. They are not compressed: that takes longer than to send them.
+    /// Serializes the next chunk of keys, uncompressed because compressing is slower than sending.
     pub(crate) fn take_migration_output(&mut self, link: LinkId) -> Vec<u8> {
-        // 0 would be no deadline. The other node adds its own time, which may be later, and has 63 bits for the sum.
-        const LONGEST_TTL: u64 = i64::MAX as u64 / 2;
+        // 0 means no TTL. The target adds its own, possibly later, time, and the sum must fit in 63 bits.
+        const MAX_TTL: u64 = i64::MAX as u64 / 2;
         let Some((_, migration)) = self.cross_core.migrations.of_link(link) else { return Vec::new() };
         let Migration { wanted, transfer, .. } = migration;
         let name: &[u8] = if self.settings.cluster_enabled { b"RESTORE-ASKING" } else { b"RESTORE" };
@@ -209,7 +207,7 @@ impl Plane {
             let key = self.options.hasher.key(&wanted.keys[place]);
             let store = self.stores.of(key.slot);
             let Some(handle) = store.peek(migration.db, &key, migration.found_at) else { continue };
-            let ttl = store.deadline(handle).map_or(0, |deadline| deadline.saturating_sub(now).clamp(1, LONGEST_TTL));
+            let ttl = store.deadline(handle).map_or(0, |deadline| deadline.saturating_sub(now).clamp(1, MAX_TTL));
             let payload =
                 dump::dump(store.value(handle), Style { for_valkey: usual.for_valkey != in_other_format, ..usual });
             let mut digits = itoa::Buffer::new();
@@ -224,11 +222,11 @@ impl Plane {
         piece
     }
 
-    /// Takes bytes of a target.
+    /// Handles bytes from a target.
     pub(crate) fn migration_received(&mut self, link: LinkId, bytes: &[u8], bump: &Bump) {
-        let waits = |(_, migration): &(u64, &mut Migration)| migration.stage != Stage::Borrowing;
+        let waits = |(_, migration): &(u64, &mut Migration)| migration.stage != Stage::Locking;
         let Some((number, migration)) = self.cross_core.migrations.of_link(link).filter(waits) else {
-            // Nothing was asked: replies would be taken for those of later commands.
+            // Unsolicited data would be mistaken for later replies.
             return self.migration_link_lost(link, bump);
         };
         let before = migration.transfer.replies;
@@ -257,14 +255,14 @@ impl Plane {
         if migration.is_part || !migration.cores.is_empty() {
             return self.send_keys(number);
         }
-        migration.stage = Stage::Borrowing;
+        migration.stage = Stage::Locking;
         let keys = migration.wanted.keys.clone();
         if self.lock_shards(self.cores_of_keys(&keys), Purpose::Migration(client, number), bump) == Flow::Done {
             self.release(client.index, StallReason::Answer, bump);
         }
     }
 
-    /// Deletes the keys that have arrived, and answers. `failure`: what has happened to the connection.
+    /// Deletes the transferred keys and replies. `failure` is the connection error, if any.
     fn end_migration(&mut self, number: u64, failure: Option<Error>, bump: &Bump) {
         let Some(mut migration) = self.cross_core.migrations.pending.remove(&number) else { return };
         let refusal = migration.transfer.refusal.take();
@@ -287,7 +285,7 @@ impl Plane {
         self.serve_ready(bump);
     }
 
-    /// Does `work` as part of what client `at`, a script's or one in a transaction, has logged so far.
+    /// Runs `work` within the log unit of the client's script or transaction.
     fn in_unit_of(&mut self, at: ClientSlot, work: impl FnOnce(&mut Plane)) {
         let Some(unit) = self.unit_of(at).map(std::mem::take) else { return work(self) };
         self.replication.log.resume(unit);

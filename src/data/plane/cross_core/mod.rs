@@ -30,7 +30,7 @@ use crate::data::plane::{shard_lock, wakeups};
 use crate::slot::Slot;
 use std::collections::HashMap;
 
-/// Work of this core that takes several, and of others that takes this one.
+/// One core's state for cross-core work.
 pub struct CrossCore {
     /// The lock on this core's shard.
     pub(crate) lock: shard_lock::ShardLock,
@@ -48,16 +48,16 @@ pub struct CrossCore {
     pub(crate) spare_batches: Vec<Box<HopBatch>>,
     /// Their order.
     pub(crate) round: round::Round,
-    /// Batches that are on other cores.
+    /// Batches in flight.
     pub(crate) away: hop::Away,
-    /// Bytes of replies from which a batch is sent back though not all of it is executed.
+    /// The reply size in bytes at which a batch is returned unfinished.
     pub most_replies: usize,
-    /// Cores that have replies of a batch of theirs which is not done, and their batches behind that.
+    /// Cores with a partially executed batch, and their deferred later batches.
     #[expect(clippy::vec_box, reason = "batches travel in boxes")]
     pub(crate) unfinished: HashMap<ThreadId, Vec<Box<HopBatch>>>,
-    /// The stamp of the message that this core deals with.
+    /// The stamp of the current message.
     pub(crate) stamp: u64,
-    /// Questions to other cores.
+    /// Queries in flight.
     pub(crate) queries: query::Asks,
     /// Changes that wait for a script or transaction.
     pub(crate) quiesce: quiesce::DeferredChanges,
@@ -69,12 +69,12 @@ pub struct CrossCore {
     pub(crate) relocating: Vec<ClientRef>,
     /// Whether slots have changed cores since the node's start.
     pub(crate) has_new_owners: bool,
-    /// Keys on their way to other nodes.
+    /// MIGRATE state.
     pub(crate) migrations: Migrations,
 }
 
 impl CrossCore {
-    /// Keeps the message that this core deals with until its store is free.
+    /// Defers the current message until the shard is unlocked.
     pub(crate) fn stall(&mut self, from: ThreadId, message: Message) {
         self.lock.defer(Stalled { from, stamp: self.stamp, message });
     }
@@ -101,7 +101,7 @@ impl CrossCore {
         }
     }
 
-    /// Returns the state of a core among `cores` that has nothing to do.
+    /// Creates the idle state for one of `cores` cores.
     pub fn new(cores: usize, awaited: AwaitedSlots) -> CrossCore {
         CrossCore {
             lock: Default::default(),

@@ -1,8 +1,7 @@
-//! Questions that several cores answer: DBSIZE, KEYS, PUBSUB, INFO, CLIENT LIST ...
+//! Scatter-gather queries, as used by DBSIZE, KEYS, PUBSUB, INFO and CLIENT LIST.
 //!
-//! The core that received the command asks, puts the answers in the order of the cores and finishes the
-//! command; its client waits meanwhile. What this core can answer itself it answers on the spot, so a
-//! node with one data core never waits.
+//! The client stalls while its core sends the query and collects the answers in core order. A core answers itself
+//! synchronously, so a single data core needs no round trip.
 
 use crate::base::ids::{ClientRef, ClientSlot, CoreId, Db, QueryId};
 use crate::contract::settings::Settings;
@@ -32,7 +31,7 @@ struct Pending {
     watched: Option<(Db, Keys)>,
 }
 
-/// Questions under way, by number.
+/// Queries in flight, by ID.
 #[derive(Default)]
 pub struct Asks {
     pending: HashMap<QueryId, Pending>,
@@ -40,24 +39,24 @@ pub struct Asks {
 }
 
 impl Asks {
-    /// Returns the client that waits for the answer to this question.
+    /// Returns the client waiting for this query.
     pub(crate) fn client_of(&self, question: QueryId) -> Option<ClientRef> {
         self.pending.get(&question).map(|pending| pending.client)
     }
 
-    /// Returns whether a data core is among those who are asked.
+    /// Returns whether any query in flight involves a data core.
     pub(crate) fn asks_data_cores(&self) -> bool {
         self.pending.values().any(|pending| pending.asked != [ThreadId::BUS])
     }
 
-    /// Returns whether no question is under way.
+    /// Returns whether no query is in flight.
     pub(crate) fn is_empty(&self) -> bool {
         self.pending.is_empty()
     }
 }
 
 impl Plane {
-    /// Asks `whom` and calls `finish` when all have answered: at once if only this core is asked.
+    /// Sends a query and calls `finish` with all answers, synchronously if only this core is queried.
     pub fn ask(
         &mut self,
         at: ClientSlot,
@@ -72,7 +71,7 @@ impl Plane {
         self.ask_then(at, whom, query, next)
     }
 
-    /// Asks `whom` and goes on with `next` when all have answered.
+    /// Sends a query and continues with `next` once all answers have arrived.
     pub fn ask_then(
         &mut self,
         at: ClientSlot,
@@ -116,12 +115,12 @@ impl Plane {
         Ok(Flow::Wait)
     }
 
-    /// Returns whether a command can put one more question to stores: one that has begun can't be tried again.
+    /// Returns whether a command can issue another store query. Once started, it cannot be retried.
     pub(crate) fn can_ask_stores(&self, at: ClientSlot) -> bool {
         self.transacting(at) || !self.cross_core.lock.is_contended()
     }
 
-    /// Asks the bus core to execute a command, and passes its reply on.
+    /// Forwards a command to the bus core and relays its reply.
     pub fn ask_bus(&mut self, at: ClientSlot, args: &[&[u8]]) -> Result<Flow, Error> {
         if let Some(answered) = self.give_kept_reply(at) {
             return answered;
@@ -129,7 +128,7 @@ impl Plane {
         let keys = self.keys_for_bus(at, args);
         let answered_ns = self.clients[at].answered_at();
         let session = &self.clients[at].session;
-        // The bus core knows commands by their own names, whatever `rename-command` says.
+        // The bus core uses original names, regardless of `rename-command`.
         let name = args.first().and_then(|name| self.registry.real_name(name));
         let words = name.into_iter().chain(args.iter().skip(1).copied());
         let command = BusCommand {
@@ -148,8 +147,8 @@ impl Plane {
         self.ask_then(at, std::iter::once(self.bus()), Query::Command(Box::new(command)), next)
     }
 
-    /// Returns how many keys a command for the bus core may depend on, if they can be counted here: those of its slot if it names
-    /// one, or all. A transaction has every store.
+    /// Counts the keys that a bus command may depend on, if this core holds their stores: those of its slot, or else
+    /// all. A transaction holds every store.
     fn keys_for_bus(&mut self, at: ClientSlot, args: &[&[u8]]) -> Option<u64> {
         let slot = match args {
             [_, subcommand, slot, ..] if subcommand.eq_ignore_ascii_case(b"setslot") => std::str::from_utf8(slot).ok(),
@@ -169,7 +168,7 @@ impl Plane {
         }
     }
 
-    /// An answer came.
+    /// Records an answer, and completes the query if it was the last.
     pub(crate) fn answered(&mut self, from: ThreadId, number: QueryId, answer: Answer, bump: &Bump) {
         let Some(pending) = self.cross_core.queries.pending.get_mut(&number) else { return };
         if let Some(place) = pending.asked.iter().position(|peer| *peer == from) {
@@ -192,7 +191,7 @@ impl Plane {
         }
     }
 
-    /// A command that waited is done: on with its transaction or its input.
+    /// Resumes the client's script, transaction or input after an asynchronous command.
     pub(crate) fn go_on(&mut self, at: ClientSlot, bump: &Bump) {
         if at == SCRIPT_CLIENT {
             return self.script_answered(bump);
@@ -203,7 +202,7 @@ impl Plane {
         self.release(at, StallReason::Answer, bump);
     }
 
-    /// A question came.
+    /// Answers or defers an incoming query.
     pub(crate) fn asked(&mut self, from: ThreadId, number: QueryId, query: Query) {
         if query.is_for_store() && self.cross_core.lock.is_contended() {
             self.cross_core.stall(from, Message::Ask(number, query));
@@ -230,7 +229,7 @@ impl Plane {
         self.send_answer(from, number, answer);
     }
 
-    /// Answers for a core whose store is here.
+    /// Answers on behalf of a core whose store this core holds.
     fn answer_of(&mut self, peer: ThreadId, query: &Query) -> Answer {
         match query {
             Query::Store(query) => self.answer_from_store(CoreId(peer.0 as u8), query),
@@ -238,15 +237,15 @@ impl Plane {
         }
     }
 
-    /// Takes over new settings or a new topology.
+    /// Installs new settings or a new topology.
     pub(crate) fn adopt(&mut self, settings: Option<Arc<Settings>>, topology: Option<Arc<Topology>>) {
         if let Some(settings) = settings {
             self.settings = settings;
             self.apply_state();
             self.push.invalidations.limit_readers(&mut self.stores, self.settings.tracking_table_max_keys);
-            // Who is too large for a new limit is closed when all cores have shown what they have taken.
-            self.count_weights();
-            self.show_taken();
+            // Clients over a new limit are evicted once all cores have published their usage.
+            self.measure_all_clients();
+            self.publish_usage();
             self.evict_soon();
         }
         let was_replica = self.topology.myself().is_replica();
@@ -265,14 +264,14 @@ impl Plane {
         self.push.pubsub.retain_shard_channels(&mut self.clients, &mut self.output.replies, is_served);
     }
 
-    /// Notes the stamp of the message, or of the clients' input, that comes next.
+    /// Sets the stamp of the next message or client input.
     pub fn set_stamp(&mut self, stamp: u64) {
         self.cross_core.stamp = stamp;
         // Its causes have lower stamps, and a round with the same one may follow.
         self.replication.log.pass(stamp.saturating_sub(1));
     }
 
-    /// Any message of the mesh.
+    /// Handles a message from the mesh.
     pub fn message(&mut self, from: ThreadId, message: Message, bump: &Bump) {
         match message {
             Message::Hop(mut batch) => {
@@ -285,7 +284,9 @@ impl Plane {
             Message::Lock(number) => self.cross_core.lock.enqueue(from, number),
             Message::CatchUp(behind) => self.catch_up_and_grant(from, *behind, bump),
             Message::RestartLock(number) => self.restart_request(number, bump),
-            Message::LateLock { number, priority } => self.wanted_late(LateLock { from, number, priority }, bump),
+            Message::LateLock { number, priority } => {
+                self.late_lock_requested(LateLock { from, number, priority }, bump)
+            }
             Message::Recall { request, late } => self.recalled(request, late, bump),
             Message::Denied(number) => self.denied(number, bump),
             Message::Granted(number, store, mark, cut) => self.lock_granted(from, (number, store, mark), cut, bump),
@@ -302,18 +303,18 @@ impl Plane {
             ) if self.cross_core.lock.is_locked() => {
                 self.cross_core.stall(from, Message::Tell(notice));
             }
-            Message::Tell(Notice::BusyScript(news)) => self.heard_of_script(from, news, bump),
+            Message::Tell(Notice::BusyScript(news)) => self.handle_script_status(from, news, bump),
             Message::Tell(Notice::Readers(size)) => self.push.invalidations.set_table_size(CoreId(from.0 as u8), size),
             Message::Tell(Notice::MakeRoom) => self.asked_for_room(from),
             Message::Tell(Notice::WasStopped(number)) => self.stop_noticed(number, bump),
-            Message::Tell(Notice::HearOf(prefixes)) => {
+            Message::Tell(Notice::TrackPrefixes(prefixes)) => {
                 self.push.invalidations.set_prefixes(&mut self.stores, CoreId(from.0 as u8), prefixes)
             }
-            Message::Tell(notice) => self.told(notice),
+            Message::Tell(notice) => self.handle_notice(notice),
             Message::Apply(batch) => self.apply(from, batch),
             Message::Resolved(number, addresses) => self.migration_resolved(number, addresses, bump),
             Message::Reassign(step) => self.take_step(step, bump),
-            // The driver, or the bus core, takes these.
+            // Handled by the driver or the bus core.
             Message::Attach(..)
             | Message::Adopt(_)
             | Message::Relocate(_)
@@ -324,7 +325,7 @@ impl Plane {
         self.serve_ready(bump);
     }
 
-    pub(crate) fn told(&mut self, notice: Notice) {
+    pub(crate) fn handle_notice(&mut self, notice: Notice) {
         match notice {
             // Their slots may have gone to another core meanwhile.
             Notice::Unwatch(keys) => self.unwatch(keys.into_iter()),
@@ -333,8 +334,8 @@ impl Plane {
             }
             Notice::Unconfirmed(seen) => self.replication.log.learn(&seen),
             Notice::Clients(count) => self.stats.node_clients = count,
-            Notice::Lines(lines) => self.lines_came(&lines),
-            Notice::MonitorsNoMore(core) => self.monitored_by(core, false),
+            Notice::Lines(lines) => self.receive_monitor_lines(&lines),
+            Notice::MonitorsGone(core) => self.monitored_by(core, false),
             Notice::Close(client) => {
                 if self.clients.get(client).is_some() {
                     self.close(client.index);
@@ -344,7 +345,7 @@ impl Plane {
                 let failed = self.replication.confirmations.settle(&mut self.clients, ticket, verdict);
                 (0..failed).for_each(|_| self.stats.errors.replied(b"UNCONFIRMED "));
             }
-            Notice::LevelAt(time) => self.replication.level_at_ms = time,
+            Notice::LevelAt(time) => self.replication.caught_up_at_ms = time,
             Notice::Relocated(former) => self.end_relocation(former),
             Notice::CloseRelocated(id) => self.find_client(id).into_iter().for_each(|client| self.close(client.index)),
             Notice::Functions(change) => self.follow_functions(change),
@@ -370,8 +371,8 @@ impl Plane {
                 self.with_tracking(|tracking, clients| tracking.redirected(clients, from, to, keys))
             }
             Notice::RedirectionBroke(client) => self.with_tracking(|_, to| to.redirection_broke(client)),
-            // Those depend on who says them. The others the driver, or the bus core, takes.
-            Notice::Readers(_) | Notice::HearOf(_) | Notice::MakeRoom | Notice::BusyScript(_) => {}
+            // The first group needs the sender and is handled earlier. The rest are for the driver or the bus core.
+            Notice::Readers(_) | Notice::TrackPrefixes(_) | Notice::MakeRoom | Notice::BusyScript(_) => {}
             Notice::Load(_) | Notice::Confirm(..) | Notice::Said(_) | Notice::Written(_) | Notice::WasStopped(_) => {}
             Notice::Logged(_) | Notice::HoldWrites(_) | Notice::FlushedAll | Notice::PauseCron(_) => {}
             Notice::Stop
@@ -406,7 +407,7 @@ fn pass_on_reply(plane: &mut Plane, at: ClientSlot, answers: Vec<Answer>, is_alo
 }
 
 impl Query {
-    /// Returns whether the answer comes from a store, which may be lent.
+    /// Returns whether answering needs the store, which may be locked.
     pub fn is_for_store(&self) -> bool {
         matches!(self, Query::Store(_))
     }

@@ -1,21 +1,22 @@
-//! Rounds: how a pipeline whose keys lie on several cores keeps its order without a wait for each hop.
+//! Rounds keep a pipeline that spans cores in order, without waiting for each hop.
 //!
 //! ```text
 //! client of core 0:  SET a (core 0)   SET b (core 1)   SET c (core 0)   SET d (core 2)
 //!                    at once          `--------- one round: a batch for each of the three cores ---------'
 //! ```
 //!
-//! **The rule.** The commands that a client has under way are all on one core, or all of one *round*: the batches that its core
-//! has sent off at the end of one turn. Any other command waits until these are answered. So a command for the client's own core
-//! hops, too, if it comes behind a hop. A round leaves by an [ordered flush](crate::mesh::Endpoint::order_next_flush).
+//! **Rule.** A client's commands in flight either all target one core or all belong to one *round*: the batches that
+//! its core sent at the end of one turn. Any other command waits for their replies. A local command that follows a hop
+//! therefore hops too. A round is sent with an [ordered flush](crate::mesh::Endpoint::order_next_flush).
 //!
-//! **Why one thread could have done the same.** Each core takes its batches of all rounds in the same order, and none between
-//! the commands of one. Let the thread execute the rounds in that order, each in the order in which it was read, and any other
-//! command between the two rounds between which its core has executed it. Then each key meets the same commands in the same order.
-//! Who acts because he has seen a part of a round finds all of it done: causes are taken first ([`mesh`](crate::mesh)), and
-//! borrowed stores catch up (`locking/catch_up.rs`). The log gets that very order: `replication/sequencer.rs`.
+//! **Serializability.** All cores execute rounds in the same order, without interleaving their batches. Consider the
+//! serial schedule that runs the rounds in that order, each in input order, and every other command between the same
+//! two rounds as its core did. Each key sees the same commands in the same order. A client that reacts to part of a
+//! round observes all of it, because delivery is causal ([`mesh`](crate::mesh)) and locked shards catch up
+//! (`locking/catch_up.rs`). The log records the same order (`replication/sequencer.rs`).
 //!
-//! A write that wakes a client who waits on several cores concerns all of these, so it travels without others of its client.
+//! A write that may wake a multi-core waiter affects all of the waiter's cores, so it is never in flight with its
+//! client's commands for other cores.
 
 use crate::base::ids::{ClientSlot, CoreId};
 use crate::contract::log::Share;
@@ -27,28 +28,27 @@ use crate::data::plane::message::{Message, Notice};
 use crate::data::plane::request::Command;
 use crate::slot::Slot;
 
-/// A turn that never comes.
+/// Matches no turn.
 const NEVER: u64 = u64::MAX;
 
 /// The hops of the current turn.
 #[derive(Default)]
 pub struct Round {
-    /// The number of the turn.
     turn: u64,
-    /// How many commands have hopped in it.
+    /// Commands forwarded in this turn.
     commands: u32,
-    /// Whether a client has some on several cores: only then are they a round.
+    /// Whether any client's hops span cores, which makes them a round.
     is_needed: bool,
 }
 
 impl Round {
-    /// Takes note that the first command hops of a client that has none under way.
+    /// Records the first hop of a client with none in flight.
     #[inline(always)]
     pub(super) fn begin(&self, hops: &mut Hops, core: CoreId) {
         (hops.core, hops.turn) = (Some(core), self.turn);
     }
 
-    /// Returns the number in this turn of a command that follows `hops` to `core`. None: it has to wait for them.
+    /// Returns the position in this turn of a hop to `core`, or `None` if it must wait for `hops`.
     #[inline(always)]
     pub(super) fn join(&mut self, hops: &mut Hops, core: CoreId) -> Option<u32> {
         if hops.core != Some(core) {
@@ -63,8 +63,7 @@ impl Round {
 }
 
 impl Plane {
-    /// Takes note that a client's command hops to `core`, and returns its number in this turn. None: it has to wait for the
-    /// earlier ones.
+    /// Records a hop to `core`. Returns its position in this turn, or `None` if it must wait for earlier hops.
     #[inline(always)]
     pub(super) fn join_round(&mut self, at: ClientSlot, command: &Command, slot: Slot, core: CoreId) -> Option<u32> {
         let is_alone = command.spec.is(flag::WRITE)
@@ -79,13 +78,13 @@ impl Plane {
         round.join(&mut client.hops, core)
     }
 
-    /// Lets no command follow those that a client has under way.
+    /// Makes the client's next command wait for its hops in flight.
     pub(crate) fn close_round(&mut self, at: ClientSlot) {
         let hops = &mut self.clients[at].hops;
         (hops.core, hops.turn) = (None, NEVER);
     }
 
-    /// Leaves all that this turn has for other threads in the output. Returns whether it must leave by an ordered flush.
+    /// Moves this turn's pending messages to the output. Returns whether they need an ordered flush.
     #[must_use]
     pub fn end_turn(&mut self) -> bool {
         self.flush_invalidations();
@@ -107,7 +106,7 @@ impl Plane {
         round.is_needed
     }
 
-    /// Tells the batches of this turn that they are a round.
+    /// Marks this turn's batches as a round.
     fn mark_round(&mut self, round: u64) {
         let (sender, logs) = (self.core().0.into(), self.replication.log.is_on());
         let writes = |batch: &HopBatch| logs && batch.flags & (flag::WRITE | flag::MAY_REPLICATE) != 0;

@@ -1,14 +1,15 @@
-//! Changes of slots' owners that follow each other in a transaction: the bus core makes them in one step.
+//! Sends consecutive slot ownership changes in a transaction to the bus core as one atomic step.
 //!
-//! `redis-cli --cluster fix` gives a slot to a node with MULTI, DELSLOTS, ADDSLOTS, BUMPEPOCH, EXEC. Between two of these, a
-//! packet of the old owner would take the slot. So the first takes its followers along, and their replies wait in the transaction.
+//! `redis-cli --cluster fix` sends MULTI, DELSLOTS, ADDSLOTS, BUMPEPOCH, EXEC, and gossip from the old owner could
+//! reclaim the slot in between. The first command therefore carries its followers, whose replies are buffered in the
+//! transaction.
 
 use crate::base::ids::ClientSlot;
 use crate::data::plane::Plane;
 use crate::data::plane::request::{Command, Flow};
 use crate::resp::Error;
 
-/// Returns whether a command is such a change. None of them depends on keys, and each reply is one line.
+/// Returns whether a command can be batched. These do not depend on keys, and have one-line replies.
 fn is_slot_change<'a>(command: &Command, mut args: impl Iterator<Item = &'a [u8]>) -> bool {
     match command.spec.full_name().strip_prefix("cluster|") {
         Some("addslots" | "addslotsrange" | "delslots" | "delslotsrange" | "bumpepoch") => true,

@@ -1,12 +1,9 @@
-//! MULTI, EXEC, DISCARD, WATCH, UNWATCH.
+//! MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 //!
-//! A transaction is queued at the core of its connection. EXEC borrows the stores of all cores that its
-//! commands and watched keys need (usually this core's own, which is only reserved), checks the watched
-//! versions, executes command after command and gives the stores back. Nobody else can touch the stores
-//! meanwhile, so it is atomic on any number of cores.
+//! Commands are queued on the client's core. EXEC locks the shards of all queued and watched keys (usually just the
+//! local one), checks the watched versions, runs the commands and unlocks. It is therefore atomic across cores.
 //!
-//! WATCH is by version, not by flag: the owner core counts changes of watched keys, the transaction
-//! remembers the count and EXEC compares, with no message at the time of a change.
+//! WATCH records a version that the key's owner increments on each change, so writes send no messages.
 
 use crate::base::ids::{ClientSlot, CoreId, Db};
 use crate::base::limits;
@@ -17,7 +14,7 @@ use crate::data::plane::client::transaction::Watch;
 use crate::data::plane::message::query::{Answer, Query, StoreQuery};
 use crate::data::plane::message::{Message, Notice};
 use crate::data::plane::request::{Command, Finish, Flow, Next, Request, Run, SessionHandler, command_keys};
-use crate::data::plane::scripts::job::Borrowed;
+use crate::data::plane::scripts::job::LockedShards;
 use crate::data::plane::shard_lock::Purpose;
 use crate::data::plane::slot_access::refusal_in;
 use crate::data::route::SlotAccess;
@@ -30,7 +27,7 @@ use std::sync::Arc;
 
 pub(crate) const WATCH_INSIDE_MULTI: &str = "ERR WATCH inside MULTI is not allowed";
 
-/// Quick commands of a transaction for which the clock is read once.
+/// Maximum quick commands per clock reading.
 const TIMED_TOGETHER: usize = 16;
 
 /// Handlers of this file.
@@ -73,7 +70,7 @@ fn watch(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Result<Flo
     let service = plane.routes.one_slot(named, plane.slot_access(at, command), &plane.topology)?;
     plane.check_keys_here(service, plane.clients[at].session.db, named)?;
     let keys: Vec<Box<[u8]>> = named.iter().map(|key| Box::from(*key)).collect();
-    let Some((owner, question)) = plane.question_of_keys(at, command, named) else {
+    let Some((owner, question)) = plane.key_check_query(at, command, named) else {
         return watch_keys(plane, at, keys);
     };
     let next: Next = Box::new(move |plane, at, answers| match refusal_in(answers) {
@@ -109,12 +106,12 @@ fn watch_keys(plane: &mut Plane, at: ClientSlot, named: Vec<Box<[u8]>>) -> Resul
 
 fn exec(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Result<Flow, Error> {
     let Some(transaction) = &plane.clients[at].session.multi else {
-        plane.show_exec(at, request.args[0]);
+        plane.monitor_exec(at, request.args[0]);
         return Err(Error::new("ERR EXEC without MULTI"));
     };
     if transaction.broken {
         plane.discard_transaction(at);
-        plane.show_exec(at, request.args[0]);
+        plane.monitor_exec(at, request.args[0]);
         return Err(Error::new("EXECABORT Transaction discarded because of previous errors."));
     }
     match plane.cores_needed(at, request.bump) {
@@ -132,7 +129,7 @@ fn exec(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Result<Flow
     }
 }
 
-/// Returns what EXEC says that was refused.
+/// Wraps `error` in EXECABORT.
 fn aborted(error: &Error) -> Error {
     Error::new(format!("EXECABORT Transaction discarded because of: {}", error.to_string().trim_start_matches("ERR ")))
 }
@@ -160,7 +157,7 @@ impl Plane {
         Ok(())
     }
 
-    /// The flags of a command, or of the commands that it stands for.
+    /// Returns a command's flags or, for EXEC, those of the queued commands.
     pub(crate) fn flags_in_effect(&self, at: ClientSlot, command: &Command) -> u32 {
         match &self.clients[at].session.multi {
             Some(transaction) if command.spec.full_name() == "exec" && !transaction.commands.is_empty() => {
@@ -170,7 +167,7 @@ impl Plane {
         }
     }
 
-    /// Keeps a transaction from being executed, of which a command was refused; the error to answer.
+    /// Aborts the client's transaction after a rejected command. Returns the error to reply with.
     pub(crate) fn break_transaction(&mut self, at: ClientSlot, request: &Request<'_>, error: Error) -> Error {
         let is_exec = request.command.is_some_and(|command| command.spec.full_name() == "exec");
         let Some(transaction) = &mut self.clients[at].session.multi else {
@@ -181,11 +178,10 @@ impl Plane {
             return error;
         }
         self.discard_transaction(at);
-        self.show_exec(at, request.args[0]);
+        self.monitor_exec(at, request.args[0]);
         aborted(&error)
     }
 
-    /// Ends a transaction that is not executed.
     fn discard_transaction(&mut self, at: ClientSlot) {
         self.end_transaction(at);
         self.forget_watches(at);
@@ -200,7 +196,7 @@ impl Plane {
         if transaction.bytes > limit {
             return self.refuse(at, request, Error::new("ERR transaction exceeds client-query-buffer-limit"));
         }
-        // What allows counts if all of them have it, what forbids if any has.
+        // Permissive flags are intersected, and restrictive flags are combined.
         const ALLOWS: u32 = flag::STALE | flag::LOADING;
         let before = if transaction.commands.is_empty() { ALLOWS } else { transaction.flags };
         transaction.flags = (before | flags) & !ALLOWS | before & flags & ALLOWS;
@@ -253,15 +249,15 @@ impl Plane {
         Ok((cores, slot))
     }
 
-    /// Returns how a client says EXEC.
+    /// Returns the access mode of EXEC.
     fn transaction_slot_access(&self, at: ClientSlot) -> SlotAccess {
         let session = &self.clients[at].session;
         let flags = session.multi.as_ref().map_or(0, |transaction| transaction.flags);
         SlotAccess { write: flags & flag::WRITE != 0, ..session.slot_access() }
     }
 
-    /// Returns whether the transaction's slot, if it has one, is served still, and all keys are here if that matters. Its
-    /// stores are here.
+    /// Checks that the transaction's slot is still served and, if it is open, that the keys exist. The shards must be
+    /// locked.
     fn check_transaction(&mut self, at: ClientSlot) -> Result<(), Error> {
         let slot = self.clients[at].session.multi.as_ref().and_then(|transaction| transaction.slot);
         let Some(slot) = slot.filter(|slot| self.routes.core(*slot).is_none()) else { return Ok(()) };
@@ -285,7 +281,7 @@ impl Plane {
         checked
     }
 
-    /// All stores are here: compare versions, then execute. `gives_back`: they go home when it is over.
+    /// Checks watched keys and executes, with the shards locked. If `gives_back`, unlocks them afterwards.
     pub(crate) fn begin_transaction(
         &mut self,
         at: ClientSlot,
@@ -293,18 +289,18 @@ impl Plane {
         gives_back: bool,
         bump: &Bump,
     ) -> Flow {
-        // From here on the clock is its commands'.
+        // The queued commands are timed separately.
         self.stop_timer(at);
         let changed = self.watched_keys_changed(at);
         self.forget_watches(at);
         let flags = self.clients[at].session.multi.as_ref().map_or(0, |transaction| transaction.flags);
-        // Keys are evicted now, for scripts too, or not at all: what a command has read must be there for the next.
+        // Evict only now, also for scripts: a key read by one command must still exist for the next.
         let takes_memory = flags & (flag::DENYOOM | flag::MAY_REPLICATE) != 0;
         let is_full = takes_memory && self.lacks_room(flag::DENYOOM, cores);
         let lacks_room = is_full && flags & flag::DENYOOM != 0;
         let served = self.check_transaction(at).and_then(|()| self.admit_exec_again(at));
         let (now, user) = (self.now.unix_ms, self.clients[at].session.login.user.clone());
-        let shortages = self.judge_shortages(is_full);
+        let shortages = self.check_shortages(is_full);
         let Some(transaction) = &mut self.clients[at].session.multi else { return Flow::Done };
         transaction.user = Some(user);
         let running = if gives_back { cores.to_vec() } else { Vec::new() };
@@ -325,14 +321,14 @@ impl Plane {
         self.continue_transaction(at, bump)
     }
 
-    /// Returns whether the node still allows a transaction that has waited for its stores.
+    /// Rechecks the node state after waiting for shard locks.
     fn admit_exec_again(&self, at: ClientSlot) -> Result<(), Error> {
         let exec = self.registry.find(&[b"exec"]).filter(|_| self.replication.state.restricts());
         let allowed = exec.map(|exec| self.admit_in_state(exec, self.flags_in_effect(at, exec)));
         allowed.unwrap_or(Ok(())).map_err(|error| aborted(&error))
     }
 
-    /// Executes what is left of a running transaction, as soon as it has its stores.
+    /// Executes the rest of a transaction, reacquiring its locks if it released them.
     pub(crate) fn continue_transaction(&mut self, at: ClientSlot, bump: &Bump) -> Flow {
         let Some(transaction) = &mut self.clients[at].session.multi else { return Flow::Done };
         if transaction.let_go {
@@ -353,7 +349,7 @@ impl Plane {
         }
         if flow == Flow::Done {
             if let Some(word) = self.clients[at].session.multi.as_mut().and_then(|multi| multi.said.take()) {
-                self.show_exec(at, &word);
+                self.monitor_exec(at, &word);
             }
             self.end_transaction(at);
             self.serve_ready(bump);
@@ -361,7 +357,7 @@ impl Plane {
         flow
     }
 
-    /// Goes on with a transaction that has borrowed its stores again.
+    /// Resumes a transaction that has reacquired its locks.
     pub(crate) fn resume_transaction(&mut self, at: ClientSlot, bump: &Bump) -> Flow {
         if let Some(transaction) = &mut self.clients[at].session.multi {
             (transaction.let_go, transaction.interrupted) = (false, true);
@@ -369,7 +365,7 @@ impl Plane {
         self.continue_transaction(at, bump)
     }
 
-    /// Returns whether a transaction may go on to write: another node may have become the primary meanwhile.
+    /// Rejects a write if the node was demoted while the transaction's locks were released.
     fn admit_after_interruption(&self, at: ClientSlot, command: &Command) -> Result<(), Error> {
         let interrupted = self.clients[at].session.multi.as_ref().is_some_and(|transaction| transaction.interrupted);
         let refused = self.is_read_only() && command.spec.is(flag::WRITE);
@@ -401,7 +397,7 @@ impl Plane {
                     self.remember_read(at, &request);
                     flow
                 }
-                Run::Script => self.execute_script(at, &request, Borrowed::default()),
+                Run::Script => self.execute_script(at, &request, LockedShards::default()),
                 Run::Session(handler) | Run::Node(handler) => self.session(at, &request, *handler),
             };
             untimed.push(request);
@@ -417,7 +413,7 @@ impl Plane {
         Flow::Done
     }
 
-    /// Forgets the transaction and gives back what it holds.
+    /// Ends the transaction and releases its locks.
     pub(crate) fn end_transaction(&mut self, at: ClientSlot) {
         let client = &mut self.clients[at];
         let transaction = client.session.multi.take();
@@ -441,7 +437,7 @@ impl Plane {
         changed
     }
 
-    /// The versions, from 1 on, of those of `keys` that live on the store of core `core`, 0 for others; watches them.
+    /// Watches the keys that `core` owns. Returns their versions, which start at 1, and 0 for other keys.
     pub(crate) fn watch_here(&mut self, core: usize, db: Db, keys: &[Box<[u8]>]) -> Vec<u64> {
         let now = self.now.unix_ms;
         keys.iter()
@@ -455,7 +451,7 @@ impl Plane {
             .collect()
     }
 
-    /// Takes back the client's interest in all keys it watches.
+    /// Removes all of the client's watches.
     pub(crate) fn forget_watches(&mut self, at: ClientSlot) {
         self.unwatch_proxied(at);
         let watches = std::mem::take(&mut self.clients[at].session.watches);
@@ -464,7 +460,7 @@ impl Plane {
         }
     }
 
-    /// Takes back one client's interest in these keys.
+    /// Releases one watch on each key.
     pub(crate) fn unwatch(&mut self, keys: impl Iterator<Item = (Db, Box<[u8]>)>) {
         let mut by_core: Vec<Vec<(Db, Box<[u8]>)>> = vec![Vec::new(); self.options.cores];
         for (db, key) in keys {
@@ -480,7 +476,7 @@ impl Plane {
         }
     }
 
-    /// Takes back interest in keys whose stores are here.
+    /// Releases watches in the stores that this core holds.
     pub(crate) fn unwatch_here(&mut self, keys: &[(Db, Box<[u8]>)]) {
         for (db, bytes) in keys {
             let key = self.options.hasher.key(bytes);

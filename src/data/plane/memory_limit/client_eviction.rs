@@ -1,25 +1,24 @@
-//! The memory of clients, and `maxmemory-clients`: the largest clients are closed until the rest fit.
+//! Client memory accounting and `maxmemory-clients` eviction.
 //!
-//! Owned by the data core. While there is such a limit, or one for all memory (`maxmemory`), the clients that got input or
-//! output in a turn are weighed, so that a client which grows is closed in the turn in which it is too large. All cores
-//! have one limit. Clients are classed by size, as in Redis: the core with clients of the largest class goes first, and of
-//! two such cores the one with the higher number. A core that is not the first tells the one that is.
+//! While that limit or `maxmemory` is set, clients are measured in every turn in which they have I/O, so eviction is
+//! immediate. The limit is node-wide. As in Redis, clients are bucketed by size. The core with the largest bucket
+//! evicts first, and on a tie the higher-numbered one. Other cores notify it.
 
 use crate::base::ids::{ClientRef, ClientSlot};
 use crate::data::plane::Plane;
-use crate::data::plane::client::Weight;
+use crate::data::plane::client::MeasuredMemory;
 use crate::data::plane::message::{Message, Notice};
 
-/// What this core's clients weigh.
+/// Memory usage of this core's clients.
 #[derive(Default)]
 pub struct ClientMemory {
-    /// Whether there is a limit that they count for.
+    /// Whether a limit requires accounting.
     pub matter: bool,
-    /// Bytes of memory of all of them, as last weighed.
+    /// Total bytes at the last measurement.
     pub total: u64,
     /// How many may be evicted, by [`class`].
     classes: Classes,
-    /// Those that have to be weighed again.
+    /// Clients to measure again.
     changed: Vec<ClientRef>,
 }
 
@@ -31,7 +30,7 @@ impl Default for Classes {
     }
 }
 
-/// The class of so many bytes: within one, the largest is less than twice as large as the smallest.
+/// Returns the power-of-two size class of `bytes`.
 pub fn class(bytes: u64) -> u64 {
     u64::from(u64::BITS - bytes.leading_zeros())
 }
@@ -42,8 +41,8 @@ impl ClientMemory {
         self.classes.0.iter().rposition(|clients| *clients > 0).unwrap_or(0) as u64
     }
 
-    /// A client that weighed `before` weighs `now`.
-    pub(crate) fn replace(&mut self, before: Weight, now: Weight) {
+    /// Replaces a client's measurement.
+    pub(crate) fn replace(&mut self, before: MeasuredMemory, now: MeasuredMemory) {
         self.total = (self.total + now.bytes).saturating_sub(before.bytes);
         if before.evictable {
             self.classes.0[class(before.bytes) as usize] -= 1;
@@ -55,9 +54,9 @@ impl ClientMemory {
 }
 
 impl Plane {
-    /// Client `at` may have grown or shrunk.
+    /// Schedules a client to be measured again.
     #[inline]
-    pub fn weigh(&mut self, at: ClientSlot) {
+    pub fn mark_memory_changed(&mut self, at: ClientSlot) {
         if self.memory.clients.matter
             && let Some(client) = self.clients.at(at)
         {
@@ -65,7 +64,8 @@ impl Plane {
         }
     }
 
-    /// Returns whether client `at` has been closed because its input, which it would be rid of in a moment, is too large.
+    /// Runs eviction if the client's input alone exceeds the limit, before it is consumed. Returns whether the client
+    /// was closed.
     pub(crate) fn evicts_for_input(&mut self, at: ClientSlot) -> bool {
         let client = &self.clients[at];
         let limit = self.settings.maxmemory_clients;
@@ -73,33 +73,33 @@ impl Plane {
             return false;
         }
         let reference = client.reference;
-        self.weigh_now(reference);
+        self.measure_client(reference);
         self.evict_clients();
         self.clients.get(reference).is_none()
     }
 
-    /// Closes the largest clients if those that have changed are too large now.
+    /// Measures the changed clients, and evicts if over the limit.
     #[inline]
-    pub fn weigh_changed(&mut self) {
+    pub fn measure_changed_clients(&mut self) {
         if !self.memory.clients.changed.is_empty() {
             for client in std::mem::take(&mut self.memory.clients.changed) {
-                self.weigh_now(client);
+                self.measure_client(client);
             }
             self.evict_clients();
             self.evict_soon();
         }
     }
 
-    /// Weighs all clients.
-    pub(crate) fn count_weights(&mut self) {
+    /// Measures all clients.
+    pub(crate) fn measure_all_clients(&mut self) {
         for client in self.clients.references() {
-            self.weigh_now(client);
+            self.measure_client(client);
         }
     }
 
-    pub(crate) fn weigh_now(&mut self, client: ClientRef) {
+    pub(crate) fn measure_client(&mut self, client: ClientRef) {
         if let Some(client) = self.clients.get_mut(client) {
-            let weight = Weight { bytes: client.memory() as u64, evictable: !client.session.no_evict };
+            let weight = MeasuredMemory { bytes: client.memory() as u64, evictable: !client.session.no_evict };
             self.memory.clients.replace(std::mem::replace(&mut client.weight, weight), weight);
         }
     }
@@ -137,7 +137,7 @@ impl Plane {
         self.memory.usage.of_others().all(|(core, taken)| (class, me) > (taken.largest_client, core))
     }
 
-    /// Tells the core whose clients go first, if it is another one.
+    /// Notifies the core that must evict first, if it is another one.
     fn pass_client_eviction_on(&mut self) {
         let first = self.memory.usage.of_others().map(|(core, taken)| (taken.largest_client, core)).max();
         if let Some((class, core)) = first
@@ -161,14 +161,15 @@ mod tests {
     #[test]
     fn weights_know_the_largest_that_may_be_evicted() {
         let mut weights = ClientMemory::default();
-        let (small, large) = (Weight { bytes: 10, evictable: true }, Weight { bytes: 1000, evictable: true });
-        let spared = Weight { evictable: false, ..large };
-        weights.replace(Weight::default(), small);
-        weights.replace(Weight::default(), large);
+        let (small, large) =
+            (MeasuredMemory { bytes: 10, evictable: true }, MeasuredMemory { bytes: 1000, evictable: true });
+        let spared = MeasuredMemory { evictable: false, ..large };
+        weights.replace(MeasuredMemory::default(), small);
+        weights.replace(MeasuredMemory::default(), large);
         assert_eq!((weights.total, weights.largest()), (1010, class(1000)));
         weights.replace(large, spared);
         assert_eq!((weights.total, weights.largest()), (1010, class(10)));
-        weights.replace(small, Weight::default());
+        weights.replace(small, MeasuredMemory::default());
         assert_eq!((weights.total, weights.largest()), (1000, 0));
     }
 }

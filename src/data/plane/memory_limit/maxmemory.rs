@@ -73,7 +73,7 @@ impl Plane {
         }
         // Clients may have read their replies or disconnected since they were measured.
         if !std::mem::replace(&mut self.memory.has_measured_clients, true) {
-            self.count_weights();
+            self.measure_all_clients();
             if self.with_evictor(make_room) {
                 return true;
             }
@@ -89,7 +89,7 @@ impl Plane {
     pub(crate) fn asked_for_room(&mut self, from: ThreadId) {
         let may_evict = self.may_evict();
         let has_helped = self.with_evictor(|_, memory| memory.donate(may_evict));
-        self.show_taken();
+        self.publish_usage();
         self.send(from, Message::Tell(Notice::RoomMade(has_helped)));
     }
 

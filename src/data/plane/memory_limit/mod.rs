@@ -1,5 +1,5 @@
-//! The node's limits of memory: `maxmemory` ([`maxmemory`]) and `maxmemory-clients` ([`client_eviction`]), both judged by what
-//! the cores show each other ([`usage`]).
+//! Enforces `maxmemory` ([`maxmemory`]) and `maxmemory-clients` ([`client_eviction`]) from the [`usage`] that cores
+//! publish.
 
 pub mod client_eviction;
 pub mod evictor;
@@ -11,11 +11,11 @@ mod maxmemory_tests;
 
 use crate::base::ids::CoreId;
 
-/// The limits of memory, as this core judges them.
+/// One core's state for the memory limits.
 pub struct MemoryLimits {
-    /// What clients weigh.
+    /// Client memory accounting.
     pub clients: client_eviction::ClientMemory,
-    /// What the cores have taken.
+    /// The published usage of all cores.
     pub(crate) usage: usage::NodeUsage,
     pub(crate) evictor: evictor::Evictor,
     /// Whether all clients were measured in this turn.
@@ -23,7 +23,7 @@ pub struct MemoryLimits {
 }
 
 impl MemoryLimits {
-    /// Returns the state of a core that has taken nothing yet.
+    /// Creates the initial state.
     pub fn new(shared: &usage::SharedState, core: CoreId, cores: usize) -> MemoryLimits {
         MemoryLimits {
             clients: client_eviction::ClientMemory::default(),

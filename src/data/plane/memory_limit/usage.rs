@@ -1,9 +1,7 @@
-//! What the cores show each other of the memory they have taken: `maxmemory` and `maxmemory-clients` are limits of the
-//! node, and each core judges by the sum of all.
+//! Per-core memory usage, published to enforce the node-wide `maxmemory` and `maxmemory-clients`.
 //!
-//! Owned by the data core. While there is such a limit, a core shows at the end of a turn what it has taken, and looks in
-//! each turn at most once at what the others show. So all of them together may be above a limit by what they take in one
-//! turn.
+//! While a limit is set, each core publishes at the end of its turn and caches the others' values for a turn. The node
+//! can therefore exceed a limit by one turn's allocations.
 
 use crate::base::ids::CoreId;
 use crate::base::limits::MAX_CORES;
@@ -14,22 +12,22 @@ use crate::mesh::shared_stats::Counts;
 use crate::mesh::shared_stats::{Permit, Sequence, SharedStats};
 use std::ops::Add;
 
-/// What the data cores of a node have in common.
+/// State shared by all data cores.
 #[derive(Clone)]
 pub struct SharedState {
-    /// Numbers entries of the logs of commands.
+    /// ID sequences for the command logs.
     pub log_numbers: [Sequence; 3],
-    /// Numbers commands that begin to wait for keys.
+    /// Orders blocked commands.
     pub waiters: Sequence,
-    /// Where commands wait for keys of several cores.
+    /// Slots with multi-core waiters.
     pub awaited: AwaitedSlots,
-    /// How many clients each core has, about.
+    /// Approximate client count per core.
     pub clients: Counts,
     /// Which cores have subscribers for what.
     pub subscribers: Subscribers,
     /// Lets a script write before it is known which stores it needs (`scripts/late_lock.rs`).
     pub script_permit: Permit,
-    /// What each core has taken.
+    /// Memory usage per core.
     taken: SharedStats<FIGURES>,
 }
 
@@ -49,7 +47,7 @@ impl Default for SharedState {
 }
 
 impl SharedState {
-    /// Shows the bytes of a store in the place of its core, which is halted.
+    /// Publishes a store's size on behalf of its halted core.
     pub(crate) fn correct_keys(&self, core: usize, bytes: u64) {
         let mut figures = self.taken.see(core);
         figures[0] = bytes;
@@ -59,15 +57,14 @@ impl SharedState {
 
 const FIGURES: usize = 5;
 
-/// Memory that a core has taken.
+/// A core's memory usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     /// Bytes of its store.
     pub keys: u64,
     /// Bytes of its clients.
     pub clients: u64,
-    /// The class of the largest of those that may be evicted; see
-    /// [`weight::class`](crate::data::plane::memory_limit::client_eviction::class).
+    /// The size [`class`](crate::data::plane::memory_limit::client_eviction::class) of its largest evictable client.
     pub largest_client: u64,
     /// Whether the policy may evict a key of its store.
     pub evictable: bool,
@@ -93,32 +90,32 @@ impl Add for Usage {
     }
 }
 
-/// What this core shows of itself and has seen of the others.
+/// One core's view of the published usage.
 pub struct NodeUsage {
     board: SharedStats<FIGURES>,
     core: CoreId,
     /// How many cores there are.
     pub(crate) cores: usize,
     shown: Usage,
-    /// Bytes of this core when they were last noted. No limit is judged by them.
+    /// This core's last recorded size. Used for the peak, not for limits.
     noted: u64,
-    /// All others together, if this core has looked in this turn.
+    /// The other cores' total, cached for this turn.
     others: Option<Usage>,
 }
 
 impl NodeUsage {
-    /// Of core `core`, which has taken nothing yet.
+    /// Creates the view for `core`.
     pub fn new(common: &SharedState, core: CoreId, cores: usize) -> NodeUsage {
         NodeUsage { board: common.taken.clone(), core, cores, shown: Usage::default(), noted: 0, others: None }
     }
 
-    /// Returns what core `core` shows.
+    /// Returns the usage published by `core`.
     pub fn of(&self, core: CoreId) -> Usage {
         let [keys, clients, largest_client, evictable, _] = self.board.see(core.index());
         Usage { keys, clients, largest_client, evictable: evictable > 0 }
     }
 
-    /// The other cores, and what they show.
+    /// Returns the other cores and their usage.
     pub fn of_others(&self) -> impl Iterator<Item = (CoreId, Usage)> {
         self.cores_except(self.core).map(|core| (core, self.of(core)))
     }
@@ -128,7 +125,7 @@ impl NodeUsage {
         (0..self.cores as u8).map(CoreId).filter(move |other| *other != core)
     }
 
-    /// Returns what the others show together, as this core saw it first in this turn.
+    /// Returns the other cores' total, cached for this turn.
     #[inline]
     pub fn others(&mut self) -> Usage {
         match self.others {
@@ -137,7 +134,7 @@ impl NodeUsage {
         }
     }
 
-    /// Looks again at what the others show.
+    /// Reloads the other cores' total.
     pub fn look(&mut self) -> Usage {
         *self.others.insert(self.of_others().fold(Usage::default(), |sum, (_, taken)| sum + taken))
     }
@@ -150,7 +147,7 @@ impl NodeUsage {
         }
     }
 
-    /// Notes how many bytes this core takes, whether a limit matters or not. Returns how many all cores take.
+    /// Publishes this core's size even without a limit. Returns the node's total.
     fn note(&mut self, bytes: u64) -> u64 {
         if bytes != self.noted {
             self.noted = bytes;
@@ -167,15 +164,15 @@ impl NodeUsage {
 }
 
 impl Plane {
-    /// Shows the other cores what this one has taken; at the end of every turn.
+    /// Publishes this core's usage. Called at the end of every turn.
     #[inline]
-    pub fn show_taken(&mut self) {
+    pub fn publish_usage(&mut self) {
         if self.memory.clients.matter {
             self.memory.has_measured_clients = false;
             let (core, policy) = (self.core(), self.settings.maxmemory_policy);
             let clients = self.memory.clients.total;
             let largest_client = self.memory.clients.largest();
-            // A store that another core has borrowed is as large as it was.
+            // A store granted to another core keeps its last size.
             let Usage { keys, evictable, .. } = self.memory.usage.shown;
             let (keys, evictable) = self
                 .stores
@@ -185,7 +182,7 @@ impl Plane {
         }
     }
 
-    /// Notes how much memory the data and clients of all cores take now, of which this core's clients take so many bytes.
+    /// Updates the node's peak memory. `clients` is this core's client memory in bytes.
     pub(crate) fn note_memory(&mut self, clients: u64) {
         let core = self.core();
         if let Some(store) = self.stores.at(core) {

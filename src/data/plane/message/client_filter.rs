@@ -1,4 +1,4 @@
-//! Which clients CLIENT LIST shows and CLIENT KILL kills: conditions that must all hold, each with its opposite (`NOT-`).
+//! Filters for CLIENT LIST and CLIENT KILL: conjunctions of conditions, each negatable with `NOT-`.
 
 use crate::base::ids::{ClientId, Db};
 use crate::base::number;
@@ -18,7 +18,7 @@ pub enum ClientType {
     Primary,
 }
 
-/// What filters see of a connection.
+/// The connection attributes that filters match.
 pub struct Seen<'c> {
     /// CLIENT ID.
     pub id: ClientId,
@@ -38,17 +38,16 @@ pub struct Seen<'c> {
     pub version: &'c [u8],
     /// The selected database.
     pub db: Db,
-    /// Seconds since it came.
+    /// Connection age in seconds.
     pub age: u64,
     /// Seconds since its last command.
     pub idle: u64,
-    /// The letters of its line in CLIENT LIST.
+    /// CLIENT LIST flags.
     pub flags: &'c str,
     /// CLIENT CAPA, by letters.
     pub capabilities: &'c str,
 }
 
-/// One condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Condition {
     Ids(Vec<u64>),
@@ -63,13 +62,13 @@ enum Condition {
     Db(Db),
     Flags(Vec<u8>),
     Capabilities(Vec<u8>),
-    /// At least so many seconds old.
+    /// Minimum age in seconds.
     Age(u64),
-    /// At least so many seconds without a command.
+    /// Minimum idle time in seconds.
     Idle(u64),
 }
 
-/// Letters of flags that there can be in CLIENT LIST, and of capabilities.
+/// Valid CLIENT LIST flags.
 const FLAGS: &[u8] = b"AbBcdeEiIMNOPrRStTuUx";
 const CAPABILITIES: &[u8] = b"r";
 
@@ -98,21 +97,21 @@ impl Condition {
 /// Conditions that must all hold.
 #[derive(Clone, Debug, Default)]
 pub struct ClientFilter {
-    /// Each with what it is to be.
+    /// Each condition with its expected result.
     conditions: Vec<(Condition, bool)>,
     skip: Option<ClientId>,
-    /// Who asked, to be dealt with last.
+    /// The calling client, which is handled last.
     pub asked_by: Option<ClientId>,
 }
 
-/// Whom the arguments of a filter come from, and what they may name.
+/// Context for parsing a filter.
 #[derive(Clone, Copy)]
 pub struct Asker<'p> {
     /// The client.
     pub me: ClientId,
-    /// The users that there are.
+    /// The ACL users.
     pub users: &'p Users,
-    /// How many databases there are.
+    /// The number of databases.
     pub databases: usize,
 }
 
@@ -125,7 +124,7 @@ impl ClientFilter {
         Ok(filter)
     }
 
-    /// The arguments of CLIENT KILL; whether they are of the old form, an address alone.
+    /// Parses CLIENT KILL. Also returns whether it has the legacy address-only form.
     pub fn for_kill(args: &[&[u8]], asker: Asker<'_>) -> Result<(ClientFilter, bool), Error> {
         let mut filter = ClientFilter { asked_by: Some(asker.me), ..Default::default() };
         if let [addr] = args {
@@ -138,7 +137,7 @@ impl ClientFilter {
         Ok((filter, false))
     }
 
-    /// Reads all conditions; `id` reads an id.
+    /// Parses all conditions, using `id` for client IDs.
     fn read(
         &mut self,
         mut args: &[&[u8]],

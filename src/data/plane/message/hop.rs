@@ -1,4 +1,4 @@
-//! Commands that a core sends to the one that owns their keys, and how they come back.
+//! Batches of commands forwarded to the core that owns their keys, and their replies.
 
 use crate::base::ids::{ClientRef, Db};
 use crate::base::limits;
@@ -18,17 +18,17 @@ use std::sync::Arc;
 /// One command of a batch.
 #[derive(Clone, Copy, Debug)]
 pub struct HopCommand {
-    /// Whose command it is.
+    /// The issuing client.
     pub client: ClientRef,
-    /// The place of its reply in the client's order.
+    /// The reply's sequence number for that client.
     pub number: u32,
-    /// Its place among all commands that its core sends off in the same turn.
+    /// Its position among the sender's hops in this turn.
     pub order: u32,
     /// Dense id of the command.
     pub command: u16,
     /// The client's database.
     pub db: Db,
-    /// How many arguments.
+    /// The argument count.
     pub argc: u32,
     /// The slot and table hash of its first key.
     pub slot: Slot,
@@ -36,11 +36,11 @@ pub struct HopCommand {
     pub hash: u64,
     /// Which argument the first key is.
     pub key: u32,
-    /// How to write the reply.
+    /// The reply protocol.
     pub proto: Proto,
-    /// Whether the keys it reads are to be remembered.
+    /// Whether CLIENT TRACKING records its reads.
     pub tracks: bool,
-    /// How the client says it, for slots that the node does not simply serve.
+    /// The client's access mode.
     pub slot_access: SlotAccess,
 }
 
@@ -49,39 +49,39 @@ pub struct HopCommand {
 pub struct HopBatch {
     /// The commands, in order.
     pub commands: Vec<HopCommand>,
-    /// The bytes that all arguments lie in.
+    /// Argument data.
     pub(crate) bytes: Vec<u8>,
-    /// Where each argument lies.
+    /// Argument ranges in `bytes`.
     pub(crate) spans: Vec<Span>,
-    /// All replies one after the other.
+    /// The concatenated replies.
     pub replies: Vec<u8>,
     /// Where each reply ends.
     pub ends: Vec<usize>,
-    /// The commands that took long for themselves, and how many microseconds.
+    /// The index and duration in microseconds of each slow command.
     pub slow: Vec<(usize, u64)>,
-    /// Whose rights a script has that is sent alone, if not all.
+    /// The ACL identity of a script sent alone, unless it is unrestricted.
     pub run_as: Option<Box<RunAs>>,
     /// For each client whose command may block: the permission check that it has passed.
     pub grants: HashMap<ClientRef, Grant>,
-    /// The commands that wait for a key, whose replies come later.
+    /// The commands that blocked.
     pub deferred: Vec<Deferred>,
-    /// The commands whose replies are only the heads of long strings, and those strings.
+    /// Long reply strings by command index. `replies` has only their headers.
     pub attachments: Vec<(usize, Arc<Vec<u8>>)>,
-    /// Whether it is what was left of a batch.
+    /// Whether this is the remainder of a returned batch.
     pub(crate) is_rest: bool,
-    /// By which table of users its commands were allowed: see `users_number`.
+    /// The user table version (`users_number`) that authorized the commands.
     pub(crate) allowed_by: u64,
     /// Counts it as in flight on the sending core.
     pub(crate) pass: Option<crate::base::gate::Pass>,
-    /// The flags of all its commands together.
+    /// The union of the commands' flags.
     pub(crate) flags: u32,
-    /// Whether it is of a round.
+    /// Whether it belongs to a round.
     pub(crate) in_round: bool,
-    /// What the log is told of that round, if it has writes on several cores.
+    /// Its share of the round in the log, if the round writes on several cores.
     pub(crate) share: Option<Share>,
-    /// The stamp with which it first came.
+    /// The mesh stamp of its first delivery.
     pub(crate) stamp: Option<u64>,
-    /// Whether the log was told that its share has begun.
+    /// Whether the start of its share has been logged.
     pub(crate) has_begun: bool,
 }
 
@@ -96,7 +96,7 @@ impl HopBatch {
         self.commands.push(command);
     }
 
-    /// Adds a command as it was read, by one copy: `spans` are its arguments within `text`.
+    /// Adds a command with a single copy. `spans` locates its arguments in `text`.
     #[inline(always)]
     pub fn push_text(&mut self, command: HopCommand, text: &[u8], spans: &[Span]) {
         self.commands.push(command);
@@ -105,7 +105,7 @@ impl HopBatch {
         self.bytes.extend_from_slice(text);
     }
 
-    /// Returns whether it takes less time than a core takes to fall asleep and wake up.
+    /// Returns whether the batch should finish faster than a sleep and wakeup.
     pub fn is_short(&self) -> bool {
         self.commands.len() <= limits::SHORT_BATCH
     }
@@ -125,7 +125,7 @@ impl HopBatch {
         Key { bytes: args[command.key as usize], slot: command.slot, hash: command.hash }
     }
 
-    /// Forgets commands and replies, keeping a bounded amount of memory for the next use.
+    /// Clears the batch for reuse, retaining bounded capacity.
     pub fn reset(&mut self) {
         const KEEP: usize = 256 * 1024;
         self.commands.clear();
@@ -144,7 +144,7 @@ impl HopBatch {
         (self.flags, self.in_round, self.share, self.stamp) = (0, false, None, None);
     }
 
-    /// Returns the place in the log of what one of its commands changes.
+    /// Returns the log position for a command's changes.
     #[inline]
     pub(crate) fn place_of(&self, command: &HopCommand) -> Option<Place> {
         let stamp = self.stamp?;
@@ -156,12 +156,12 @@ impl HopBatch {
         self.commands.iter().any(|command| command.slot == slot)
     }
 
-    /// Returns whether all of it is executed.
+    /// Returns whether all commands have run.
     pub(crate) fn is_done(&self) -> bool {
         self.ends.len() == self.commands.len()
     }
 
-    /// Forgets the commands that have replies, with these.
+    /// Removes the executed commands and their replies.
     pub(crate) fn forget_answered(&mut self) {
         let answered = self.ends.len();
         let spans: usize = self.commands[..answered].iter().map(|command| command.argc as usize).sum();
@@ -182,24 +182,24 @@ impl HopBatch {
     }
 }
 
-/// A command of a batch that has no reply yet.
+/// A hopped command that blocked.
 pub struct Deferred {
-    /// Which one.
+    /// Its index in the batch.
     pub index: usize,
-    /// Unix time in milliseconds when it has waited long enough; none: never.
+    /// Its timeout as Unix time in milliseconds, if any.
     pub deadline: Option<u64>,
-    /// What its client gets then.
+    /// The reply on timeout.
     pub timeout_reply: TimeoutReply,
 }
 
-/// Whose rights a script has, and who is told of in the log if they do not suffice. Not for those who may do everything.
+/// The ACL identity of a script. Omitted for unrestricted users.
 #[derive(Clone)]
 pub struct RunAs {
     /// The user.
     pub user: Arc<User>,
-    /// The client's line.
+    /// The client's description for ACL LOG.
     pub client: String,
 }
 
-/// What a command did not do quickly: in how many microseconds, and its arguments.
+/// A slow command's duration in microseconds, and its arguments.
 pub type SlowCommand = (u64, Vec<Box<[u8]>>);

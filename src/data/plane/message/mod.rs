@@ -1,4 +1,4 @@
-//! What the cores of one node say to each other. Every message is a value that moves to its receiver.
+//! Messages between the threads of a node. Sending a message transfers ownership.
 
 pub mod client_filter;
 pub mod hop;
@@ -38,7 +38,7 @@ impl ThreadId {
     /// The bus core.
     pub const BUS: ThreadId = ThreadId(u16::MAX);
 
-    /// The thread at a place of the mesh. The bus core has the first, so that data cores can be added.
+    /// Returns the thread at a mesh index. The bus core is first, so that data cores can be appended.
     pub fn at(place: usize) -> ThreadId {
         ThreadId((place as u16).wrapping_sub(1))
     }
@@ -62,39 +62,39 @@ pub enum Message {
     Hop(Box<HopBatch>),
     /// The same batch, executed.
     HopDone(Box<HopBatch>),
-    /// A question; the answer carries the same number.
+    /// A query. Its answer carries the same ID.
     Ask(QueryId, Query),
-    /// The answer to question number `.0`.
+    /// The answer to a query.
     Answer(QueryId, Answer),
-    /// Wants to borrow the receiver's store.
+    /// Requests the receiver's shard lock.
     Lock(BorrowId),
-    /// The same, of a script that runs already: before everybody else.
+    /// Requests the lock for a running script, ahead of the queue.
     LateLock {
-        /// The number under which it is asked for.
+        /// The request ID.
         number: BorrowId,
         /// Decides a conflict.
         priority: script::Priority,
     },
-    /// This late borrow waits for a store that the receiver has for the borrow of this number.
+    /// Asks the receiver to release a shard that a running script needs.
     Recall {
-        /// The receiver's borrow.
+        /// The receiver's request that holds the shard.
         request: BorrowId,
-        /// The late borrow.
+        /// The script's request.
         late: LateLock,
     },
-    /// The late borrow of this number comes to nothing: two scripts want each other's stores.
+    /// Denies a late lock that would deadlock two scripts.
     Denied(BorrowId),
-    /// The store asked for under this number. It must come back. What its borrower logs comes after the mark.
+    /// Grants a shard lock. The holder must return the store, and its log entries follow the given log end.
     Granted(BorrowId, Box<Store>, LogEnd, Option<Cut>),
-    /// A store that the receiver has lent to the sender, and that is behind others.
+    /// Returns a granted store to its owner to catch up with the other shards.
     CatchUp(Box<Behind>),
-    /// The receiver does not get a store back that had to catch up: it is to ask for all again.
+    /// A store sent to catch up will not be granted back. The receiver must restart its request.
     RestartLock(BorrowId),
-    /// A borrowed store comes home.
+    /// Releases a shard lock and returns the store.
     Unlock(Box<Store>, LogEnd),
-    /// A part of the sender's share of a snapshot, for the bus core.
+    /// A snapshot chunk for the bus core.
     Snapshot(SnapshotPart),
-    /// A connection that is a replica's, for the bus core.
+    /// Hands a replica's connection to the bus core.
     Depart(Box<ReplicaHandoff>),
     /// What the sender logged in this turn, for the bus core.
     Log(Box<LogBatch>),
@@ -102,27 +102,27 @@ pub enum Message {
     Apply(Box<ApplyBatch>),
     /// The same, executed.
     Applied(Box<ApplyBatch>),
-    /// To be carried out when the stores of all cores are at the receiver; answered under this number.
+    /// An operation to run with all shards locked, answered like a query.
     GlobalOp(QueryId, Box<GlobalOp>),
-    /// A host name and port for the bus core to look up, under this number.
+    /// Asks the bus core to resolve a host name and port.
     Resolve(u64, Box<(String, u16)>),
-    /// The addresses that were found for this number.
+    /// The result of the `Resolve` with this ID.
     Resolved(u64, Vec<std::net::SocketAddr>),
     /// An accepted connection for the receiver to serve.
     Adopt(Box<NewClient>),
-    /// A connection that the sender has served so far.
+    /// Transfers a connection from the sender.
     Relocate(Box<Relocated>),
-    /// What the receiver is to accept connections on from now on.
+    /// Replaces the receiver's listeners.
     Listen(Vec<ClientListener>),
-    /// A step by which slots go from core to core.
+    /// A step of slot reassignment between cores.
     Reassign(reassign::Step),
-    /// There is one more data core: the receiver's link to it, and its ring.
+    /// The mesh link and ring of a new data core.
     Attach(Box<Link<Message>>, RawFd),
-    /// Something to deliver or do; no answer.
+    /// A one-way notice.
     Tell(Notice),
 }
 
-/// A message that waits for this core's store.
+/// A message deferred until this core's shard is available.
 pub(crate) struct Stalled {
     pub(crate) from: ThreadId,
     /// Its stamp in the mesh.
@@ -130,52 +130,52 @@ pub(crate) struct Stalled {
     pub(crate) message: Message,
 }
 
-/// A store that is lent, and sent home to catch up.
+/// A granted store, returned to its owner to catch up.
 pub struct Behind {
-    /// The number under which it is lent.
+    /// The lock request.
     pub(crate) number: BorrowId,
     pub(crate) store: Box<Store>,
     pub(crate) mark: LogEnd,
-    /// Up to where.
+    /// The point to catch up to.
     pub(crate) cut: Cut,
 }
 
-/// A listener on its way to the core that will accept on it.
+/// A listener for a core to accept on.
 pub struct ClientListener {
     /// The socket.
     pub listener: OwnedFd,
-    /// What becomes of its connections.
+    /// Its connection options.
     pub way: Way,
 }
 
-/// What becomes of the connections of a listener.
+/// Options for a listener's connections.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Way {
-    /// Whether they are handed out to all cores.
+    /// Whether they are distributed across all cores.
     pub handed_out: bool,
-    /// Whether they speak TLS.
+    /// Whether they use TLS.
     pub tls: bool,
     /// Whether they are [proxied](crate::data::plane::proxy).
     pub is_proxied: bool,
 }
 
-/// An accepted connection on its way to the core that will serve it.
+/// An accepted connection in transit to its core.
 pub struct NewClient {
     /// The socket.
     pub fd: OwnedFd,
-    /// What is known of it.
+    /// Its endpoints.
     pub ends: Ends,
 }
 
-/// A connection on its way from one data core to another.
+/// A connection in transit between data cores.
 pub struct Relocated {
     /// The socket.
     pub fd: OwnedFd,
-    /// Its TLS session, which only the drivers know.
+    /// Its TLS session, opaque to the plane.
     pub tls: Option<Box<dyn Any + Send>>,
-    /// Its session and input, which only the planes know.
+    /// Its session and input, opaque to the driver.
     pub client: Box<dyn Any + Send>,
-    /// Its place on the sender.
+    /// Its reference on the sending core.
     pub former: ClientRef,
 }
 
@@ -186,33 +186,32 @@ pub struct Ends {
     pub addr: String,
     /// Our end's address.
     pub laddr: String,
-    /// Whether it speaks TLS.
+    /// Whether it uses TLS.
     pub tls: bool,
     /// Whether the peer is on this machine.
     pub local: bool,
-    /// Whether it has come by the port of the core that serves it.
+    /// Whether it connected to its core's dedicated port.
     pub is_core_port: bool,
     /// Whether its commands are sent on to the nodes that own their slots.
     pub is_proxied: bool,
 }
 
-/// What the bus core wants done at one point in time for the whole node.
+/// An operation that the bus core needs to be atomic across all shards.
 pub enum GlobalOp {
-    /// Begin the snapshot with this number, and say so in the log.
+    /// Start this snapshot and mark the cut in the log.
     Cut(u64),
-    /// The same for a snapshot of these slots alone.
+    /// Like `Cut`, for these slots only.
     CutSlots(u64, Arc<SlotSet>),
-    /// Put these stores in the place of those of the cores, in their order, and these libraries of functions in the
-    /// place of all.
+    /// Replace all stores, in core order, and all function libraries.
     Replace(Vec<Box<Store>>, Vec<Vec<u8>>),
-    /// Add what is in these stores, and these libraries of functions, to what there is (DEBUG RELOAD NOFLUSH). What is
-    /// there already is replaced if that is said; if not, nothing is changed.
+    /// Merge in stores and function libraries (DEBUG RELOAD NOFLUSH). Without `replaces`, a conflict leaves everything
+    /// unchanged.
     Add {
         /// The stores, in the order of the cores.
         stores: Vec<Box<Store>>,
         /// The sources of the libraries.
         functions: Vec<Vec<u8>>,
-        /// Whether what is there is replaced.
+        /// Whether to overwrite existing entries.
         replaces: bool,
     },
     /// Delete all keys, and log that as FLUSHALL.
@@ -221,113 +220,111 @@ pub enum GlobalOp {
     Apply(Box<ApplyBatch>),
 }
 
-/// Something told without an answer.
+/// A one-way message.
 pub enum Notice {
-    /// Reference counts of watched keys to take back.
+    /// Releases references to watched keys.
     Unwatch(Vec<(Db, Box<[u8]>)>),
     /// Messages of which some have subscribers on the receiver.
     Publish(Arc<Publications>),
-    /// What clients of the receiver are to be told of keys that have changed.
+    /// Invalidations for the receiver's clients.
     Invalidate(Box<Invalidation>),
-    /// Keys (none: all) have changed of which another client is to be told in the place of one of the sender's.
+    /// An invalidation sent through CLIENT TRACKING REDIRECT.
     Redirected {
-        /// The client that has named the other.
+        /// The tracking client.
         from: Origin,
-        /// The other.
+        /// The redirect target.
         to: ClientRef,
-        /// The keys.
+        /// The changed keys, or `None` for all.
         keys: Option<Vec<Arc<[u8]>>>,
     },
-    /// That client has named one to be told in its place which is gone.
+    /// This client's redirect target has disconnected.
     RedirectionBroke(ClientRef),
-    /// How many keys of the sender's store have readers.
+    /// The number of tracked keys in the sender's store.
     Readers(usize),
-    /// The answer to this question of the receiver depends on stores that the asking transaction has: they are to go home
-    /// until then.
+    /// The transaction that sent this query must release its shard locks until it is answered.
     LetGo(QueryId),
-    /// This question of the receiver changes the node's role: the transaction that asks it is not to stand in the way.
+    /// This query changes the node's role. The transaction that sent it must not defer the change.
     ChangesRole(QueryId),
-    /// The node is above `maxmemory`: the sender wants the receiver to evict keys, and to be told.
+    /// Asks the receiver to evict keys for `maxmemory` and report back.
     MakeRoom,
-    /// Whether there is room now, or some more.
+    /// Whether memory is now available or some was freed.
     RoomMade(bool),
     /// The node is above `maxmemory-clients`, and the receiver has the largest clients.
     EvictClients,
-    /// What keys begin with that the sender's clients want to hear of from now on.
-    HearOf(Prefixes),
-    /// A change of the libraries of functions, made by the sender.
+    /// Replaces the sender's broadcast tracking prefixes.
+    TrackPrefixes(Prefixes),
+    /// The sender changed the function libraries.
     Functions(Change),
     /// Make the next part of the snapshot with this number.
     MakePart(u64),
     /// FLUSHALL was executed: the bus core may want to save that.
     FlushedAll,
-    /// FLUSHALL was executed where there are save points: what has changed is counted from now on. For the bus core, the
-    /// client of the sender that is to be answered when that is saved, and the place of its reply.
+    /// Resets the change counter after FLUSHALL with save points. For the bus core, names the client and reply number
+    /// to answer after the save.
     CountAnew(Option<(ClientRef, u32)>),
-    /// The snapshot with this number is wanted no more.
+    /// Cancels this snapshot.
     EndSnapshot(u64),
-    /// The sender could not execute this command of the piece with that number, and why; for the bus core.
+    /// Reports to the bus core that a replicated command of this window failed.
     CannotApply(u64, Box<str>, Box<Error>),
     /// The sender dropped this replicated command because of `rdb-skip-unsupported-keys`; for the bus core.
     SkippedWrite(Box<str>),
-    /// That client does not wait for replicas any more, for the bus core.
+    /// Notifies the bus core that a client stopped waiting for replicas.
     WaitNoMore(ClientId),
-    /// Word of a busy script.
+    /// A busy script's status.
     BusyScript(News),
-    /// Ends the wait of a client for replicas: with this error, or with how many have what it wrote.
+    /// Ends a client's wait for replicas, with this error or the current acknowledgement count.
     EndWait(ClientId, Option<Error>),
     /// A script that the sender has compiled.
     Script(Arc<[u8]>),
-    /// A script or function that uses keys of several cores without naming them.
+    /// A script or function accesses undeclared keys on several cores.
     MultiCoreScript(Box<[u8]>),
-    /// One that has kept to the keys that it names.
+    /// A script or function accessed only its declared keys.
     NarrowScript(Box<[u8]>),
     /// Messages that clients of the sender published, for the other nodes of the cluster.
     Broadcast(Publications),
-    /// The append-only log has what the receiver logged up to the batch with this number.
+    /// The AOF contains the receiver's batches up to this number.
     Logged(u64),
     /// Log batches wait for this core to commit them.
     LeadCommit,
-    /// This replica has all that its primary had at this time, in ms of the monotonic clock.
+    /// This replica has caught up with its primary as of this monotonic time in milliseconds.
     LevelAt(u64),
-    /// The sender wants to hear under this ticket when all that was logged so far meets a policy, for the bus core.
+    /// Asks the bus core to confirm this ticket once all writes logged so far meet the policy.
     Confirm(u64, AckPolicy),
-    /// The answer.
+    /// The result of `Confirm`.
     Confirmed(u64, Result<(), Shortfall>),
-    /// The sender's next messages may show changes up to these batches of all cores, which the log may not have yet.
+    /// The sender's next messages may expose changes up to these per-core batches, which may not be in the AOF yet.
     Unconfirmed(Arc<[u64]>),
-    /// The sender has said something in the log, for the bus core: it wants to be told when that is written, under this
-    /// number.
+    /// Asks the bus core to acknowledge this number once the sender's server log lines are written.
     Said(u64),
-    /// What the receiver said up to this number is written.
+    /// The receiver's server log lines up to this number are written.
     Written(u64),
-    /// The sender did not run for a while, for the bus core; and its answer, which comes behind what follows from that.
+    /// Reports a thread suspension to the bus core, which echoes it after any resulting state changes.
     WasStopped(u64),
-    /// The slots of some of the commands that the sender has read lately, for the bus core.
+    /// Recent slot samples for the bus core.
     Load(Vec<Slot>),
     /// DEBUG PAUSE-CRON, for the bus core.
     PauseCron(bool),
-    /// Whether writes have to wait: the append-only log does not take them as fast as they come.
+    /// Turns AOF backpressure on or off.
     HoldWrites(bool),
-    /// Stop serving; answered to nobody.
+    /// Stops the receiver.
     Stop,
     /// The number of clients of the whole node, for `maxclients`.
     Clients(usize),
-    /// The sender's commands, for clients who monitor.
+    /// The sender's MONITOR output.
     Lines(Arc<[Line]>),
-    /// That core has no clients who monitor any more.
-    MonitorsNoMore(CoreId),
-    /// A client, to be closed.
+    /// This core has no MONITOR clients left.
+    MonitorsGone(CoreId),
+    /// Closes a client.
     Close(ClientRef),
     /// The sender serves this client of the receiver now.
     Relocated(ClientRef),
-    /// A client that the sender has sent, to be closed.
+    /// Closes a client that the sender relocated to the receiver.
     CloseRelocated(ClientId),
-    /// The reply of a command that waited for a key of the sender.
+    /// The reply to a command that blocked on the sender's shard.
     Answered {
-        /// Whose command it was.
+        /// The issuing client.
         client: ClientRef,
-        /// The place of its reply.
+        /// The reply's sequence number.
         number: u32,
         /// The reply.
         reply: Vec<u8>,
@@ -336,6 +333,6 @@ pub enum Notice {
     },
     /// A blocked command that its user may no longer run. It has left the queues, and is owed the error.
     Revoked(Arc<Waiter>, Denied),
-    /// A command that is to wait no longer, and the reply it then gets; none: its client has one, or is gone.
+    /// Cancels a blocked command with this reply, or `None` if the client is already answered or gone.
     Cancel(WaiterId, Option<Vec<u8>>),
 }

@@ -1,4 +1,4 @@
-//! Questions between cores, and their answers.
+//! Cross-core queries and their answers.
 
 use crate::base::ids::{ClientId, ClientRef, CoreId, Db};
 use crate::base::number;
@@ -19,7 +19,7 @@ use crate::slot::Slot;
 use crate::slot::set::SlotSet;
 use std::sync::Arc;
 
-/// Which database something is done to.
+/// The databases that an operation applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     /// All of them.
@@ -28,26 +28,26 @@ pub enum Scope {
     One(Db),
 }
 
-/// A question to another core (or to oneself).
+/// A query to a core, which may be the sender.
 #[derive(Clone)]
 pub enum Query {
-    /// To its store, which must be there.
+    /// Needs the receiver's store.
     Store(StoreQuery),
-    /// About what it has counted.
+    /// Reads or resets statistics.
     Stats(StatsQuery),
     /// DEBUG.
     Debug(DebugAction),
     /// Answered at once: the receiver has taken all earlier messages.
     Ping,
     /// PUBSUB CHANNELS, NUMSUB, NUMPAT and their sharded forms.
-    PubSub(PubSubQuestion),
+    PubSub(PubSubQuery),
     /// CLIENT LIST: the lines of the clients that match.
     ClientList(Arc<ClientFilter>),
-    /// CLIENT KILL: how many were.
+    /// CLIENT KILL. Returns the count.
     ClientKill(Arc<ClientFilter>),
-    /// A new table of users to go by, and the client who made it, if one did.
+    /// Installs a user table. Names the client that changed it, if any.
     AdoptUsers(Arc<Users>, Option<ClientId>),
-    /// That core has clients who monitor.
+    /// This core has MONITOR clients.
     Monitor(CoreId),
     /// ACL LOG.
     Denials,
@@ -55,11 +55,11 @@ pub enum Query {
     DenialsReset,
     /// CLIENT PAUSE and UNPAUSE.
     Pause(Option<Pause>),
-    /// Hold back writes until this time (Unix, ms), for a manual failover; none: no longer.
+    /// Pauses writes for a manual failover until a Unix time in milliseconds. `None` resumes them.
     PauseWrites(Option<u64>),
-    /// Hold back writes to these slots, which are about to be another node's; none: no longer.
+    /// Pauses writes to slots about to change owner. `None` resumes them.
     PauseSlots(Option<Arc<SlotSet>>),
-    /// Answered when all that the receiver's clients had under way when it came is done, on other cores too.
+    /// Answered once the work that the receiver's clients have in flight, on any core, has drained.
     Quiet,
     /// SCRIPT LOAD: its SHA-1.
     LoadScript(Arc<[u8]>),
@@ -67,26 +67,26 @@ pub enum Query {
     FlushScripts,
     /// SCRIPT KILL and FUNCTION KILL.
     KillScript {
-        /// Which of the two.
+        /// Whether this is FUNCTION KILL.
         function: bool,
     },
-    /// How the node stands in replication from now on.
+    /// Installs the node's replication state.
     Stand(Arc<NodeState>),
-    /// CLIENT UNBLOCK: whether that client waited.
+    /// CLIENT UNBLOCK. Returns whether the client was blocked.
     Unblock {
         /// The client.
         id: ClientId,
-        /// Whether it is to get an error, not what it gets when its time is up.
+        /// Whether to send an error instead of the timeout reply.
         with_error: bool,
     },
-    /// Where the client with this number is.
+    /// Looks up a client by ID.
     FindClient(ClientId),
-    /// What keys begin with that the clients of a core want to hear of from now on.
-    HearOf(CoreId, Prefixes),
-    /// New settings or a new topology to go by.
+    /// Replaces a core's broadcast tracking prefixes.
+    TrackPrefixes(CoreId, Prefixes),
+    /// Installs new settings or a new topology.
     Adopt(Option<Arc<Settings>>, Option<Arc<Topology>>),
-    /// Close clients while the node is above `maxmemory-clients` and the receiver has the largest; how many the receiver
-    /// has closed for that so far.
+    /// Evicts clients while the node exceeds `maxmemory-clients` and the receiver has the largest. Returns its total
+    /// eviction count.
     EvictClients,
     /// Answers when everything sent before has been seen.
     Barrier,
@@ -94,7 +94,7 @@ pub enum Query {
     Command(Box<BusCommand>),
 }
 
-/// A question to the store of a core.
+/// A query to a core's store.
 #[derive(Clone)]
 pub enum StoreQuery {
     /// DEBUG.
@@ -132,17 +132,17 @@ pub enum StoreQuery {
     PopulatedSlots,
     /// CLUSTER SLOT-STATS.
     SlotStats,
-    /// Delete the keys of these slots: they are another node's now.
+    /// Deletes the keys of slots that another node now owns.
     DropSlots(Arc<[Slot]>),
-    /// Hide the keys of these slots, and of no others; 1: keys of those that were hidden may have been lost since.
+    /// Replaces the set of hidden slots. Returns 1 if previously hidden keys may have been lost.
     HideSlots(Option<Arc<SlotSet>>),
-    /// Whether the keys of a command on an open slot are there as it needs them.
+    /// Checks that the keys needed by a command on an open slot exist.
     CheckKeys(SlotService, Db, Arc<[Box<[u8]>]>),
     /// WATCH: the versions of those of the keys that live here, 0 for others.
     Watch(Db, Arc<[Box<[u8]>]>),
 }
 
-/// What DEBUG asks of a core's store.
+/// A DEBUG query to a core's store.
 #[derive(Clone)]
 pub enum StoreDebug {
     /// DEBUG OBJECT: its line, if there is such a key.
@@ -152,14 +152,14 @@ pub enum StoreDebug {
         /// The key.
         key: Arc<[u8]>,
     },
-    /// DEBUG LISTPACK: what it tells of the key.
+    /// DEBUG LISTPACK.
     DebugListpack {
         /// Which database.
         db: Db,
         /// The key.
         key: Arc<[u8]>,
     },
-    /// DEBUG HTSTATS of a database: how many lines have 0, 1 ... entries, and how many keys have deadlines.
+    /// DEBUG HTSTATS: a histogram of bucket occupancy, and the number of keys with a TTL.
     TableLines(Db),
     /// DEBUG DIGEST.
     Digest,
@@ -169,17 +169,17 @@ pub enum StoreDebug {
     Populate(Arc<Populate>),
 }
 
-/// A question about what a core has counted.
+/// A query for a core's statistics.
 #[derive(Clone)]
 pub enum StatsQuery {
-    /// The figures INFO and others are made of.
+    /// The metrics for INFO and related commands.
     Report {
-        /// Also what each command has cost, which is by far the most of it.
+        /// Whether to include per-command statistics, which dominate the size.
         commands: bool,
     },
-    /// All of them, with clients as they were at the last tick.
+    /// All metrics, with client statistics from the last tick.
     Scrape,
-    /// How much this core's commands have changed so far.
+    /// This core's change counter.
     Changes,
     /// CONFIG RESETSTAT.
     ResetStats,
@@ -197,7 +197,7 @@ pub enum StatsQuery {
     LatencyReset(Arc<[Box<[u8]>]>),
 }
 
-/// What DEBUG has a core do.
+/// A per-core DEBUG action.
 #[derive(Clone)]
 pub enum DebugAction {
     /// DEBUG SLEEP.
@@ -215,7 +215,7 @@ pub enum DebugAction {
 pub struct ScanPart {
     /// Which database.
     pub db: Db,
-    /// Where to go on.
+    /// The cursor to resume from.
     pub cursor: u64,
     /// MATCH.
     pub pattern: Option<Box<[u8]>>,
@@ -223,13 +223,13 @@ pub struct ScanPart {
     pub count: usize,
     /// TYPE.
     pub type_filter: Option<Box<[u8]>>,
-    /// The slot before which to end.
+    /// The exclusive end slot.
     pub end: usize,
 }
 
-/// What PUBSUB asks.
+/// A PUBSUB query.
 #[derive(Clone)]
-pub enum PubSubQuestion {
+pub enum PubSubQuery {
     /// The channels that match, all if there is no pattern.
     Channels {
         /// The glob.
@@ -237,7 +237,7 @@ pub enum PubSubQuestion {
         /// PUBSUB SHARDCHANNELS.
         sharded: bool,
     },
-    /// How many listen to each of these.
+    /// The subscriber count of each channel.
     Subscribers {
         /// The channels.
         channels: Arc<[Box<[u8]>]>,
@@ -248,16 +248,16 @@ pub enum PubSubQuestion {
     Patterns,
 }
 
-/// A command on its way to the bus core.
+/// A command forwarded to the bus core.
 #[derive(Clone)]
 pub struct BusCommand {
     /// The whole command.
     pub args: Vec<Vec<u8>>,
-    /// CLUSTER commands to execute in the same step, as many as can be. The reply has a line for each that was.
+    /// Further CLUSTER commands to execute in the same step if possible. The reply has one line per executed command.
     pub followers: Vec<Vec<Vec<u8>>>,
-    /// How to write the reply.
+    /// The reply protocol.
     pub proto: Proto,
-    /// Who asks.
+    /// The issuing client.
     pub client: ClientId,
     /// Whether the client is on this machine.
     pub local: bool,
@@ -265,10 +265,10 @@ pub struct BusCommand {
     pub reached: String,
     /// Whether it came over TLS.
     pub tls: bool,
-    /// How many keys there are, for a command on one slot in that slot, if the core could count them. Inside a transaction, which
-    /// holds every store, nobody else can.
+    /// The key count (of the slot, for a single-slot command), if available. In a transaction only the sender can
+    /// count, because it holds all shards.
     pub keys: Option<u64>,
-    /// When all was done that the client has been answered for; `u64::MAX`: just now.
+    /// The time by which all commands answered to this client had completed. `u64::MAX` means now.
     pub answered_ns: u64,
 }
 
@@ -282,7 +282,7 @@ pub enum Answer {
     Strings(Vec<Vec<u8>>),
     /// Keys.
     Keys(KeyBatch),
-    /// A key at random and how many it stands for.
+    /// The size of the sampled population, and a random key.
     Sample(Option<(usize, Box<[u8]>)>),
     /// A SCAN cursor and keys.
     Scan(u64, KeyBatch),
@@ -292,17 +292,17 @@ pub enum Answer {
     Clients(Vec<(ClientId, String)>),
     /// The client that was asked for.
     Client(Option<ClientRef>),
-    /// What INFO is made of.
+    /// A core's metrics.
     StatsReport(Box<StatsReport>),
-    /// The fields of INFO replication, and the full, partial and refused synchronisations, from the bus core.
+    /// Replication and persistence metrics from the bus core.
     Replication(Box<(NodeReport, SaveFacts)>),
     /// Slow log entries.
     SlowLog(Vec<slowlog::Entry>),
-    /// What a core has counted by key.
+    /// A core's HOTKEYS summary.
     Hotkeys(Box<hotkeys::Tracker>),
     /// Keys, microseconds, and bytes of requests and of replies, of the slots that have any.
     SlotStats(Vec<(Slot, [u64; 4])>),
-    /// What was denied.
+    /// ACL LOG entries.
     Denials(Vec<Entry>),
     /// Latency events.
     Latency(Box<crate::data::command::latency::Monitor>),
@@ -312,11 +312,11 @@ pub enum Answer {
     Names(Vec<&'static str>),
     /// Stores whose data was replaced, to be freed.
     Stores(Vec<Box<Store>>),
-    /// What a kill came to.
+    /// The result of killing a script.
     Kill(Kill),
-    /// A reply as it goes on the wire, or why there is none.
+    /// An encoded reply or an error.
     Reply(Result<Vec<u8>, Error>),
-    /// A reply that leaves when the receiver goes by all that it was told before. The other cores do.
+    /// A reply to send once the receiver has applied its deferred changes. The other cores already have.
     ReplyAfterChanges(Vec<u8>),
 }
 
@@ -355,7 +355,7 @@ impl Populate {
     }
 }
 
-/// CLIENT PAUSE as it stands.
+/// An active CLIENT PAUSE.
 #[derive(Clone, Copy, Debug)]
 pub struct Pause {
     /// Unix time in ms when it ends.

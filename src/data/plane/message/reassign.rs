@@ -1,4 +1,4 @@
-//! What the bus core and the data cores say to each other while slots go from core to core.
+//! Messages between the bus core and the data cores for slot reassignment.
 
 use crate::base::ids::{CoreId, Db};
 use crate::contract::node_state::NodeState;
@@ -14,31 +14,31 @@ use std::sync::Arc;
 
 /// See [`reassign`](crate::data::plane::reassign).
 pub enum Step {
-    /// Begin no command.
+    /// Stop starting commands.
     Halt,
-    /// The answer: whether nothing is under way any more.
+    /// Answers `Halt`: whether all work in flight has drained.
     Halted(bool),
-    /// Give the store away; true: and tell what a new core has to know.
+    /// Hand over the store and, if true, the initial state for a new core.
     Collect(bool),
-    /// The answer; none: something is under way after all.
+    /// Answers `Collect`, with `None` if work is still in flight.
     Collected(Option<Box<Holdings>>),
-    /// Go on, with what was collected and by what has changed.
+    /// Resume with the returned holdings and the new assignment.
     Resume(Option<Box<Holdings>>, Option<Arc<Changed>>),
 }
 
-/// What a core has for its slots.
+/// The per-core state that moves with slots.
 pub struct Holdings {
     /// Its store.
     pub store: Box<Store>,
-    /// Keys to which clients of a writable replica gave deadlines.
+    /// Keys given a TTL by clients of a writable replica.
     pub(crate) own_deadlines: HashSet<(Db, Box<[u8]>)>,
     /// The number of the last batch of its log that has changes.
     pub(crate) logged: u64,
-    /// What a new core has to know, if that was asked for.
+    /// The initial state for a new core, if requested.
     pub briefing: Option<Briefing>,
 }
 
-/// What is new after a step.
+/// The result of a reassignment step.
 pub struct Changed {
     pub(crate) owners: OwnerMap,
     /// Commands that wait for keys of slots that have moved.
@@ -47,28 +47,28 @@ pub struct Changed {
     pub(crate) logged: Vec<u64>,
 }
 
-/// What all cores have been told since the node started.
+/// The node-wide state with which a core starts.
 pub struct Briefing {
     /// The settings.
     pub settings: Arc<Settings>,
     /// The topology.
     pub topology: Arc<Topology>,
-    /// The table of users, and its number.
+    /// The user table and its version.
     pub(crate) users: (Arc<Users>, u64),
     pub(crate) state: Arc<NodeState>,
-    /// CLIENT PAUSE, that of a failover, and that of slots which leave.
+    /// Client, failover and slot migration pauses.
     pub(crate) pauses: Vec<crate::data::plane::holds::Hold>,
     pub(crate) scripts: Vec<Arc<[u8]>>,
     pub(crate) functions: Vec<Vec<u8>>,
     pub(crate) monitors: Vec<CoreId>,
     pub(crate) prefixes: Vec<Prefixes>,
     pub(crate) hotkeys: Option<Arc<hotkeys::Plan>>,
-    /// What DEBUG has said: no cron, no active expiry, scripts may do all.
+    /// DEBUG flags: cron paused, active expiry off, scripts unrestricted.
     pub(crate) debug: [bool; 3],
 }
 
 impl Briefing {
-    /// Returns what the cores of a node know at its start: they serve nobody until the bus core has told how the node stands.
+    /// Returns the state at node startup. Cores serve no clients until the bus core sends the node state.
     pub fn of_start(settings: Arc<Settings>, topology: Arc<Topology>, users: Arc<Users>) -> Briefing {
         let (pauses, scripts, functions, monitors, prefixes, hotkeys, debug) = Default::default();
         let (users, state) = ((users, 1), Arc::new(NodeState::of_start()));

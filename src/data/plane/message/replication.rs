@@ -1,4 +1,4 @@
-//! What goes between a data core and the bus core for replicas, the primary and snapshots.
+//! Replication and snapshot messages between data cores and the bus core.
 
 use crate::base::ids::{ClientId, CoreId, Db};
 use crate::contract::log::Share;
@@ -13,51 +13,50 @@ use std::sync::Arc;
 /// Commands for one core, or for all.
 #[derive(Default)]
 pub struct ApplyBatch {
-    /// Which part of the stream they are of.
+    /// The replication stream window that they belong to.
     pub window: u64,
-    /// That part's bytes.
+    /// The window's bytes.
     pub stream: Arc<Vec<u8>>,
-    /// Where the arguments of all commands lie in it.
+    /// Argument ranges in `stream`.
     pub spans: Vec<Span>,
-    /// For each command its database, how many arguments it has, and whether it is of one transaction with the command
-    /// before it.
+    /// Each command's database, argument count, and whether it continues the previous command's transaction.
     pub commands: Vec<(Db, usize, bool)>,
-    /// What the log is told of the window, if this node has one of its own and the window is for several cores.
+    /// This batch's share of the window, if the node keeps its own log and the window spans cores.
     pub share: Option<Share>,
 }
 
-/// A connection on its way to the bus core: it is a replica's.
+/// A replica's connection in transit to the bus core.
 #[derive(Debug)]
 pub struct ReplicaHandoff {
     /// Its client id.
     pub id: ClientId,
-    /// As whom it acts.
+    /// Its ACL user.
     pub user: Arc<User>,
     /// The peer's address.
     pub addr: String,
     /// Our end's address.
     pub laddr: String,
-    /// What the replica said of itself.
+    /// Its REPLCONF options.
     pub replica_info: ReplicaInfo,
     /// PSYNC with its arguments, or SYNC.
     pub command: Vec<Vec<u8>>,
-    /// What it said after that.
+    /// Input received after the command.
     pub said: Vec<u8>,
     /// The socket, once the ring has given it up.
     pub fd: Option<OwnedFd>,
-    /// The state of its TLS, if it has one: for those who own sockets, not for the data plane.
+    /// Its TLS state, opaque to the plane.
     pub tls: Option<Box<dyn Any + Send>>,
 }
 
-/// A part of a core's share of a snapshot.
+/// A chunk of one core's snapshot data.
 #[derive(Debug)]
 pub struct SnapshotPart {
     /// Which snapshot.
     pub number: u64,
-    /// Whose share.
+    /// The originating core.
     pub core: CoreId,
     /// Records.
     pub bytes: Vec<u8>,
-    /// What they are.
+    /// The snapshot step that produced them.
     pub step: Step,
 }

@@ -1,16 +1,16 @@
-//! What cores tell each other of scripts and functions.
+//! Cross-core messages about scripts and functions.
 
 use crate::base::ids::BorrowId;
 use crate::data::plane::message::ThreadId;
 use crate::data::script::functions::Policy;
 use std::sync::Arc;
 
-/// What a running script wants a store by.
+/// A running script's request for a shard lock.
 #[derive(Clone, Copy, Debug)]
 pub struct LateLock {
     /// Its core.
     pub from: ThreadId,
-    /// The number there.
+    /// The request ID on that core.
     pub number: BorrowId,
     /// Decides a conflict.
     pub priority: Priority,
@@ -28,26 +28,26 @@ pub enum Priority {
 }
 
 impl LateLock {
-    /// Returns whether it is the other that gives way. While scripts wait nothing of this changes, so there is no ring of them.
+    /// Returns whether `other` must yield. The order is fixed while scripts wait, so there are no cycles.
     pub(crate) fn goes_before(self, other: LateLock) -> bool {
         // There is one permit: a recall that claims it too was sent for a script that has ended since.
         other.priority != Priority::Permit && (self.priority, self.from) < (other.priority, other.from)
     }
 }
 
-/// What the core that runs a busy script, and those that hear of it, tell each other.
+/// Status messages between the core that runs a busy script and the other cores.
 pub enum News {
     /// It is busy.
     Busy(Arc<SlowScript>),
-    /// It is done, of which nobody else knows.
+    /// It has finished, but no client knows yet.
     Ending,
-    /// The sender has heard that.
-    Heard,
+    /// Acknowledges `Ending`.
+    Acked,
     /// It is done.
     Over,
 }
 
-/// Whether a kill of the running script is possible.
+/// The result of SCRIPT KILL or FUNCTION KILL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kill {
     /// No script runs here.
@@ -56,11 +56,11 @@ pub enum Kill {
     Done,
     /// It has written already.
     Unkillable,
-    /// It is a function, and SCRIPT KILL was said, or the other way round.
+    /// SCRIPT KILL was used on a function, or vice versa.
     OtherKind,
 }
 
-/// What all cores know of a script that is busy.
+/// A busy script's description, shared with all cores.
 #[derive(Debug)]
 pub struct SlowScript {
     /// Its SHA-1 or the function's name.
@@ -82,6 +82,6 @@ pub enum Change {
     Delete(Arc<[u8]>),
     /// FUNCTION FLUSH.
     Flush,
-    /// FUNCTION RESTORE, and what a snapshot brings: the texts.
+    /// The library sources from FUNCTION RESTORE or a snapshot.
     Restore(Arc<[Vec<u8>]>, Policy),
 }

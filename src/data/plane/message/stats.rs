@@ -1,4 +1,4 @@
-//! What cores tell of themselves for INFO and its kin.
+//! Metrics that cores report for INFO and related commands.
 
 use crate::base::ids::Db;
 use crate::contract::settings::Settings;
@@ -18,9 +18,9 @@ pub struct Counters {
     pub hops: u64,
     /// Connections that have come from other cores.
     pub relocations: u64,
-    /// Pieces of input received.
+    /// Socket reads.
     pub reads: u64,
-    /// Pieces of output sent.
+    /// Socket writes.
     pub writes: u64,
     /// Bytes received.
     pub net_input: u64,
@@ -32,7 +32,7 @@ pub struct Counters {
     pub rejected_connections: u64,
     /// Changes to the data set.
     pub changed: u64,
-    /// What users were denied, by its reason.
+    /// ACL denials by reason.
     pub denied: [u64; 4],
     /// Clients closed for `client-query-buffer-limit`.
     pub query_buffer_limit_disconnections: u64,
@@ -40,11 +40,11 @@ pub struct Counters {
     pub output_buffer_limit_disconnections: u64,
     /// Clients closed for `maxmemory-clients`.
     pub evicted_clients: u64,
-    /// The longest turn, ns; with what other threads took of the CPU meanwhile.
+    /// The longest turn in wall-clock nanoseconds, including preemption.
     pub longest_turn_ns: u64,
     /// The most CPU that a turn took, ns; measured while `latency-monitor-threshold` is not 0.
     pub longest_turn_cpu_ns: u64,
-    /// The longest turn by the store's own work (expiry, eviction, freeing), ns.
+    /// The longest maintenance step (expiry, eviction, freeing), in nanoseconds.
     pub longest_cron_ns: u64,
     /// Turns of the loop.
     pub turns: u64,
@@ -87,7 +87,7 @@ impl Counters {
         self.mesh_overflows += other.mesh_overflows;
     }
 
-    /// A turn is over; the CPU it took, if that was measured.
+    /// Records a turn's duration and, if measured, its CPU time.
     pub fn took_turn(&mut self, wall_ns: u64, cpu_ns: Option<u64>) {
         self.turns += 1;
         self.longest_turn_ns = self.longest_turn_ns.max(wall_ns);
@@ -95,7 +95,7 @@ impl Counters {
     }
 }
 
-/// What happened in a second, lately.
+/// Recent per-second rates.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Rates {
     /// Commands.
@@ -106,26 +106,26 @@ pub struct Rates {
     pub output: u64,
 }
 
-/// Figures of one core, or the sum over several.
+/// Metrics of one core, or the sum over several.
 #[derive(Clone, Debug)]
 pub struct StatsReport {
     /// Counters.
     pub counters: Counters,
-    /// What happened in a second, lately.
+    /// Recent per-second rates.
     pub rates: Rates,
     /// Connected clients.
     pub clients: u64,
-    /// What they wait for and take.
+    /// Blocked clients and buffer sizes.
     pub census: Census,
-    /// Those that track keys.
+    /// Clients with tracking enabled.
     pub trackers: u64,
-    /// Keys whose deadlines clients of a writable replica have set.
+    /// Keys given a TTL by clients of a writable replica.
     pub own_deadlines: u64,
     /// Connections that are kept for MIGRATE.
     pub migrate_connections: u64,
-    /// What there is for scripts.
+    /// Scripting metrics.
     pub scripts: ScriptFacts,
-    /// The most bytes that the data and clients of all cores have had together, as far as it has seen.
+    /// Peak observed node-wide data and client memory.
     pub peak_bytes: u64,
     /// Its store.
     pub store: StoreReport,
@@ -135,20 +135,20 @@ pub struct StatsReport {
     pub commands: CommandStats,
     /// Error replies by code.
     pub errors: ErrorStats,
-    /// Replication, and what else the bus core tells.
+    /// Metrics from the bus core.
     pub node: NodeReport,
-    /// Snapshots in a file.
+    /// Persistence metrics.
     pub saves: SaveFacts,
-    /// Each core's share.
+    /// Per-core metrics.
     pub cores: Vec<CoreShare>,
-    /// What is the same on all cores.
+    /// Node-wide state.
     pub state: NodeState,
 }
 
-/// What it takes a look at each client to know.
+/// Metrics that require a scan of all clients.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Census {
-    /// Those that wait for a key, or for the end of a pause.
+    /// Blocked or paused clients.
     pub blocked: u64,
     /// Bytes of their buffers.
     pub bytes: u64,
@@ -167,10 +167,10 @@ impl Census {
     }
 }
 
-/// What each core knows of the whole node.
+/// A core's view of node-wide state.
 #[derive(Clone, Debug)]
 pub struct NodeState {
-    /// What never changes.
+    /// Static information.
     pub facts: Arc<NodeFacts>,
     /// The settings.
     pub settings: Arc<Settings>,
@@ -182,7 +182,7 @@ pub struct NodeState {
     pub unix_us: u64,
     /// Whether data is being loaded.
     pub loading: bool,
-    /// Whether that is beside old data, which is served.
+    /// Whether the old data set is served during loading.
     pub loading_beside: bool,
     /// Prefixes that clients track.
     pub prefixes: usize,
@@ -193,7 +193,7 @@ pub struct NodeState {
 pub struct NodeFacts {
     /// 40 hex digits that differ at every start.
     pub run_id: String,
-    /// The system, as `uname` tells it.
+    /// The operating system, from `uname`.
     pub os: String,
     /// Path of the program.
     pub executable: String,
@@ -226,13 +226,13 @@ pub struct CoreShare {
     pub cpu_ns: u64,
     /// Entries of its slow log.
     pub slow_commands: usize,
-    /// The number of the last of them, and its microseconds.
+    /// The ID and duration in microseconds of the latest entry.
     pub last_slow: Option<(u64, u64)>,
 }
 
 impl StatsReport {
-    /// Says again what is this core's share.
-    pub(crate) fn tell_share(&mut self) {
+    /// Recomputes this core's entry in `cores`.
+    pub(crate) fn update_core_share(&mut self) {
         let known = self.cores.first().copied().unwrap_or_default();
         let (clients, bytes) = (self.clients, self.store.used_bytes);
         let Counters { commands, turns, hops, .. } = self.counters;
@@ -249,7 +249,7 @@ impl StatsReport {
         self.census.add(other.census);
         self.own_deadlines += other.own_deadlines;
         self.migrate_connections += other.migrate_connections;
-        // Every core has the same scripts and functions, each with an interpreter of its own: the largest is told.
+        // Each core has its own interpreter with the same scripts. Report the largest.
         self.scripts.bytes += other.scripts.bytes;
         self.scripts.interpreter_bytes = self.scripts.interpreter_bytes.max(other.scripts.interpreter_bytes);
         self.trackers += other.trackers;
@@ -263,7 +263,7 @@ impl StatsReport {
     }
 }
 
-/// What a store tells of itself.
+/// Metrics of a store.
 #[derive(Clone, Debug, Default)]
 pub struct StoreReport {
     /// Bytes of data by the store's own count.
@@ -279,7 +279,7 @@ pub struct StoreReport {
 }
 
 impl StoreReport {
-    /// Looks at a store, and at so many of its databases at most: those beyond keep what was known.
+    /// Updates from `store`. Only the first `databases` databases are recounted.
     pub(crate) fn look(&mut self, store: &Store, databases: usize) {
         self.used_bytes = store.used_bytes() as u64;
         self.stats = store.stats;
@@ -311,7 +311,7 @@ impl StoreReport {
     }
 }
 
-/// What a core has for scripts.
+/// A core's scripting metrics.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ScriptFacts {
     /// Scripts it knows.
@@ -326,16 +326,16 @@ pub struct ScriptFacts {
     pub functions: u64,
 }
 
-/// What only the bus core knows.
+/// Metrics from the bus core.
 #[derive(Clone, Debug, Default)]
 pub struct NodeReport {
     /// The name of the data cores' I/O backend.
     pub io_backend: &'static str,
-    /// Slots that are to go from core to core.
+    /// Slots awaiting reassignment between cores.
     pub slots_to_move: usize,
-    /// Slots that have.
+    /// Slots reassigned.
     pub slots_moved: u64,
-    /// The longest time for which the cores were halted for that.
+    /// The longest halt for a reassignment.
     pub longest_halt_ns: u64,
     /// The fields of INFO replication.
     pub replication: String,
@@ -343,9 +343,9 @@ pub struct NodeReport {
     pub syncs: [u64; 3],
     /// Bytes of the stream that are kept for replicas.
     pub stream_bytes: u64,
-    /// Those of them that are the backlog's.
+    /// The backlog's part of `stream_bytes`.
     pub backlog_bytes: u64,
-    /// Bytes that connections of replicas have taken and not sent.
+    /// Unsent bytes in replica connections.
     pub replica_bytes: u64,
     /// Bytes that wait to be sent to other nodes of the cluster.
     pub link_bytes: u64,
@@ -353,33 +353,33 @@ pub struct NodeReport {
     pub waiting: u64,
     /// Commands of the primary or the append-only log that could not be executed.
     pub unexpected_errors: u64,
-    /// Milliseconds until the node ends without waiting for replicas any longer, if it is about to end.
+    /// Milliseconds until a pending shutdown stops waiting for replicas.
     pub ends_in: Option<u64>,
     /// Resident bytes of the process before it had data.
     pub own_memory: u64,
-    /// The most bytes that the bus core's buffers have had.
+    /// Peak size of the bus core's buffers.
     pub peak_buffers: u64,
-    /// What the kernel tells of the process.
+    /// Process resource usage.
     pub process: ProcessFacts,
 }
 
-/// What the kernel tells of the process. Asked for by the bus core, as that takes some system calls.
+/// Process resource usage. The bus core collects it, because that takes system calls.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ProcessFacts {
     /// Resident bytes.
     pub resident: u64,
-    /// Seconds of CPU in the kernel, and in its own code.
+    /// System and user CPU seconds.
     pub cpu: (f64, f64),
-    /// The same of its first thread.
+    /// System and user CPU seconds of the main thread.
     pub main_thread: (f64, f64),
 }
 
-/// What INFO tells of the node's own disk.
+/// Metrics for INFO persistence.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SaveFacts {
-    /// Whether a snapshot is being made in a file.
+    /// Whether an RDB save is in progress.
     pub under_way: bool,
-    /// Whether another is to be made when that is possible.
+    /// Whether a save is scheduled.
     pub scheduled: bool,
     /// Whether the last one failed.
     pub failed: bool,
@@ -387,15 +387,15 @@ pub struct SaveFacts {
     pub saves: u64,
     /// Unix time in seconds of the last one; that of the start, if there was none.
     pub last: u64,
-    /// How much had changed by then.
+    /// The change counter at the last save.
     pub changed: u64,
     /// Seconds that the last one took; -1: there was none.
     pub took: i64,
-    /// How the one under way is coming on, if there is one; the log's base counts.
+    /// Progress of the current RDB save or AOF base, if any.
     pub progress: Option<SaveProgress>,
-    /// Keys of the snapshot that was loaded last: those that live, and those that had died.
+    /// Keys loaded and keys expired during the last load.
     pub loaded: (u64, u64),
-    /// Files of whole data that were begun.
+    /// Snapshot files started.
     pub begun: u64,
     /// The append-only log.
     pub log: LogFacts,
@@ -403,7 +403,7 @@ pub struct SaveFacts {
     pub loading: Option<LoadFacts>,
 }
 
-/// How a file of whole data is coming on.
+/// Progress of a snapshot file.
 #[derive(Clone, Copy, Debug)]
 pub struct SaveProgress {
     /// Whether it is for the append-only log.
@@ -416,20 +416,20 @@ pub struct SaveProgress {
     pub of: u64,
 }
 
-/// What INFO tells of the append-only log.
+/// AOF metrics.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogFacts {
     /// Whether there is one, or will be when it has a base.
     pub enabled: bool,
-    /// Whether it is to be rewritten when that is possible.
+    /// Whether a rewrite is scheduled.
     pub scheduled: bool,
-    /// Whether it has been rewritten, and its base is being put in place.
+    /// Whether a rewritten base is being installed.
     pub placing: bool,
     /// Whether the last rewrite failed.
     pub failed: bool,
-    /// How often it was rewritten, or tried to be.
+    /// Rewrite attempts.
     pub rewrites: u64,
-    /// How often that failed since it last did not.
+    /// Consecutive rewrite failures.
     pub failures: u64,
     /// Seconds that the last rewrite took; -1: there was none.
     pub took: i64,
@@ -447,12 +447,12 @@ pub struct LogFacts {
     pub delayed: u64,
 }
 
-/// What INFO tells of data that is being loaded.
+/// Loading progress.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LoadFacts {
     /// Unix time in seconds when that began.
     pub began: u64,
-    /// Bytes to load, and those that are.
+    /// Total bytes to load.
     pub total: u64,
     /// Bytes loaded.
     pub loaded: u64,

@@ -1,4 +1,4 @@
-//! Sending calls: over which link, and again when they were refused.
+//! Link selection and retries for proxied calls.
 
 use super::forwarder::{Call, Forwarder, Kind, Sink, State, Target, Wave};
 use super::links::{Expected, Identity, Purpose, encode};
@@ -14,17 +14,17 @@ use hashbrown::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-/// What a call is refused for whose node can't be asked.
+/// The error for a call whose node is unreachable.
 pub(super) const UNREACHED: &[u8] = b"-CLUSTERDOWN The node that has the slot can't be reached\r\n";
 
 impl Plane {
-    /// Returns the time by which the proxy goes, in ms.
+    /// Returns monotonic time in milliseconds.
     #[inline]
     pub(super) fn proxy_now(&self) -> u64 {
         self.now.mono_ns / 1_000_000
     }
 
-    /// Does `work` with a client's forwarder, which is made if there is none.
+    /// Runs `work` with the client's forwarder, creating it if needed.
     #[inline(always)]
     pub(super) fn with_forwarder<T>(
         &mut self,
@@ -72,7 +72,7 @@ impl Plane {
         }
     }
 
-    /// Has a client without calls under way use links that fit its session, and its own ones if `is_private`.
+    /// Switches an idle client to links that match its session, dedicated ones if `is_private`.
     pub(super) fn renew_identity(&mut self, forwarder: &mut Forwarder, is_private: bool) {
         let identity = self.identity_of(forwarder.client.index, is_private || forwarder.identity.owner.is_some());
         if identity != *forwarder.identity {
@@ -84,7 +84,7 @@ impl Plane {
         }
     }
 
-    /// Has a client's links fit what it has said of itself while it was not proxied.
+    /// Applies session changes made while the client was not proxied.
     pub(crate) fn renew_proxied(&mut self, at: ClientSlot) {
         if self.proxy.forwarder(at).is_some() {
             self.with_forwarder(at, |plane, forwarder| plane.renew_identity(forwarder, false));
@@ -100,7 +100,7 @@ impl Plane {
         }
     }
 
-    /// Returns a client's link to the node at this place of the topology, which is made if there is none.
+    /// Returns the client's link to the node at this topology index, creating it if needed.
     pub(super) fn link_to(&mut self, forwarder: &mut Forwarder, place: u16, purpose: Purpose) -> Result<LinkId, Error> {
         let node = &self.topology.nodes[usize::from(place)];
         if let Some(link) = self.proxy.links.find(node.id, purpose, &forwarder.identity) {
@@ -170,7 +170,7 @@ impl Plane {
         Ok(Some(link))
     }
 
-    /// Returns a link that is up to a replica in this node's zone, unless the primary is there itself.
+    /// Returns an established link to a replica in this node's zone, unless the primary is in that zone.
     fn link_to_near_replica(&mut self, forwarder: &mut Forwarder, primary: u16) -> Option<LinkId> {
         let (nodes, zone) = (&self.topology.nodes, self.topology.myself().zone);
         let is_near = |node: &NodeView| node.replicaof == primary && node.zone == zone && !is_gone(node);
@@ -199,7 +199,7 @@ impl Plane {
         link.expected.push_back(Expected { client: forwarder.client, call: wave.first + place as u64, skip });
     }
 
-    /// Sends the refused calls again, once all others are answered: the first few times at once, then if it `is_tick`.
+    /// Retries rejected calls once all others are answered: immediately at first, then once per tick.
     #[inline]
     pub(super) fn retry_if_due(&mut self, forwarder: &mut Forwarder, is_tick: bool) {
         const AT_ONCE: u32 = 3;
@@ -224,7 +224,7 @@ impl Plane {
             call.state = State::Sent;
             forwarder.wave.sent += 1;
             let (word, rest) = error.split_once(' ').unwrap_or_default();
-            // Its keys have left: what was done after it was about others.
+            // Its keys have moved, so later completed calls used other keys.
             let is_redirected = matches!(word, "ASK" | "MOVED");
             let conflicting =
                 last_done.get(&slot).map_or(0, |[any, write]| if call.kind == Kind::Read { *write } else { *any });
@@ -248,12 +248,12 @@ impl Plane {
     }
 }
 
-/// Returns whether it is of no use to connect to a node.
+/// Returns whether a node is failed, has no address or is still in its handshake.
 pub(super) fn is_gone(node: &NodeView) -> bool {
     node.flags.any(NodeFlags::FAIL.with(NodeFlags::NO_ADDRESS).with(NodeFlags::HANDSHAKE))
 }
 
-/// Returns for each slot the place of its last call that is done, and of the last such that may have written.
+/// Returns, per slot, the indexes of the last completed call and the last completed possible write.
 fn last_done_by_slot(wave: &Wave) -> HashMap<Slot, [usize; 2]> {
     let mut last: HashMap<Slot, [usize; 2]> = HashMap::new();
     for (place, call) in wave.calls.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Which nodes a proxied client's command goes to.
+//! Routes a proxied client's commands to nodes.
 
 use super::calls::is_gone;
 use super::forwarder::{Forwarder, Gather, Kind, Sink, Target};
@@ -23,19 +23,19 @@ use crate::slot::Slot;
 use hashbrown::HashMap;
 use std::sync::Arc;
 
-/// How the directives begin that say how data behaves: CONFIG SET of these is for all nodes.
+/// Prefixes of directives that affect data behavior. CONFIG SET sends these to all nodes.
 const OF_DATA: [&str; 9] =
     ["hash-max-", "list-", "set-max-", "zset-max-", "stream-", "hll-", "lazyfree-", "maxmemory-policy", "notify-"];
 
-/// What is done with a command.
+/// How to route a command.
 pub(super) enum Plan {
-    /// It is this node's.
+    /// Execute locally.
     Here,
     One(Slot, Kind),
-    /// A command for each slot of its keys, which have so many arguments each.
+    /// Split by slot, with this many arguments per key.
     Split(usize),
     Primaries(Merge, Kind),
-    /// This node first, then the others; these are not waited for long if they are `Optional`.
+    /// This node first, then the others, with a short timeout if `Optional`.
     Nodes(Merge, Kind),
     Scan,
     Exec,
@@ -61,7 +61,7 @@ fn kind_of(command: &Command) -> Kind {
     if command.spec.is(flag::READONLY) { Kind::Read } else { Kind::Write }
 }
 
-/// Returns what is done with a command outside of a transaction.
+/// Plans a command outside a transaction.
 pub(super) fn plan(command: &Command, args: &[&[u8]]) -> Result<Plan, Error> {
     let name = command.spec.full_name();
     let is_of_data = |name: &&[u8]| OF_DATA.iter().any(|start| name.to_ascii_lowercase().starts_with(start.as_bytes()));
@@ -105,7 +105,7 @@ pub(super) fn plan(command: &Command, args: &[&[u8]]) -> Result<Plan, Error> {
 }
 
 impl Plane {
-    /// Sends plain commands with one key on, as most are. Returns how many.
+    /// Forwards the leading single-key commands on a fast path. Returns their count.
     #[inline(never)]
     pub(crate) fn forward_simple(&mut self, at: ClientSlot, requests: &[Request<'_>]) -> usize {
         if !self.clients[at].session.is_plain() || self.holds.has(Reason::ClientPause) {
@@ -127,7 +127,7 @@ impl Plane {
         })
     }
 
-    /// Does with a proxied client's command what a single server would.
+    /// Dispatches a proxied command with standalone semantics.
     pub(crate) fn dispatch_proxied(
         &mut self,
         at: ClientSlot,
@@ -174,7 +174,7 @@ impl Plane {
             return Flow::Retry(StallReason::Drain);
         }
         if name == "role" {
-            // This address takes writes, whatever its node is.
+            // The proxy accepts writes regardless of this node's role.
             self.reply(at).raw(b"*3\r\n$6\r\nmaster\r\n:0\r\n*0\r\n");
             return Flow::Done;
         }
@@ -186,7 +186,8 @@ impl Plane {
         flow
     }
 
-    /// Does `work`, which changes what a client hears. If that is proxied, its reply leaves when the other nodes know.
+    /// Runs `work`, which changes subscriptions or tracking. A proxied client's reply waits until upstream nodes have
+    /// the change.
     pub(crate) fn with_listeners<T>(&mut self, at: ClientSlot, work: impl FnOnce(&mut Plane) -> T) -> T {
         let waits = self.clients[at].session.ends.is_proxied && !self.transacting(at);
         let held = waits.then(|| self.clients[at].hold_replies_back());
@@ -197,7 +198,7 @@ impl Plane {
         result
     }
 
-    /// Has a client's links fit its session, and then lets the replies leave that are `held`.
+    /// Updates a client's links to match its session, then releases the `held` replies.
     fn follow_session(&mut self, at: ClientSlot, held: Option<u32>) {
         if self.clients.at(at).is_some() {
             self.with_forwarder(at, |plane, forwarder| {
@@ -228,7 +229,7 @@ impl Plane {
         true
     }
 
-    /// Returns what has become of the command; none: it is for this node.
+    /// Executes a plan. Returns `None` if the command is local.
     fn follow_plan(
         &mut self,
         forwarder: &mut Forwarder,
@@ -278,8 +279,8 @@ impl Plane {
         Ok(Some(if is_alone { Flow::Blocked } else { Flow::Done }))
     }
 
-    /// Returns EVAL and a script in the place of EVALSHA and its digest, if this node knows it: the owner of the keys may not.
-    /// Learns the script of an EVAL for that.
+    /// Rewrites EVALSHA to EVAL if the script is cached here, because the upstream node may lack it. Caches EVAL bodies
+    /// for this purpose.
     pub(super) fn body_of_script(&mut self, command: &Command, args: &[&[u8]]) -> Option<(&'static [u8], Vec<u8>)> {
         let name: &[u8] = match command.spec.full_name() {
             _ if !matches!(command.run, Run::Script) => return None,
@@ -296,7 +297,7 @@ impl Plane {
         self.scripts.known.find(args[1]).map(|(_, script)| (name, script.body.to_vec()))
     }
 
-    /// Sends a command on, written anew: on a link that others share, no node may read it otherwise than this one has.
+    /// Forwards a command, re-encoded so that upstream cannot parse it differently and desynchronize a shared link.
     #[inline(always)]
     fn forward(&mut self, forwarder: &mut Forwarder, args: &[&[u8]], slot: Slot, kind: Kind) {
         let (start, number) = (forwarder.wave.text.len(), self.clients[forwarder.client.index].owe());
@@ -310,7 +311,7 @@ impl Plane {
         self.gather_into(forwarder, number, merge, parts);
     }
 
-    /// Sends calls, at least one, whose replies make the client's reply with this number.
+    /// Sends one or more calls whose replies are merged into reply `number`.
     pub(super) fn gather_into(&mut self, forwarder: &mut Forwarder, number: u32, merge: Merge, parts: &[Part<'_>]) {
         let gather = forwarder.wave.gathers.len() as u32;
         forwarder.wave.gathers.push(Gather {
@@ -345,7 +346,7 @@ impl Plane {
         self.gather(forwarder, merge, &parts);
     }
 
-    /// Returns each primary's place in the topology, with its first slot.
+    /// Returns each primary's topology index and first slot.
     pub(super) fn first_slots(&self) -> Vec<(u16, Slot)> {
         let mut seen = vec![false; self.topology.nodes.len()];
         let owned = self.topology.owners.iter().copied().zip(Slot::all()).filter(|(node, _)| *node != NO_NODE);
@@ -370,7 +371,7 @@ impl Plane {
         Ok(())
     }
 
-    /// Takes a step of SCAN at the owner of the cursor's slot, as far as the next slots are its, too.
+    /// Runs a SCAN step on the owner of the cursor's slot, over its contiguous slot range.
     fn scan_cluster(&mut self, forwarder: &mut Forwarder, args: &[&[u8]]) -> Result<(), Error> {
         let cursor = parse_cursor(args[1])?;
         let slot = Slot::new(slot_of_cursor(cursor) as u16).ok_or(Error::Syntax)?;

@@ -1,10 +1,10 @@
-//! What is kept for one proxied client: the calls that it has under way, and how it reaches nodes.
+//! Per-client proxy state: calls in flight and routes.
 //!
-//! # Order
+//! # Ordering
 //!
-//! Calls that are under way together are a *wave*, and all go by one topology: so those of a slot share a link. When one is refused,
-//! no more join, and when all others are answered the refused ones are sent again in their order. One that a later call for its slot
-//! has overtaken is not: its client gets an error instead. Calls for different nodes are executed side by side.
+//! Calls in flight together form a *wave*. A wave uses one topology, so calls for a slot share a link. After a
+//! rejection no calls join, and once the rest are answered, rejected calls are retried in order. A call overtaken by a
+//! later one for its slot fails instead. Calls to different nodes run concurrently.
 
 use super::links::Identity;
 use super::merge::Merge;
@@ -15,24 +15,24 @@ use crate::slot::Slot;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// See the module's header.
+/// The state of one proxied client.
 pub(super) struct Forwarder {
     pub client: ClientRef,
     pub identity: Arc<Identity>,
     pub wave: Wave,
-    /// The topology that the wave and `routes` are of.
+    /// The topology generation of the wave and `routes`.
     pub generation: u64,
-    /// The link for the slots of each node, by its place in the topology, as far as it was needed.
+    /// Cached links by topology index.
     pub routes: Vec<(u16, LinkId)>,
     /// Whether the wave is of reads that replicas may answer.
     pub is_near: bool,
-    /// The slot of its watched keys, and the link that watches them; none: they may have changed unseen.
+    /// The watched slot and its link. Without a link, the keys may have changed undetected.
     pub watch: Option<(Slot, Option<LinkId>)>,
-    /// The links on which it hears pushes.
+    /// Its links for push messages.
     pub listeners: Vec<LinkId>,
 }
 
-/// The calls of a client since it last had none under way.
+/// A client's calls since it last had none in flight.
 #[derive(Default)]
 pub(super) struct Wave {
     pub calls: Vec<Call>,
@@ -44,7 +44,7 @@ pub(super) struct Wave {
     /// How many are [`State::Sent`], and how many are not [`State::Done`].
     pub sent: usize,
     pub open: usize,
-    /// When it began, or a call was first refused, in ms; and how often refused ones were sent again.
+    /// The time (ms) of its start or first rejection. `tries` counts retries.
     pub since: u64,
     pub tries: Option<u32>,
 }
@@ -61,7 +61,7 @@ pub(super) struct Call {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Target {
-    /// Whoever has this slot.
+    /// The owner of this slot.
     Slot(Slot),
     /// This link, and no other.
     Link(LinkId),
@@ -69,14 +69,14 @@ pub(super) enum Target {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// It can be repeated.
+    /// Safe to retry.
     Read,
-    /// The same, and a tracking client does not want its keys remembered.
+    /// Like `Read`, but excluded from tracking.
     UntrackedRead,
     Write,
-    /// It may wait for ever, and is repeated: what it took is lost with its reply anyway.
+    /// May block indefinitely. Retried, since anything it popped is lost with its reply anyway.
     Blocking,
-    /// It is not waited for long.
+    /// Has a short timeout.
     Optional,
     Watch,
     /// A transaction that is not executed if its link is gone.
@@ -86,7 +86,7 @@ pub(super) enum Kind {
 /// Where the reply goes.
 #[derive(Clone, Copy)]
 pub(super) enum Sink {
-    /// To this place in the client's order.
+    /// To the client, as this reply number.
     Client(u32),
     /// To this part of that gather.
     Gather(u32, u32),
@@ -94,7 +94,7 @@ pub(super) enum Sink {
 
 pub(super) enum State {
     Sent,
-    /// It was not executed, for this error.
+    /// Rejected with this error, without being executed.
     Refused(Box<[u8]>),
     Done,
 }
@@ -118,7 +118,7 @@ impl Wave {
         self.calls.last().is_some_and(|call| call.kind == Kind::Blocking)
     }
 
-    /// Returns the place of a call that waits for its reply.
+    /// Returns the index of a call awaiting its reply.
     #[inline]
     pub fn place_of(&self, call: u64) -> Option<usize> {
         let place = call.checked_sub(self.first)? as usize;

@@ -1,6 +1,6 @@
-//! A core's connections to the nodes of its cluster, without their sockets: what is to be sent, and whose replies will come.
+//! Sans-I/O upstream connections: pending output and expected replies.
 //!
-//! No command leaves before the greeting is answered. So the commands of a link that never came about were surely not executed.
+//! Commands are sent only after the handshake, so those on a link that was never established cannot have run.
 
 use crate::base::ids::{ClientRef, Db};
 use crate::contract::ack_policy::AckPolicy;
@@ -13,7 +13,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// What a node is told of the clients of a link. Those with the same share one.
+/// The session settings of a link. Clients with equal identities share links.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) struct Identity {
     pub user: Box<[u8]>,
@@ -33,19 +33,19 @@ pub(super) struct Identity {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Purpose {
     Commands,
-    /// Reads at a replica that is at most so many ms behind.
+    /// Replica reads with this maximum lag in milliseconds.
     NearReads(u64),
     /// Messages and invalidations.
     Pushes,
 }
 
-/// A reply that will come.
+/// An expected reply.
 #[derive(Clone, Copy)]
 pub(super) struct Expected {
     pub client: ClientRef,
-    /// The number of its call among all of that client.
+    /// The client's call number.
     pub call: u64,
-    /// How many replies come before it that nobody wants.
+    /// The number of preceding replies to discard.
     pub skip: u32,
 }
 
@@ -55,7 +55,7 @@ pub(super) struct Link {
     pub address: SocketAddr,
     pub identity: Arc<Identity>,
     pub purpose: Purpose,
-    /// What is not sent yet of the greeting, and how many replies to it are missing.
+    /// Unsent handshake bytes. `ungreeted` counts the outstanding handshake replies.
     pub greeting: Vec<u8>,
     pub ungreeted: usize,
     /// The node's CLIENT ID for it.
@@ -66,7 +66,7 @@ pub(super) struct Link {
     pub skipped_error: Option<Box<[u8]>>,
     pub input: Vec<u8>,
     pub framer: Framer,
-    /// When something last came, or was first waited for, in ms.
+    /// The time (ms) of the last input, or the start of the current wait.
     pub active_at: u64,
     /// What it has subscribed to: command and channel.
     pub subscribed: BTreeSet<(&'static str, Arc<[u8]>)>,
@@ -78,7 +78,7 @@ pub struct Links {
     pub(super) all: HashMap<LinkId, Link>,
     by_use: HashMap<(NodeId, Purpose, Arc<Identity>), LinkId>,
     last: u64,
-    /// What the driver is to do, in this order.
+    /// Pending driver operations, in order.
     pub orders: Vec<Order>,
 }
 
@@ -91,7 +91,7 @@ pub(super) fn encode(out: &mut Vec<u8>, args: &[impl AsRef<[u8]>]) {
 }
 
 impl Link {
-    /// Adds a command to the greeting.
+    /// Adds a command to the handshake.
     pub fn greet(&mut self, args: &[impl AsRef<[u8]>]) {
         encode(&mut self.greeting, args);
         self.ungreeted += 1;
@@ -158,7 +158,7 @@ impl Links {
         id
     }
 
-    /// Returns a link, and has what is added to its output sent.
+    /// Returns a link and schedules a send of its output.
     #[inline]
     pub(super) fn for_sending(&mut self, id: LinkId, now: u64) -> Option<&mut Link> {
         let link = self.all.get_mut(&id)?;
@@ -183,7 +183,7 @@ impl Links {
         self.all.iter().filter(|(_, link)| wanted(link)).map(|(id, _)| *id).collect()
     }
 
-    /// Returns the bytes that may leave now.
+    /// Takes the bytes that are ready to send.
     pub fn take_output(&mut self, id: LinkId) -> Vec<u8> {
         const RESERVED: usize = 16 * 1024;
         match self.all.get_mut(&id) {

@@ -1,8 +1,8 @@
-//! What other nodes push for a proxied client: invalidations, keyspace events, messages of shard channels.
+//! Relays invalidations, keyspace events and shard channel messages to proxied clients.
 //!
-//! The client subscribes and tracks on this node as any other; ordinary messages reach it over the cluster bus. For the rest it has
-//! a *listener* at each node that matters, a link in RESP3, and these follow the topology. Whenever an invalidation may have been
-//! missed, the client is told to forget all that it has cached.
+//! The client subscribes and tracks locally, and ordinary messages arrive over the cluster bus. For the rest it has a
+//! *listener*, a RESP3 link, to each relevant node in the current topology. If an invalidation may have been lost, its
+//! whole cache is invalidated.
 
 use super::calls::is_gone;
 use super::dispatch::Part;
@@ -19,7 +19,7 @@ use crate::slot::Slot;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// How the channels of keyspace events begin.
+/// The prefix of keyspace event channels.
 const EVENTS: &[u8] = b"__key";
 
 /// A command and its channel, or `PREFIX` and a prefix of keys.
@@ -32,7 +32,7 @@ fn may_match_events(pattern: &[u8]) -> bool {
 }
 
 impl Plane {
-    /// Takes note that `topology` is about to replace the one in use.
+    /// Prepares for a topology change.
     pub(crate) fn reroute_proxy(&mut self, topology: &Topology) {
         self.proxy.generation += 1;
         let tracking = self.proxy.forwarders.iter().flatten().filter(|forwarder| forwarder.identity.tracking.is_some());
@@ -42,7 +42,7 @@ impl Plane {
         }
     }
 
-    /// Returns what a client wants to hear at each node. This one hears by itself what happens in its own shard.
+    /// Returns the subscriptions that a client needs on each node. Events in this node's shard are delivered locally.
     fn wanted_subscriptions(&self, client: ClientRef) -> BTreeMap<u16, BTreeSet<Subscription>> {
         let (session, topology) = (&self.clients[client.index].session, &self.topology);
         let (mut everywhere, mut wanted) = (BTreeSet::new(), BTreeMap::new());
@@ -76,7 +76,7 @@ impl Plane {
         wanted
     }
 
-    /// Has a client's listeners subscribe to what it wants by now, at the nodes that have it by now.
+    /// Updates a client's listeners to match its subscriptions and the topology.
     pub(super) fn renew_listeners(&mut self, forwarder: &mut Forwarder) {
         let wanted = self.wanted_subscriptions(forwarder.client);
         if !wanted.is_empty() && forwarder.identity.owner.is_none() {
@@ -111,7 +111,7 @@ impl Plane {
                     encode(&mut link.greeting, &[&b"CLIENT"[..], b"TRACKING", b"ON", b"BCAST", b"PREFIX", name]);
                     link.ungreeted += 1;
                 }
-                // The next one is greeted with all prefixes.
+                // The new link's handshake includes all prefixes.
                 "PREFIX" => {
                     self.proxy.links.close(id);
                     return self.invalidate_for(client, None);
@@ -123,7 +123,7 @@ impl Plane {
         link.subscribed = wanted;
     }
 
-    /// Lets the client's replies from `number` on leave when its listeners have subscribed.
+    /// Releases replies from `number` on once the listeners have subscribed.
     pub(super) fn await_subscriptions(&mut self, forwarder: &mut Forwarder, number: u32) {
         let ask = |link: &LinkId| (Target::Link(*link), Kind::Optional, vec![&b"HELLO"[..]]);
         let parts: Vec<Part<'_>> = forwarder.listeners.iter().map(ask).collect();
@@ -133,7 +133,7 @@ impl Plane {
         }
     }
 
-    /// Keeps a new link for commands from serving until its node tracks what it reads, for `listener`.
+    /// Delays a new command link until its tracking is redirected to `listener`.
     pub(super) fn await_listener(&mut self, id: LinkId, listener: LinkId) {
         self.proxy.links.all.get_mut(&id).into_iter().for_each(|link| link.ungreeted += 1);
         if self.proxy.links.all.get(&listener).is_some_and(|listener| listener.ungreeted == 0) {
@@ -141,12 +141,12 @@ impl Plane {
         }
     }
 
-    /// Goes on with what has waited for a listener.
+    /// Resumes work that waited for a listener's handshake.
     pub(super) fn listener_is_up(&mut self, id: LinkId) {
         let links = &mut self.proxy.links;
         let Some(listener) = links.all.get(&id) else { return };
         let Some(no_loop) = listener.identity.tracking else {
-            // Who tracks by prefixes has missed what changed before, unless it still waits to be told that it tracks.
+            // A BCAST client has missed earlier changes, unless CLIENT TRACKING has not replied yet.
             let (owner, awaited) = (listener.identity.owner, listener.expected.front().copied());
             let is_awaited = awaited.is_some_and(|expected| self.kind_of_call(expected).is_some());
             return owner.into_iter().filter(|_| !is_awaited).for_each(|client| self.invalidate_for(client, None));
@@ -162,7 +162,7 @@ impl Plane {
         links.orders.push(Order::Send(tracked));
     }
 
-    /// Hands a client what was pushed for it, if it still wants that.
+    /// Relays a push message if the client is still subscribed.
     pub(super) fn pass_push_on(&mut self, client: ClientRef, frame: &[u8]) {
         let parts: Vec<&[u8]> = elements(frame).collect();
         let word = |place: usize| parts.get(place).and_then(|part| content(part)).unwrap_or_default();

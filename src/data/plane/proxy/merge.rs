@@ -1,4 +1,4 @@
-//! One reply out of those of several nodes, as a single server would have given it.
+//! Merges replies from several nodes into that of a standalone server.
 
 use crate::base::limits::SLOTS;
 use crate::data::store::{cursor_at, slot_of_cursor};
@@ -8,7 +8,7 @@ use crate::slot::Slot;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// Fields of INFO that are told for all primaries together, beside the keyspace.
+/// INFO fields summed over all primaries, in addition to the keyspace.
 const SUMMED: [&str; 7] = [
     "blocked_clients",
     "expired_keys",
@@ -19,7 +19,7 @@ const SUMMED: [&str; 7] = [
     "lazyfreed_objects",
 ];
 
-/// How replies are merged. Unless it is said otherwise, an error of any part is the reply.
+/// A merge strategy. Unless noted, an error in any part becomes the reply.
 pub(super) enum Merge {
     /// The first reply.
     All,
@@ -28,11 +28,11 @@ pub(super) enum Merge {
     /// The first that is no error, if there is one.
     Any,
     Sum,
-    /// The least number, or the least at each place.
+    /// The minimum, element-wise for arrays.
     Least,
     /// For each key, the next value of this part.
     Values(Vec<u32>),
-    /// The elements of all, each once.
+    /// The distinct elements of all replies.
     Union,
     /// One that is not null.
     Random,
@@ -42,7 +42,7 @@ pub(super) enum Merge {
     Counts,
     /// This node's INFO, with the sums of the primaries that answer.
     Info,
-    /// A step of SCAN over these slots, at a node whose cursors tell no slot if it `is_foreign`.
+    /// A SCAN step over these slots. A foreign node's cursors do not encode a slot.
     Scan {
         slots: Range<usize>,
         is_foreign: bool,
@@ -111,7 +111,7 @@ fn write_counts(reply: &mut Reply<'_>, parts: &[Vec<u8>]) {
     }
 }
 
-/// Writes the keys that lie in `slots`, and a cursor that tells its slot as those of this project do.
+/// Writes the keys in `slots` and a cursor that encodes the next slot.
 fn write_scan(reply: &mut Reply<'_>, step: &[u8], slots: &Range<usize>, is_foreign: bool) {
     let mut step = elements(step);
     let told = step.next().and_then(content).and_then(|text| str::from_utf8(text).ok()?.parse::<u64>().ok());

@@ -1,14 +1,14 @@
-//! One address for the whole cluster: commands of clients that know nothing of slots are sent on to the nodes that own them.
+//! The cluster proxy: forwards commands from cluster-unaware clients to the nodes that own their slots.
 //!
 //! ```text
-//! command -> dispatch: here, to one slot, to several, to all nodes?
-//!         -> calls:    each part is a call in its client's wave; its reply's place is kept
-//!         -> links:    ordinary client connections, one for each node and login, which the core's clients share
-//! reply   <- replies:  passed on as it is, merged with others, or its call is sent again where a redirection says
+//! command -> dispatch: local, one slot, several slots or all nodes
+//!         -> calls:    each part joins the client's wave and reserves its reply position
+//!         -> links:    ordinary client connections, pooled per core by node and identity
+//! reply   <- replies:  relayed, merged, or retried after a redirect
 //! ```
 //!
-//! This node's own slots go the same way, over a link to itself: so a slot that moves or a failover is one case, wherever it happens.
-//! A client that waits for keys, watches or tracks them has links of its own. What other nodes push: `listen`.
+//! Local slots use a loopback link, so migration and failover need no special case. Clients that use blocking commands,
+//! WATCH or tracking get dedicated links. `listen` relays push messages.
 
 mod calls;
 mod dispatch;
@@ -23,14 +23,14 @@ use crate::base::ids::ClientSlot;
 use forwarder::Forwarder;
 use links::Links;
 
-/// What a core has for its proxied clients.
+/// One core's proxy state.
 #[derive(Default)]
 pub struct Proxy {
     /// Its connections to nodes.
     pub links: Links,
-    /// By the places of their clients. One is taken out while it is worked on.
+    /// Indexed by client slot. An entry is taken out while in use.
     forwarders: Vec<Option<Box<Forwarder>>>,
-    /// How many topologies there have been.
+    /// Incremented on each topology change.
     generation: u64,
 }
 
@@ -56,7 +56,7 @@ impl Proxy {
         self.forwarder(at).is_some_and(|forwarder| forwarder.watch.is_some())
     }
 
-    /// Returns whether a client waits at another node for something that may never come.
+    /// Returns whether a client is blocked on an upstream node.
     pub(crate) fn is_blocked(&self, at: ClientSlot) -> bool {
         self.forwarder(at).is_some_and(|forwarder| forwarder.wave.is_blocked())
     }

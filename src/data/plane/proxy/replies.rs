@@ -1,4 +1,4 @@
-//! What comes over links, and what becomes of calls whose link is lost.
+//! Handles upstream replies and link failures.
 
 use super::calls::{UNREACHED, is_gone};
 use super::forwarder::{Forwarder, Kind, Sink, State, Target};
@@ -12,12 +12,12 @@ use crate::resp::frame::{Framer, NoReply, elements, integer};
 use bumpalo::Bump;
 use rand_xoshiro::rand_core::Rng;
 
-/// How long an optional call is waited for, a replica for a read, and a shared link is kept unused, in ms.
+/// Timeouts for optional calls, replica reads and idle shared links.
 const OPTIONAL_MS: u64 = 250;
 const NEAR_READ_MS: u64 = 1000;
 const IDLE_MS: u64 = 60_000;
 
-/// How the errors begin that say: this was not executed, and can be elsewhere or later.
+/// Prefixes of errors that mean a command did not run and can be retried.
 const REFUSALS: [&str; 9] = [
     "-MOVED ",
     "-ASK ",
@@ -39,7 +39,7 @@ fn is_refusal(reply: &[u8]) -> bool {
 }
 
 impl Plane {
-    /// Takes bytes that came over a link.
+    /// Handles bytes received on a link.
     pub(crate) fn proxy_received(&mut self, id: LinkId, bytes: &[u8], bump: &Bump) {
         let now = self.proxy_now();
         let Some(link) = self.proxy.links.all.get_mut(&id) else { return };
@@ -64,8 +64,7 @@ impl Plane {
         }
     }
 
-    /// Passes on the replies for one client that `rest` begins with, as long as there is nothing to think about. Returns whether
-    /// there were any.
+    /// Relays one client's leading replies that need no special handling. Returns whether there were any.
     fn take_plain_replies(&mut self, id: LinkId, rest: &mut &[u8], framer: &mut Framer, bump: &Bump) -> bool {
         let is_plain = |link: &&mut Link| link.ungreeted == 0 && link.skipped_error.is_none();
         let Some(link) = self.proxy.links.all.get_mut(&id).filter(is_plain) else { return false };
@@ -140,7 +139,7 @@ impl Plane {
         }
     }
 
-    /// Does `work` on the calls of a client that is still there, and then what has become possible.
+    /// Runs `work` on a live client's calls, then retries or resumes as needed.
     #[inline(always)]
     fn settle_calls(&mut self, client: ClientRef, bump: &Bump, work: impl FnOnce(&mut Plane, &mut Forwarder)) {
         if self.clients.get(client).is_none() {
@@ -152,11 +151,11 @@ impl Plane {
             forwarder.wave.open == 0
         });
         if is_done {
-            self.replies_came(client, bump);
+            self.resume_if_drained(client, bump);
         }
     }
 
-    /// Ends a call that was sent with this reply.
+    /// Completes a call with `reply`.
     #[inline]
     pub(super) fn end_call(&mut self, forwarder: &mut Forwarder, place: usize, reply: &[u8]) {
         let wave = &mut forwarder.wave;
@@ -182,7 +181,7 @@ impl Plane {
         self.end_call(forwarder, place, &reply);
     }
 
-    /// Takes note that a call was not executed.
+    /// Records that a call was rejected without running.
     #[cold]
     pub(super) fn refuse_call(&mut self, forwarder: &mut Forwarder, place: usize, error: &[u8]) {
         let wave = &mut forwarder.wave;
@@ -201,12 +200,12 @@ impl Plane {
         }
     }
 
-    /// Takes note that a link has ended, or could not be made.
+    /// Handles a disconnect or a failed connection attempt.
     pub(crate) fn proxy_link_lost(&mut self, id: LinkId, bump: &Bump) {
         self.give_up_link(id, None, bump);
     }
 
-    /// Closes a link. Its calls end with the `refusal` of its greeting, or are sent again where that is safe.
+    /// Closes a link. Its calls fail with the handshake's `refusal`, or are retried where safe.
     fn give_up_link(&mut self, id: LinkId, refusal: Option<&[u8]>, bump: &Bump) {
         let Some(link) = self.proxy.links.close(id) else { return };
         if let Some(client) = link.identity.owner.filter(|_| link.identity.tracking.is_some() && link.ungreeted == 0) {
@@ -223,7 +222,7 @@ impl Plane {
         for expected in link.expected {
             let is_in_doubt =
                 link.ungreeted == 0 && matches!(self.kind_of_call(expected), Some(Kind::Write | Kind::WatchedExec));
-            // Programs that know one server are prepared for a lost connection, and may end for an error that they do not know.
+            // Standalone clients handle disconnects, but may crash on an unknown error.
             if is_in_doubt && self.settings.proxy.closes_in_doubt {
                 self.close(expected.client.index);
             }
@@ -244,8 +243,8 @@ impl Plane {
         forwarder.and_then(|found| Some(found.wave.calls[found.wave.place_of(expected.call)?].kind))
     }
 
-    /// Does the regular work: gives up on nodes that are silent, tries refused calls again.
-    pub(crate) fn tend_proxy(&mut self, bump: &Bump) {
+    /// Times out unresponsive links and retries rejected calls.
+    pub(crate) fn tick_proxy(&mut self, bump: &Bump) {
         if self.proxy.forwarders.is_empty() {
             return;
         }
@@ -304,7 +303,7 @@ impl Plane {
             })
     }
 
-    /// Forgets what a client has at other nodes.
+    /// Drops a client's proxy state and dedicated links.
     pub(crate) fn forget_proxied(&mut self, at: ClientSlot) {
         if let Some(mut forwarder) = self.proxy.take(at) {
             self.close_private_links(&mut forwarder);

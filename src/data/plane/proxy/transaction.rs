@@ -1,6 +1,6 @@
-//! A proxied client's transaction is queued here, and goes to the owner of its slot as one call.
+//! Proxied transactions are queued locally, and sent to the slot's owner as one call.
 //!
-//! Watched keys are watched by a link of the client's own. If that is lost, or the slot moves, they count as changed.
+//! WATCH uses a dedicated link. If it is lost or the slot moves, the keys count as changed.
 
 use super::dispatch::{Plan, common_slot, plan};
 use super::forwarder::{Forwarder, Kind, Sink, Target};
@@ -14,7 +14,7 @@ use crate::resp::Error;
 use crate::slot::Slot;
 
 impl Plane {
-    /// Sends a client's transaction on. None: it is for this node, as it has no keys or is not to be executed.
+    /// Forwards a transaction. Returns `None` if it is handled locally because it has no keys or was aborted.
     pub(super) fn forward_transaction(&mut self, forwarder: &mut Forwarder) -> Result<Option<Flow>, Error> {
         let at = forwarder.client.index;
         let Some(transaction) = self.clients[at].session.multi.as_deref().filter(|transaction| !transaction.broken)
@@ -64,7 +64,7 @@ impl Plane {
                     return Err(Error::new(format!("ERR '{name}' is for all nodes, and a transaction runs on one")));
                 }
                 _ if matches!(name, "ping" | "echo") => {}
-                // It would change a link that others share, or another node than the client means.
+                // It would alter a shared link, or affect an unintended node.
                 _ if matches!(command.spec.group(), "connection" | "cluster")
                     || command.spec.is(flag::ADMIN)
                     || name.ends_with("subscribe") =>
@@ -82,7 +82,7 @@ impl Plane {
         }
     }
 
-    /// Forgets what a client watches at other nodes.
+    /// Removes a client's upstream watches.
     pub(crate) fn unwatch_proxied(&mut self, at: ClientSlot) {
         if self.proxy.watches(at) {
             self.with_forwarder(at, Plane::unwatch_links);

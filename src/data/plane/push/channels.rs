@@ -7,7 +7,7 @@ use crate::contract::publications::Published;
 use crate::data::plane::client::Client;
 use crate::data::plane::client::subscriptions::Kind;
 use crate::data::plane::client::table::Clients;
-use crate::data::plane::message::query::{Answer, PubSubQuestion};
+use crate::data::plane::message::query::{Answer, PubSubQuery};
 use crate::data::plane::output::Out;
 use crate::data::subscribers::Subscribers;
 use crate::resp::{Error, Proto, Reply};
@@ -28,7 +28,7 @@ pub struct PubSub {
 fn confirm(client: &mut Client, out: &mut Out, (kind, verb): (Kind, &str), name: Option<&[u8]>) {
     client.session.subscriptions.take_if(|subscriptions| subscriptions.is_empty());
     client.refresh_fast_path();
-    let count = client.session.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.told(kind));
+    let count = client.session.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.reply_count(kind));
     let mut reply = out.message_to(client);
     reply.push(3);
     reply.bulk(verb.as_bytes());
@@ -131,16 +131,16 @@ impl PubSub {
     }
 
     /// Returns this core's part of the reply to PUBSUB.
-    pub fn answer(&self, question: &PubSubQuestion) -> Answer {
+    pub fn answer(&self, question: &PubSubQuery) -> Answer {
         let names = |table: &Table, pattern: Option<&[u8]>| {
             let matches =
                 |name: &&Arc<[u8]>| pattern.is_none_or(|pattern| glob::matches(pattern, name, Case::Sensitive));
             Answer::Strings(table.keys().filter(matches).map(|name| name.to_vec()).collect())
         };
         match question {
-            PubSubQuestion::Channels { pattern, sharded } => names(self.channels(*sharded), pattern.as_deref()),
-            PubSubQuestion::Patterns => names(&self.tables[Kind::Pattern as usize], None),
-            PubSubQuestion::Subscribers { channels, sharded } => {
+            PubSubQuery::Channels { pattern, sharded } => names(self.channels(*sharded), pattern.as_deref()),
+            PubSubQuery::Patterns => names(&self.tables[Kind::Pattern as usize], None),
+            PubSubQuery::Subscribers { channels, sharded } => {
                 let count = |name: &[u8]| self.channels(*sharded).get(name).map_or(0, |set| set.len() as u64);
                 Answer::Counts(channels.iter().map(|name| count(name)).collect())
             }

@@ -1,5 +1,4 @@
-//! What clients get without having asked for it just now: messages of channels ([`pubsub`]), the commands of others
-//! ([`monitor`]), and word of keys that have changed ([`tracking`]: what a client asks for; [`invalidation`]: who is told).
+//! Server-initiated messages: [`pubsub`], [`monitor`] and client-side caching ([`tracking`] and [`invalidation`]).
 
 pub mod channels;
 pub mod invalidation;
@@ -14,19 +13,19 @@ mod tracking_tests;
 use crate::base::ids::CoreId;
 use crate::data::subscribers::Subscribers;
 
-/// Clients of this core that are told things, and what.
+/// One core's push message state.
 pub struct Push {
     /// Subscribers of this core.
     pub pubsub: channels::PubSub,
     outbox: publish::Outbox,
-    /// Clients who see all commands.
+    /// MONITOR clients.
     pub monitors: monitor::Monitors,
-    /// Clients that track keys, and what they are to be told.
+    /// Tracking clients and their pending invalidations.
     pub invalidations: invalidation::Invalidations,
 }
 
 impl Push {
-    /// Returns the state of a core among `cores`, whose clients have asked for nothing yet.
+    /// Creates the initial state.
     pub fn new(core: CoreId, cores: usize, directory: Subscribers) -> Push {
         Push {
             pubsub: channels::PubSub::new(core, directory),

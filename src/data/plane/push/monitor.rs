@@ -1,11 +1,10 @@
-//! MONITOR: every command of every core as a line for those who watch.
+//! MONITOR across cores.
 //!
-//! The core of a client's connection makes the line when the command is about to be executed; the core that runs a
-//! script makes those of the script's commands. At the end of its turn a core sends its lines to the cores that have
-//! monitoring clients. There they wait for one turn more, and are put in the order of their times: so a line can't
-//! overtake one that was made before it on another core.
+//! A line is produced just before execution by the client's core, or by the script's core for script calls. Each turn's
+//! lines are sent to the cores with monitors. These buffer them for one more turn and sort them by time, so that no
+//! line overtakes an earlier one from another core.
 //!
-//! While nobody monitors, no core has `free` taken from it, and none of this is reached.
+//! Without monitors, commands stay on the fast path and never reach this code.
 
 use crate::base::ids::{ClientRef, ClientSlot, CoreId, Db};
 use crate::data::command::redact::redacted;
@@ -23,16 +22,16 @@ use std::sync::Arc;
 /// Handlers of this file; they wait for all earlier replies of their client.
 pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[("monitor", monitor)];
 
-/// See the module's header.
+/// One core's MONITOR state.
 #[derive(Default)]
 pub struct Monitors {
     /// The cores that have monitoring clients.
     pub(crate) cores: Vec<CoreId>,
-    /// The clients of this core that monitor, and whether they have been told OK.
+    /// Local monitors, and whether each has received its OK.
     here: Vec<(ClientRef, bool)>,
     /// The lines that this core has made in this turn.
     made: Vec<Line>,
-    /// How many there were when the command began that is being dispatched, if it has a line.
+    /// The index in `made` of the current command's line, if any.
     mark: Option<usize>,
     /// The lines for clients of this core that came in this turn.
     fresh: Vec<Line>,
@@ -41,7 +40,7 @@ pub struct Monitors {
 }
 
 impl Monitors {
-    /// Returns whether anybody monitors.
+    /// Returns whether any core has a monitor.
     pub fn is_on(&self) -> bool {
         !self.cores.is_empty()
     }
@@ -51,19 +50,19 @@ impl Monitors {
         !self.held.is_empty()
     }
 
-    /// The command being dispatched is not executed, or not yet: it has no line.
+    /// Removes the line of a command that was rejected or will be retried.
     pub fn retract(&mut self) {
         if let Some(mark) = self.mark.take() {
             self.made.truncate(mark);
         }
     }
 
-    /// The last command's line stays, whatever comes.
+    /// Prevents the last line from being retracted.
     pub fn keep(&mut self) {
         self.mark = None;
     }
 
-    /// Returns what is due, in the order of time.
+    /// Takes the lines that are due, sorted by time.
     fn take_due(&mut self, hold: bool) -> Vec<Line> {
         let mut due = std::mem::take(&mut self.held);
         let last = due.iter().map(|line| line.at).max();
@@ -105,7 +104,7 @@ fn monitor(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Result<Flow, E
 }
 
 impl Plane {
-    /// Core `core` has clients that monitor, or has none any more.
+    /// Records whether `core` has monitors.
     pub(crate) fn monitored_by(&mut self, core: CoreId, on: bool) {
         self.push.monitors.cores.retain(|known| *known != core);
         if on {
@@ -114,7 +113,7 @@ impl Plane {
         self.holds.set_check(Reason::Monitor, self.push.monitors.is_on());
     }
 
-    /// A client monitors no more.
+    /// Ends a client's MONITOR mode.
     pub(crate) fn stop_monitoring(&mut self, at: ClientSlot) {
         let client = &mut self.clients[at];
         if !std::mem::take(&mut client.session.monitors) {
@@ -128,12 +127,12 @@ impl Plane {
             let core = self.core();
             self.monitored_by(core, false);
             for peer in self.data_cores().filter(|peer| *peer != core.into()).collect::<Vec<_>>() {
-                self.send(peer, Message::Tell(Notice::MonitorsNoMore(core)));
+                self.send(peer, Message::Tell(Notice::MonitorsGone(core)));
             }
         }
     }
 
-    /// A command of client `at` is about to be executed. EXEC has its line when its commands have theirs.
+    /// Records a command about to run. EXEC is recorded after its queued commands.
     #[cold]
     pub(crate) fn show(&mut self, at: ClientSlot, args: &[&[u8]], command: &Command) {
         let hidden = command.spec.is(flag::SKIP_MONITOR | flag::ADMIN) && !matches!(command.run, Run::Script);
@@ -148,9 +147,9 @@ impl Plane {
         }
     }
 
-    /// The same for a command of the running script.
+    /// Records a command of the running script.
     #[cold]
-    pub(crate) fn show_of_script(&mut self, db: Db, args: &[&[u8]], command: &Command) {
+    pub(crate) fn monitor_script_call(&mut self, db: Db, args: &[&[u8]], command: &Command) {
         if !command.spec.is(flag::SKIP_MONITOR | flag::ADMIN) {
             self.add_line(db, "lua", args, command);
         }
@@ -169,8 +168,8 @@ impl Plane {
         self.push.monitors.made.push(Line { at, text });
     }
 
-    /// EXEC is over, or was refused; `word` is how it was written.
-    pub(crate) fn show_exec(&mut self, at: ClientSlot, word: &[u8]) {
+    /// Records a finished or rejected EXEC, spelled as `word`.
+    pub(crate) fn monitor_exec(&mut self, at: ClientSlot, word: &[u8]) {
         if self.push.monitors.is_on()
             && let Some(command) = self.registry.find_by_full_name(b"exec").filter(|spec| self.registry.runs(spec))
         {
@@ -181,13 +180,13 @@ impl Plane {
     }
 
     /// Lines from another core.
-    pub(crate) fn lines_came(&mut self, lines: &[Line]) {
+    pub(crate) fn receive_monitor_lines(&mut self, lines: &[Line]) {
         if !self.push.monitors.here.is_empty() {
             self.push.monitors.fresh.extend_from_slice(lines);
         }
     }
 
-    /// Sends off this turn's lines, and gives those that are due to their readers.
+    /// Sends this turn's lines, and delivers those that are due.
     pub(crate) fn flush_lines(&mut self) {
         let monitors = &mut self.push.monitors;
         if !monitors.made.is_empty() {
@@ -195,7 +194,7 @@ impl Plane {
             let here = self.options.core;
             for core in monitors.cores.clone() {
                 if core == here {
-                    self.lines_came(&made);
+                    self.receive_monitor_lines(&made);
                 } else {
                     self.output.messages.push((ThreadId::from(core), Message::Tell(Notice::Lines(made.clone()))));
                 }

@@ -7,7 +7,7 @@ use crate::data::command::help;
 use crate::data::plane::Plane;
 use crate::data::plane::client::session::Session;
 use crate::data::plane::client::subscriptions::Kind;
-use crate::data::plane::message::query::{Answer, PubSubQuestion, Query};
+use crate::data::plane::message::query::{Answer, PubSubQuery, Query};
 use crate::data::plane::request::{Command, Finish, Flow, Request, SessionHandler};
 use crate::data::route::SlotAccess;
 use crate::resp::{Error, Proto};
@@ -70,7 +70,7 @@ fn channels(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, sharded: b
         reply.array(channels.len());
         channels.iter().for_each(|channel| reply.bulk(channel));
     });
-    let query = Query::PubSub(PubSubQuestion::Channels { pattern, sharded });
+    let query = Query::PubSub(PubSubQuery::Channels { pattern, sharded });
     plane.ask(at, plane.data_cores(), query, finish)
 }
 
@@ -90,7 +90,7 @@ fn subscribers(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, sharded
             reply.int(sum as i64);
         }
     });
-    let query = Query::PubSub(PubSubQuestion::Subscribers { channels, sharded });
+    let query = Query::PubSub(PubSubQuery::Subscribers { channels, sharded });
     plane.ask(at, plane.data_cores(), query, finish)
 }
 
@@ -99,7 +99,7 @@ fn patterns(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Result<Flow, 
         let count = merged_strings(answers).len();
         plane.reply(at).int(count as i64);
     });
-    plane.ask(at, plane.data_cores(), Query::PubSub(PubSubQuestion::Patterns), finish)
+    plane.ask(at, plane.data_cores(), Query::PubSub(PubSubQuery::Patterns), finish)
 }
 
 fn pubsub_help(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Result<Flow, Error> {

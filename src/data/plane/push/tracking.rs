@@ -1,6 +1,5 @@
-//! Client-side caching as a client asks for it: CLIENT TRACKING, CACHING, GETREDIR and TRACKINGINFO. Part of the
-//! client's session, on the core that has it; what follows from it is done in
-//! [`invalidation`](crate::data::plane::push::invalidation).
+//! CLIENT TRACKING, CACHING, GETREDIR and TRACKINGINFO. These update the session.
+//! [`invalidation`](crate::data::plane::push::invalidation) sends the messages.
 
 use super::invalidation::{Invalidations, Keys, Recipients};
 use crate::base::ids::CoreId;
@@ -66,7 +65,7 @@ impl TrackingArgs {
         Ok(wanted)
     }
 
-    /// Returns whether what is wished goes together, and with how the client tracks already. Texts and order are Redis's.
+    /// Validates the options against each other and the current mode, with Redis's errors in Redis's order.
     fn check(&self, current: Option<&Tracking>) -> Result<(), Error> {
         if !self.broadcast && !self.prefixes.is_empty() {
             return Err(Error::new("ERR PREFIX option requires BCAST mode to be enabled"));
@@ -99,7 +98,7 @@ impl TrackingArgs {
         })
     }
 
-    /// No key may have two of a client's prefixes.
+    /// Rejects overlapping prefixes.
     fn check_prefixes(&self, current: Option<&BTreeSet<Box<[u8]>>>) -> Result<(), Error> {
         let text = |prefix: &[u8]| String::from_utf8_lossy(prefix).into_owned();
         let refuse = |prefix: &[u8], what: &str, other: &[u8]| {
@@ -160,7 +159,7 @@ fn tracking(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     redirect_to(plane, at, on.then_some(wanted), ClientId(id as u64))
 }
 
-/// Finds the client that is to be told, and tracks. One that is between two cores is looked for again.
+/// Finds the redirect target and enables tracking. Retries if the target is moving between cores.
 fn redirect_to(plane: &mut Plane, at: ClientSlot, wanted: Option<TrackingArgs>, id: ClientId) -> Done {
     let next: Next = Box::new(move |plane, at, answers| {
         let found = answers.iter().zip(0..).find_map(|(answer, core)| match answer {
@@ -223,7 +222,7 @@ fn tracking_info(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
 }
 
 impl Session {
-    /// The number of the client that is told in this one's place; 0: none, -1: it does not track.
+    /// Returns the redirect target's ID, 0 without one, or -1 if tracking is off.
     pub fn redirection(&self) -> i64 {
         let redirect = |tracking: &Tracking| tracking.redirect.as_ref().map_or(0, |redirect| redirect.id.0 as i64);
         self.tracking.as_deref().map_or(-1, redirect)
@@ -252,7 +251,7 @@ impl Session {
 }
 
 impl Plane {
-    /// Lets a client track as it wishes (none: not at all), and answers when every core knows.
+    /// Enables tracking, or disables it with `None`. Replies once every core that needs the change has it.
     fn track(&mut self, at: ClientSlot, wanted: Option<TrackingArgs>, redirect: Option<Redirect>) -> Done {
         let Some(wanted) = wanted else {
             self.stop_tracking(at);
@@ -282,16 +281,16 @@ impl Plane {
             return Ok(Flow::Done);
         }
         let prefixes = self.push.invalidations.own_prefixes(&self.clients);
-        self.tell_all_and_ok(at, Query::HearOf(self.core(), prefixes))
+        self.broadcast_and_reply_ok(at, Query::TrackPrefixes(self.core(), prefixes))
     }
 
-    /// A client tracks no more. What it has read is forgotten when it changes.
+    /// Disables tracking. The client's read records are dropped lazily, when their keys change.
     pub(crate) fn stop_tracking(&mut self, at: ClientSlot) {
         let Some(tracking) = self.push.invalidations.set_tracking(&mut self.clients[at], None) else { return };
         if let Mode::Broadcast(_) = tracking.mode {
             let prefixes = self.push.invalidations.own_prefixes(&self.clients);
             for peer in self.other_cores() {
-                self.send(peer, Message::Tell(Notice::HearOf(prefixes.clone())));
+                self.send(peer, Message::Tell(Notice::TrackPrefixes(prefixes.clone())));
             }
             self.push.invalidations.set_prefixes(&mut self.stores, self.options.core, prefixes);
         }
@@ -330,7 +329,7 @@ impl Plane {
         self.push.invalidations.limit_readers(&mut self.stores, self.settings.tracking_table_max_keys);
     }
 
-    /// Returns whether keys that a client reads now are to be remembered.
+    /// Returns whether the client's current reads are tracked.
     pub(crate) fn tracks_reads(&self, at: ClientSlot) -> bool {
         match self.clients.at(at).and_then(|client| client.session.tracking.as_deref()) {
             Some(Tracking { mode: Mode::Reads(choice), .. }) => choice.counts(),
@@ -338,7 +337,7 @@ impl Plane {
         }
     }
 
-    /// Remembers the keys that a client's command has read, if it was executed here and the client wants that.
+    /// Tracks the keys of a locally executed read, if the client requires it.
     pub(crate) fn remember_read(&mut self, at: ClientSlot, request: &Request<'_>) {
         let Some(command) = request.command else { return };
         if request.outcome.get() != Outcome::Not && reads(command) && self.tracks_reads(at) {
@@ -347,13 +346,12 @@ impl Plane {
         }
     }
 
-    /// Client `at`, as other cores know it.
+    /// Returns the node-wide reference to client `at`.
     pub(crate) fn origin(&self, at: ClientSlot) -> Origin {
         Origin { core: self.core(), client: self.clients[at].reference }
     }
 
-    /// A command of a client that tracks begins: CLIENT CACHING counts for one command, or one transaction. What it
-    /// counted for before, should the command have to be tried again.
+    /// Advances CLIENT CACHING, which lasts for one command or transaction. Returns the previous state, for a retry.
     pub(crate) fn begin_tracked(&mut self, at: ClientSlot, request: &Request<'_>) -> Option<Caching> {
         let session = &mut self.clients[at].session;
         let Some(Tracking { mode: Mode::Reads(choice), .. }) = session.tracking.as_deref_mut() else { return None };
@@ -366,7 +364,7 @@ impl Plane {
         Some(before)
     }
 
-    /// It has to be tried again.
+    /// Restores the CLIENT CACHING state before a retry.
     pub(crate) fn restore_caching(&mut self, at: ClientSlot, before: Caching) {
         if let Some(Tracking { mode: Mode::Reads(choice), .. }) = self.clients[at].session.tracking.as_deref_mut()
             && let Some(caching) = choice.caching()
@@ -376,7 +374,7 @@ impl Plane {
     }
 }
 
-/// Returns whether the keys of a command are read by it, as client-side caching means it.
+/// Returns whether tracking treats a command as a read.
 pub(crate) fn reads(command: &Command) -> bool {
     command.spec.is(flag::READONLY) && matches!(command.run, Run::Keyed(_))
 }

@@ -1,7 +1,7 @@
-//! Which slots are to go to other cores, so that all have about the same number of commands.
+//! Chooses slots to move between cores to balance the command load.
 //!
-//! Slots are dealt out a few at a time, so any range of them is even already. What is left are a few hot slots that happen to
-//! share a core. Data cores note the slot of every [`PERIOD`]th command; the bus core judges each second.
+//! Slots are striped across cores, so imbalance comes from a few hot slots that share a core. Data cores sample every
+//! [`PERIOD`]th command, and the bus core evaluates the samples each second.
 
 use crate::base::ids::CoreId;
 use crate::base::limits::SLOTS;
@@ -10,18 +10,18 @@ use crate::slot::Slot;
 use crate::slot::owner::OwnerMap;
 use std::collections::BTreeMap;
 
-/// Samples of the busiest core in a second below which it has time to spare, and chance has a say.
+/// Samples per second below which a core has spare capacity and imbalance may be noise.
 const BUSY: u64 = 10_000 / PERIOD as u64;
 
-/// Slots that are moved after one look.
-const MOST_MOVES: usize = 64;
+/// Maximum moves per evaluation.
+const MAX_MOVES: usize = 64;
 
 /// The samples of all cores.
 #[derive(Default)]
 pub struct Balancer {
     /// By slot; empty while there are none.
     loads: Vec<u64>,
-    /// Whether a core had too much at the last look.
+    /// Whether the previous evaluation found an overloaded core.
     was_uneven: bool,
 }
 
@@ -32,7 +32,7 @@ impl Balancer {
         samples.iter().for_each(|slot| self.loads[slot.index()] += 1);
     }
 
-    /// Returns the moves that even out the last second, if a core has had a fifth more than its share for two.
+    /// Returns moves that balance the last second, if the busiest core was 20% above the mean twice in a row.
     pub fn judge(&mut self, owners: &OwnerMap, may_move: impl Fn(Slot) -> bool) -> Vec<(Slot, CoreId)> {
         let counts = |(slot, load): &(Slot, u64)| *load > 0 && owners.of(*slot).index() < owners.active();
         let mut loads: BTreeMap<Slot, u64> = Slot::all().zip(std::mem::take(&mut self.loads)).filter(counts).collect();
@@ -44,13 +44,13 @@ impl Balancer {
         if !std::mem::replace(&mut self.was_uneven, is_uneven) || !is_uneven {
             return Vec::new();
         }
-        // Beside one very hot slot, thousands of cool ones are not worth their moves.
+        // Cold slots are not worth moving.
         loads.retain(|slot, load| *load > mean / 200 && may_move(*slot));
         let mut moves = Vec::new();
-        while moves.len() < MOST_MOVES {
+        while moves.len() < MAX_MOVES {
             let (from, to) = (busiest(&sums), (0..sums.len()).min_by_key(|core| sums[*core]).unwrap_or(0));
             let gap = sums[from] - sums[to];
-            // One that takes nearly the whole gap along would be sent back next time.
+            // A slot that covers nearly the whole gap would oscillate.
             let fits =
                 |(slot, load): &(&Slot, &u64)| owners.of(**slot).index() == from && **load + mean / 10 <= gap * 3 / 4;
             let Some((&slot, &load)) = loads.iter().filter(fits).max_by_key(|(_, load)| **load) else { break };

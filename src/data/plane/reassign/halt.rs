@@ -1,4 +1,4 @@
-//! The bus core's part of one halt: it has all data cores stand still, holds their stores for a moment, and lets them go on.
+//! The bus core's side of a halt: it quiesces all data cores, collects their stores and resumes them.
 
 use crate::base::ids::CoreId;
 use crate::data::plane::memory_limit::usage::SharedState;
@@ -14,50 +14,50 @@ use std::sync::Arc;
 
 type Messages = Vec<(ThreadId, Message)>;
 
-/// A halt that is being brought about.
+/// A halt in progress.
 pub struct Halt {
-    /// What each core has given.
+    /// The state collected from each core.
     holdings: Vec<Option<Box<Holdings>>>,
-    /// How many have not answered the last question.
+    /// Outstanding answers.
     missing: usize,
-    /// Whether all that have were still, and nothing was sent since that could change this.
-    is_still: bool,
+    /// Whether all answers so far were quiescent, and no later message could change that.
+    is_quiescent: bool,
     /// Whether a core is to be added.
     briefs: bool,
 }
 
-/// How far a halt is.
+/// The state of a halt.
 pub enum Progress {
     /// Answers are missing.
     Waiting,
-    /// It was given up, and the cores go on.
+    /// The halt was aborted and the cores resume.
     GivenUp,
-    /// All stores are here.
+    /// All stores are collected.
     Halted(Halted),
 }
 
 impl Halt {
-    /// Begins to halt so many cores.
+    /// Starts halting `cores` cores.
     pub fn begin(cores: usize, briefs: bool, out: &mut Messages) -> Halt {
-        let mut halt = Halt { holdings: (0..cores).map(|_| None).collect(), missing: 0, is_still: true, briefs };
+        let mut halt = Halt { holdings: (0..cores).map(|_| None).collect(), missing: 0, is_quiescent: true, briefs };
         halt.ask(out, |_| Step::Halt);
         halt
     }
 
     fn ask(&mut self, out: &mut Messages, step: impl Fn(u16) -> Step) {
-        (self.missing, self.is_still) = (self.holdings.len(), true);
+        (self.missing, self.is_quiescent) = (self.holdings.len(), true);
         out.extend((0..self.missing as u16).map(|core| (ThreadId(core), Message::Reassign(step(core)))));
     }
 
-    /// Takes note of all else that the bus core sends: most of it can set a core in motion, or is missed by a new one.
+    /// Observes the bus core's other messages. Most can create work, or would be missed by a new core.
     pub fn note_sent(&mut self, messages: &Messages) {
-        self.is_still &= messages.iter().all(|(_, message)| match message {
+        self.is_quiescent &= messages.iter().all(|(_, message)| match message {
             Message::Tell(notice) => matches!(notice, Notice::Logged(_) | Notice::Written(_) | Notice::Publish { .. }),
             other => matches!(other, Message::Reassign(_)),
         });
     }
 
-    /// Takes a core's answer. Those who are not still are asked again while the halt `is_patient`.
+    /// Handles a core's answer. While `is_patient`, retries until all cores are quiescent.
     pub fn answered(
         &mut self,
         from: ThreadId,
@@ -67,7 +67,7 @@ impl Halt {
         out: &mut Messages,
     ) -> Progress {
         let collects = matches!(step, Step::Collected(_));
-        self.is_still &= matches!(step, Step::Halted(true) | Step::Collected(Some(_)));
+        self.is_quiescent &= matches!(step, Step::Halted(true) | Step::Collected(Some(_)));
         if let Step::Collected(holdings) = step {
             self.holdings[usize::from(from.0)] = holdings;
         }
@@ -77,7 +77,7 @@ impl Halt {
         }
         self.note_sent(out);
         let briefs = self.briefs;
-        match (collects, self.is_still) {
+        match (collects, self.is_quiescent) {
             (true, true) => {
                 let (holdings, owners) = (self.holdings.drain(..).flatten().collect(), owners.clone());
                 return Progress::Halted(Halted { holdings, owners, moved: SlotSet::default(), ways: BTreeSet::new() });
@@ -97,20 +97,20 @@ fn resume(all: impl Iterator<Item = Option<Box<Holdings>>>, changed: Option<Arc<
     out.extend((0..).map(ThreadId).zip(all.map(|holdings| Message::Reassign(Step::Resume(holdings, changed.clone())))));
 }
 
-/// A node that stands still.
+/// A halted node.
 #[must_use = "the cores wait for their stores"]
 pub struct Halted {
     #[expect(clippy::vec_box, reason = "they travel in boxes")]
     holdings: Vec<Box<Holdings>>,
-    /// Who owns which slots from now on.
+    /// The new slot assignment.
     pub owners: OwnerMap,
     moved: SlotSet,
-    /// From which cores slots have gone to which.
+    /// The source and destination cores of the moves.
     ways: BTreeSet<[usize; 2]>,
 }
 
 impl Halted {
-    /// Returns what a new core has to know, if that was asked for.
+    /// Takes the initial state for a new core, if requested.
     pub fn take_briefing(&mut self) -> Option<Briefing> {
         self.holdings.first_mut()?.briefing.take()
     }
@@ -131,14 +131,14 @@ impl Halted {
         }
     }
 
-    /// Shows all cores how large the stores are now: the first to go on would count twice what it has got, and evict keys for it.
+    /// Publishes the new store sizes. Otherwise the first core to resume would count moved keys twice and evict.
     pub fn show_usage(&self, shared: &SharedState) {
         for core in self.ways.iter().flatten() {
             shared.correct_keys(*core, self.holdings[*core].store.used_bytes() as u64);
         }
     }
 
-    /// Lets the cores go on. Returns the owners.
+    /// Resumes the cores. Returns the new assignment.
     pub fn resume(mut self, out: &mut Messages) -> OwnerMap {
         for way in &self.ways {
             let Ok([from, to]) = self.holdings.get_disjoint_mut(*way) else { continue };
@@ -152,7 +152,7 @@ impl Halted {
         self.owners
     }
 
-    /// Queues commands where their keys are now, at the places that they had. Returns them.
+    /// Requeues blocked commands on their keys' new cores, preserving order, and returns them.
     fn move_waiters(&mut self) -> Vec<Arc<Waiter>> {
         let mut waiters: Vec<Arc<Waiter>> = Vec::new();
         for (core, holdings) in self.holdings.iter().enumerate() {

@@ -1,19 +1,19 @@
-//! Slots that go from core to core while the node serves: for `CONFIG SET data-cores`, and to even out the load.
+//! Online slot reassignment between cores, for `CONFIG SET data-cores` and load balancing.
 //!
-//! Hops, borrows and questions are all routed by who owns a slot. So owners change only when none of these is under way, in
-//! *halts* of the whole node that take about as long as a turn. Clients are served between two of them.
+//! Hops, lock requests and queries are routed by slot owner, so owners change only with none in flight. This happens in
+//! node-wide *halts* of about one turn each. Clients are served between halts.
 //!
 //! ```text
-//! bus core                          each data core
-//!   Halt, until all are still --->  begins no command, ends what has begun
-//!   Collect                   --->  gives its store away
-//!   moves some slots, or adds a core
-//!   Resume                    --->  goes on by the new owners
+//! bus core                            each data core
+//!   Halt, until all are quiescent -->   starts no commands, drains work in flight
+//!   Collect                       -->   hands over its store
+//!   moves slots, or adds a core
+//!   Resume                        -->   continues with the new owners
 //! ```
 //!
-//! This file is a data core's part, [`halt`] the bus core's, [`balancer`] says which slots are worth moving. A halt can be given up at
-//! any point, as it is for a long script. Only a client that leaves meanwhile still causes word by the old owners: keys to be
-//! watched no more, which is passed on, and commands that wait no more, which is said again.
+//! This file is the data core's side and [`halt`] the bus core's. [`balancer`] chooses the slots. A halt can be aborted
+//! at any point, for example for a long script. Only a disconnect during a halt sends messages to old owners: unwatch
+//! notices are forwarded, and cancellations of blocked commands are resent.
 
 pub mod balancer;
 pub mod halt;
@@ -35,7 +35,7 @@ use crate::data::store::{Store, StoreOptions};
 use bumpalo::Bump;
 
 impl Plane {
-    /// A core without keys or clients that knows what the others know.
+    /// Creates an empty core with the current node-wide state.
     pub fn briefed(options: PlaneOptions, registry: &'static Registry, briefing: Briefing) -> Plane {
         let Briefing {
             settings,
@@ -59,7 +59,7 @@ impl Plane {
         [plane.cron.paused, plane.cron.keeps_expired, plane.scripts.may_all] = debug;
         monitors.into_iter().for_each(|core| plane.monitored_by(core, true));
         scripts.into_iter().for_each(|body| plane.scripts.known.learn(body));
-        functions.into_iter().for_each(|code| plane.told(Notice::Functions(Change::Load(code.into(), false))));
+        functions.into_iter().for_each(|code| plane.handle_notice(Notice::Functions(Change::Load(code.into(), false))));
         (0..)
             .map(CoreId)
             .zip(prefixes)
@@ -89,12 +89,12 @@ impl Plane {
         }
     }
 
-    /// Does what the bus core asks for.
+    /// Handles a reassignment step from the bus core.
     pub(crate) fn take_step(&mut self, step: Step, bump: &Bump) {
         let answer = match step {
             Step::Halt => {
                 self.hold(Reason::Halt, holds::Scope::Input);
-                Step::Halted(self.is_still())
+                Step::Halted(self.is_quiescent())
             }
             Step::Collect(briefs) => Step::Collected(self.give_holdings(briefs)),
             Step::Resume(holdings, changed) => return self.end_halt(holdings, changed.as_deref(), bump),
@@ -103,8 +103,8 @@ impl Plane {
         self.send(ThreadId::BUS, Message::Reassign(answer));
     }
 
-    /// Returns whether nothing is under way here that goes by the owners of slots, or by the number of cores.
-    fn is_still(&self) -> bool {
+    /// Returns whether no work in flight depends on slot owners or the core count.
+    fn is_quiescent(&self) -> bool {
         let work = &self.cross_core;
         work.lock.is_idle()
             && !work.has_hops
@@ -120,7 +120,7 @@ impl Plane {
     }
 
     fn give_holdings(&mut self, briefs: bool) -> Option<Box<Holdings>> {
-        if !self.is_still() {
+        if !self.is_quiescent() {
             return None;
         }
         self.propagate_removed();

@@ -1,16 +1,16 @@
-//! A connection whose commands mostly hop to one core moves there.
+//! Moves a connection to the core that most of its commands hop to.
 //!
 //! ```text
-//! core A: has answered all -> keeps further input -> sends socket, session, input ------> core B: serves it
-//!         forgets it  <------------------------------------------------------------------ says so
+//! core A: drains replies, buffers input -- socket, session, input --> core B: serves the client
+//!         removes the client            <------- Relocated ---------
 //! ```
 //!
-//! Only plain connections move: no transaction, subscription or tracking, and nobody's target of invalidations. Nor does one move to
-//! a core that has more than `FEW_CLIENTS` and a quarter over its share:
-//! most of a request is its socket's work, and that stays spread when all clients want one key.
+//! Clients with a transaction, subscription or tracking stay, as do invalidation targets. A core with more than
+//! `FEW_CLIENTS` and 125% of its share accepts no more: socket I/O dominates the cost of a request, and must stay
+//! spread out even with one hot key.
 //!
-//! A keeps the client until B has it, so that CLIENT LIST and CLIENT KILL miss nobody: a question that B has answered before the
-//! client came reaches A before B's word does. Both may count it, by the same id.
+//! A lists the client until B acknowledges, so CLIENT LIST and CLIENT KILL cannot miss it: a query that B answered
+//! before the move reaches A before the acknowledgement. Both may report it, under the same ID.
 
 use crate::base::ids::{ClientId, ClientRef, ClientSlot, CoreId};
 use crate::data::plane::Plane;
@@ -24,10 +24,10 @@ use bumpalo::Bump;
 use std::any::Any;
 use std::os::fd::OwnedFd;
 
-/// A sample of another core outweighs so many: the lead grows where three commands in four go to one core.
+/// The penalty for a sample on another core. The lead grows above 75% affinity.
 const MISS: u8 = 3;
 
-/// The lead from which a client moves: a thousand commands, about.
+/// The lead that triggers a move: about 1,000 commands.
 const LEAD: u8 = 32;
 
 /// A core takes this many clients whatever its share: a job queue has few connections, and they all use one slot.
@@ -36,13 +36,13 @@ const FEW_CLIENTS: u64 = 8;
 /// Clients that may leave a core between two ticks.
 const PER_TICK: usize = 4;
 
-/// What the next core needs of a client.
+/// A client's state in transit.
 struct Travelling {
     session: Session,
     input: Vec<u8>,
     parse: ParseState,
     answered_ns: u64,
-    /// The table of users that its login is of.
+    /// The user table version of its login.
     users_number: u64,
 }
 
@@ -82,7 +82,7 @@ impl Plane {
         }
     }
 
-    /// Returns a client that is to move and has all its replies, as far as the driver says so too. Its input waits from now on.
+    /// Stalls and returns a chosen client whose replies are all sent, which the driver confirms with `is_answered`.
     pub fn begin_relocation(&mut self, is_answered: impl Fn(ClientRef) -> bool) -> Option<ClientRef> {
         let is_ready = |client: &Client| is_movable(client) && is_idle(client) && client.affinity.core != self.core();
         let mut chosen = self.cross_core.relocating.iter();
@@ -93,12 +93,12 @@ impl Plane {
         Some(client)
     }
 
-    /// Returns whether a client is on its way to another core.
+    /// Returns whether a client is moving to another core.
     pub fn is_relocating(&self, client: ClientRef) -> bool {
         self.clients.get(client).is_some_and(|client| client.stall == Some(StallReason::Relocation))
     }
 
-    /// Serves a client here after all.
+    /// Cancels a move and resumes the client.
     pub fn cancel_relocation(&mut self, at: ClientSlot, bump: &Bump) {
         self.release(at, StallReason::Relocation, bump);
     }
@@ -140,7 +140,7 @@ impl Plane {
         }
     }
 
-    /// Has a client that is closed here closed where it has moved to, too.
+    /// Forwards the close of a relocating client to its new core.
     pub(crate) fn close_at_next_core(&mut self, at: ClientSlot) {
         let client = &self.clients[at];
         if client.stall == Some(StallReason::Relocation) {

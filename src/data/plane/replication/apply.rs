@@ -1,8 +1,7 @@
-//! Executing what the node's primary sends: commands without a client, in the order of the stream.
+//! Applies the replication stream, which the bus core has parsed and routed.
 //!
-//! Owned by the data core. The bus core has parsed the stream and found out which core each command belongs to. Time
-//! stands still for these commands (`now` is 0): a key is there until the primary deletes it. What a transaction changes
-//! is one unit of this node's log as well.
+//! Commands run in stream order, without a client, and with `now` set to 0, so keys live until the primary deletes
+//! them. A transaction remains one unit in this node's log.
 
 use crate::base::ids::Db;
 use crate::contract::log::Place;
@@ -17,7 +16,7 @@ use crate::data::plane::message::query::{Scope, StoreQuery};
 use crate::data::plane::message::replication::ApplyBatch;
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::plane::request::{Command, Outcome, Request, Run};
-use crate::data::plane::scripts::job::{Borrowed, Call, Caller, Ended};
+use crate::data::plane::scripts::job::{Call, Caller, Ended, LockedShards};
 use crate::data::plane::{Plane, execute};
 use crate::data::rdb::shown;
 use crate::data::route::SlotAccess;
@@ -25,10 +24,10 @@ use crate::data::write_log::Unit;
 use crate::resp::{Error, Proto};
 use bumpalo::Bump;
 
-/// Commands whose keys are looked for together: memory is slow.
+/// Commands prefetched together.
 const AHEAD: usize = 16;
 
-/// Memory for so many commands, at first.
+/// Initial arena size for those commands.
 const ARENA: usize = 16 * 1024;
 
 impl Plane {
@@ -66,7 +65,7 @@ impl Plane {
         }
     }
 
-    /// Executes a batch on the stores that are here.
+    /// Executes a batch on the stores that this core holds.
     pub(crate) fn apply_here(&mut self, batch: &ApplyBatch) {
         for (_, store) in self.stores.iter_mut() {
             store.clock.at_zero = self.now.unix_ms;
@@ -90,7 +89,7 @@ impl Plane {
             let mut timed = 0;
             for (index, (request, (db, _, follows))) in requests.iter().zip(commands).enumerate() {
                 if self.replication.log.is_on() {
-                    // Windows that came at once have the same stamp: the place in the stream tells them apart.
+                    // Windows that arrive together share a stamp, so order them by stream position.
                     let order = batch.window << 32 | batch.spans[first].start as u64;
                     self.replication.log.set_place(Some(Place { stamp: self.cross_core.stamp, order }));
                     first += request.args.len();
@@ -105,7 +104,7 @@ impl Plane {
                     self.count(None, &requests[timed..index]);
                     timed = index;
                 }
-                self.apply_or_tell(batch.window, *db, request);
+                self.apply_or_report(batch.window, *db, request);
                 if alone {
                     self.count(None, &requests[timed..=index]);
                     timed = index + 1;
@@ -120,8 +119,8 @@ impl Plane {
         self.replication.applying = false;
     }
 
-    /// Executes a command, and tells the bus core if that can't be done.
-    fn apply_or_tell(&mut self, window: u64, db: Db, request: &Request<'_>) {
+    /// Executes a command, reporting any failure to the bus core.
+    fn apply_or_report(&mut self, window: u64, db: Db, request: &Request<'_>) {
         let result = self.apply_command(db, request);
         request.outcome.set(if result.is_ok() { Outcome::Done } else { Outcome::Failed });
         if let Err(error) = result {
@@ -182,8 +181,8 @@ impl Plane {
         result
     }
 
-    /// Runs a script that an old primary, or an old log, tells word for word: to its end in one go, as its effects are to
-    /// come before those of the next command. All stores are here.
+    /// Runs a script replicated verbatim by an old primary or AOF. It never yields, because its effects must precede
+    /// the next command. All shards must be held.
     fn apply_script(&mut self, db: Db, args: &[&[u8]], command: &'static Command) -> Result<(), Error> {
         let call = Call {
             debugging: None,
@@ -194,7 +193,7 @@ impl Plane {
             proto: Proto::Resp2,
             slot_access: SlotAccess::default(),
             run_as: None,
-            borrowed: Borrowed::default(),
+            shards: LockedShards::default(),
         };
         match self.begin_script(call) {
             Ok(Some(Ended { reply, failed: true, .. })) => Err(Error::Bytes(reply.trim_ascii_end()[1..].to_vec())),
@@ -203,7 +202,7 @@ impl Plane {
         }
     }
 
-    /// Deletes all keys, where no client waits for the reply. All stores are here.
+    /// Runs FLUSHALL without a client. All shards must be held.
     pub(super) fn apply_flushall(&mut self) {
         self.flush_stores(Scope::All);
         if self.settings.has_save_points && !self.replication.state.disk.loading {
@@ -211,8 +210,8 @@ impl Plane {
         }
     }
 
-    /// Executes a command about the whole node, and logs it as its primary sent it. All stores are here, so that it has one
-    /// place among the writes of all cores. A message alone comes to each core, and is for no log.
+    /// Executes a node-wide command and logs it verbatim. Holding all shards orders it against every core's writes. A
+    /// standalone PUBLISH instead goes to each core and is not logged.
     fn apply_to_node(&mut self, db: Db, args: &[&[u8]], command: &Command) -> Result<(), Error> {
         match command.spec.full_name() {
             name @ ("publish" | "spublish") => {
@@ -230,7 +229,7 @@ impl Plane {
                 self.answer_for_all(&StoreQuery::DropSlots(slots::slots_to_empty(command, args)?));
                 return Ok(());
             }
-            // Newer servers tell their replicas of slots under way. Here the bus tells who has them in the end.
+            // Newer servers replicate slot migration state. This node learns the final owner from the cluster bus.
             "cluster|setslot" | "cluster|syncslots" => return Ok(()),
             "flushdb" => self.flush_stores(Scope::One(db)),
             "swapdb" => {

@@ -20,7 +20,7 @@ impl Plane {
         self.clients[at].session.ack_policy().unwrap_or(self.settings.ack_policy)
     }
 
-    /// Refuses a policy that this node can't keep for a write, or for a read under a lease.
+    /// Rejects a policy that this node cannot satisfy for a write or a leased read.
     pub(crate) fn check_policy(&self, policy: AckPolicy, is_write: bool) -> Result<(), Error> {
         if self.topology.foreign_nodes > 0
             && (policy.needs_replicas() || !is_write)

@@ -1,6 +1,6 @@
-//! A core's part in replication and persistence: it logs what its commands change ([`write_log`]), executes what the primary
-//! sends ([`apply`]), makes its share of snapshots ([`snapshot`]), hands replicas' connections over ([`psync`]), has
-//! replies confirmed ([`confirm`]), and goes by the node's role ([`node_state`]).
+//! Per-core replication and persistence: logging writes ([`write_log`]), applying the primary's stream ([`apply`]),
+//! snapshots ([`snapshot`]), replica handoff ([`psync`]), reply confirmation ([`confirm`]) and role checks
+//! ([`node_state`]).
 
 pub mod apply;
 pub mod confirm;
@@ -26,38 +26,38 @@ use std::sync::Arc;
 
 /// This core's part in replication and persistence.
 pub struct Replication {
-    /// How the node stands in replication.
+    /// The node's role and persistence state.
     pub state: Arc<NodeState>,
-    /// What this core's commands have changed.
+    /// This core's write log.
     pub(crate) log: Log,
     /// Replies that wait for disks, replicas or the lease.
     pub(crate) confirmations: confirmations::Confirmations,
-    /// The last time, in ms of the monotonic clock, of which this replica is known to have all that its primary had.
-    pub(crate) level_at_ms: u64,
+    /// The latest monotonic time (ms) as of which this replica is known to have caught up.
+    pub(crate) caught_up_at_ms: u64,
     /// Whether writes are refused for `min-replicas-to-write`.
     pub lacks_replicas: bool,
-    /// Whether what is being executed is the primary's.
+    /// Whether the current command is replicated.
     pub(crate) applying: bool,
-    /// Whether it is of slots on their way here: nobody is told of their keys.
+    /// Whether it belongs to a slot import, which suppresses keyspace events.
     pub(crate) importing: bool,
     /// Commands of imported slots that came during a pause.
     pub(crate) paused_applies: Vec<(ThreadId, Box<ApplyBatch>)>,
-    /// Keys to which clients of a writable replica gave deadlines: nobody else will delete them.
+    /// Keys given a TTL by clients of a writable replica. The primary will not delete them.
     pub(crate) own_deadlines: HashSet<(Db, Box<[u8]>)>,
-    /// What the snapshot that this core has begun for all of them says of functions, until its first part is made.
+    /// Serialized functions for the first part of a snapshot that this core started.
     pub(crate) snapshot_functions: Vec<u8>,
-    /// Parts of a snapshot that the bus core wants of this core.
+    /// Snapshot parts requested by the bus core.
     pub(crate) wanted_parts: snapshot::WantedParts,
 }
 
 impl Replication {
-    /// Returns the state of a core of which nobody wants anything yet.
+    /// Creates the initial state.
     pub fn new(core: CoreId, cores: usize) -> Replication {
         Replication {
             state: Arc::default(),
             log: Log::new(core, cores),
             confirmations: confirmations::Confirmations::default(),
-            level_at_ms: 0,
+            caught_up_at_ms: 0,
             lacks_replicas: false,
             applying: false,
             importing: false,

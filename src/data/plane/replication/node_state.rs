@@ -1,4 +1,4 @@
-//! How a data core goes by the node's state in replication: what it refuses, and the bus core's orders.
+//! Admission checks for the node's role and persistence state, and global operations for the bus core.
 
 use crate::base::ids::{Db, QueryId};
 use crate::base::limits;
@@ -18,9 +18,9 @@ use crate::resp::Error;
 use crate::slot::set::SlotSet;
 use std::sync::Arc;
 
-/// Returns whether the control plane answers this command, and it changes nothing: it has no data to wait for. Redis, whose one
-/// thread loads, refuses these too, but hardly ever comes to read one meanwhile.
-fn tells_of_cluster(command: &Command) -> bool {
+/// Returns whether this is a read-only CLUSTER command, which needs no data and is allowed while loading. Redis rejects
+/// these, but rarely reads commands while loading.
+fn is_cluster_introspection(command: &Command) -> bool {
     command.spec.group() == "cluster" && command.spec.is(flag::STALE) && !command.spec.is(flag::ADMIN)
 }
 
@@ -38,10 +38,10 @@ fn disk_error(error: &DiskError) -> Error {
 }
 
 impl Plane {
-    /// Goes by `node_state` from now on.
-    pub(crate) fn stand(&mut self, node_state: Arc<NodeState>) {
+    /// Installs a new node state.
+    pub(crate) fn set_node_state(&mut self, node_state: Arc<NodeState>) {
         if self.replication.state.log != node_state.log || self.replication.state.replica != node_state.replica {
-            // The last of it still goes to the bus core, which knows what to do with it.
+            // Send the remaining entries to the bus core, which decides what to do with them.
             self.flush_log();
         }
         let demoted = node_state.replica && !self.replication.state.replica;
@@ -57,18 +57,18 @@ impl Plane {
         self.replication.state.replica && self.settings.replica_read_only
     }
 
-    /// Returns whether what is written could be saved.
+    /// Fails if a persistence error disables writes.
     pub(crate) fn admit_to_disk(&self) -> Result<(), Error> {
         self.replication.state.disk.error.as_ref().map_or(Ok(()), |error| Err(disk_error(error)))
     }
 
-    /// Returns what the node lacks now, for a transaction or script that begins.
-    pub(crate) fn judge_shortages(&self, lacks_room: bool) -> Shortages {
+    /// Captures the conditions that reject writes, at the start of a transaction or script.
+    pub(crate) fn check_shortages(&self, lacks_room: bool) -> Shortages {
         let of_replicas = || self.replication.lacks_replicas.then_some(Error::NotEnoughReplicas);
         Shortages { lacks_room, refusal: self.admit_to_disk().err().or_else(of_replicas) }
     }
 
-    /// Returns whether the node's state allows this command to a client, which says it with these flags in effect.
+    /// Checks a command with these effective flags against the node state.
     pub(crate) fn admit_in_state(&self, command: &Command, flags: u32) -> Result<(), Error> {
         let node_state = &self.replication.state;
         if flags & flag::WRITE != 0 || command.spec.full_name() == "ping" {
@@ -84,15 +84,15 @@ impl Plane {
         if node_state.loading_beside && command.spec.is(flag::NO_ASYNC_LOADING) {
             return Err(Error::Loading);
         }
-        // A busy script keeps its store from what was loaded: then BUSY is said, and the script can be killed.
+        // A busy script blocks installing the loaded data. Reply BUSY instead, so that it can be killed.
         let loading = node_state.loading && !self.scripts.is_busy();
-        if loading && flags & flag::LOADING == 0 && !tells_of_cluster(command) {
+        if loading && flags & flag::LOADING == 0 && !is_cluster_introspection(command) {
             return Err(Error::Loading);
         }
         Ok(())
     }
 
-    /// Remembers the keys that a client of a writable replica gave a deadline: the primary knows nothing of them.
+    /// Records keys given a TTL on a writable replica, which the primary will not expire.
     #[cold]
     pub(crate) fn note_own_deadlines(&mut self, db: Db, args: &[&[u8]]) {
         let Some(command) = self.registry.find(args).filter(|_| !self.replication.applying) else { return };
@@ -107,7 +107,7 @@ impl Plane {
         }
     }
 
-    /// Deletes those of these keys that are past their deadline.
+    /// Expires keys whose TTL was set on this replica.
     pub(crate) fn expire_own(&mut self) {
         if self.replication.own_deadlines.is_empty() || self.cross_core.lock.is_locked() {
             return;
@@ -128,7 +128,7 @@ impl Plane {
         self.propagate_removed();
     }
 
-    /// Carries out an order: all stores are here.
+    /// Executes a global operation. All shards must be held.
     pub(crate) fn carry_out(&mut self, number: QueryId, order: GlobalOp) {
         match order {
             GlobalOp::Cut(snapshot) => self.cut(snapshot, None),
@@ -162,7 +162,7 @@ impl Plane {
         self.send(self.bus(), Message::Answer(number, Answer::Done));
     }
 
-    /// Begins a snapshot of all stores, or of some slots, and notes in the log that it is here.
+    /// Starts a snapshot of all or some slots, and marks the cut in the log.
     fn cut(&mut self, number: u64, slots: Option<Arc<SlotSet>>) {
         use EvictionPolicy::{AllKeysLfu, AllKeysLru, VolatileLfu, VolatileLru};
         let usage = match self.settings.maxmemory_policy {
@@ -172,7 +172,7 @@ impl Plane {
         };
         let mut style = Style { usage, ..Style::of(&self.settings) };
         style.for_valkey |= number & snapshot_kind::FOR_VALKEY != 0;
-        // Slots become commands, which have everything in full.
+        // Slot snapshots are converted to commands, which need uncompressed values.
         style.compressed &= slots.is_none();
         if number & snapshot_kind::NO_DATA == 0 {
             for (_, store) in self.stores.iter_mut() {
@@ -183,24 +183,24 @@ impl Plane {
         if number & snapshot_kind::NO_FUNCTIONS == 0 {
             self.replication.snapshot_functions = self.functions_for_snapshot(style);
         }
-        // Also where nobody wants the log: a replica's snapshot begins where this comes, between two parts of its stream.
+        // Even with logging off: on a replica, the cut locates the snapshot in the replication stream.
         self.replication.log.cut(number);
     }
 
-    /// Puts new stores in the place of all, and returns the old ones.
+    /// Replaces all stores and returns the old ones.
     #[expect(clippy::vec_box, reason = "stores travel in boxes")]
     fn replace(&mut self, new: Vec<Box<Store>>) -> Vec<Box<Store>> {
         self.stores.iter_mut().zip(new).map(|((_, store), new)| store.replace(new)).collect()
     }
 
-    /// Copies what is in `new` to the stores, and returns it to be freed; with an error nothing has changed.
+    /// Merges `new` into the stores and returns it to be freed. Changes nothing on error.
     #[expect(clippy::vec_box, reason = "stores travel in boxes")]
     fn add(&mut self, new: Vec<Box<Store>>, functions: Vec<Vec<u8>>, replaces: bool) -> Result<Vec<Box<Store>>, Error> {
         let (hasher, databases) = (self.options.hasher, self.settings.databases);
         let mut keys = vec![Vec::new(); new.len()];
         for (((_, store), new), keys) in self.stores.iter_mut().zip(&new).zip(&mut keys) {
             for db in Db::all(databases) {
-                // With time 0 nothing is past its deadline.
+                // At time 0, no key has expired.
                 new.keys(db, 0, |bytes, handle| keys.push((db, Box::<[u8]>::from(bytes), handle)));
             }
             let is_there = |(db, bytes, _): &(Db, Box<[u8]>, _)| store.peek(*db, &hasher.key(bytes), 0).is_some();

@@ -16,7 +16,7 @@ fn tell(node: &mut Node, core: u16, node_state: NodeState) {
 #[test]
 fn when_one_core_serves_after_loading_none_tells_that_it_loads() {
     let mut node = Node::new(2, 1, Settings::default());
-    node.planes.iter_mut().for_each(|plane| plane.stand(Arc::new(NodeState::of_start())));
+    node.planes.iter_mut().for_each(|plane| plane.set_node_state(Arc::new(NodeState::of_start())));
     let (early, late) = (node.connect(0), node.connect(1));
     assert!(node.call(early, "PING").starts_with("-LOADING"));
     let opening = NodeState { waits: PausedClients::Everybody, ..NodeState::default() };

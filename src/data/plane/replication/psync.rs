@@ -1,5 +1,5 @@
-//! Replication's commands, as far as the core of their connection has a part in them: REPLCONF, PSYNC and SYNC, by which
-//! a connection becomes a replica's and leaves for the bus core; WAIT; and what the bus core is asked (REPLICAOF, ROLE).
+//! The data core's side of the replication commands. After REPLCONF, PSYNC or SYNC hands the connection to the bus
+//! core. WAIT, REPLICAOF and ROLE are forwarded to it.
 
 use crate::base::ids::{ClientId, ClientRef, ClientSlot};
 use crate::base::number;
@@ -30,7 +30,7 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
 type Done = Result<Flow, Error>;
 
 /// The longest address a replica may announce. Source: Redis's `NET_HOST_STR_LEN`.
-const LONGEST_HOST: usize = 256;
+const MAX_HOST_LEN: usize = 256;
 
 fn wait(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let integer = |arg: &[u8]| number::parse_i64(arg).ok_or(Error::NotAnInteger);
@@ -41,7 +41,7 @@ fn wait(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     }
     integer(request.args[1])?;
     timeout::in_milliseconds(request.args[2], plane.now.unix_ms)?;
-    // A transaction waits for nobody: it is told how it stands.
+    // Inside a transaction, return the current count without blocking.
     let [wanted, timeout] =
         if plane.transacting(at) { [b"0".as_slice(); 2] } else { [request.args[1], request.args[2]] };
     plane.ask_bus(at, &[b"WAIT", wanted, timeout])
@@ -79,7 +79,7 @@ fn replconf(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
             b"listening-port" => {
                 said.port = value.parse().map_err(|_| Error::NotAnInteger)?;
             }
-            b"ip-address" if pair[1].len() < LONGEST_HOST => said.announced_ip = Some(value.into_owned()),
+            b"ip-address" if pair[1].len() < MAX_HOST_LEN => said.announced_ip = Some(value.into_owned()),
             b"ip-address" => {
                 let length = pair[1].len();
                 let text = format!("ERR REPLCONF ip-address provided by replica instance is too long: {length} bytes");
@@ -93,11 +93,11 @@ fn replconf(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
             b"version" => {
                 said.valkey_version = value.split('.').next().and_then(|major| major.parse().ok()).unwrap_or(0)
             }
-            // Valkey's replicas tell it; the cluster bus knows.
+            // Sent by Valkey replicas. The cluster bus already provides it.
             b"set-cluster-node-id" => {}
             b"rdb-only" => said.snapshot_only = value == "1",
             b"rdb-filter-only" => said.snapshot_kind = filter(&value)?,
-            // These are said by replicas, and to them; they get no reply.
+            // These belong to the replication link and get no reply.
             b"ack" | b"getack" => return Ok(Flow::Done),
             _ => {
                 let name = String::from_utf8_lossy(pair[0]);
@@ -109,7 +109,7 @@ fn replconf(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     Ok(Flow::Done)
 }
 
-/// Returns what is left out if only this is to be in a snapshot.
+/// Parses `rdb-filter-only` into flags for the omitted content.
 fn filter(words: &str) -> Result<u64, Error> {
     let mut without = snapshot_kind::NO_DATA | snapshot_kind::NO_FUNCTIONS;
     for word in words.split(' ').filter(|word| !word.is_empty()) {
@@ -126,18 +126,18 @@ fn psync(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     if !is_sync && number::parse_i64(request.args[2]).is_none() {
         let replica = &plane.clients[at].session.ends.addr;
         log::warn!("Replica {replica} asks for synchronization but with a wrong offset");
-        // The bus core refuses it: it writes the log first, where whoever gets the error may look for the reason.
+        // Let the bus core reject it, so that the reason is logged before the error is sent.
         return plane.ask_bus(at, request.args);
     }
     if plane.cross_core.lock.is_locked() {
-        // In Redis nobody comes between two commands of a transaction: not a replica, either, that one of them sent away.
+        // As in Redis, a replica must not attach in the middle of a transaction, even one that disconnected it.
         return Ok(Flow::Retry(StallReason::Store));
     }
     Ok(plane.hand_over(at, request, is_sync))
 }
 
-/// `CLUSTER SYNCSLOTS ESTABLISH ...`: from then on the connection brings slots of another node. The rest is for such
-/// connections only.
+/// Handles `CLUSTER SYNCSLOTS ESTABLISH`, which turns the connection into a slot import link. Other subcommands are
+/// valid only on such links.
 fn sync_slots(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     cluster_only(plane)?;
     if !request.args.get(2).is_some_and(|word| word.eq_ignore_ascii_case(b"ESTABLISH")) {
@@ -150,13 +150,13 @@ fn sync_slots(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done 
 }
 
 impl Plane {
-    /// Has the bus core take over a client's connection, with what it has said last.
+    /// Hands the connection and its current command to the bus core.
     fn hand_over(&mut self, at: ClientSlot, request: &Request<'_>, is_old: bool) -> Flow {
         let client = &mut self.clients[at];
         let mut replica_info = client.session.replica_info.take().map(|said| *said).unwrap_or_default();
         replica_info.ip = query::host_of(&client.session.ends.addr).to_owned();
         replica_info.is_old = is_old;
-        // Valkey has read its own format since 9.0, and takes no deadlines of fields in any other.
+        // Valkey 9.0 and later accept field TTLs only in their own format.
         if replica_info.valkey_version >= 9 && !replica_info.reads_any_format && self.settings.rdb_version == 0 {
             replica_info.snapshot_kind |= snapshot_kind::FOR_VALKEY;
         }
@@ -173,11 +173,11 @@ impl Plane {
         }));
         let reference = client.reference;
         self.output.closing.push(reference);
-        // Nothing of it is executed here any more.
+        // This core executes no more of its input.
         Flow::Wait
     }
 
-    /// Forgets a client that leaves for the bus core, once it has all its replies.
+    /// Removes a client that is being handed off, once its replies are sent.
     pub fn depart(&mut self, reference: ClientRef) -> Option<Box<ReplicaHandoff>> {
         let client = self.clients.get_mut(reference)?;
         let mut handoff = client.handoff.take()?;
@@ -186,14 +186,14 @@ impl Plane {
         Some(handoff)
     }
 
-    /// The client waits for the bus core no more.
+    /// Cancels the client's wait for replicas, if any.
     pub(crate) fn stop_waiting_for_bus(&mut self, at: ClientSlot) {
         if let Some(id) = self.waits_for_replicas(at) {
             self.send(self.bus(), Message::Tell(Notice::WaitNoMore(id)));
         }
     }
 
-    /// Ends the wait of a client for replicas, with this error or with how many there are. Returns whether it waited.
+    /// Ends a wait for replicas with `error` or the current count. Returns whether the client was waiting.
     pub(crate) fn end_wait_for_bus(&mut self, at: ClientSlot, error: Option<Error>) -> bool {
         let id = self.waits_for_replicas(at);
         if let Some(id) = id {

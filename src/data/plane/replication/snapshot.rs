@@ -1,11 +1,9 @@
-//! This core's share of a snapshot: parts of it, made when the bus core asks for them.
+//! Produces this core's snapshot parts on request.
 //!
-//! Owned by the data core. The bus core allows several parts at a time ([`limits::PARTS_AHEAD`]), so that a core does not
-//! wait a turn of another thread for each. Of these one is made a turn, after the clients' replies: a turn is longer
-//! by a part at most, however many are wanted, and a core under load makes as many parts as it has turns.
+//! The bus core requests several parts ahead ([`limits::PARTS_AHEAD`]) to avoid a round trip for each. One is produced
+//! per turn, after the replies, which bounds the added latency and guarantees progress under load.
 //!
-//! A part is small where clients ask for little, so that they hardly notice it. It grows with what they take of each turn, so that
-//! a busy core's snapshot keeps up with its writes.
+//! Parts are small on an idle core, and grow with the time spent on clients so that the snapshot keeps up with writes.
 
 use crate::base::limits;
 use crate::contract::replica_info::snapshot_kind;
@@ -14,24 +12,23 @@ use crate::data::plane::message::Message;
 use crate::data::plane::message::replication::SnapshotPart;
 use crate::data::store::Progress;
 
-/// The parts that are wanted.
+/// Outstanding requests for snapshot parts.
 #[derive(Default)]
 pub struct WantedParts {
-    /// Of which snapshot.
+    /// The snapshot ID.
     number: u64,
-    /// How many.
     count: usize,
     /// Whether this core has made the last one.
     over: bool,
-    /// When it made the one before, in ns, if the next was wanted by then.
+    /// When the previous part was produced (ns), if the next was already requested.
     behind_since: Option<u64>,
 }
 
-/// Time that a byte of a part takes at most, about, in ns: with compression, or in memory that is new to the process.
+/// Approximate worst-case cost per byte, with compression or page faults.
 const BYTE_NS: u64 = 4;
 
 impl WantedParts {
-    /// Returns the size of a part that takes about as long as all else has since the one before.
+    /// Returns a part size that takes about as long as all other work since the previous part.
     fn size_at(&self, now: u64) -> usize {
         let others = self.behind_since.map_or(0, |since| now.saturating_sub(since));
         ((others / BYTE_NS) as usize).clamp(limits::SMALL_SNAPSHOT_PART, limits::SNAPSHOT_PART)
@@ -39,7 +36,7 @@ impl WantedParts {
 }
 
 impl Plane {
-    /// One more part of snapshot `number` is wanted.
+    /// Records a request for another part of snapshot `number`.
     pub(crate) fn want_part(&mut self, number: u64) {
         if self.replication.wanted_parts.number != number {
             self.replication.wanted_parts = WantedParts { number, ..WantedParts::default() };
@@ -49,7 +46,7 @@ impl Plane {
         }
     }
 
-    /// Forgets snapshot `number`, which is wanted no more. The next may have begun before this could be done.
+    /// Abandons snapshot `number`. A newer one may already have started.
     pub(crate) fn end_snapshot(&mut self, number: u64) {
         self.stores.home_mut().snapshot_abandon(number);
         if self.replication.wanted_parts.number == number {
@@ -57,19 +54,19 @@ impl Plane {
         }
     }
 
-    /// Returns whether parts are wanted.
+    /// Returns whether part requests are outstanding.
     pub(crate) fn wants_parts(&self) -> bool {
         self.replication.wanted_parts.count > 0
     }
 
-    /// Makes a part if one is wanted and the store is here, for the bus core.
+    /// Sends one requested part to the bus core, unless the shard is locked.
     pub(crate) fn make_part(&mut self) {
         if !self.wants_parts() || self.cross_core.lock.is_locked() {
             return;
         }
         let number = self.replication.wanted_parts.number;
         let mut bytes = std::mem::take(&mut self.replication.snapshot_functions);
-        // Whoever wants it slow wants to see it go on, too.
+        // With `rdb-key-save-delay`, use minimal parts so that progress is visible.
         let size = self.replication.wanted_parts.size_at((self.options.clock)());
         let budget = if self.settings.rdb_key_save_delay == 0 { size } else { 0 };
         let step = match number & snapshot_kind::NO_DATA {

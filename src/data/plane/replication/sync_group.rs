@@ -1,21 +1,21 @@
-//! Group commit: how many clients one sync should serve.
+//! Sizes the group of clients that share one fsync.
 //!
-//! A sync costs as much as some hundred writes. Taken as they come, the first few clients that are back would have one to themselves,
-//! and the others wait behind it. So a busy core waits for those who have lately had to wait for one.
+//! An fsync costs as much as hundreds of writes. Without batching, the first few clients would get their own and delay
+//! the rest, so a busy core waits for the clients that recently needed one.
 
 use crate::base::ids::ClientSlot;
 
-/// This period and the one before are lately.
+/// A client counts as recent in this period and the next.
 const PERIOD_NS: u64 = 8_000_000;
 
-/// The most clients that are waited for. With more, one group is executed while the other is synced.
+/// The maximum group size. Beyond it, one group executes while another syncs.
 const LARGEST: usize = 64;
 
-/// Counts the clients whose replies have lately waited for a disk or for replicas.
+/// Counts clients that recently waited for the disk or replicas.
 #[derive(Default)]
 pub struct SyncGroup {
     period: u64,
-    /// In that period, and the one before.
+    /// For the current and previous periods.
     counts: [usize; 2],
     /// The period in which each was last counted.
     seen: Vec<u64>,
@@ -34,26 +34,26 @@ impl SyncGroup {
         (self.period, self.is_for_disk) = (period, is_for_disk);
     }
 
-    /// Returns whether anybody has joined lately.
+    /// Returns whether any client joined recently.
     #[inline]
     pub fn is_active(&self, now_ns: u64) -> bool {
         period_of(now_ns) <= self.period + 1
     }
 
-    /// Returns how many clients are worth waiting for, beside those that are `waiting` themselves. For replicas it is a third of
-    /// all: clients, this core and replicas each work on one.
+    /// Returns how many clients to wait for besides those `waiting`. For replication this is at most a third, so that
+    /// clients, this core and replicas form a three-stage pipeline.
     pub fn expected(&self, waiting: usize) -> usize {
         let all = self.counts[0].max(self.counts[1]);
         all.saturating_sub(waiting).min(if self.is_for_disk { all } else { all / 3 }).min(LARGEST)
     }
 
-    /// Returns how many more should join before a disk is asked.
+    /// Returns how many more clients should join before an fsync.
     pub fn missing(&self, waiting: usize) -> usize {
         if self.is_for_disk { self.expected(0).saturating_sub(waiting) } else { 0 }
     }
 }
 
-/// The first is far enough from that of a new group.
+/// Starts at 2, so that a new group is inactive.
 #[inline]
 fn period_of(now_ns: u64) -> u64 {
     now_ns / PERIOD_NS + 2

@@ -15,8 +15,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl Plane {
-    /// Deals with what a command changed, that of `origin` if of a client, and with the keys that went meanwhile without
-    /// being asked.
+    /// Propagates a command's effects, and any expirations and evictions during it. `origin` is its client, if any.
     #[inline(always)]
     pub(crate) fn propagate_effects(&mut self, db: Db, args: &[&[u8]], origin: Option<Origin>) {
         if self.stores.has_news() {
@@ -30,7 +29,7 @@ impl Plane {
         self.announce_events();
     }
 
-    /// The same, where keys went without being asked.
+    /// The slow path of `propagate_effects`, for expired or evicted keys.
     #[cold]
     fn propagate_with_removed(&mut self, db: Db, args: &[&[u8]], removed: Vec<Removed>) {
         self.propagate_changes(db, args, &removed);
@@ -54,13 +53,13 @@ impl Plane {
         if self.stores.has_lent() {
             self.cross_core.wakeups.begin_command(&mut self.stores);
         }
-        // Also of a command that changed nothing: it is not for the next one.
+        // Clear even if nothing changed, or the rewrite would leak into the next command.
         if !self.effects.rewritten.is_empty() {
             self.effects.rewritten.clear();
         }
     }
 
-    /// Tells of the events of a command.
+    /// Publishes the command's keyspace events.
     #[inline(always)]
     fn announce_events(&mut self) {
         if !self.effects.events.is_empty() {
@@ -71,7 +70,7 @@ impl Plane {
         }
     }
 
-    /// Logs the keys that went, then what the command did; as one unit if it is more than one thing.
+    /// Logs removed keys and then the command's effects, as one unit if there are several entries.
     #[cold]
     fn log_effects(&mut self, db: Db, args: &[&[u8]], removed: &[Removed]) {
         let own = match (self.effects.changed, self.effects.rewritten.len()) {
@@ -122,31 +121,31 @@ impl Plane {
         }
     }
 
-    /// Logs a command as it was sent, whatever it changed.
+    /// Logs a command verbatim, regardless of its effects.
     pub(crate) fn log_as_sent(&mut self, db: Db, args: &[impl AsRef<[u8]>]) {
         if self.replication.log.on {
             self.replication.log.command(db, args);
         }
     }
 
-    /// Sets whether writes have to wait: those who want the log do not take it as fast as it is made.
+    /// Turns write backpressure from the log's consumers on or off.
     pub fn hold_writes(&mut self, hold: bool) {
         let flags = if self.replication.log.on { flag::WRITE | flag::MAY_REPLICATE } else { 0 };
         if hold { self.hold(Reason::LogFull, holds::Scope::Backpressure(flags)) } else { self.lift(Reason::LogFull) }
     }
 
-    /// The batch that the replies made so far have to wait for; 0: they need not wait.
+    /// Returns the batch that current replies must wait for, or 0 if none.
     pub fn awaited_batch(&self) -> u64 {
         if self.replies_wait() { self.replication.log.mark().number } else { 0 }
     }
 
-    /// Returns whether replies wait until what they are about is logged.
+    /// Returns whether replies wait for their writes to be committed.
     pub(crate) fn replies_wait(&self) -> bool {
         self.replication.state.disk.durable || self.replication.state.followed
     }
 
-    /// Has the replies of other cores wait for all that this core's wait for, if messages leave for them that may show it. The
-    /// messages themselves never wait for the log: the merge may be waiting for what they bring about.
+    /// Makes the recipients of outgoing messages wait for the same batches as this core, since the messages may expose
+    /// those writes. Delaying the messages instead could deadlock the log merge.
     pub fn pass_on_awaited(&mut self) {
         let (me, bus) = (self.core().into(), self.bus());
         let telling = self.output.messages.iter().filter(|(_, message)| !matches!(message, Message::Hop(_)));
@@ -158,7 +157,7 @@ impl Plane {
         }
     }
 
-    /// Sends off what was logged so far, and the messages that belong to it.
+    /// Flushes the log batch and its pub/sub messages.
     pub fn flush_log(&mut self) {
         for Publication { channel, message, sharded } in std::mem::take(&mut self.replication.log.messages) {
             self.deliver_everywhere(&channel, &message, sharded);

@@ -1,15 +1,13 @@
-//! A script that runs for longer than `busy-reply-threshold`: everybody is told BUSY until it ends or is killed. Part of
-//! [`run`](crate::data::plane::scripts::run).
+//! Scripts that exceed `busy-reply-threshold`. Part of [`run`](crate::data::plane::scripts::run).
 //!
-//! The core that runs it tells the others, since a node with such a script says BUSY on every connection, as Redis does.
-//! Nor does any of them say BUSY when somebody can know that the script is over:
+//! As in Redis, every connection gets BUSY until the script ends or is killed, so its core notifies the others. A
+//! handshake ensures that no core replies BUSY once a client can know that the script has ended:
 //!
 //! ```text
-//! script's core                     the others
-//!   done      -- Ending ------------>  nobody is told BUSY any more; who comes waits
-//!             <-- Heard -------------
-//!   all have heard: the reply, stores back
-//!             -- Over -------------->  on with those who wait
+//! script's core                other cores
+//!   finished      -- Ending -->  stall commands instead of replying BUSY
+//!                 <-- Acked ---
+//!   reply, unlock -- Over ---->  resume stalled clients
 //! ```
 
 use crate::data::plane::Plane;
@@ -24,19 +22,19 @@ use bumpalo::Bump;
 use std::sync::Arc;
 
 impl Scripts {
-    /// Returns whether a script of the node has run for so long that others are told so.
+    /// Returns whether any core has a busy script.
     #[inline]
     pub fn is_busy(&self) -> bool {
         !self.slow.is_empty()
     }
 
-    /// Returns whether all that is left of busy scripts is to learn that they are over: who comes waits for that.
+    /// Returns whether all busy scripts are in their final handshake, during which commands stall.
     pub fn is_ending(&self) -> bool {
         self.is_busy() && self.slow.iter().all(|known| known.ending)
     }
 
-    /// Returns whether a batch is told BUSY. One waits instead whose round may be done on other cores, and one with commands that
-    /// the script's own client has sent behind it.
+    /// Returns whether a batch gets BUSY. It waits instead if it belongs to a round, which other cores may have run, or
+    /// has commands pipelined by the script's own client.
     pub(crate) fn refuses(&self, from: ThreadId, batch: &HopBatch) -> bool {
         let is_behind = |job: &Job| {
             from == job.origin.core.into() && batch.commands.iter().any(|entry| entry.client == job.origin.client)
@@ -44,7 +42,7 @@ impl Scripts {
         self.is_busy() && !self.is_ending() && !batch.in_round && !self.job.as_deref().is_some_and(is_behind)
     }
 
-    /// Returns what those are told who want something of a node with a busy script.
+    /// Returns the BUSY error for the running script or function.
     pub fn busy_error(&self) -> Error {
         let is_function = match &self.job {
             Some(job) => job.script.is_function,
@@ -53,11 +51,11 @@ impl Scripts {
         Error::new(if is_function { BUSY_FUNCTION } else { BUSY_SCRIPT })
     }
 
-    /// Returns the busy function, of whichever core. A script or function that is not busy (yet) is nobody's business: in
-    /// Redis who asks waits until it is over.
+    /// Returns the busy function on any core. One that is not yet busy is invisible, as in Redis.
     ///
     /// # Errors
-    /// When it is no function that is busy.
+    ///
+    /// If the busy script is not a function.
     pub(crate) fn running_function(&self) -> Result<Option<SlowScript>, Error> {
         if !self.is_busy() {
             return Ok(None);
@@ -80,7 +78,7 @@ impl Scripts {
 }
 
 impl Plane {
-    /// Says so if the running script has just become busy.
+    /// Logs and broadcasts that the running script is busy, once it crosses the threshold.
     pub(crate) fn warn_of_script(&mut self, bump: &Bump) {
         let now = (self.options.clock)();
         let threshold = self.settings.busy_reply_threshold;
@@ -98,48 +96,48 @@ impl Plane {
             if slow.is_function { "FUNCTION KILL" } else { "SCRIPT KILL" },
             String::from_utf8_lossy(&slow.name)
         );
-        self.tell_of_script(|| News::Busy(slow.clone()));
+        self.broadcast_script_status(|| News::Busy(slow.clone()));
         self.script_is_busy(self.core().into(), slow, bump);
         self.answer_early_kills();
     }
 
-    /// The busy script of this core is done.
+    /// Starts the final handshake for this core's busy script.
     pub(crate) fn busy_script_done(&mut self, ended: Ended, bump: &Bump) {
-        let unheard = self.options.cores - 1;
-        self.scripts.ending = Some(Box::new(Ending { ended, unheard }));
+        let unacked = self.options.cores - 1;
+        self.scripts.ending = Some(Box::new(Ending { ended, unacked }));
         self.script_is_ending(self.core().into());
-        self.tell_of_script(|| News::Ending);
-        if unheard == 0 {
-            self.all_have_heard(bump);
+        self.broadcast_script_status(|| News::Ending);
+        if unacked == 0 {
+            self.all_acked(bump);
         }
     }
 
-    fn all_have_heard(&mut self, bump: &Bump) {
+    fn all_acked(&mut self, bump: &Bump) {
         let Some(ending) = self.scripts.ending.take() else { return };
-        self.tell_of_script(|| News::Over);
+        self.broadcast_script_status(|| News::Over);
         self.script_is_over(self.core().into());
         self.script_ended_late(ending.ended, bump);
     }
 
-    fn tell_of_script(&mut self, news: impl Fn() -> News) {
+    fn broadcast_script_status(&mut self, news: impl Fn() -> News) {
         for peer in self.other_cores() {
             self.send(peer, Message::Tell(Notice::BusyScript(news())));
         }
     }
 
-    /// A core has said something of a busy script.
-    pub(crate) fn heard_of_script(&mut self, from: ThreadId, news: News, bump: &Bump) {
+    /// Handles a busy script status message.
+    pub(crate) fn handle_script_status(&mut self, from: ThreadId, news: News, bump: &Bump) {
         match news {
             News::Busy(slow) => self.script_is_busy(from, slow, bump),
             News::Ending => {
                 self.script_is_ending(from);
-                self.send(from, Message::Tell(Notice::BusyScript(News::Heard)));
+                self.send(from, Message::Tell(Notice::BusyScript(News::Acked)));
             }
-            News::Heard => {
+            News::Acked => {
                 let Some(ending) = &mut self.scripts.ending else { return };
-                ending.unheard -= 1;
-                if ending.unheard == 0 {
-                    self.all_have_heard(bump);
+                ending.unacked -= 1;
+                if ending.unacked == 0 {
+                    self.all_acked(bump);
                 }
             }
             News::Over => self.script_is_over(from),
@@ -155,7 +153,7 @@ impl Plane {
         self.holds.set_check(Reason::BusyScript, self.scripts.is_busy());
     }
 
-    /// That core has a busy script. Those who wait for what it has are told so.
+    /// Records a busy script on `core`, and replies BUSY to waiting commands.
     fn script_is_busy(&mut self, core: ThreadId, slow: Arc<SlowScript>, bump: &Bump) {
         self.scripts.slow.push(BusyScript { core, slow, ending: false });
         self.holds.set_check(Reason::BusyScript, self.scripts.is_busy());
@@ -182,8 +180,8 @@ impl Plane {
         self.send_back(from, batch, bump);
     }
 
-    /// Returns whether a query is to kill a script that may still end in time. Redis hears of that only when its script is busy or
-    /// over, so one that is merely slow is never killed. Without a threshold none gets busy, and there is nothing to wait for.
+    /// Returns whether a kill must be deferred because the script is not yet busy. Redis reads the kill only once the
+    /// script is busy or finished. Without a threshold, kills are never deferred.
     pub(crate) fn is_early_kill(&self, query: &Query) -> bool {
         let is_in_time = |job: &Job| !job.progress.busy && job.session.is_none();
         matches!(query, Query::KillScript { .. })
@@ -192,7 +190,7 @@ impl Plane {
             && self.scripts.job.as_deref().is_some_and(is_in_time)
     }
 
-    /// Answers the kills that have waited for the script to be busy or over.
+    /// Answers deferred kills.
     pub(crate) fn answer_early_kills(&mut self) {
         for (from, number, query) in std::mem::take(&mut self.scripts.early_kills) {
             self.asked(from, number, query);
@@ -203,7 +201,7 @@ impl Plane {
     pub(crate) fn kill_script(&mut self, function: bool) -> Kill {
         match &self.scripts.job {
             None => return Kill::NotBusy,
-            // It only waits for other cores, where Redis would be done with it.
+            // It is only waiting for other cores. In Redis it would have finished.
             Some(job) if !job.progress.busy && job.session.is_none() && !self.scripts.wants_time() => {
                 return Kill::NotBusy;
             }
@@ -212,18 +210,18 @@ impl Plane {
             Some(_) => {}
         }
         if let Some((job, engine)) = self.scripts.job.as_mut().zip(self.scripts.engine.as_deref_mut()) {
-            job.progress.begins_anew = false;
+            job.progress.restarts = false;
             engine.kill();
             log::warn!("Lua script killed by user with SCRIPT KILL.");
         }
-        self.debugger_goes_on();
+        self.resume_debugged_script();
         Kill::Done
     }
 }
 
-/// What is said of a busy script.
+/// The error while a script is busy.
 pub(crate) const BUSY_SCRIPT: &str =
     "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
-/// The same of a busy function.
+/// The error while a function is busy.
 pub(crate) const BUSY_FUNCTION: &str =
     "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE.";

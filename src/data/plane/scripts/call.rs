@@ -1,7 +1,7 @@
-//! The commands that a running script calls. Part of [`run`](crate::data::plane::scripts::run).
+//! Commands called by scripts. Part of [`run`](crate::data::plane::scripts::run).
 //!
-//! Commands on keys are executed as a client's are. Those that need a connection run as a client that has no socket,
-//! whose replies wait behind one that never comes ([`PendingReply::Waiting`]), where they are fetched.
+//! Keyed commands run directly. Those that need a connection run on a pseudo-client, whose replies stay queued behind a
+//! permanent [`PendingReply::Waiting`] until the script takes them.
 
 use crate::base::ids::{ClientId, ClientRef, ClientSlot, Db};
 use crate::contract::log::Audience;
@@ -16,7 +16,7 @@ use crate::data::plane::execute::Call;
 use crate::data::plane::push::tracking::reads;
 use crate::data::plane::request::{Command, Flow, Outcome, Request, Run, command_keys};
 use crate::data::plane::scripts::job::NO_ENGINE;
-use crate::data::plane::scripts::late_lock::not_now;
+use crate::data::plane::scripts::late_lock::restart_reply;
 use crate::data::route::SlotAccess;
 use crate::data::script::Engine;
 use crate::data::script::registration::Flags;
@@ -26,11 +26,10 @@ use bumpalo::Bump;
 
 const NOT_FROM_SCRIPT: &str = "ERR This Redis command is not allowed from script";
 
-/// What a script is told that names a key which is not on this node.
 const NOT_LOCAL: &str = "ERR Script attempted to access a non local key in a cluster node";
 
 impl Plane {
-    /// Executes the command that the script calls; none: the answer comes later.
+    /// Executes the script's pending call. Returns `None` if it completes asynchronously.
     pub(crate) fn call_from_script(&mut self) -> Option<Vec<u8>> {
         let mut bump = std::mem::take(&mut self.scripts.bump);
         bump.reset();
@@ -55,8 +54,8 @@ impl Plane {
             bump.alloc_slice_fill_iter(engine.arguments().iter().map(|arg| &*bump.alloc_slice_copy(arg)));
         let request = self.resolve(args, bump);
         let waited = self.scripts.job.as_mut().map_or(0, |job| std::mem::take(&mut job.progress.permit_waits));
-        if self.scripts.job.as_ref().is_some_and(|job| job.progress.begins_anew) {
-            return Some(not_now());
+        if self.scripts.job.as_ref().is_some_and(|job| job.progress.restarts) {
+            return Some(restart_reply());
         }
         let command = match self.admit_call(&request) {
             Ok(command) => command,
@@ -70,7 +69,7 @@ impl Plane {
         if self.options.cores > 1 {
             if self.lacks_stores(&request, command) {
                 self.note_multi_core();
-                self.borrow_late(bump);
+                self.lock_late(bump);
                 return None;
             }
             if self.needs_permit(command) && !self.take_permit(waited, bump) {
@@ -82,7 +81,7 @@ impl Plane {
             job.progress.acted |= !command.spec.is(flag::READONLY);
         }
         if self.push.monitors.is_on() {
-            self.show_of_script(self.scripts.job.as_ref().map_or(Db(0), |job| job.db), args, command);
+            self.monitor_script_call(self.scripts.job.as_ref().map_or(Db(0), |job| job.db), args, command);
         }
         let began = (self.options.clock)();
         let failed = match &command.run {
@@ -152,7 +151,7 @@ impl Plane {
         Some((reply, result.is_err()))
     }
 
-    /// Deals with what a command of a script changed.
+    /// Propagates the effects of a script's command.
     fn propagate_call(&mut self, db: Db, args: &[&[u8]], audience: Option<Audience>) {
         let on = self.replication.log.is_on();
         match audience {
@@ -165,7 +164,7 @@ impl Plane {
         self.replication.log.set_audience(Audience::All);
     }
 
-    /// A script of a client that tracks has read: all keys that it was called with count, as in Redis.
+    /// Tracks all declared keys after a script's read, as Redis does.
     fn remember_script_keys(&mut self) {
         let Some(job) = &mut self.scripts.job else { return };
         let Some(keys) = job.tracked.take() else { return };
@@ -222,7 +221,7 @@ impl Plane {
         Ok(command)
     }
 
-    /// Returns whether the keys of a script's command are here.
+    /// Checks that the script may access the slots of a command's keys.
     fn admit_keys(&mut self, request: &Request<'_>, command: &Command) -> Result<(), Error> {
         if !self.settings.cluster_enabled || !command.spec.has_keys() || self.replication.applying {
             return Ok(());
@@ -237,7 +236,7 @@ impl Plane {
         Ok(())
     }
 
-    /// Returns whether the node serves the keys of a script's command, if it does not simply serve their slot.
+    /// Checks a script's command on a slot that is not served unconditionally.
     fn admit_open_slot(&mut self, request: &Request<'_>, command: &Command) -> Result<(), Error> {
         let slot_access = self.scripts.job.as_ref().map(|job| job.slot_access).unwrap_or_default();
         let slot_access = SlotAccess { write: command.spec.is(flag::WRITE), ..slot_access };
@@ -261,7 +260,7 @@ impl Plane {
         })
     }
 
-    /// The client without a socket that executes a script's commands.
+    /// Returns the script's pseudo-client, creating it if needed.
     fn script_client(&mut self, proto: Proto) -> ClientSlot {
         let reference = ClientRef { index: SCRIPT_CLIENT, generation: self.scripts.begun };
         let (db, cores) = match &self.scripts.job {
@@ -272,7 +271,7 @@ impl Plane {
             let id = ClientId::new(0, self.core());
             let mut session = Session::new(id, self.now.unix_ms, self.user_of_script());
             session.login.authenticated = true;
-            // It holds what a transaction would.
+            // Like a running transaction, it already holds its shards.
             session.multi = Some(Box::new(Transaction { running: Some(cores), ..Transaction::default() }));
             let mut client = Client::new(reference, session);
             client.queue.push_back(PendingReply::Waiting);
@@ -284,7 +283,7 @@ impl Plane {
         SCRIPT_CLIENT
     }
 
-    /// Returns what the script's client was answered.
+    /// Takes the pseudo-client's reply.
     pub(crate) fn take_script_reply(&mut self, command: &Command) -> Vec<u8> {
         let reference = ClientRef { index: SCRIPT_CLIENT, generation: self.scripts.begun };
         let reply = self.clients.get_mut(reference).and_then(|client| match client.queue.pop_back() {

@@ -1,16 +1,12 @@
-//! SCRIPT DEBUG: a client that talks to Redis's debugger of scripts while its script stands still. Part of
-//! [`run`](crate::data::plane::scripts::run).
+//! SCRIPT DEBUG: the Redis Lua debugger. Part of [`run`](crate::data::plane::scripts::run).
 //!
-//! ```text
-//! SCRIPT DEBUG SYNC, EVAL -> all stores are borrowed, the script stops before its first line
-//!   stop: lines to the client -- its next command --> the script goes on, to the next stop or its end
-//! the end: the lines that are left, the reply of EVAL, and the connection is closed
-//! ```
+//! The script runs on its client's core with all shards locked, so other clients wait, as in Redis's SYNC mode. It
+//! stops before its first line. At each stop the client gets the debugger's output and sends a command. At the end it
+//! gets the remaining output and the EVAL reply, and is closed.
 //!
-//! The script runs on the core of its client, which has all stores meanwhile: everybody else waits, as for Redis in this mode.
-//! `SCRIPT DEBUG YES` is the same, but that what the script changes is undone at the end and nobody hears of it. (Redis forks.)
+//! With `SCRIPT DEBUG YES`, changes are not propagated and are rolled back at the end. Redis forks instead.
 //!
-//! Owned by the data core. Invariant: a job has a session exactly while the engine debugs its script.
+//! Invariant: a job has a session exactly while the engine debugs its script.
 
 use crate::base::ids::{ClientRef, ClientSlot, Db};
 use crate::base::limits;
@@ -26,12 +22,12 @@ use crate::resp::{Error, Proto};
 use bumpalo::Bump;
 
 impl Job {
-    /// Returns whether it waits for the user of its debugger.
+    /// Returns whether it is waiting for a debugger command.
     pub(crate) fn is_stopped(&self) -> bool {
         self.session.as_ref().is_some_and(|session| session.stopped)
     }
 
-    /// Returns whether what it does is undone.
+    /// Returns whether its changes will be rolled back.
     pub(crate) fn is_undone(&self) -> bool {
         self.session.as_ref().is_some_and(|session| session.before.is_some())
     }
@@ -47,13 +43,13 @@ impl Plane {
         self.clients[at].session.debugging.filter(|_| !self.transacting(at))
     }
 
-    /// Returns whether the script of a client that debugs may begin.
+    /// Rejects EVALSHA in debug mode.
     pub(crate) fn admit_debugged(request: &Request<'_>) -> Result<(), Error> {
         let sha = request.command.is_some_and(|command| command.spec.full_name().starts_with("evalsha"));
         if sha { Err(Error::new("ERR Please use EVAL instead of EVALSHA for debugging")) } else { Ok(()) }
     }
 
-    /// The script has stopped; whether there is somebody to say what is next.
+    /// Reports a stop to the debugging client. Returns false if there is none.
     pub(crate) fn stopped_in_debugger(&mut self) -> bool {
         let Some((job, engine)) = self.scripts.job.as_mut().zip(self.scripts.engine.as_deref_mut()) else {
             return false;
@@ -72,8 +68,8 @@ impl Plane {
         self.scripts.job.as_ref().is_some_and(|job| job.is_stopped() && job.is_of(client))
     }
 
-    /// The user of the debugger has sent something.
-    pub(crate) fn told_debugger(&mut self, at: ClientSlot, bump: &Bump) {
+    /// Executes buffered debugger commands.
+    pub(crate) fn debugger_input(&mut self, at: ClientSlot, bump: &Bump) {
         while self.talks_to_debugger(at) {
             let input = &mut self.clients[at].input;
             let mut spans = Vec::new();
@@ -94,29 +90,29 @@ impl Plane {
                     None
                 }
             };
-            self.debugger_goes_on();
+            self.resume_debugged_script();
             let slice_ends = (self.options.clock)() + limits::SCRIPT_SLICE_NS;
             let Some(engine) = self.scripts.engine.as_deref_mut() else { return };
             let step = engine.obey(words, slice_ends);
-            self.go_on_with_script(step, bump);
+            self.resume_script(step, bump);
         }
     }
 
-    /// This client is not there any more, or says nothing more: its script goes on by itself.
+    /// Resumes the script if its debugging client has disconnected or reached EOF.
     pub(crate) fn leave_debugger(&mut self, at: ClientSlot) {
         if self.talks_to_debugger(at) {
-            self.debugger_goes_on();
+            self.resume_debugged_script();
         }
     }
 
-    /// The script that is debugged goes on: at the latest with the core's next turn.
-    pub(crate) fn debugger_goes_on(&mut self) {
+    /// Resumes the debugged script by the next turn.
+    pub(crate) fn resume_debugged_script(&mut self) {
         if let Some(session) = self.scripts.job.as_mut().and_then(|job| job.session.as_mut()) {
             session.stopped = false;
         }
     }
 
-    /// The script is done: undoes what is to be undone; the lines that are left, as a reply.
+    /// Ends the session, rolling back if needed. Returns the remaining output as a reply.
     pub(crate) fn end_session(&mut self, job: &mut Job) -> Vec<u8> {
         let Some(session) = job.session.as_mut() else { return Vec::new() };
         for before in session.before.take().into_iter().flatten().rev() {
@@ -127,7 +123,7 @@ impl Plane {
         lines_as_reply(&lines.unwrap_or_default())
     }
 
-    /// Returns whether a script whose changes are undone may call this.
+    /// Rejects commands that cannot be rolled back, if the session requires that.
     pub(crate) fn admit_undone(&self, command: &Command) -> Result<(), Error> {
         let writes = command.spec.flags() & (flag::WRITE | flag::MAY_REPLICATE) != 0;
         let undone = self.scripts.job.as_ref().is_some_and(|job| job.is_undone());
@@ -161,7 +157,7 @@ impl Plane {
         }
     }
 
-    /// Nobody is to hear of what a command has changed.
+    /// Discards a command's effects without propagating them.
     pub(crate) fn forget_effects(&mut self) {
         self.effects.changed = 0;
         self.effects.events.clear();
@@ -182,10 +178,10 @@ impl Plane {
         }
     }
 
-    /// Executes a command on keys of which nobody hears; its reply.
+    /// Executes a keyed command without propagation, and returns its reply.
     fn run_quietly(&mut self, db: Db, args: &[&[u8]]) -> Vec<u8> {
         let bump = Bump::new();
-        // By its own name, whatever `rename-command` says.
+        // Use the original name, regardless of `rename-command`.
         let spec = self.registry.find_by_full_name(args[0]).filter(|spec| self.registry.runs(spec));
         let command = spec.map(|spec| self.registry.by_id(spec.id() as u16));
         let Some(Run::Keyed(handler)) = command.map(|command| &command.run) else {
@@ -211,13 +207,13 @@ impl Plane {
     }
 }
 
-/// The string that a reply is.
+/// Decodes a bulk string reply.
 fn bulk(reply: &[u8]) -> Option<Vec<u8>> {
     let end = memchr::memchr(b'\n', reply).filter(|_| reply.starts_with(b"$") && reply != b"$-1\r\n")?;
     Some(reply[end + 1..reply.len() - 2].to_vec())
 }
 
-/// Returns what is said where a session never began.
+/// Returns the reply for a session that never started.
 pub(crate) fn no_session() -> Vec<u8> {
     lines_as_reply(&[b"<endsession>".to_vec()])
 }

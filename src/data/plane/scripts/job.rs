@@ -1,4 +1,4 @@
-//! A running script: what is known of it in advance, and what it has done so far.
+//! Per-core scripting state and the running script.
 
 use crate::base::bytes::to_lower;
 use crate::base::gate::Pass;
@@ -26,29 +26,29 @@ use hashbrown::HashSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// What a core has for scripts.
+/// One core's scripting state.
 #[derive(Default)]
 pub struct Scripts {
-    /// The interpreter, once it was needed.
+    /// The interpreter, created lazily.
     pub(crate) engine: Option<Box<Engine>>,
-    /// The scripts it knows.
+    /// The script cache.
     pub known: Known,
-    /// The libraries of functions it has.
+    /// The function libraries.
     pub libraries: Libraries,
-    /// Their last change with its answer, if another core has made it.
-    pub(crate) told_change: Option<(Change, Vec<u8>)>,
+    /// The last library change and its reply, if another core made it.
+    pub(crate) last_remote_change: Option<(Change, Vec<u8>)>,
     pub(crate) job: Option<Box<Job>>,
-    /// Those that borrow all stores before they run.
+    /// Scripts that lock all shards before running.
     pub(crate) multi_core: ScriptNames,
-    /// Those whose text does not show that they keep to the keys that they name.
+    /// Scripts not proven to access only declared keys.
     pub(crate) unconfined: ScriptNames,
-    /// Those that are known to keep to the slot of the keys that they name.
+    /// Scripts known to stay in the slot of their declared keys.
     pub(crate) only_named: ScriptNames,
     /// The busy scripts of the node.
     pub(crate) slow: Vec<BusyScript>,
-    /// This core's that is done, until all know.
+    /// This core's finished busy script, until all cores acknowledge.
     pub(crate) ending: Option<Box<Ending>>,
-    /// Who wants to kill this core's before it is busy: one for each client at most.
+    /// Kills deferred until the script is busy, at most one per client.
     pub(crate) early_kills: Vec<(ThreadId, QueryId, Query)>,
     /// Scratch memory of the command that a script calls.
     pub(crate) bump: Bump,
@@ -58,32 +58,32 @@ pub struct Scripts {
     pub may_all: bool,
 }
 
-/// The stores that a script has borrowed.
+/// The shards locked for a script.
 #[derive(Clone, Debug, Default)]
-pub struct Borrowed {
+pub struct LockedShards {
     /// Their cores.
     pub(crate) cores: Vec<CoreId>,
     /// The pass of the lock request, if there was one.
     pub(crate) pass: Option<Pass>,
 }
 
-/// Whose script it is.
+/// The caller of a script.
 pub enum Caller {
     /// A client of this core.
     Client(ClientRef),
-    /// One of another core, which sent it alone in a batch.
+    /// A client of another core, in a single-command batch.
     Batch(ThreadId, Box<HopBatch>),
-    /// The node's primary, or its log on the disk.
+    /// The primary or the AOF.
     Primary,
 }
 
-/// What is known of a running script in advance.
+/// Static properties of a running script.
 pub(crate) struct Running {
     pub(crate) name: Name,
     pub(crate) is_function: bool,
     pub(crate) read_only: bool,
     pub(crate) flags: Flags,
-    /// Whether it is part of a transaction, whose log it writes to then.
+    /// Whether it runs in a transaction and shares its log unit.
     pub(crate) in_transaction: bool,
 }
 
@@ -91,17 +91,17 @@ pub(crate) struct Running {
 pub(crate) struct Progress {
     /// Whether it has written, or is about to.
     pub(crate) wrote: bool,
-    /// Whether it has done something that can't be done again.
+    /// Whether it has had an effect that prevents a restart.
     pub(crate) acted: bool,
-    /// How far it has reached.
+    /// The keys that it has accessed.
     pub(crate) reach: Reach,
-    /// Whether it is to end, for it begins anew with all stores.
-    pub(crate) begins_anew: bool,
+    /// Whether it is aborting to restart with all shards locked.
+    pub(crate) restarts: bool,
     /// Whether it has run for longer than `busy-reply-threshold`.
     pub(crate) busy: bool,
     /// The command whose answer it waits for.
     pub(crate) awaits: Option<&'static Command>,
-    /// The late borrow that it waits for.
+    /// Its pending late lock request.
     pub(crate) late_lock: Option<BorrowId>,
     pub(crate) permit: Option<HeldPermit>,
     /// For how many turns its current call has waited for the permit.
@@ -111,63 +111,61 @@ pub(crate) struct Progress {
 /// A script that is running.
 pub(crate) struct Job {
     pub(crate) caller: Caller,
-    /// The stores it has borrowed.
+    /// The shards locked for it.
     pub(crate) cores: Vec<CoreId>,
     /// Counts it as in flight, also across a restart.
     pub(crate) pass: Pass,
-    /// Whether this core's store is locked for its sake alone.
+    /// Whether it locked the local shard when it suspended.
     pub(crate) locked: bool,
     pub(crate) db: Db,
-    /// How its caller is answered.
+    /// The reply protocol.
     pub(crate) proto: Proto,
-    /// How its caller says it, for slots that the node does not simply serve.
+    /// The caller's access mode.
     pub(crate) slot_access: SlotAccess,
-    /// Whose rights it has, if not all.
+    /// Its ACL identity, unless unrestricted.
     pub(crate) run_as: Option<Box<RunAs>>,
-    /// The script itself.
     pub(crate) script: Running,
-    /// What it has done so far.
     pub(crate) progress: Progress,
-    /// Whose it is.
+    /// The calling client.
     pub(crate) origin: Origin,
     /// The keys it was called with, if its client tracks what it reads.
     pub(crate) tracked: Option<Vec<Box<[u8]>>>,
     /// The slot of the keys it has named so far, in a cluster.
     pub(crate) slot: Option<Slot>,
-    /// The number of the command that called it.
+    /// The ID of the calling command.
     pub(crate) command: u16,
-    /// When it began, by both clocks.
+    /// The start time, monotonic and Unix.
     pub(crate) began_ns: u64,
     pub(crate) began_ms: u64,
-    /// The command that called it, for FUNCTION STATS, or once the script has stood still.
+    /// The calling command, saved for FUNCTION STATS or on suspension.
     pub(crate) args: Vec<Vec<u8>>,
-    /// What it has logged, while it stands still.
+    /// Its log unit while suspended.
     pub(crate) unit: Option<Unit>,
-    /// What the node lacked when it began, or its transaction did.
+    /// The conditions that rejected writes when it or its transaction started.
     pub(crate) shortages: Shortages,
     /// The session of its debugger.
     pub(crate) session: Option<Session>,
 }
 
-/// A script as a command asks for it.
+/// A script invocation.
 pub struct Call<'a> {
-    /// Whose it is.
+    /// The caller.
     pub caller: Caller,
     /// The whole command.
     pub args: &'a [&'a [u8]],
-    /// The same, as the table has it.
+    /// The resolved command.
     pub command: &'static Command,
     /// The caller's database.
     pub db: Db,
-    /// How to answer.
+    /// The reply protocol.
     pub proto: Proto,
     /// See [`SlotAccess`].
     pub slot_access: SlotAccess,
-    /// Whose rights it has, if not all.
+    /// Its ACL identity, unless unrestricted.
     pub run_as: Option<Box<RunAs>>,
-    /// The stores it has borrowed.
-    pub borrowed: Borrowed,
-    /// How it is debugged, if it is.
+    /// The shards locked for it.
+    pub shards: LockedShards,
+    /// The debug mode, if any.
     pub debugging: Option<Debugging>,
 }
 
@@ -179,14 +177,14 @@ pub(crate) struct Ended {
 }
 
 impl Scripts {
-    /// Returns whether a script has used up its slice of time and wants another.
+    /// Returns whether a script is ready for another time slice.
     pub fn wants_time(&self) -> bool {
         self.job
             .as_ref()
             .is_some_and(|job| job.progress.awaits.is_none() && job.progress.late_lock.is_none() && !job.is_stopped())
     }
 
-    /// Returns whether this core's store may be a script's.
+    /// Returns whether a script may hold this core's shard.
     pub(crate) fn has_store(&self) -> bool {
         self.job.is_some() || self.ending.is_some()
     }
@@ -216,12 +214,12 @@ impl Job {
         }
     }
 
-    /// Returns whether it can be run again as if it never had been.
-    pub(crate) fn may_begin_anew(&self) -> bool {
+    /// Returns whether it can restart without visible effects.
+    pub(crate) fn may_restart(&self) -> bool {
         !self.progress.acted && !self.script.in_transaction && !matches!(self.caller, Caller::Primary)
     }
 
-    /// Returns what others are told of it.
+    /// Returns its description for other cores.
     pub(crate) fn describe(&self) -> SlowScript {
         let Running { name, is_function, .. } = &self.script;
         let (name, is_function) = (name.bytes().to_vec(), *is_function);
@@ -229,7 +227,7 @@ impl Job {
     }
 }
 
-/// A busy script as a core knows of it.
+/// A core's record of a busy script.
 pub struct BusyScript {
     /// Its core.
     pub(crate) core: ThreadId,
@@ -239,9 +237,9 @@ pub struct BusyScript {
 
 /// The session of the script that is debugged.
 pub(crate) struct Session {
-    /// Whether its user is to say what is next.
+    /// Whether it is waiting for a debugger command.
     pub(crate) stopped: bool,
-    /// The keys that it has changed, as they were; none: they stay as they are.
+    /// The undo log, or `None` if changes are kept.
     pub(crate) before: Option<Vec<Before>>,
 }
 
@@ -251,18 +249,18 @@ impl Session {
     }
 }
 
-/// How far a script reaches.
+/// The extent of a script's key accesses.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// To the keys that it names, or that does not matter.
+    /// Known to be confined, or irrelevant.
     Known,
-    /// So far to these, which it has named.
+    /// Only these declared keys so far.
     Named(Vec<Box<[u8]>>),
-    /// To others.
+    /// May include undeclared keys.
     Further,
 }
 
-/// Scripts and functions of which something is known. To forget one costs time only.
+/// A bounded cache of script and function names. Losing an entry only costs time.
 #[derive(Default)]
 pub struct ScriptNames(HashSet<Box<[u8]>>);
 
@@ -281,7 +279,7 @@ impl ScriptNames {
         self.0.contains(name)
     }
 
-    /// Takes note of one. True: it is new.
+    /// Adds a name. Returns whether it is new.
     pub(crate) fn insert(&mut self, name: &[u8]) -> bool {
         if self.0.len() >= limits::WIDE_SCRIPTS {
             self.0.clear();
@@ -290,7 +288,7 @@ impl ScriptNames {
     }
 }
 
-/// What a script is called.
+/// A script's identifier.
 pub(crate) enum Name {
     /// By its SHA-1.
     Script(Sha),
@@ -299,7 +297,7 @@ pub(crate) enum Name {
 }
 
 impl Name {
-    /// The words.
+    /// Returns the SHA-1 or function name.
     pub(crate) fn bytes(&self) -> &[u8] {
         match self {
             Name::Script(sha) => sha,
@@ -310,14 +308,14 @@ impl Name {
 
 pub(crate) const NO_ENGINE: &str = "ERR there is no interpreter";
 
-/// A busy script of this core that is done, until the other cores know that.
+/// A finished busy script awaiting acknowledgements.
 pub struct Ending {
     pub(crate) ended: Ended,
-    /// How many have not said so yet.
-    pub(crate) unheard: usize,
+    /// Outstanding acknowledgements.
+    pub(crate) unacked: usize,
 }
 
-/// A key as it was: what DUMP told of it, if it was there, and when it would have expired.
+/// An undo record: a key's DUMP payload, if it existed, and its expiry time.
 pub(crate) struct Before {
     pub(crate) db: Db,
     pub(crate) key: Vec<u8>,

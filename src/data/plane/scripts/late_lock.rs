@@ -1,32 +1,30 @@
-//! A running script takes the stores of other cores. Part of [`run`](crate::data::plane::scripts::run) and
-//! [`borrow`](crate::data::plane::cross_core::locking).
+//! Late locks: a running script locks further shards. Part of [`run`](crate::data::plane::scripts::run) and
+//! [`locking`](crate::data::plane::cross_core::locking).
 //!
-//! A script may use keys that it has not named, of any slot that the node has. It learns of them as it runs, when it
-//! holds stores already, so it can't ask for others in the order that keeps borrowers from waiting for each other; and
-//! what it has written can't be taken back. So it goes before everybody else:
+//! A script may access undeclared keys in any local slot. By then it holds shards, so it cannot follow the lock order,
+//! and its writes cannot be rolled back. Its request therefore preempts others:
 //!
 //! ```text
-//! script's core        core of a store                     who has that store
-//!   -- LateLock -------> away: -- Recall --------------> a borrow that still waits: gives back what it has, and begins anew
-//!                                                        ----> what executes: it gives back when it is done, as always
-//!                                                        ----> a script that borrows late, too: one of the two gives way
-//!   <-- Lent(number) --- as soon as it is home, before anybody else
+//! script's core     shard's owner               lock holder
+//!   -- LateLock -->   if locked: -- Recall -->    still acquiring: releases its locks and restarts
+//!                                                 executing: finishes and unlocks as usual
+//!                                                 waiting for a late lock: one of the two yields
+//!   <-- Granted ---   on unlock, ahead of the queue
 //! ```
 //!
-//! Of two scripts that need each other's stores, the one with the higher [`Priority`](crate::data::plane::message::script::Priority)
-//! gets them, and on a tie the one on the lower core. The other restarts with all stores, which it can do only before its first
-//! write. So at most one script that may still need other stores has written:
+//! In a conflict, the higher [`Priority`](crate::data::plane::message::script::Priority) wins, then the lower core. The
+//! loser restarts with all shards locked, which is possible only before its first write. These rules ensure that at
+//! most one script that may need more shards has written:
+//! - A script that has needed a late lock before is *multi-core*, and locks all shards up front.
+//! - A script confined to its slot, by its flags or by [static analysis](crate::data::script::reach), needs nothing.
+//! - Any other takes the node's single *permit* before its first write. This needs no messages, and delays only such
+//!   scripts. If the permit stays taken, it locks all shards instead, because the holder may be waiting for this one.
 //!
-//! - A script that was seen to borrow late is *multi-core*, and borrows all stores before it runs.
-//! - A script that cannot leave its slot, by its flags or as [its text shows](crate::data::script::reach), needs nothing.
-//! - Any other takes the node's one *permit* before its first write. That involves no other core, and delays only scripts of this
-//!   kind. If the permit stays taken, it borrows all stores instead: the holder may be waiting for this core's store.
+//! The exception is a script confined by its flags that writes and then, for the first time, reads the whole keyspace
+//! (`DBSIZE`, `KEYS`). If it must yield, that call fails and its writes remain.
 //!
-//! The exception is a script that is confined by its flags, writes, and then for the first time reads all keys (`DBSIZE`, `KEYS`).
-//! If it has to give way, that call fails and its writes stay.
-//!
-//! Why late borrows end: one waits only for what executes, which ends by itself, or for another late borrow. Whoever is the
-//! last to wait in a ring of them makes its holder hear of it while that waits, and then one of the two gives up.
+//! There is no deadlock: a late lock waits only for running work or another late lock. The request that closes a cycle
+//! sends a recall to a waiting holder, and one of the two yields.
 
 use crate::base::ids::{BorrowId, CoreId};
 use crate::data::command::spec::flag;
@@ -46,7 +44,7 @@ use bumpalo::Bump;
 const PERMIT_TURNS: u32 = 200;
 
 impl Plane {
-    /// Returns whether a script's command needs a store that is not here.
+    /// Returns whether a script's command needs a shard that this core does not hold.
     pub(crate) fn lacks_stores(&mut self, request: &Request<'_>, command: &Command) -> bool {
         if matches!(command.run, Run::Node(_)) && concerns_all_keys(command.spec) {
             return !self.cores_away().is_empty();
@@ -59,15 +57,15 @@ impl Plane {
         self.all_cores().into_iter().filter(|core| self.stores.at(*core).is_none()).collect()
     }
 
-    /// Borrows all stores that are not here for the running script: a second late borrow could be denied when it has written already.
-    pub(crate) fn borrow_late(&mut self, bump: &Bump) {
+    /// Requests all missing shards at once, because a second late lock could be denied after the script has written.
+    pub(crate) fn lock_late(&mut self, bump: &Bump) {
         let cores = self.cores_away();
         let id = self.cross_core.requests.start(cores, (Purpose::RunningScript, self.cross_core.gate.enter()));
         self.scripts.job.as_mut().expect("a script is running").progress.late_lock = Some(id);
         self.acquire_next(id, bump);
     }
 
-    /// Returns how far a script may reach that begins; the keys that it names are looked at if that is not known.
+    /// Returns a script's initial reach. If it is unknown, accesses are compared with the declared keys.
     pub(crate) fn reach_of(&self, caller: &Caller, name: &[u8], keys: &[&[u8]]) -> Reach {
         let matters = self.options.cores > 1 && self.settings.cluster_enabled && !matches!(caller, Caller::Primary);
         if !matters || self.scripts.only_named.has(name) {
@@ -95,12 +93,12 @@ impl Plane {
         match progress.permit {
             Some(_) => return true,
             None if waited < PERMIT_TURNS => progress.permit_waits = waited + 1,
-            None => self.borrow_late(bump),
+            None => self.lock_late(bump),
         }
         false
     }
 
-    /// Takes note of how far the running script reaches with this command, if that is not known.
+    /// Records whether this command accesses undeclared keys.
     pub(crate) fn note_reach(&mut self, request: &Request<'_>, command: &Command) {
         let Some(job) = &mut self.scripts.job else { return };
         if let Reach::Named(named) = &job.progress.reach
@@ -111,13 +109,13 @@ impl Plane {
         }
     }
 
-    /// Takes note of whether the script that is over keeps to the slot of the keys that it names.
-    pub(crate) fn judge_reach(&mut self, job: &Job) {
+    /// Records whether a finished script is confined to the slot of its declared keys.
+    pub(crate) fn record_final_reach(&mut self, job: &Job) {
         if job.progress.reach == Reach::Further && job.may_cross_slots() && !self.scripts.unconfined.has(job.name()) {
             self.scripts.unconfined.insert(job.name());
         }
         if matches!(job.progress.reach, Reach::Named(_))
-            && !job.progress.begins_anew
+            && !job.progress.restarts
             && self.is_confined(job)
             && self.scripts.only_named.insert(job.name())
         {
@@ -138,7 +136,7 @@ impl Plane {
         is_confined
     }
 
-    /// Takes note that the running script is a multi-core one.
+    /// Marks the running script as multi-core on all cores.
     pub(crate) fn note_multi_core(&mut self) {
         let Some(job) = &mut self.scripts.job else { return };
         job.progress.reach = Reach::Further;
@@ -150,8 +148,8 @@ impl Plane {
         }
     }
 
-    /// Another core's script wants this core's store, before everybody else.
-    pub(crate) fn wanted_late(&mut self, late: LateLock, bump: &Bump) {
+    /// Handles a late lock request for this core's shard.
+    pub(crate) fn late_lock_requested(&mut self, late: LateLock, bump: &Bump) {
         if !self.cross_core.lock.is_locked() {
             return self.grant_shard(late.from, late.number, None);
         }
@@ -165,15 +163,15 @@ impl Plane {
         }
     }
 
-    /// A late borrow waits for a store that this core has for the borrow of this number, or for its script.
-    pub(crate) fn recalled(&mut self, borrow: BorrowId, late: LateLock, bump: &Bump) {
+    /// Handles the recall of a shard held by one of this core's requests or by its script.
+    pub(crate) fn recalled(&mut self, request: BorrowId, late: LateLock, bump: &Bump) {
         let from = self.core().into();
         let own = |job: &Job| job.progress.late_lock.map(|number| LateLock { from, number, priority: job.priority() });
         let can_restart =
-            !matches!(self.cross_core.requests.get(borrow), None | Some((_, (Purpose::RunningScript, _))));
+            !matches!(self.cross_core.requests.get(request), None | Some((_, (Purpose::RunningScript, _))));
         match self.scripts.job.as_deref().and_then(own) {
-            _ if can_restart => self.restart_request(borrow, bump),
-            // The script's own recall, for a store that is already on its way home.
+            _ if can_restart => self.restart_request(request, bump),
+            // The script's own recall, for a store that is already being returned.
             Some(_) if late.from == from => {}
             Some(mine) if late.goes_before(mine) => self.denied(mine.number, bump),
             Some(_) => self.send(late.from, Message::Denied(late.number)),
@@ -181,7 +179,7 @@ impl Plane {
         }
     }
 
-    /// The stores that the running script has borrowed late are here.
+    /// Resumes the script with its newly locked shards.
     pub(crate) fn late_lock_granted(&mut self, cores: &[CoreId], bump: &Bump) {
         if let Some(job) = &mut self.scripts.job {
             job.progress.late_lock = None;
@@ -190,19 +188,19 @@ impl Plane {
         self.call_again(bump);
     }
 
-    /// The running script does not get what it wanted to borrow late under this number.
+    /// Handles the denial of the running script's late lock.
     pub(crate) fn denied(&mut self, number: BorrowId, bump: &Bump) {
         let Some(job) = self.scripts.job.as_mut().filter(|job| job.progress.late_lock == Some(number)) else {
             return;
         };
         job.progress.late_lock = None;
-        job.progress.begins_anew = job.may_begin_anew();
-        let begins_anew = job.progress.begins_anew;
+        job.progress.restarts = job.may_restart();
+        let restarts = job.progress.restarts;
         self.cancel_request(number);
-        let reply = match self.scripts.engine.as_deref_mut().filter(|_| begins_anew) {
+        let reply = match self.scripts.engine.as_deref_mut().filter(|_| restarts) {
             Some(engine) => {
                 engine.kill();
-                not_now()
+                restart_reply()
             }
             None => self.error_reply(&Error::new(DENIED), Proto::Resp2),
         };
@@ -210,11 +208,11 @@ impl Plane {
     }
 }
 
-/// Returns what a script hears that is to end and begin anew.
-pub(crate) fn not_now() -> Vec<u8> {
+/// Returns the error reply that aborts a script for a restart.
+pub(crate) fn restart_reply() -> Vec<u8> {
     format!("-{DENIED}\r\n").into_bytes()
 }
 
-/// What a script is told that has to give way.
+/// The error for a script that must yield.
 const DENIED: &str = "TRYAGAIN Script attempted to access keys that another script is using; \
                       scripts should name the keys they use";

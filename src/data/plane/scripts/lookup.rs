@@ -1,4 +1,4 @@
-//! Finding the script that a command calls, and whether it may run now. Part of [`run`](crate::data::plane::scripts::run).
+//! Script lookup and admission. Part of [`run`](crate::data::plane::scripts::run).
 
 use crate::base::number;
 use crate::data::plane::Plane;
@@ -10,7 +10,7 @@ use crate::data::script::registration::{Flags, Kept};
 use crate::resp::Error;
 use std::sync::Arc;
 
-/// A script found, and what to run it with.
+/// A resolved script and its arguments.
 pub(crate) struct Prepared<'a> {
     pub(crate) function: Kept,
     pub(crate) flags: Flags,
@@ -21,10 +21,9 @@ pub(crate) struct Prepared<'a> {
     pub(crate) is_function: bool,
 }
 
-/// Some arguments of a command.
 type Words<'a> = &'a [&'a [u8]];
 
-/// KEYS and ARGV of EVAL and its kin.
+/// Splits the arguments into KEYS and ARGV.
 fn split_arguments<'a>(args: &'a [&'a [u8]], not_a_number: Error) -> Result<(Words<'a>, Words<'a>), Error> {
     let count = number::parse_i64(args[2]).ok_or(not_a_number)?;
     if count > args.len() as i64 - 3 {
@@ -70,20 +69,20 @@ impl Plane {
         };
         let (function, flags) = known.function(engine, &sha)?;
         if new {
-            self.teach(args[1]);
+            self.broadcast_script(args[1]);
         }
         Ok(Prepared { function, flags, name: Name::Script(sha), keys, argv, read_only, is_function })
     }
 
-    /// Tells the other cores of a script.
-    fn teach(&mut self, body: &[u8]) {
+    /// Sends a script to the other cores' caches.
+    fn broadcast_script(&mut self, body: &[u8]) {
         let body: Arc<[u8]> = body.into();
         for peer in self.data_cores().filter(|peer| *peer != self.core().into()).collect::<Vec<_>>() {
             self.send(peer, Message::Tell(Notice::Script(body.clone())));
         }
     }
 
-    /// Returns whether a script that says this of itself may run now.
+    /// Checks a script's declared flags against the node state.
     pub(crate) fn admit_script(&self, flags: Flags, read_only: bool, shortages: &Shortages) -> Result<(), Error> {
         let stale = self.replication.state.replica
             && !self.replication.state.link_up

@@ -1,5 +1,5 @@
-//! Scripts and functions: found (`lookup`), run ([`run`]), their calls executed ([`call`]), on stores that they take as they
-//! go ([`late_lock`]); told and ended when they take long ([`busy`]), and debugged ([`debugger`]).
+//! Scripts and functions: lookup, execution ([`run`]), command calls ([`call`]), locking on demand ([`late_lock`]),
+//! timeouts ([`busy`]) and debugging ([`debugger`]).
 
 pub mod busy;
 pub mod call;

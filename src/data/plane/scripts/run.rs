@@ -1,17 +1,15 @@
-//! Running scripts and functions: on the core that owns their keys, step by step.
+//! Runs scripts and functions in time slices, on the core that owns their keys.
 //!
-//! ```text
-//! EVAL -> begin -> drive: the engine steps out  -- redis.call --> the command executes here, drive goes on
-//!                                               -- slice over --> the store is locked, `continue_script` each turn
-//!                                               -- lacks a store -> `borrow_late`, then the same call again
-//!                                               -- waits ------>  a command that others answer; goes on with the answer
-//!                                               -- done ------->  reply, locks and borrowed stores back
-//! ```
+//! `run_until_suspended` drives the engine, which yields when:
+//! - The script calls a command. It usually runs at once. A missing shard is requested with `lock_late` and the call
+//!   retried. A query suspends the script until it is answered.
+//! - The time slice ends. The shard is locked, and `continue_script` runs each turn.
+//! - The script finishes. It replies and releases its locks.
 //!
-//! While a script stands still nobody else touches the stores it has; after `busy-reply-threshold` those who want to
-//! are told BUSY. Commands that need a connection (PUBLISH, CONFIG ...) run as a client that has no socket.
+//! A suspended script keeps exclusive access to its shards. After `busy-reply-threshold`, other clients get BUSY.
+//! Commands that need a connection, such as PUBLISH, run on a pseudo-client.
 //!
-//! Owned by the data core. Invariant: there is a job exactly while the engine runs a script.
+//! Invariant: there is a job exactly while the engine runs a script.
 
 use crate::base::ids::{ClientRef, ClientSlot, CoreId};
 use crate::base::limits;
@@ -24,7 +22,7 @@ use crate::data::plane::message::ThreadId;
 use crate::data::plane::message::hop::HopBatch;
 use crate::data::plane::request::{Command, Flow, Outcome, Request, StallReason, command_keys};
 use crate::data::plane::scripts::debugger::{self};
-use crate::data::plane::scripts::job::{Borrowed, Call, Caller, Ended, Job, NO_ENGINE, Progress, Running, Session};
+use crate::data::plane::scripts::job::{Call, Caller, Ended, Job, LockedShards, NO_ENGINE, Progress, Running, Session};
 use crate::data::plane::scripts::lookup::Prepared;
 use crate::data::plane::shard_lock::Holder;
 use crate::data::plane::shard_lock::Purpose;
@@ -40,8 +38,8 @@ use bumpalo::Bump;
 pub const COMMANDS: &[&str] = &["eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro"];
 
 impl Plane {
-    /// Runs a script where its keys are. One that will use keys that it has not named gets all stores at once: in a
-    /// standalone node that may be any, in a cluster one that names none, or is known for it.
+    /// Routes a script to its keys. Locks all shards first in standalone mode, or if the script declares no keys or is
+    /// known to be multi-core.
     pub(crate) fn script(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
         let (here, cores) = (self.core(), self.options.cores);
         let slot_access = self.script_slot_access(at, request.args, command);
@@ -59,10 +57,10 @@ impl Plane {
         };
         match route {
             Route::Local(_) if self.clients[at].has_hops() => self.hop_script(at, request, command, slot_access, here),
-            Route::Local(SlotService::Full) => self.execute_script(at, request, Borrowed::default()),
+            Route::Local(SlotService::Full) => self.execute_script(at, request, LockedShards::default()),
             Route::Local(service) => {
                 match self.check_command(service, self.clients[at].session.db, command, request.args) {
-                    Ok(()) => self.execute_script(at, request, Borrowed::default()),
+                    Ok(()) => self.execute_script(at, request, LockedShards::default()),
                     Err(error) => self.refuse(at, request, error),
                 }
             }
@@ -72,8 +70,8 @@ impl Plane {
         }
     }
 
-    /// Sends a script to the core of its keys. One that is not known to keep to these may borrow all stores there, or begin anew:
-    /// nothing else of its client is under way meanwhile.
+    /// Forwards a script to its keys' core. Unless known to be confined, it may lock all shards or restart, so its
+    /// client must have nothing else in flight.
     fn hop_script(
         &mut self,
         at: ClientSlot,
@@ -93,7 +91,7 @@ impl Plane {
         flow
     }
 
-    /// Returns whether a script is to have all stores.
+    /// Returns whether a script must lock all shards.
     pub(crate) fn is_multi_core_script(&self, args: &[&[u8]], command: &Command) -> bool {
         let names_none = || command_keys(command, args).is_empty();
         !self.settings.cluster_enabled
@@ -101,23 +99,23 @@ impl Plane {
             || self.scripts.multi_core.calls_one(args, command, &self.scripts.known)
     }
 
-    /// Runs a script that has all stores, if the node serves the keys that it names.
+    /// Runs a script with all shards locked, if the node serves its declared keys.
     pub(crate) fn execute_multi_core_script(
         &mut self,
         at: ClientSlot,
         request: &Request<'_>,
-        borrowed: Borrowed,
+        shards: LockedShards,
     ) -> Flow {
         let Some(command) = request.command else { return Flow::Done };
-        // It has waited for the stores: rights and slots may have changed.
+        // Permissions and slots may have changed while waiting for the locks.
         match self.admit_again(at, request, command).and_then(|()| self.admit_slot(at, request, command)) {
             Err(error) => self.refuse(at, request, error),
-            Ok(()) => self.execute_script(at, request, borrowed),
+            Ok(()) => self.execute_script(at, request, shards),
         }
     }
 
-    /// Runs the script of a client of this core. The script gives back what was borrowed for it if it has to go on later.
-    pub(crate) fn execute_script(&mut self, at: ClientSlot, request: &Request<'_>, borrowed: Borrowed) -> Flow {
+    /// Runs a local client's script. If it suspends, it becomes responsible for unlocking its shards.
+    pub(crate) fn execute_script(&mut self, at: ClientSlot, request: &Request<'_>, shards: LockedShards) -> Flow {
         let Some(command) = request.command else { return Flow::Done };
         let client = &self.clients[at];
         let (caller, db, proto) = (Caller::Client(client.reference), client.session.db, client.session.proto);
@@ -125,7 +123,7 @@ impl Plane {
         let (run_as, debugging) = (self.run_as(at), self.debugging(at));
         request.outcome.set(Outcome::Done);
         let began = self.now.mono_ns;
-        let call = Call { caller, args: request.args, command, db, proto, slot_access, run_as, borrowed, debugging };
+        let call = Call { caller, args: request.args, command, db, proto, slot_access, run_as, shards, debugging };
         let (reply, failed) = match self.begin_script(call) {
             Ok(Some(ended)) => (ended.reply, ended.failed),
             Ok(None) => return Flow::Wait,
@@ -154,7 +152,7 @@ impl Plane {
         &mut self,
         from: ThreadId,
         mut batch: Box<HopBatch>,
-        borrowed: Borrowed,
+        shards: LockedShards,
         bump: &Bump,
     ) -> Flow {
         let Some(entry) = batch.commands.first().copied() else { return Flow::Done };
@@ -178,7 +176,7 @@ impl Plane {
             db: entry.db,
             proto: entry.proto,
             slot_access: entry.slot_access,
-            borrowed,
+            shards,
             debugging: None,
         };
         let (caller, reply, failed) = match self.begin_script(call) {
@@ -201,7 +199,7 @@ impl Plane {
         self.send_back(from, batch, bump);
     }
 
-    /// A script's reply is where it belongs.
+    /// Returns a reply buffer to the engine for reuse.
     fn recycle(&mut self, reply: Vec<u8>) {
         if let Some(engine) = self.scripts.engine.as_deref_mut() {
             engine.recycle(reply);
@@ -215,7 +213,7 @@ impl Plane {
         self.stats.commands.called(command, 1, now.saturating_sub(began_ns), failed, self.settings.latency_tracking);
     }
 
-    /// An error as a reply; counts it.
+    /// Encodes and counts an error reply.
     pub(crate) fn error_reply(&mut self, error: &Error, proto: Proto) -> Vec<u8> {
         self.stats.errors.replied(error.to_string().as_bytes());
         let mut reply = Vec::new();
@@ -223,7 +221,7 @@ impl Plane {
         reply
     }
 
-    /// Begins a script; ends it too unless it takes long.
+    /// Starts a script. Returns its result unless it suspends.
     pub(crate) fn begin_script(&mut self, call: Call<'_>) -> Result<Option<Ended>, (Caller, Error)> {
         let prepared = match self.prepare_script(call.args, call.command) {
             Ok(prepared) => prepared,
@@ -237,14 +235,14 @@ impl Plane {
         if let Err(error) = self.admit_script(flags, read_only, &shortages) {
             return Err((call.caller, error));
         }
-        // The clock was read when what came before was done.
+        // The clock was read after the previous command.
         let began_ns = self.now.mono_ns;
         let declared = !flags.any(Flags::COMPATIBLE);
         let reach = self.reach_of(&call.caller, name.bytes(), keys);
         let job = Job {
             caller: call.caller,
-            cores: call.borrowed.cores,
-            pass: call.borrowed.pass.unwrap_or_else(|| self.cross_core.gate.enter()),
+            cores: call.shards.cores,
+            pass: call.shards.pass.unwrap_or_else(|| self.cross_core.gate.enter()),
             locked: false,
             db: call.db,
             proto: call.proto,
@@ -261,7 +259,7 @@ impl Plane {
                 wrote: false,
                 acted: false,
                 reach,
-                begins_anew: false,
+                restarts: false,
                 busy: false,
                 awaits: None,
                 late_lock: None,
@@ -273,7 +271,7 @@ impl Plane {
             slot: keys.first().filter(|_| self.settings.cluster_enabled).map(|key| Slot::of_key(key)),
             command: call.command.id(),
             began_ns,
-            // For what the primary says time stands still.
+            // Replicated commands run at time 0, so that nothing expires.
             began_ms: if self.replication.applying { 0 } else { self.now.unix_ms },
             args: Vec::new(),
             unit: (!in_transaction).then(Unit::default),
@@ -301,7 +299,7 @@ impl Plane {
         Ok(ended)
     }
 
-    /// Returns whose script it is, and whether the keys that it reads are to be remembered.
+    /// Returns the calling client, and whether its reads are tracked.
     fn origin_of(&self, caller: &Caller) -> (Origin, bool) {
         match caller {
             Caller::Client(client) => (Origin { core: self.core(), client: *client }, self.tracks_reads(client.index)),
@@ -316,7 +314,7 @@ impl Plane {
         }
     }
 
-    /// Returns what the node lacks for a script that begins; for one of a transaction, what it lacked when that began.
+    /// Returns the conditions that reject a script's writes. In a transaction, they date from EXEC.
     fn shortages_for(&mut self, call: &Call<'_>, transacts: bool) -> Shortages {
         let lacks_room = match &call.caller {
             Caller::Primary => return Shortages::default(),
@@ -324,13 +322,13 @@ impl Plane {
                 let transaction = self.clients[client.index].session.multi.as_ref();
                 return transaction.map(|transaction| transaction.shortages.clone()).unwrap_or_default();
             }
-            _ if call.borrowed.cores.is_empty() => self.lacks_room(flag::DENYOOM, &[self.core()]),
-            _ => self.lacks_room(flag::DENYOOM, &call.borrowed.cores),
+            _ if call.shards.cores.is_empty() => self.lacks_room(flag::DENYOOM, &[self.core()]),
+            _ => self.lacks_room(flag::DENYOOM, &call.shards.cores),
         };
-        self.judge_shortages(lacks_room)
+        self.check_shortages(lacks_room)
     }
 
-    /// The interpreter, made when it is first needed.
+    /// Returns the interpreter, creating it on first use.
     pub(crate) fn engine(&mut self) -> Result<&mut Engine, Error> {
         if self.scripts.engine.is_none() {
             let made = Engine::new(self.options.clock, self.settings.lua_enable_deprecated_api);
@@ -339,7 +337,7 @@ impl Plane {
         self.scripts.engine.as_deref_mut().ok_or(Error::new(NO_ENGINE))
     }
 
-    /// Goes on with the script until it is done, or stands still.
+    /// Drives the script until it finishes or suspends.
     fn run_until_suspended(&mut self, mut step: Step) -> Option<Ended> {
         if let Some(unit) = self.scripts.job.as_mut().and_then(|job| job.unit.take()) {
             self.replication.log.resume(unit);
@@ -368,20 +366,20 @@ impl Plane {
             let mut job = self.scripts.job.take()?;
             job.progress.permit = None;
             let told = self.end_session(&mut job);
-            self.judge_reach(&job);
+            self.record_final_reach(&job);
             if !job.script.in_transaction {
                 let unit = self.replication.log.suspend();
                 self.replication.log.end(unit);
             }
             self.clients.remove_script_client();
             let (reply, failed) =
-                if job.progress.begins_anew { (Vec::new(), false) } else { self.script_reply(&job, outcome) };
+                if job.progress.restarts { (Vec::new(), false) } else { self.script_reply(&job, outcome) };
             let reply = if told.is_empty() { reply } else { [told, reply].concat() };
             return Some(Ended { job, reply, failed });
         }
     }
 
-    /// The script goes on later: until then nobody touches its stores.
+    /// Suspends the script with its shards locked.
     fn suspend(&mut self) -> Option<Ended> {
         let job = self.scripts.job.as_mut()?;
         if !job.script.in_transaction {
@@ -425,14 +423,14 @@ impl Plane {
         self.warn_of_script(bump);
         let Some(engine) = self.scripts.engine.as_deref_mut() else { return };
         let step = engine.go_on((self.options.clock)() + limits::SCRIPT_SLICE_NS);
-        self.go_on_with_script(step, bump);
+        self.resume_script(step, bump);
     }
 
-    /// A script that had stood still is done.
+    /// Completes a script that was suspended.
     pub(crate) fn script_ended_late(&mut self, ended: Ended, bump: &Bump) {
         let Ended { mut job, reply, failed } = ended;
         self.answer_early_kills();
-        if !job.progress.begins_anew {
+        if !job.progress.restarts {
             self.count_script(job.command, job.began_ns, failed);
             let args: Vec<&[u8]> = job.args.iter().map(Vec::as_slice).collect();
             let command = self.registry.by_id(job.command);
@@ -449,7 +447,7 @@ impl Plane {
             self.apply_deferred_changes();
         }
         self.serve_ready(bump);
-        if job.progress.begins_anew {
+        if job.progress.restarts {
             let purpose = match job.caller {
                 Caller::Client(client) => Purpose::Script(client, job.args),
                 Caller::Batch(from, mut batch) => {
@@ -474,28 +472,28 @@ impl Plane {
         }
     }
 
-    /// The answer that a script's command waited for is there.
+    /// Resumes the script after an asynchronous command.
     pub(crate) fn script_answered(&mut self, bump: &Bump) {
         let Some(command) = self.scripts.job.as_mut().and_then(|job| job.progress.awaits.take()) else { return };
-        // One that asks others all the time never uses up a slice.
+        // A script that keeps issuing queries never exhausts a time slice.
         self.warn_of_script(bump);
         let reply = self.take_script_reply(command);
         self.answer_call(reply, bump);
     }
 
-    /// Goes on with a script that had stood still, with the reply to its call.
+    /// Resumes a suspended script with the reply to its call.
     pub(crate) fn answer_call(&mut self, reply: Vec<u8>, bump: &Bump) {
         let Some(engine) = self.scripts.engine.as_deref_mut() else { return };
         let step = engine.reply(reply);
-        self.go_on_with_script(step, bump);
+        self.resume_script(step, bump);
     }
 
-    /// Tries the call again for whose sake the script stood still.
+    /// Retries the call on which the script suspended.
     pub(crate) fn call_again(&mut self, bump: &Bump) {
-        self.go_on_with_script(Step::Call, bump);
+        self.resume_script(Step::Call, bump);
     }
 
-    pub(crate) fn go_on_with_script(&mut self, step: Step, bump: &Bump) {
+    pub(crate) fn resume_script(&mut self, step: Step, bump: &Bump) {
         match self.run_until_suspended(step) {
             Some(ended) if ended.job.progress.busy => self.busy_script_done(ended, bump),
             Some(ended) => self.script_ended_late(ended, bump),
@@ -503,14 +501,13 @@ impl Plane {
         }
     }
 
-    /// Holds back what the caller of the running script is answered, if it is a client of this core. Returns who it is, and
-    /// the number under which others let the reply go.
+    /// Withholds the reply to the script's caller, if local. Returns the client and the reply number that releases it.
     pub(crate) fn hold_caller_back(&mut self) -> Option<(ClientRef, u32)> {
         let Caller::Client(client) = self.scripts.job.as_ref()?.caller else { return None };
         Some((client, self.clients.get_mut(client)?.hold_replies_back()))
     }
 
-    /// The running script, or the transaction that it is part of, has these stores too.
+    /// Adds shards to those held by the running script or its transaction.
     pub(crate) fn keep_for_script(&mut self, cores: &[CoreId]) {
         let Some(job) = &mut self.scripts.job else { return };
         let transaction = match job.caller {

@@ -6,7 +6,7 @@ use crate::data::plane::client::table::Clients;
 use crate::data::plane::client::{Client, Waiting};
 use std::collections::BTreeSet;
 
-/// See the module's description.
+/// The blocked clients of one core.
 pub struct BlockedClients {
     clients: BTreeSet<ClientRef>,
     /// Ordered by Unix time in milliseconds.

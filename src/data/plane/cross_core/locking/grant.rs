@@ -3,7 +3,7 @@
 use crate::base::ids::{BorrowId, ClientRef};
 use crate::contract::log::LogEnd;
 use crate::data::plane::Plane;
-use crate::data::plane::commands::stats::QUICKLY;
+use crate::data::plane::commands::stats::QUICK_SCAN_DATABASES;
 use crate::data::plane::holds::Reason;
 use crate::data::plane::message::script::LateLock;
 use crate::data::plane::message::{Message, ThreadId};
@@ -16,7 +16,7 @@ use bumpalo::Bump;
 impl Plane {
     /// Locks this core's shard. INFO reports its state as of now until it is released.
     pub(crate) fn lock_own_shard(&mut self, holder: Holder) {
-        self.look_at_store(QUICKLY);
+        self.cache_store_metrics(QUICK_SCAN_DATABASES);
         self.cross_core.lock.acquire(holder);
     }
 
@@ -39,7 +39,7 @@ impl Plane {
     pub fn grant_when_drained(&mut self, endpoint: &mut Endpoint<Message>, cut: &mut Option<Cut>, bump: &Bump) -> bool {
         match cut.take() {
             None if self.can_grant() => {
-                self.tend_before_lending();
+                self.maintain_before_grant();
                 *cut = Some(endpoint.cut());
             }
             None => {}

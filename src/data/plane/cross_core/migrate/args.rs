@@ -4,19 +4,19 @@ use crate::base::number::parse_i64;
 use crate::data::command::spec::options::{MigrateOption, Parsed};
 use crate::resp::Error;
 
-/// What MIGRATE waits for at most, in ms, if it is told no sensible time.
+/// Used when the given timeout is not positive.
 const DEFAULT_TIMEOUT_MS: u64 = 1000;
 
-/// What a MIGRATE wants.
+/// Parsed MIGRATE arguments.
 pub(super) struct MigrateArgs {
-    /// The target's name or IP address, and its port; 0: what was given is none.
+    /// The target's host and port. Port 0 means invalid.
     pub target: (String, u16),
-    /// How long connecting, each piece that is sent and each reply may take.
+    /// The timeout for connecting, for each send and for each reply.
     pub timeout_ms: u64,
     pub db: i64,
     pub copy: bool,
     pub replace: bool,
-    /// The arguments of AUTH; none: the target wants no password.
+    /// The arguments of AUTH, or empty to skip it.
     pub auth: Vec<Vec<u8>>,
     pub keys: Vec<Vec<u8>>,
 }

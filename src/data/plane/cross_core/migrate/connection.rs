@@ -1,4 +1,4 @@
-//! The connections of MIGRATE: how they are made, lost, and kept for the next command to the same node.
+//! Connection setup, failure handling and caching for MIGRATE.
 
 use super::transfer::Transfer;
 use super::{Migration, Migrations, Stage};
@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 
 /// How long an unused connection is kept, in ms. Source: Redis 7.0 `MIGRATE_SOCKET_CACHE_TTL`.
 const KEPT_MS: u64 = 10_000;
-/// How many a core keeps. Source: Redis 7.0 `MIGRATE_SOCKET_CACHE_ITEMS`.
+/// Maximum cached connections per core. Source: Redis 7.0 `MIGRATE_SOCKET_CACHE_ITEMS`.
 const KEPT: usize = 64;
 
 /// A connection to a target.
@@ -20,21 +20,21 @@ pub(super) struct Connection {
     pub link: LinkId,
     address: SocketAddr,
     is_connected: bool,
-    /// The database that is selected; none: it is not known.
+    /// The selected database, if known.
     pub db: Option<i64>,
-    /// When an earlier command was done with it.
+    /// When it was last returned to the cache.
     used_at: Option<u64>,
 }
 
 impl Migrations {
-    /// Returns how many connections are kept.
+    /// Returns the number of cached connections.
     pub fn kept(&self) -> usize {
         self.kept.len()
     }
 
-    /// Returns when the next command has waited long enough for its target.
+    /// Returns the earliest timeout.
     pub fn next_deadline(&self) -> Option<u64> {
-        self.pending.values().filter(|one| one.stage != Stage::Borrowing).map(|one| one.deadline).min()
+        self.pending.values().filter(|one| one.stage != Stage::Locking).map(|one| one.deadline).min()
     }
 
     /// Returns the command that uses a link, and its number.
@@ -43,7 +43,7 @@ impl Migrations {
         self.pending.iter_mut().find(|(_, one)| uses_it(one)).map(|(number, one)| (*number, one))
     }
 
-    /// Keeps the connection of a command that is over, if it is `in_step`, and closes it otherwise.
+    /// Caches a finished command's connection if it is `in_step` and the cache has room. Otherwise closes it.
     pub(super) fn release(&mut self, migration: &Migration, in_step: bool, now: u64) {
         let Some(connection) = migration.connection else { return };
         let spare = match in_step && self.kept.len() < KEPT {
@@ -65,7 +65,7 @@ impl Migrations {
 }
 
 impl Plane {
-    /// Begins to connect to the target, or greets it over the connection that there is.
+    /// Starts connecting, or starts the handshake on an existing connection.
     pub(super) fn connect_migration(&mut self, number: u64) {
         let Some(migration) = self.cross_core.migrations.pending.get_mut(&number) else { return };
         let (ref host, port) = migration.wanted.target;
@@ -80,7 +80,7 @@ impl Plane {
         }
     }
 
-    /// Takes the addresses of a target's name.
+    /// Handles the result of resolving the target's name.
     pub(crate) fn migration_resolved(&mut self, number: u64, mut addresses: Vec<SocketAddr>, bump: &Bump) {
         let Some(migration) = self.cross_core.migrations.pending.get_mut(&number) else { return };
         addresses.reverse();
@@ -99,7 +99,7 @@ impl Plane {
         self.greet_target(number);
     }
 
-    /// Sends AUTH and SELECT, and no key before they are answered.
+    /// Sends AUTH and SELECT. Keys follow only after their replies.
     fn greet_target(&mut self, number: u64) {
         let migrations = &mut self.cross_core.migrations;
         let Some(migration) = migrations.pending.get_mut(&number) else { return };
@@ -117,30 +117,30 @@ impl Plane {
 
     pub(crate) fn migration_link_lost(&mut self, link: LinkId, bump: &Bump) {
         match self.cross_core.migrations.of_link(link) {
-            // It is noticed when the keys are to be sent.
-            Some((_, migration)) if migration.stage == Stage::Borrowing => migration.is_link_lost = true,
+            // Handled once the shards are locked.
+            Some((_, migration)) if migration.stage == Stage::Locking => migration.is_link_lost = true,
             Some((number, _)) => self.fail_migration(number, false, bump),
             None => self.cross_core.migrations.close_kept(|connection| connection.link == link),
         }
     }
 
-    /// Ends the commands whose targets take too long.
+    /// Fails migrations that have timed out.
     #[inline]
     pub fn end_late_migrations(&mut self, bump: &Bump) {
         let now = self.now.unix_ms;
-        let is_late = |(_, one): &(&u64, &Migration)| one.stage != Stage::Borrowing && one.deadline < now;
+        let is_late = |(_, one): &(&u64, &Migration)| one.stage != Stage::Locking && one.deadline < now;
         while let Some((&number, _)) = self.cross_core.migrations.pending.iter().find(is_late) {
             self.fail_migration(number, true, bump);
         }
     }
 
-    /// Tries another connection where the target has surely done nothing, and ends the command otherwise.
+    /// Retries on a new connection if the target cannot have acted yet. Otherwise fails the command.
     pub(super) fn fail_migration(&mut self, number: u64, is_late: bool, bump: &Bump) {
         let Some(migration) = self.cross_core.migrations.pending.get_mut(&number) else { return };
         let connected = migration.connection.filter(|connection| connection.is_connected);
         let next = match connected {
             None => migration.untried.pop(),
-            // The target has closed it since it was last used, most probably.
+            // The target probably closed the idle connection.
             Some(Connection { address, used_at: Some(_), .. }) if !is_late && migration.transfer.replies == 0 => {
                 Some(address)
             }
@@ -157,7 +157,7 @@ impl Plane {
         self.end_migration(number, Some(Error::new(format!("IOERR error or timeout {doing}"))), bump);
     }
 
-    /// Connects anew if the connection was lost while the command waited for its stores. Returns whether it was.
+    /// Reconnects if the connection was lost while waiting for locks. Returns whether it was.
     pub(super) fn redial_if_lost(&mut self, number: u64) -> bool {
         let Some(migration) = self.cross_core.migrations.pending.get_mut(&number) else { return false };
         let lost = migration.connection.filter(|_| std::mem::take(&mut migration.is_link_lost));

@@ -1,4 +1,4 @@
-//! What one MIGRATE says to its target and hears from it. It knows neither stores nor sockets.
+//! The wire protocol of one MIGRATE, independent of stores and sockets.
 
 use super::args::MigrateArgs;
 use crate::base::limits;
@@ -11,13 +11,13 @@ const LONGEST_LINE: usize = 1024;
 /// A key to send.
 #[derive(Clone, Copy)]
 pub(super) struct Item {
-    /// Its place among the command's keys.
+    /// Its index among the command's keys.
     pub key: usize,
-    /// Whether the target has refused its usual format: Redis and Valkey differ in that of some values.
+    /// Whether the target rejected the default format. Redis and Valkey encode some values differently.
     pub in_other_format: bool,
 }
 
-/// What a reply will be to.
+/// A command awaiting its reply.
 enum Expected {
     /// AUTH or SELECT.
     Prelude,
@@ -25,30 +25,30 @@ enum Expected {
     Key(usize, bool),
 }
 
-/// A reply that does not end.
-pub(super) struct Endless;
+/// A reply exceeded the line length limit.
+pub(super) struct ReplyTooLong;
 
-/// See the module's header.
+/// The protocol state of one MIGRATE.
 #[derive(Default)]
 pub(super) struct Transfer {
     /// Keys that are not in the output yet.
     pub unsent: VecDeque<Item>,
     output: Vec<u8>,
-    /// How much of the output has left.
+    /// Output bytes already taken.
     taken: usize,
     expected: VecDeque<Expected>,
     input: Vec<u8>,
-    /// The keys that the target has.
+    /// The keys that the target acknowledged.
     pub arrived: Vec<usize>,
-    /// The first error that it has answered with.
+    /// The target's first error reply.
     pub refusal: Option<Error>,
     is_prelude_refused: bool,
-    /// How many replies have come.
+    /// The number of replies received.
     pub replies: usize,
 }
 
 impl Transfer {
-    /// Adds AUTH, if the target wants it, and SELECT, unless the database is `selected`.
+    /// Queues AUTH if given, and SELECT unless the database is already `selected`.
     pub fn add_prelude(&mut self, wanted: &MigrateArgs, selected: Option<i64>) {
         let db = wanted.db.to_string();
         let auth = [&b"AUTH"[..]].into_iter().chain(wanted.auth.iter().map(Vec::as_slice)).collect::<Vec<_>>();
@@ -87,7 +87,7 @@ impl Transfer {
         self.expected.is_empty() && self.unsent.is_empty()
     }
 
-    /// Returns the next piece of the output. A large value leaves in several, as each has to within the timeout.
+    /// Takes the next output chunk. Large values are split, because the timeout applies to each send.
     pub fn take_piece(&mut self) -> Vec<u8> {
         let start = self.taken;
         if self.output.len() - start > 2 * limits::MIGRATE_PIECE {
@@ -99,8 +99,8 @@ impl Transfer {
         if start == 0 { rest } else { rest.split_off(start) }
     }
 
-    /// Takes bytes of the target.
-    pub fn receive(&mut self, bytes: &[u8]) -> Result<(), Endless> {
+    /// Parses replies from the target.
+    pub fn receive(&mut self, bytes: &[u8]) -> Result<(), ReplyTooLong> {
         let mut input = std::mem::take(&mut self.input);
         input.extend_from_slice(bytes);
         let mut start = 0;
@@ -110,14 +110,14 @@ impl Transfer {
         }
         input.drain(..start);
         self.input = input;
-        if self.input.len() < LONGEST_LINE { Ok(()) } else { Err(Endless) }
+        if self.input.len() < LONGEST_LINE { Ok(()) } else { Err(ReplyTooLong) }
     }
 
     fn take_reply(&mut self, line: &[u8]) {
         let Some(expected) = self.expected.pop_front() else { return };
         self.replies += 1;
         match (expected, line.strip_prefix(b"-").map(String::from_utf8_lossy)) {
-            // A key is not where it should be if the target has not let this node in.
+            // After a failed AUTH or SELECT, the key may be in the wrong database.
             (Expected::Key(key, _), None) if !self.is_prelude_refused => self.arrived.push(key),
             (_, None) => {}
             (Expected::Key(key, true), Some(text)) if is_of_format(&text) => {
