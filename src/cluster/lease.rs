@@ -27,10 +27,11 @@
 //! noticing, reads can be stale for a lease time. So they can after `CLUSTER FAILOVER FORCE` or `TAKEOVER`. With a node of Redis or
 //! Valkey in the cluster there are no leases.
 
+use super::LinkId;
 use super::nodes::{Node, NodeIx};
 use super::now::Now;
-use super::wire::{GossipKind, Header, Terms};
-use super::{Action, Cluster, LinkId};
+use super::pending::Pending;
+use super::view::View;
 use crate::contract::topology::NodeId;
 
 /// A lease is renewed so often within its time.
@@ -62,10 +63,8 @@ pub enum Tenure {
 #[derive(Debug, Default)]
 pub(super) struct Lease {
     /// See [`Terms`].
-    pub is_strict: bool,
+    is_strict: bool,
     lapses: bool,
-    /// How many nodes know nothing of leases.
-    pub foreign_nodes: usize,
     wanted_until: u64,
     asked_at: u64,
     /// How long the leases are that were asked for from `valid_from` on. Earlier ones are void.
@@ -99,88 +98,63 @@ impl Lease {
     fn lasts(&self, from: u64, now: Now) -> bool {
         now.mono_ms < from + self.time_ms - self.time_ms / 10
     }
-}
 
-impl Cluster {
-    /// Takes note that a reply waits for a lease. Returns whether [`renew_lease_now`](Self::renew_lease_now) is due.
-    pub fn want_lease(&mut self, now: Now) -> bool {
-        self.lease.is_strict = true;
-        std::mem::replace(&mut self.lease.wanted_until, now.mono_ms + WANTED_MS) <= now.mono_ms
+    pub fn is_strict(&self) -> bool {
+        self.is_strict
     }
 
-    /// Asks for a lease out of turn.
-    pub fn renew_lease_now(&mut self, now: Now) -> Vec<Action> {
-        self.notice_stop(now);
-        self.renew_lease(now);
-        self.settle(now)
+    pub fn lapses(&self) -> bool {
+        self.lapses
     }
 
-    /// Returns whether this node may confirm what it has executed as a primary.
-    pub fn tenure(&mut self, now: Now) -> Tenure {
-        self.notice_clocks(now);
-        let lease = &self.lease;
-        if self.is_replica() || !self.is_voter(self.me) && lease.deposed_at.is_some_and(|at| lease.lasts(at, now)) {
+    /// Records that a reply needs a lease. Returns whether one must be requested immediately.
+    pub fn want(&mut self, now: Now) -> bool {
+        self.is_strict = true;
+        std::mem::replace(&mut self.wanted_until, now.mono_ms + WANTED_MS) <= now.mono_ms
+    }
+
+    pub fn status(&self, view: &View, now: Now) -> Tenure {
+        let is_deposed = !view.is_voter(view.me) && self.deposed_at.is_some_and(|at| self.lasts(at, now));
+        if view.myself().replicaof.is_some() || is_deposed {
             Tenure::Lost
-        } else if lease.foreign_nodes > 0 {
+        } else if view.foreign_nodes > 0 {
             Tenure::Unleased
-        } else if lease.held_from.is_some_and(|from| lease.lasts(from, now)) || !self.is_voter(self.me) {
+        } else if self.held_from.is_some_and(|from| self.lasts(from, now)) || !view.is_voter(view.me) {
             Tenure::Held
         } else {
             Tenure::InDoubt
         }
     }
 
-    /// Returns whether a node has confirmed replies under a policy.
-    pub fn is_strict(&self, id: NodeId) -> bool {
-        self.nodes.find(id).is_some_and(|node| self.nodes[node].terms().is_strict)
-    }
-
-    /// Returns what this node tells the others.
-    pub(super) fn terms(&self) -> Terms {
-        Terms {
-            lease_ms: self.options.lease_ms() as u32,
-            is_strict: self.lease.is_strict,
-            lapses: self.lease.lapses,
-            is_heir: self.is_heir(),
-            is_fenced: self.is_fenced(),
-            is_foremost: self.is_foremost(),
-            is_asking: self.asks_for_votes(),
-            has_arrivals: self.slots.arrivals().next().is_some(),
-            confirms: true,
-        }
-    }
-
-    /// Takes note of what another one tells.
-    pub(super) fn note_terms(&mut self, sender: NodeIx, header: &Header) {
-        self.nodes[sender].lease.terms = header.extras.map(|extras| extras.terms);
-        self.release_ballots(header);
-        let shard = |node: NodeIx| self.nodes[node].replicaof.unwrap_or(node);
-        self.lease.is_strict |= self.nodes[sender].terms().is_strict && shard(sender) == shard(self.me);
+    /// Adopts strict mode from another node of this shard.
+    pub fn adopt_strictness(&mut self, view: &View, sender: NodeIx) {
+        let shard = |node: NodeIx| view.nodes[node].replicaof.unwrap_or(node);
+        self.is_strict |= view.nodes[sender].terms().is_strict && shard(sender) == shard(view.me);
     }
 
     /// Ends the lease if the machine may have been suspended, or the lease time has changed.
-    pub(super) fn notice_clocks(&mut self, now: Now) {
-        let (lease, time_ms) = (&mut self.lease, self.options.lease_ms());
-        let last = lease.clocks.replace(now).unwrap_or(now);
+    pub fn notice_clocks(&mut self, view: &View, now: Now) {
+        let time_ms = view.options.lease_ms();
+        let last = self.clocks.replace(now).unwrap_or(now);
         let has_jumped = now.unix_ms.saturating_sub(last.unix_ms) > now.since(last) + JUMP_MS;
-        if std::mem::replace(&mut lease.time_ms, time_ms) != time_ms || has_jumped {
-            (lease.held_from, lease.valid_from, lease.asked_at) = (None, now.mono_ms + 1, 0);
+        if std::mem::replace(&mut self.time_ms, time_ms) != time_ms || has_jumped {
+            (self.held_from, self.valid_from, self.asked_at) = (None, now.mono_ms + 1, 0);
         }
         if now.since(last) > time_ms / 3 {
-            lease.awake_since = now.mono_ms;
+            self.awake_since = now.mono_ms;
         }
     }
 
     /// Has the state follow the lease.
-    pub(super) fn notice_lapse(&mut self, now: Now) {
-        let has_expired = self.lease.lapses && !self.lease.lasts(self.lease.safe_at, now);
-        let has_lapsed = self.is_voter(self.me) && (has_expired || self.looks_crashed_to_others());
+    pub fn notice_lapse(&mut self, view: &mut View, pending: &mut Pending, now: Now) {
+        let has_expired = self.lapses && !self.lasts(self.safe_at, now);
+        let has_lapsed = view.is_voter(view.me) && (has_expired || view.looks_crashed_to_others());
         if has_lapsed && !has_expired {
-            self.lease.held_from = None;
-            self.pending.publish |= self.state.rejoin(now);
+            self.held_from = None;
+            pending.publish |= view.state.rejoin(now);
         }
-        if std::mem::replace(&mut self.state.has_lapsed, has_lapsed) != has_lapsed {
-            self.pending.look = true;
+        if std::mem::replace(&mut view.state.has_lapsed, has_lapsed) != has_lapsed {
+            pending.look = true;
             if has_lapsed {
                 log::warn!(
                     "The lease has expired: rejecting commands until the other nodes are reachable. Check the cluster bus port."
@@ -189,136 +163,132 @@ impl Cluster {
         }
     }
 
-    /// Does the regular work.
-    pub(super) fn lease_tick(&mut self, now: Now) {
-        self.count_foreign_nodes();
-        self.tell_heirship();
-        let is_voter = self.is_voter(self.me);
-        let may_be_replaced = self.state.has_lapsed || self.eligible_replicas().any(|node| !node.has_failed());
-        let lapses = is_voter && self.options.has_short_lease() && self.lease.foreign_nodes == 0 && may_be_replaced;
-        let is_down = self.state.has_lapsed || self.is_rejoining(now);
-        let lease = &mut self.lease;
-        lease.voter_since = is_voter.then(|| lease.voter_since.unwrap_or(now.mono_ms));
+    /// Updates the lease mode. Returns whether a renewal is due.
+    pub fn tick(&mut self, view: &View, pending: &mut Pending, now: Now) -> bool {
+        let is_voter = view.is_voter(view.me);
+        let may_be_replaced = view.state.has_lapsed || eligible_replicas(view).any(|node| !node.has_failed());
+        let lapses = is_voter && view.options.has_short_lease() && view.foreign_nodes == 0 && may_be_replaced;
+        let is_down = view.state.has_lapsed || is_rejoining(view, now);
+        self.voter_since = is_voter.then(|| self.voter_since.unwrap_or(now.mono_ms));
         // Others suspect it early for as long as they have not heard otherwise.
-        self.pending.announce |= lease.lapses != lapses && is_voter;
-        if !std::mem::replace(&mut lease.lapses, lapses) {
-            lease.safe_at = now.mono_ms;
+        pending.announce |= self.lapses != lapses && is_voter;
+        if !std::mem::replace(&mut self.lapses, lapses) {
+            self.safe_at = now.mono_ms;
         }
-        let is_missed = now.mono_ms < lease.wanted_until && lease.held_from.is_none_or(|from| !lease.lasts(from, now));
-        let period = if is_missed || is_down { RETRY_MS } else { lease.time_ms / RENEWALS };
-        if now.mono_ms >= lease.asked_at + period {
-            self.renew_lease(now);
-        }
+        let is_missed = now.mono_ms < self.wanted_until && self.held_from.is_none_or(|from| !self.lasts(from, now));
+        let period = if is_missed || is_down { RETRY_MS } else { self.time_ms / RENEWALS };
+        now.mono_ms >= self.asked_at + period
     }
 
-    /// Tells a primary that it has an heir: until it knows, its silence is found out by the node timeout alone.
-    fn tell_heirship(&mut self) {
-        let primary = self.myself().replicaof.map(|primary| &self.nodes[primary]).filter(|_| self.is_heir());
+    /// Returns the primary if it must be notified that this replica is eligible. It uses no short lease until then.
+    pub fn primary_to_notify(&mut self, view: &View) -> Option<NodeId> {
+        let primary = view.myself().replicaof.map(|primary| &view.nodes[primary]).filter(|_| view.is_heir());
         let link = primary.and_then(|primary| Some((primary.id, primary.link?.id)));
-        if std::mem::replace(&mut self.lease.heirship_told, link) != link
-            && let Some((primary, _)) = link
-        {
-            self.gossip_with(GossipKind::Pong, |node| node.id == primary && !node.is_foreign());
+        let has_changed = std::mem::replace(&mut self.heirship_told, link) != link;
+        link.filter(|_| has_changed).map(|(primary, _)| primary)
+    }
+
+    /// Starts a renewal if a lease is needed. Returns the links on which to request it.
+    pub fn renew(&mut self, view: &mut View, now: Now) -> Option<Vec<LinkId>> {
+        let is_late = self.lapses && now.mono_ms > self.safe_at + 3 * self.time_ms / RENEWALS / 2;
+        let asks_voters = is_late || now.mono_ms < self.wanted_until || is_rejoining(view, now);
+        if !view.is_voter(view.me) || view.foreign_nodes > 0 || !self.lapses && !asks_voters {
+            return None;
         }
-    }
-
-    fn count_foreign_nodes(&mut self) {
-        let count = self.nodes.iter().filter(|(_, node)| node.is_foreign()).count();
-        let before = std::mem::replace(&mut self.lease.foreign_nodes, count);
-        self.pending.publish |= before != count;
-        match (before, count) {
-            (0, 1..) => log::warn!(
-                "This cluster has nodes that are not coreslot, or too old: there are no leases, and ack-policy replicas and \
-                 read-policy lease can't be kept in a failover."
-            ),
-            (1.., 0) => log::warn!("All nodes of this cluster keep leases now."),
-            _ => {}
-        }
-    }
-
-    fn eligible_replicas(&self) -> impl Iterator<Item = &Node> {
-        self.nodes.replicas_of(self.me).map(|(_, node)| node).filter(|node| node.terms().is_heir)
-    }
-
-    fn is_rejoining(&self, now: Now) -> bool {
-        self.options.fast_failure_detection && self.state.must_wait_to_rejoin(&self.options, now)
-    }
-
-    fn renew_lease(&mut self, now: Now) {
-        let lease = &self.lease;
-        let is_late = lease.lapses && now.mono_ms > lease.safe_at + 3 * lease.time_ms / RENEWALS / 2;
-        let asks_voters = is_late || now.mono_ms < lease.wanted_until || self.is_rejoining(now);
-        if !self.is_voter(self.me) || lease.foreign_nodes > 0 || !lease.lapses && !asks_voters {
-            return;
-        }
-        let is_asked = |ix: NodeIx, node: &Node| node.replicaof == Some(self.me) || asks_voters && self.is_voter(ix);
-        let asked = self.nodes.iter().filter(|(ix, node)| is_asked(*ix, node) && !node.has_failed());
+        let is_asked = |ix: NodeIx, node: &Node| node.replicaof == Some(view.me) || asks_voters && view.is_voter(ix);
+        let asked = view.nodes.iter().filter(|(ix, node)| is_asked(*ix, node) && !node.has_failed());
         let (asked, links): (Vec<NodeIx>, Vec<LinkId>) =
             asked.filter_map(|(ix, node)| Some((ix, node.link?.id))).unzip();
-        asked.into_iter().for_each(|node| _ = self.nodes[node].ping_sent.get_or_insert(now));
-        self.lease.asked_at = now.mono_ms;
-        self.send_lease(&links, GossipKind::Ping, now.mono_ms);
-        self.lease_granted(self.me, now.mono_ms, now);
-    }
-
-    /// Answers a primary that asks for a lease.
-    pub(super) fn grant_lease(&mut self, primary: NodeIx, link: LinkId, header: &Header, now: Now) {
-        let extras = header.extras.unwrap_or_default();
-        // One that was cut off may have lost only some of its slots.
-        let is_current = self.is_voter(primary) && (!header.down || self.newer_owners(primary, header).is_empty());
-        let is_granted = is_current && !self.nodes[primary].has_failed() && !self.has_voted_against(primary, now);
-        if is_granted && (extras.terms.lapses || !self.is_replica()) {
-            let promised = &mut self.nodes[primary].lease.promised_until;
-            *promised = (now.mono_ms + u64::from(extras.terms.lease_ms)).max(*promised);
-        }
-        self.send_lease(&[link], GossipKind::Pong, if is_granted { extras.stamp } else { 0 });
+        asked.into_iter().for_each(|node| _ = view.nodes[node].ping_sent.get_or_insert(now));
+        self.asked_at = now.mono_ms;
+        Some(links)
     }
 
     /// Takes note that `node` grants the lease that was asked for at `stamp`.
-    pub(super) fn lease_granted(&mut self, node: NodeIx, stamp: u64, now: Now) {
-        if !(self.lease.valid_from..=now.mono_ms).contains(&stamp) {
+    pub fn record_grant(&mut self, view: &mut View, pending: &mut Pending, node: NodeIx, stamp: u64, now: Now) {
+        if !(self.valid_from..=now.mono_ms).contains(&stamp) {
             return;
         }
-        self.nodes[node].lease.granted_from = stamp;
+        view.nodes[node].lease.granted_from = stamp;
         let has_granted = |node: &Node| node.lease.granted_from >= stamp;
-        let voters = self.slots.owners().filter(|voter| has_granted(&self.nodes[*voter]));
-        if self.is_voter(node) && self.lease.held_from < Some(stamp) && voters.count() >= self.quorum() {
-            self.lease.held_from = Some(stamp);
-            self.state.lease_granted(stamp);
-            self.pending.look |= self.state.down().is_some();
+        let voters = view.slots.owners().filter(|voter| has_granted(&view.nodes[*voter]));
+        if view.is_voter(node) && self.held_from < Some(stamp) && voters.count() >= view.quorum() {
+            self.held_from = Some(stamp);
+            view.state.lease_granted(stamp);
+            pending.look |= view.state.down().is_some();
         }
         // Without a quorum such a primary confirms no write, so its replicas must be free to replace it.
-        let needs_quorum = self.options.ack_replicas > 0 && now.mono_ms < self.lease.wanted_until;
-        let by_heirs = || !needs_quorum && self.eligible_replicas().map(has_granted).min() == Some(true);
-        if self.lease.safe_at < stamp && (self.lease.held_from >= Some(stamp) || by_heirs()) {
-            self.lease.safe_at = stamp;
+        let needs_quorum = view.options.ack_replicas > 0 && now.mono_ms < self.wanted_until;
+        let by_heirs = || !needs_quorum && eligible_replicas(view).map(has_granted).min() == Some(true);
+        if self.safe_at < stamp && (self.held_from >= Some(stamp) || by_heirs()) {
+            self.safe_at = stamp;
         }
-    }
-
-    /// Returns until when this node has promised not to help replace `primary`.
-    pub(super) fn promised_until(&self, primary: NodeIx) -> u64 {
-        if self.has_forfeited_lease(primary) { 0 } else { self.nodes[primary].lease.promised_until }
-    }
-
-    fn has_forfeited_lease(&self, primary: NodeIx) -> bool {
-        self.options.fast_failure_detection && self.looks_crashed(primary)
     }
 
     /// Returns for how long this voter must not elect `candidate` in the place of `primary`.
-    pub(super) fn promised_for(&self, primary: NodeIx, candidate: NodeIx, now: Now) -> u64 {
-        let node = &self.nodes[primary];
-        if self.has_forfeited_lease(primary) {
+    pub fn promised_for(&self, view: &View, primary: NodeIx, candidate: NodeIx, now: Now) -> u64 {
+        let node = &view.nodes[primary];
+        if has_forfeited_lease(view, primary) {
             return 0;
         }
-        let strict = [node.terms(), self.nodes[candidate].terms()].into_iter().find(|terms| terms.is_strict);
-        let unknown =
-            strict.map_or(0, |terms| self.lease.voter_since.unwrap_or(now.mono_ms) + u64::from(terms.lease_ms));
+        let strict = [node.terms(), view.nodes[candidate].terms()].into_iter().find(|terms| terms.is_strict);
+        let unknown = strict.map_or(0, |terms| self.voter_since.unwrap_or(now.mono_ms) + u64::from(terms.lease_ms));
         node.lease.promised_until.max(unknown).saturating_sub(now.mono_ms)
     }
 
     /// Returns whether a node that was silent for so long has stopped serving, if it runs at all.
-    pub(super) fn has_outlasted_lease(&self, node: NodeIx, silence: u64, now: Now) -> bool {
-        let (terms, listened) = (self.nodes[node].terms(), now.mono_ms.saturating_sub(self.lease.awake_since));
-        terms.lapses && self.options.fast_failure_detection && silence.min(listened) > terms.lease_ms.into()
+    pub fn has_outlasted_lease(&self, view: &View, node: NodeIx, silence: u64, now: Now) -> bool {
+        let (terms, listened) = (view.nodes[node].terms(), now.mono_ms.saturating_sub(self.awake_since));
+        terms.lapses && view.options.fast_failure_detection && silence.min(listened) > terms.lease_ms.into()
+    }
+}
+
+/// Returns until when this node has promised not to help replace `primary`.
+pub(super) fn promised_until(view: &View, primary: NodeIx) -> u64 {
+    if has_forfeited_lease(view, primary) { 0 } else { view.nodes[primary].lease.promised_until }
+}
+
+fn has_forfeited_lease(view: &View, primary: NodeIx) -> bool {
+    view.options.fast_failure_detection && view.looks_crashed(primary)
+}
+
+pub(super) fn count_foreign_nodes(view: &mut View, pending: &mut Pending) {
+    let count = view.nodes.iter().filter(|(_, node)| node.is_foreign()).count();
+    let before = std::mem::replace(&mut view.foreign_nodes, count);
+    pending.publish |= before != count;
+    match (before, count) {
+        (0, 1..) => log::warn!(
+            "This cluster has nodes that are not coreslot, or too old: there are no leases, and ack-policy replicas and \
+                 read-policy lease can't be kept in a failover."
+        ),
+        (1.., 0) => log::warn!("All nodes of this cluster keep leases now."),
+        _ => {}
+    }
+}
+
+fn eligible_replicas(view: &View) -> impl Iterator<Item = &Node> {
+    view.nodes.replicas_of(view.me).map(|(_, node)| node).filter(|node| node.terms().is_heir)
+}
+
+fn is_rejoining(view: &View, now: Now) -> bool {
+    view.options.fast_failure_detection && view.state.must_wait_to_rejoin(&view.options, now)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::testing::{at, view_of};
+
+    #[test]
+    fn a_lease_needs_a_quorum_and_ends_on_expiry_or_a_clock_jump() {
+        let (mut view, mut lease) = (view_of(0), Lease::default());
+        lease.notice_clocks(&view, at(0));
+        for (node, status) in [(0, Tenure::InDoubt), (3, Tenure::InDoubt), (1, Tenure::Held)] {
+            lease.record_grant(&mut view, &mut Pending::default(), NodeIx(node), 10, at(20));
+            assert_eq!(lease.status(&view, at(20)), status);
+        }
+        assert_eq!(lease.status(&view, at(10 + view.options.lease_ms() * 9 / 10)), Tenure::InDoubt);
+        lease.notice_clocks(&view, Now { unix_ms: 1000, mono_ms: 30 });
+        assert_eq!(lease.status(&view, at(30)), Tenure::InDoubt);
     }
 }

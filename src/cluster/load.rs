@@ -8,6 +8,7 @@ use super::nodes_conf::{ARRIVED, Corrupt, DISCLAIMED, HANDOVER, NodeLine, NodesC
 use super::now::Now;
 use super::options::{Options, OptionsError};
 use super::slots::SlotMap;
+use super::view::View;
 use crate::contract::topology::{Direction, NodeFlags, NodeId};
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
@@ -34,11 +35,11 @@ impl Cluster {
         let mut epochs = Epochs { current: conf.current_epoch, last_vote: conf.last_vote_epoch };
         epochs.catch_up(&nodes);
         log::info!("Node configuration loaded, I'm {}", nodes[me].id);
-        let mut cluster = Cluster::assemble(options, random, nodes, slots, epochs, me)?;
+        let mut cluster = Cluster::assemble(View { slots, epochs, ..View::new(options, nodes, me) }, random)?;
         for (source, slots) in &conf.arrived {
-            let Some(source) = cluster.nodes.find(*source).filter(|source| *source != me) else { continue };
-            let mine = slots.iter().filter(|slot| cluster.slots.owner(*slot) == Some(me)).collect::<Vec<_>>();
-            cluster.slots.arrive_whole(mine, source);
+            let Some(source) = cluster.view.nodes.find(*source).filter(|source| *source != me) else { continue };
+            let mine = slots.iter().filter(|slot| cluster.view.slots.owner(*slot) == Some(me)).collect::<Vec<_>>();
+            cluster.view.slots.arrive_whole(mine, source);
         }
         if let Some((target, slots)) = conf.handover {
             cluster.resume_handover(target, slots, now);
@@ -48,12 +49,19 @@ impl Cluster {
 
     /// The text of this node's nodes.conf. Nodes in handshake have no real name yet and stay out.
     pub fn nodes_conf(&self) -> String {
-        let lines = Describer::new(&self.nodes, &self.slots, &self.options).for_file().all(NodeFlags::HANDSHAKE);
-        let Epochs { current, last_vote } = self.epochs;
-        let handover = self.offered().map(|(target, slots)| whole(HANDOVER, target, slots)).unwrap_or_default();
-        let arrived = self.slots.arrivals_as_whole();
-        let arrived: String = arrived.map(|(source, slots)| whole(ARRIVED, self.nodes[source].id, slots)).collect();
-        let disclaimed = Some(self.slots.disclaimed()).filter(|slots| !slots.is_empty());
+        let lines =
+            Describer::new(&self.view.nodes, &self.view.slots, &self.view.options).for_file().all(NodeFlags::HANDSHAKE);
+        let Epochs { current, last_vote } = self.view.epochs;
+        let handover = self
+            .migration
+            .handover
+            .offered(&self.view)
+            .map(|(target, slots)| whole(HANDOVER, target, slots))
+            .unwrap_or_default();
+        let arrived = self.view.slots.arrivals_as_whole();
+        let arrived: String =
+            arrived.map(|(source, slots)| whole(ARRIVED, self.view.nodes[source].id, slots)).collect();
+        let disclaimed = Some(self.view.slots.disclaimed()).filter(|slots| !slots.is_empty());
         let disclaimed = disclaimed.map(|slots| format!(" {DISCLAIMED} {}", ranges(&slots))).unwrap_or_default();
         format!("{lines}vars currentEpoch {current} lastVoteEpoch {last_vote}{handover}{arrived}{disclaimed}\n")
     }

@@ -1,63 +1,51 @@
-//! The control plane: what this node knows of its cluster, and the CLUSTER command.
+//! The control plane: cluster membership, failover, slot migration and the CLUSTER command.
 //!
-//! Owned by the bus core, which feeds it commands and the time and carries out the [`Action`]s it answers with; the
-//! simulator does the same. Everything that data cores need of it reaches them as a
-//! [`Topology`].
+//! The bus core, or the simulator, passes events and the time to [`Cluster`] and executes the [`Action`]s that it returns.
+//! Data cores see only [`Topology`] snapshots. `Cluster` routes each event to the subsystems in [`gossip`], [`lease`],
+//! [`failover`] and [`migration`]. They share the `View`, record side effects in `Pending`, and never send packets themselves.
 //!
-//! To read in this order: `nodes`, `slots` and `epochs` (what is known), `state` (may data be served), `nodes_conf`,
-//! `describe` and `load` (to and from the file), `snapshot` (for the data cores), `command`.
-//!
-//! Invariants:
-//! - No socket, no file, no clock, no random source but the generator it is given: the same calls from the same
-//!   seed give the same actions.
-//! - `me` is always in the node table, and is the only node flagged MYSELF.
-//! - A change of the node table, the slot map or the epochs leaves a call only together with the
-//!   [`Action::SaveConfig`] that makes it survive a crash; that comes before the [`Action::PublishTopology`] by which
-//!   it takes effect. But for slots that move between nodes under epochs that are known already: [`Action::WriteConfig`]
-//!   will do, which a crash of the process does not undo. What a crash of the machine does is heard again, but for the
-//!   marks of a slot that is on its way, which `redis-cli --cluster fix` restores (`command/setslot.rs` says what each step
-//!   of a move needs). And but for others' failures, and current epochs that were only heard of: these are written and
-//!   published with the next tick. Granted slots that have moved are published first (`handover.rs`).
+//! Invariants, in addition to [`Cluster::check_invariants`]:
+//! - There is no I/O and no clock. The same seed and calls produce the same actions.
+//! - A configuration change is persisted before it is published or sent. `pending.rs` lists the exceptions.
 
 pub mod command;
 pub mod describe;
 pub mod epochs;
 pub mod failover;
 pub mod gossip;
-pub mod handover;
 pub mod lease;
 pub mod load;
+pub mod migration;
 pub mod nodes;
 pub mod nodes_conf;
 pub mod now;
 pub mod options;
+mod pending;
 pub mod slots;
 pub mod snapshot;
 pub mod state;
 pub mod stats;
-pub mod strays;
+mod view;
 pub mod wire;
 
 use crate::contract::publications::Publications;
-use crate::contract::topology::DownReason;
-use crate::contract::topology::{Direction, NodeFlags, NodeId, Topology};
+use crate::contract::topology::{Direction, DownReason, NodeFlags, NodeId, Topology};
 use crate::slot::Slot;
-use crate::slot::owner::CorePorts;
-use epochs::Epochs;
-use failover::Failover;
-use gossip::Bus;
 pub use gossip::LinkStats;
-use handover::Handover;
+use lease::Lease;
+use migration::arrivals::forget_arrivals;
+pub use migration::handover;
+use migration::handover::Event;
 use nodes::{Confirmed, Node, NodeIx, NodeTable};
 use now::Now;
 use options::{Options, OptionsError};
+use pending::Pending;
 use rand_xoshiro::Xoshiro256PlusPlus;
-use slots::SlotMap;
-use state::State;
+use slots::Phase;
 use stats::BusStats;
 use std::sync::Arc;
-use strays::Strays;
-use wire::Packet;
+use view::View;
+use wire::{GossipKind, Packet};
 
 /// What the owner of the control plane has to do, in this order, before the reply of the command leaves.
 #[derive(Clone, Debug)]
@@ -112,7 +100,7 @@ pub enum Action {
 
 /// A connection of the bus. Links that others made to this node are numbered by the owner of the sockets from
 /// [`LinkId::INBOUND`] on; those this node makes, by the control plane, below it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkId(pub u64);
 
 impl LinkId {
@@ -161,60 +149,18 @@ impl Replication {
 
 /// The control plane of one node.
 pub struct Cluster {
-    options: Options,
+    view: View,
+    pending: Pending,
     random: Xoshiro256PlusPlus,
-    nodes: NodeTable,
-    slots: SlotMap,
-    epochs: Epochs,
-    state: State,
     stats: BusStats,
-    bus: Bus,
-    failover: Failover,
-    lease: lease::Lease,
-    /// What the owner of the data last told.
-    replication: Replication,
+    bus: gossip::Bus,
+    lease: Lease,
+    failover: failover::Failover,
+    migration: migration::Migration,
     /// The primary's address by which the owner of the data was last told to replicate.
     following: Option<(String, u16)>,
-    me: NodeIx,
-    /// Slots that are changing hands.
-    handover: Option<Handover>,
-    /// How many there were before.
-    handovers: u64,
-    /// How the last one has ended, and when that was told last, if that was not heard yet.
-    handover_ended: Option<(bool, Option<u64>)>,
-    strays: Strays,
-    pending: Pending,
-    later: Later,
     /// Whether the last attempt to save failed.
     saves_fail: bool,
-}
-
-/// What is to be done with the next tick: nobody waits for it, and where nodes fail by the dozen it is done once for all.
-#[derive(Debug, Default)]
-struct Later {
-    write: bool,
-    publish: bool,
-}
-
-/// What the call under way has changed, and so has to be done before it returns.
-#[derive(Debug, Default)]
-struct Pending {
-    /// What comes before the change is saved and takes effect.
-    actions: Vec<Action>,
-    /// What comes after: what others are told must survive a crash, and keys go when no client finds them any more.
-    outgoing: Vec<Action>,
-    /// That granted slots have moved. It takes effect before it is saved: writes wait for it, and the disk has the offer.
-    urgent: Option<Action>,
-    save: bool,
-    write: bool,
-    publish: bool,
-    look: bool,
-    /// Whether a slot that has arrived here is claimed by its source.
-    contested: bool,
-    /// Whether this primary has learned that another has taken its place.
-    replaced: bool,
-    /// Whether every node is to be sent a pong.
-    announce: bool,
 }
 
 impl Cluster {
@@ -223,81 +169,74 @@ impl Cluster {
         let mut nodes = NodeTable::default();
         let myself = Node::new(nodes::random_id(&mut random), NodeFlags::MYSELF.with(NodeFlags::PRIMARY));
         let me = nodes.insert(myself).expect("an empty table has room");
-        Cluster::assemble(options, random, nodes, SlotMap::default(), Epochs::default(), me)
+        Cluster::assemble(View::new(options, nodes, me), random)
     }
 
-    fn assemble(
-        options: Options,
-        random: Xoshiro256PlusPlus,
-        nodes: NodeTable,
-        slots: SlotMap,
-        epochs: Epochs,
-        me: NodeIx,
-    ) -> Result<Cluster, OptionsError> {
-        options.check()?;
-        let suspects = nodes.iter().filter(|(_, node)| node.is_suspected()).map(|(ix, _)| ix).collect();
+    fn assemble(view: View, random: Xoshiro256PlusPlus) -> Result<Cluster, OptionsError> {
+        view.options.check()?;
         let mut cluster = Cluster {
-            options,
-            random,
-            nodes,
-            slots,
-            epochs,
-            state: State::default(),
-            stats: BusStats::default(),
-            bus: Bus::suspecting(suspects),
-            failover: Failover::default(),
-            lease: lease::Lease::default(),
-            replication: Replication::default(),
-            following: None,
-            me,
-            handover: None,
-            handovers: 0,
-            handover_ended: None,
-            strays: Strays::default(),
+            bus: gossip::Bus::new(&view),
+            view,
             pending: Pending::default(),
-            later: Later::default(),
+            random,
+            stats: BusStats::default(),
+            lease: Lease::default(),
+            failover: failover::Failover::default(),
+            migration: migration::Migration::default(),
+            following: None,
             saves_fail: false,
         };
-        cluster.announce();
-        cluster.config_changed();
+        cluster.view.announce();
+        cluster.pending.config_changed();
         Ok(cluster)
+    }
+
+    /// Panics if the state is inconsistent. Valid between any two calls; debug builds run it on every tick.
+    pub fn check_invariants(&self) {
+        self.view.check_invariants();
+        self.bus.links.check_invariants(&self.view);
+        self.failover.check_invariants(&self.view);
+        self.migration.check_invariants(&self.view);
+        assert!(!(self.hands_over() && self.is_in_manual_failover()), "slots are granted during a manual failover");
     }
 
     /// Refuses changed directives that [`reconfigure`](Cluster::reconfigure) would refuse. The bus stays where it is,
     /// whatever port clients are told.
     pub fn check(&self, options: Options) -> Result<Options, OptionsError> {
-        let options = Options { bus_port: self.options.own_bus_port(), ..options };
+        let options = Options { bus_port: self.view.options.own_bus_port(), ..options };
         options.check().map(|()| options)
     }
 
     /// Takes over changed directives (CONFIG SET).
     pub fn reconfigure(&mut self, options: Options, now: Now) -> Result<Vec<Action>, OptionsError> {
         let options = self.check(options)?;
-        let announced_before = self.options.announce_ip.is_some();
-        self.options = options;
-        if announced_before && self.options.announce_ip.is_none() {
+        let announced_before = self.view.options.announce_ip.is_some();
+        self.view.options = options;
+        if announced_before && self.view.options.announce_ip.is_none() {
             // What was announced is no longer true; the bus finds the address out again.
-            self.nodes[self.me].ip.clear();
+            self.view.nodes[self.view.me].ip.clear();
         }
-        let before = self.announcement();
-        self.announce();
-        if self.announcement() != before {
-            self.announce_change();
+        let before = self.view.announcement();
+        self.view.announce();
+        if self.view.announcement() != before {
+            self.pending.announce_change();
         }
-        self.config_changed();
+        self.pending.config_changed();
         Ok(self.settle(now))
     }
 
     /// The time-driven part, to be called ten times a second. The first call saves and publishes the start's state.
     pub fn tick(&mut self, now: Now) -> Vec<Action> {
+        #[cfg(debug_assertions)]
+        self.check_invariants();
         self.notice_stop(now);
         self.converse(now);
         self.lease_tick(now);
         self.failover_tick(now);
         self.handover_tick(now);
-        self.pending.look |= self.state.down().is_some();
-        self.pending.write |= self.later.write;
-        self.pending.publish |= self.later.publish;
+        self.pending.look |= self.view.state.down().is_some();
+        self.pending.write |= self.pending.write_later;
+        self.pending.publish |= self.pending.publish_later;
         self.settle(now)
     }
 
@@ -314,7 +253,7 @@ impl Cluster {
         self.saves_fail = true;
         // The word whom to replicate may be among what was not done.
         self.following.iter_mut().for_each(|(ip, _)| ip.clear());
-        self.config_changed();
+        self.pending.config_changed();
     }
 
     /// All that was to be saved up to some call is.
@@ -326,27 +265,26 @@ impl Cluster {
     /// any. A slot of nobody becomes this node's; a slot of another node is marked as imported from it, so that the
     /// keys are not lost and `redis-cli --cluster fix` sees them.
     pub fn adopt_loaded(&mut self, populated: impl IntoIterator<Item = Slot>, now: Now) -> Vec<Action> {
-        if self.nodes[self.me].is_replica() {
+        if self.view.nodes[self.view.me].is_replica() {
             return Vec::new(); // A replica's keys are its primary's business.
         }
         for slot in populated {
             let number = slot.number();
-            match self.slots.owner(slot) {
-                Some(owner) if owner == self.me => continue,
-                Some(_) if self.slots.opened(slot, Direction::Importing).is_some() => continue,
-                Some(owner) => {
+            match self.view.slots.phase(slot, self.view.me) {
+                Phase::Remote(owner) => {
                     log::warn!(
                         "I have keys for slot {number}, but the slot is assigned to another node. \
                          Setting it to importing state."
                     );
-                    self.slots.open(slot, Direction::Importing, owner);
+                    self.view.slots.open(slot, Direction::Importing, owner);
                 }
-                None => {
+                Phase::Unassigned => {
                     log::warn!("I have keys for unassigned slot {number}. Taking responsibility for it.");
-                    self.assign(slot, self.me);
+                    self.assign(slot, self.view.me);
                 }
+                _ => continue,
             }
-            self.config_changed();
+            self.pending.config_changed();
         }
         self.settle(now)
     }
@@ -358,7 +296,7 @@ impl Cluster {
 
     /// Returns whether this node knows a node of this name that a majority takes for failed.
     pub fn has_failed(&self, id: NodeId) -> bool {
-        self.nodes.find(id).is_some_and(|node| self.nodes[node].has_failed())
+        self.view.nodes.find(id).is_some_and(|node| self.view.nodes[node].has_failed())
     }
 
     /// Returns whether this node copies another.
@@ -368,219 +306,154 @@ impl Cluster {
 
     /// Returns whether `cluster_state` is `fail`.
     pub fn is_down(&self) -> bool {
-        self.state.down().is_some()
+        self.view.state.down().is_some()
     }
 
     /// Returns whether this node serves nothing for a few seconds more, while others may.
     pub fn is_joining(&self) -> bool {
-        matches!(self.state.down(), Some(DownReason::Starting | DownReason::Rejoining))
+        matches!(self.view.state.down(), Some(DownReason::Starting | DownReason::Rejoining))
     }
 
     /// Returns where the primary that this node copies is, if it copies one and that is known.
     pub fn primary_address(&self) -> Option<(String, u16)> {
-        let primary = &self.nodes[self.myself().replicaof?];
+        let primary = &self.view.nodes[self.myself().replicaof?];
         // Another node may have taken over its IP address.
         let host = if primary.ip.is_empty() && primary.port != 0 { &primary.hostname } else { &primary.ip };
-        (!host.is_empty()).then(|| (host.clone(), primary.port_for(self.options.tls_replication, &self.options)))
-    }
-
-    /// Writes our own entry as the directives announce it.
-    fn announce(&mut self) {
-        let (options, myself) = (&self.options, &mut self.nodes[self.me]);
-        (myself.port, myself.secondary_port) = options.client_ports();
-        (myself.core_ports, myself.zone) = (options.core_ports(), options.zone);
-        myself.bus_port = options.announced_bus_port();
-        if let Some(ip) = &options.announce_ip {
-            myself.ip.clone_from(ip);
-        }
-        myself.hostname = options.announce_hostname.clone().unwrap_or_default();
-        myself.flags = myself.flags.without(NodeFlags::NO_FAILOVER);
-        if options.replica_no_failover {
-            myself.flags = myself.flags.with(NodeFlags::NO_FAILOVER);
-        }
-    }
-
-    /// Returns what others are told of our own entry.
-    fn announcement(&self) -> (String, String, [u16; 3], CorePorts, NodeFlags) {
-        let Node { ip, hostname, port, secondary_port, bus_port, core_ports, flags, .. } = self.myself();
-        (ip.clone(), hostname.clone(), [*port, *secondary_port, *bus_port], *core_ports, *flags)
+        (!host.is_empty())
+            .then(|| (host.clone(), primary.port_for(self.view.options.tls_replication, &self.view.options)))
     }
 
     fn myself(&self) -> &Node {
-        &self.nodes[self.me]
+        &self.view.nodes[self.view.me]
     }
 
     /// Gives `slot` to `owner`. A primary's first slot makes it a target for migrating replicas, if there are any:
     /// in a cluster with replicas it would otherwise stay without one.
     fn assign(&mut self, slot: Slot, owner: NodeIx) {
-        self.slots.assign(slot, owner);
-        if owner != self.me {
+        self.view.slots.assign(slot, owner);
+        if owner != self.view.me {
             // What is another's does not leave from here.
-            self.slots.close(slot, Direction::Migrating);
+            self.view.slots.close(slot, Direction::Migrating);
         } else {
             // It has a place of its own again.
             self.failover.successor = None;
         }
-        if self.slots.count(owner) == 1 && self.nodes.iter().any(|(_, node)| node.replicaof.is_some()) {
-            let owner = &mut self.nodes[owner];
+        if self.view.slots.count(owner) == 1 && self.view.nodes.iter().any(|(_, node)| node.replicaof.is_some()) {
+            let owner = &mut self.view.nodes[owner];
             owner.flags = owner.flags.with(NodeFlags::MIGRATE_TO);
         }
     }
 
     /// Removes every trace of a node.
     fn forget(&mut self, node: NodeIx) {
-        assert!(node != self.me, "a node does not forget itself");
-        self.disconnect(node);
-        self.disconnect_inbound(node);
+        assert!(node != self.view.me, "a node does not forget itself");
+        self.bus.links.disconnect(&mut self.view, &mut self.pending, node);
+        self.bus.links.disconnect_inbound(&mut self.view, &mut self.pending, node);
         self.leave_primary(node);
-        self.forget_handover(node);
-        self.drop_intents(|other, _| other == node);
-        self.slots.forget(node);
-        let was_known = self.nodes.remove(node).is_some_and(|node| !node.is_in_handshake());
+        self.handover_event(Event::Forgotten(node));
+        self.migration.sync.drop_intents(|other, _| other == node);
+        self.view.slots.forget(node);
+        let was_known = self.view.nodes.remove(node).is_some_and(|node| !node.is_in_handshake());
         if was_known {
-            self.config_changed();
+            self.pending.config_changed();
         }
-    }
-
-    fn become_primary(&mut self) {
-        self.set_primary(self.me);
     }
 
     fn become_replica_of(&mut self, primary: NodeIx) {
-        assert!(primary != self.me, "a node does not replicate itself");
-        assert!(self.slots.count(self.me) == 0, "a replica owns no slots");
-        self.reset_manual_failover();
-        self.end_handover(true);
+        assert!(primary != self.view.me, "a node does not replicate itself");
+        assert!(self.view.slots.count(self.view.me) == 0, "a replica owns no slots");
+        self.failover.manual.reset(&mut self.view, &mut self.pending);
+        self.handover_event(Event::Demoted);
         if self.myself().is_primary() {
-            self.slots.close_all(); // Migration state is a primary's.
+            self.view.slots.close_all(); // Migration state is a primary's.
         }
         if self.myself().replicaof != Some(primary) {
-            // These were of another primary.
-            self.inheritance();
+            self.migration.inherited = Default::default();
             self.failover.successor = None;
-            self.replication = self.replication.without_link();
+            self.view.replication = self.view.replication.without_link();
             // Voters and fellows must know whose it is before that one fails. But Redis, told so before it has heard the
             // successor, has no owner for the slots meanwhile and refuses its own clients.
-            self.pending.announce |= self.lease.foreign_nodes == 0;
+            self.pending.announce |= self.view.foreign_nodes == 0;
         }
-        self.set_replica_of(self.me, primary);
+        self.set_replica_of(self.view.me, primary);
     }
 
     /// Takes note that `node` is a primary, by its own word or by its slots.
     fn set_primary(&mut self, node: NodeIx) {
-        if self.nodes[node].is_primary() {
+        if self.view.nodes[node].is_primary() {
             return;
         }
         let was_replica = self.leave_primary(node);
-        let entry = &mut self.nodes[node];
+        let entry = &mut self.view.nodes[node];
         entry.flags = entry.flags.without(NodeFlags::REPLICA).with(NodeFlags::PRIMARY);
-        if was_replica && node != self.me {
+        if was_replica && node != self.view.me {
             // It took over from a primary that had replicas, so it is to have some.
             entry.flags = entry.flags.with(NodeFlags::MIGRATE_TO);
         }
-        self.config_changed();
+        self.pending.config_changed();
     }
 
     /// Takes note that `node` replicates `primary`.
     fn set_replica_of(&mut self, node: NodeIx, primary: NodeIx) {
         assert!(node != primary, "a node does not replicate itself");
         self.leave_primary(node);
-        let entry = &mut self.nodes[node];
+        let entry = &mut self.view.nodes[node];
         entry.flags = entry.flags.without(NodeFlags::PRIMARY.with(NodeFlags::MIGRATE_TO)).with(NodeFlags::REPLICA);
         (entry.replicaof, entry.confirmed) = (Some(primary), Confirmed::default());
         if let Some(link) = &mut entry.link {
             link.told_open = None;
         }
-        let primary = &mut self.nodes[primary];
+        let primary = &mut self.view.nodes[primary];
         primary.flags = primary.flags.with(NodeFlags::MIGRATE_TO);
-        self.config_changed();
+        self.pending.config_changed();
     }
 
     /// Takes `node` from the replicas of its primary. Returns whether it had one.
     fn leave_primary(&mut self, node: NodeIx) -> bool {
-        let Some(primary) = self.nodes[node].replicaof.take() else { return false };
-        if primary == self.me {
-            self.forget_arrivals();
+        let Some(primary) = self.view.nodes[node].replicaof.take() else { return false };
+        if primary == self.view.me {
+            forget_arrivals(&mut self.view, &mut self.pending);
         }
-        if self.nodes.replicas_of(primary).next().is_none() {
-            let primary = &mut self.nodes[primary];
+        if self.view.nodes.replicas_of(primary).next().is_none() {
+            let primary = &mut self.view.nodes[primary];
             primary.flags = primary.flags.without(NodeFlags::MIGRATE_TO);
         }
         true
     }
 
-    /// Says that the node table, the slot map or the epochs have changed.
-    fn config_changed(&mut self) {
-        self.pending.save = true;
-        self.routing_changed();
-    }
-
-    /// Says that slots are on their way from one node to another, or have arrived, under epochs that are known already.
-    fn slots_moved(&mut self) {
-        self.pending.write = true;
-        self.routing_changed();
-    }
-
-    /// Says the same where nothing is lost if a crash makes this node forget it.
-    fn slots_heard_of(&mut self) {
-        self.later.write = true;
-        self.routing_changed();
-    }
-
-    fn routing_changed(&mut self) {
-        self.pending.publish = true;
-        self.pending.look = true;
-    }
-
-    /// Says that the majority's opinion of a node has changed.
-    fn failure_changed(&mut self) {
-        self.later.write = true;
-        self.health_changed();
-    }
-
-    /// Says that this node's opinion of others has changed, which need not survive a crash. Unless the cluster's state
-    /// changes with it, no command goes another way for it.
-    fn health_changed(&mut self) {
-        self.later.publish = true;
-        self.pending.look = true;
-    }
-
     /// Turns what is pending into actions, in the order they have to be done.
     fn settle(&mut self, now: Now) -> Vec<Action> {
         self.follow_primary();
-        self.notice_lapse(now);
-        self.outbid_old_target(now);
-        self.ask_about_strays(now);
-        if std::mem::take(&mut self.pending.replaced) && self.is_voter(self.me) {
+        self.lease.notice_lapse(&mut self.view, &mut self.pending, now);
+        self.migration.handover.outbid_old_target(&mut self.view, &mut self.pending, now);
+        for owner in self.migration.strays.owners_to_query(&self.view, now) {
+            self.ask_again(owner, now);
+        }
+        if std::mem::take(&mut self.pending.replaced) && self.view.is_voter(self.view.me) {
             // It has slots left, and was away for long enough to have lost those as well.
-            self.pending.publish |= self.state.rejoin(now);
-            self.announce_change();
+            self.pending.publish |= self.view.state.rejoin(now);
+            self.pending.announce_change();
         }
         if std::mem::take(&mut self.pending.contested) {
             self.defend_arrivals(now);
         }
         if std::mem::take(&mut self.pending.look) {
             let am_primary = self.myself().is_primary();
-            let has_changed = self.state.look(&self.nodes, &self.slots, &self.options, am_primary, now);
+            let has_changed =
+                self.view.state.look(&self.view.nodes, &self.view.slots, &self.view.options, am_primary, now);
             self.pending.publish |= has_changed;
             if has_changed {
                 self.report_state_to_replicas();
             }
         }
         if std::mem::take(&mut self.pending.announce) {
-            self.pong_everybody();
+            self.gossip_with(GossipKind::Pong, |_| true);
         }
-        self.brief_on_news();
-        let pending = std::mem::take(&mut self.pending);
-        self.later.write &= !(pending.save || pending.write);
-        self.later.publish &= !pending.publish;
-        let mut actions = pending.actions;
-        let save = if pending.save { Some(Action::SaveConfig) } else { pending.write.then_some(Action::WriteConfig) };
-        let publish = pending.publish.then(|| Action::PublishTopology(Arc::new(self.topology())));
-        let in_order = if pending.urgent.is_some() { [publish, pending.urgent, save] } else { [save, publish, None] };
-        actions.extend(in_order.into_iter().flatten());
-        actions.extend(pending.outgoing);
-        actions
+        if self.pending.publish || self.migration.sync.has_unsent_changes(&self.view) {
+            self.brief_replicas();
+        }
+        let topology = self.pending.publish.then(|| self.topology());
+        self.pending.drain(topology)
     }
 
     /// Has the owner of the data replicate whom the node table says, if it does not yet. While the primary's address

@@ -181,7 +181,7 @@ pub struct Dialing {
 }
 
 /// What is worth knowing of a bus connection.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Link {
     /// Its name.
     pub id: LinkId,
@@ -214,20 +214,7 @@ pub struct Link {
 impl Link {
     /// A link that has just been made.
     pub fn new(id: LinkId, created: Now) -> Link {
-        Link {
-            id,
-            created,
-            pings: 0,
-            answers: 0,
-            doubtful_pings: 0,
-            tracked_ping: None,
-            takes_batches: false,
-            told_open: None,
-            reading: true,
-            writing: false,
-            send_buffer_allocated: 0,
-            send_buffer_used: 0,
-        }
+        Link { id, created, reading: true, ..Link::default() }
     }
 
     /// An answer came over it. Returns whether it answers a ping that was sent since then.
@@ -478,6 +465,10 @@ impl NodeTable {
     /// The replicas of `primary`, by place.
     pub fn replicas_of(&self, primary: NodeIx) -> impl Iterator<Item = (NodeIx, &Node)> {
         self.iter().filter(move |(_, node)| node.replicaof == Some(primary))
+    }
+
+    pub(super) fn replicas_mut(&mut self, primary: NodeIx) -> impl Iterator<Item = &mut Node> {
+        self.places.iter_mut().flatten().filter(move |node| node.replicaof == Some(primary))
     }
 
     /// The configuration epoch that `node`'s slots are held under: a replica's is its primary's.

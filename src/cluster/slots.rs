@@ -42,6 +42,18 @@ pub struct SlotMap {
     version: u64,
 }
 
+/// The state of a slot on this node. [`migration`](super::migration) documents the transitions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    Unassigned,
+    Remote(NodeIx),
+    Importing,
+    /// Owned, but the given node may still claim it.
+    Arrived(NodeIx),
+    Owned,
+    Migrating,
+}
+
 /// What one node owns; never nothing.
 #[derive(Clone, Debug)]
 struct Owned {
@@ -101,6 +113,18 @@ impl SlotMap {
     pub fn owner(&self, slot: Slot) -> Option<NodeIx> {
         let owner = self.owners[slot.index()];
         (owner != NO_NODE).then_some(NodeIx(owner))
+    }
+
+    pub(super) fn phase(&self, slot: Slot, me: NodeIx) -> Phase {
+        let is_importing = self.importing.contains_key(&slot);
+        match (self.owner(slot), self.arrived_from(slot)) {
+            (None, _) => Phase::Unassigned,
+            (Some(owner), _) if owner != me && is_importing => Phase::Importing,
+            (Some(owner), _) if owner != me => Phase::Remote(owner),
+            (_, Some(source)) => Phase::Arrived(source),
+            _ if is_importing || self.migrating.contains_key(&slot) => Phase::Migrating,
+            _ => Phase::Owned,
+        }
     }
 
     /// Makes `owner` the owner of `slot`, whoever had it.

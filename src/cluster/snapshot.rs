@@ -9,35 +9,36 @@ use crate::slot::Slot;
 impl Cluster {
     /// The present state as a snapshot. Node indices are the snapshot's own: the table may have gaps, it has none.
     pub fn topology(&self) -> Topology {
-        let mut dense = vec![NO_NODE; self.nodes.places()];
-        self.nodes.iter().zip(0..).for_each(|((ix, _), number)| dense[ix.index()] = number);
+        let mut dense = vec![NO_NODE; self.view.nodes.places()];
+        self.view.nodes.iter().zip(0..).for_each(|((ix, _), number)| dense[ix.index()] = number);
         let index = |ix: Option<NodeIx>| ix.map_or(NO_NODE, |ix| dense[ix.index()]);
-        let open = |direction| self.slots.all_open(direction).map(|(slot, ix)| (slot, dense[ix.index()])).collect();
+        let open =
+            |direction| self.view.slots.all_open(direction).map(|(slot, ix)| (slot, dense[ix.index()])).collect();
         let mut migrating: Vec<(Slot, u16)> = open(Direction::Migrating);
-        migrating.extend(self.held_slots());
+        migrating.extend(self.migration.handover.held_slots());
         migrating.sort_unstable();
         Topology {
-            me: dense[self.me.index()],
-            nodes: self.nodes.iter().map(|(_, node)| self.view(node, index(node.replicaof))).collect(),
+            me: dense[self.view.me.index()],
+            nodes: self.view.nodes.iter().map(|(_, node)| self.node_view(node, index(node.replicaof))).collect(),
             owners: self.owners(index),
             migrating,
             importing: open(Direction::Importing),
-            down: self.state.down(),
-            foreign_nodes: self.lease.foreign_nodes,
+            down: self.view.state.down(),
+            foreign_nodes: self.view.foreign_nodes,
         }
     }
 
     fn owners(&self, index: impl Fn(Option<NodeIx>) -> u16) -> Box<[u16; SLOTS]> {
         let mut owners = Box::new([NO_NODE; SLOTS]);
-        for run in self.slots.runs() {
+        for run in self.view.slots.runs() {
             owners[run.start.index()..=run.end.index()].fill(index(Some(run.owner)));
         }
         owners
     }
 
-    fn view(&self, node: &Node, replicaof: u16) -> NodeView {
-        let endpoint = |port| format!("{}:{port}", node.endpoint(self.options.endpoint)).into();
-        let [plain, tls] = [false, true].map(|tls| node.port_for(tls, &self.options));
+    fn node_view(&self, node: &Node, replicaof: u16) -> NodeView {
+        let endpoint = |port| format!("{}:{port}", node.endpoint(self.view.options.endpoint)).into();
+        let [plain, tls] = [false, true].map(|tls| node.port_for(tls, &self.view.options));
         NodeView {
             id: node.id,
             ip: node.ip.as_str().into(),
@@ -49,7 +50,7 @@ impl Cluster {
             zone: node.zone,
             is_foreign: node.is_foreign(),
             replicaof,
-            config_epoch: self.nodes.effective_epoch(node),
+            config_epoch: self.view.nodes.effective_epoch(node),
             endpoint: endpoint(tls),
             plain_endpoint: (plain != tls).then(|| endpoint(plain)),
         }

@@ -2,7 +2,7 @@
 //! [`DELAY_MS`] after it was sent; machines can be dead (they refuse), deaf (nothing arrives) or up.
 
 use super::command::Facts;
-use super::failover::successors::{CONFIRMED_WITHIN_MS, awaits_successors};
+use super::migration::replica_sync::{CONFIRMED_WITHIN_MS, awaits_successors};
 use super::nodes::{Node, NodeIx};
 use super::*;
 use crate::resp::{Proto, Reply};
@@ -113,7 +113,7 @@ impl Network {
 
     /// Returns what `member` knows of `other`.
     pub fn view(&self, member: usize, other: usize) -> Option<&Node> {
-        let nodes = &self.members[member].cluster.nodes;
+        let nodes = &self.members[member].cluster.view.nodes;
         nodes.find(self.id(other)).map(|ix: NodeIx| &nodes[ix])
     }
 
@@ -187,7 +187,7 @@ impl Network {
             own.into_iter().for_each(|(_, link)| self.close(member, link));
             let id = self.id(member);
             for Member { cluster, .. } in &mut self.members {
-                cluster.replication.link_up &= cluster.myself().replicaof != cluster.nodes.find(id);
+                cluster.view.replication.link_up &= cluster.myself().replicaof != cluster.view.nodes.find(id);
             }
             // What was on its way to it is gone with it.
             self.events.retain(
@@ -243,6 +243,7 @@ impl Network {
     }
 
     pub fn act(&mut self, member: usize, actions: Vec<Action>) {
+        self.members[member].cluster.check_invariants();
         for action in actions {
             match action {
                 Action::Connect { link, ip, port } => self.later(Event::Connect { from: member, link, ip, port }),
@@ -315,3 +316,22 @@ impl Network {
 
 /// All slots.
 const SLOTS: usize = crate::base::limits::SLOTS;
+
+pub fn at(mono_ms: u64) -> Now {
+    Now { unix_ms: mono_ms, mono_ms }
+}
+
+/// Returns the view of node `me`. Nodes 0 to 2 each own the slot with their number, and nodes 3 and 4 replicate node 0.
+pub fn view_of(me: u16) -> View {
+    let mut view = View::new(Options::default(), NodeTable::default(), NodeIx(me));
+    for number in 0..5 {
+        let role = if number < 3 { NodeFlags::PRIMARY } else { NodeFlags::REPLICA };
+        let flags = if number == me { role.with(NodeFlags::MYSELF) } else { role };
+        let node = view.nodes.insert(Node::new(NodeId::parse(&[b'a' + number as u8; 40]).unwrap(), flags)).unwrap();
+        match number {
+            0..3 => view.slots.assign(Slot::new(number).unwrap(), node),
+            _ => view.nodes[node].replicaof = Some(NodeIx(0)),
+        }
+    }
+    view
+}

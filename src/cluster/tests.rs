@@ -380,8 +380,8 @@ fn info_tells_all_that_redis_tells() {
     node.cluster.stats.sent.count(stats::MessageKind::Ping);
     node.cluster.stats.sent.count(stats::MessageKind::FailoverAuthRequest);
     node.cluster.stats.received.count(stats::MessageKind::Pong);
-    let peer = node.cluster.nodes.find(NodeId::parse(PEER.as_bytes()).unwrap()).unwrap();
-    node.cluster.nodes[peer].flags = NodeFlags::PRIMARY.with(NodeFlags::PFAIL);
+    let peer = node.cluster.view.nodes.find(NodeId::parse(PEER.as_bytes()).unwrap()).unwrap();
+    node.cluster.view.nodes[peer].flags = NodeFlags::PRIMARY.with(NodeFlags::PFAIL);
     assert_eq!(
         node.text_of("CLUSTER INFO"),
         "cluster_state:fail|cluster_slots_assigned:20|cluster_slots_ok:10|cluster_slots_pfail:10|\
@@ -395,7 +395,7 @@ fn info_tells_all_that_redis_tells() {
 #[test]
 fn links_are_told_by_their_direction() {
     let mut node = Node::with_peer();
-    let peer = node.cluster.nodes.find(NodeId::parse(PEER.as_bytes()).unwrap()).unwrap();
+    let peer = node.cluster.view.nodes.find(NodeId::parse(PEER.as_bytes()).unwrap()).unwrap();
     let link = nodes::Link {
         tracked_ping: None,
         takes_batches: false,
@@ -410,7 +410,7 @@ fn links_are_told_by_their_direction() {
         send_buffer_allocated: 9,
         send_buffer_used: 3,
     };
-    node.cluster.nodes[peer].inbound_link = Some(link);
+    node.cluster.view.nodes[peer].inbound_link = Some(link);
     assert_eq!(
         node.says_in("CLUSTER LINKS", Proto::Resp3),
         format!(
@@ -428,8 +428,8 @@ fn a_replica_is_told_once_it_has_data() {
     node = Node::loaded(&text);
     assert!(!node.says("CLUSTER SLOTS").contains(&replica));
     assert!(node.says("CLUSTER SHARDS").contains("|replica|$18|replication-offset|:0|$6|health|$7|loading|"));
-    let ix = node.cluster.nodes.find(NodeId::parse(replica.as_bytes()).unwrap()).unwrap();
-    node.cluster.nodes[ix].replication_offset = 1;
+    let ix = node.cluster.view.nodes.find(NodeId::parse(replica.as_bytes()).unwrap()).unwrap();
+    node.cluster.view.nodes[ix].replication_offset = 1;
     assert!(node.says("CLUSTER SLOTS").contains(&replica));
     let line = format!("{replica} 10.0.0.3:1@2 slave {PEER} 0 0 2 disconnected");
     assert_eq!(node.says(&format!("CLUSTER SLAVES {PEER}")), format!("*1|${}|{line}|", line.len()));

@@ -125,6 +125,10 @@ fn wants(action: &Action) -> Option<Outlives> {
 impl World {
     /// Does what a node wants done.
     pub fn perform(&mut self, host: HostIx, actions: Vec<Action>) {
+        // The check is linear in the number of nodes, so measurements of large clusters skip it.
+        if let (Some(cluster), None) = (&self.hosts[host].cluster, &self.meter) {
+            cluster.check_invariants();
+        }
         if !actions.is_empty() {
             self.hosts[host].driver.add(actions);
             self.proceed(host);

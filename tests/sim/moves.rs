@@ -4,7 +4,7 @@
 use crate::clients::{importing, is_mine, migrating};
 use crate::net::HostIx;
 use crate::world::{World, share};
-use coreslot::cluster::failover::successors::CONFIRMED_WITHIN_MS;
+use coreslot::cluster::migration::replica_sync::CONFIRMED_WITHIN_MS;
 use coreslot::contract::topology::Topology;
 use std::collections::{BTreeSet, VecDeque};
 

@@ -87,7 +87,7 @@ impl History {
 }
 
 impl World {
-    /// Returns how many replicas of the slot's failed primary are lost, as `cluster/failover/heir.rs` counts them.
+    /// Returns how many replicas of the slot's failed primary are lost, as `cluster/failover/eligibility.rs` counts them.
     pub fn lost_replicas(&self) -> usize {
         let shard = || (0..self.hosts.len()).step_by(self.checker.primaries).map(|host| &self.hosts[host]);
         let has_failed = |id| shard().any(|host| host.cluster.as_ref().is_some_and(|cluster| cluster.has_failed(id)));

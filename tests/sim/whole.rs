@@ -1,12 +1,12 @@
 //! Slots that move as a whole while things go wrong: what is said between source and target comes late or never, and either
-//! can end, stop, or be cut off at any step. What is checked is the rule of `cluster/handover.rs`.
+//! can end, stop, or be cut off at any step. What is checked is the rule of `cluster/migration/handover.rs`.
 
 use crate::clients::is_mine;
 use crate::net::HostIx;
 use crate::world::World;
 use coreslot::cluster::Cluster;
-use coreslot::cluster::failover::successors::awaits_successors;
-use coreslot::cluster::handover::LEASE_MS;
+use coreslot::cluster::migration::handover::LEASE_MS;
+use coreslot::cluster::migration::replica_sync::awaits_successors;
 use coreslot::slot::Slot;
 use coreslot::slot::set::SlotSet;
 use std::collections::BTreeSet;

@@ -9,7 +9,7 @@ use crate::host::{Condition, Host, PORT, address, host_at};
 use crate::meter::Meter;
 use crate::net::{ConnIx, Delays, HostIx, Item, Net, Travelling, Verdict};
 use coreslot::cluster::command::Facts;
-use coreslot::cluster::failover::successors::{CONFIRMED_WITHIN_MS, awaits_successors};
+use coreslot::cluster::migration::replica_sync::{CONFIRMED_WITHIN_MS, awaits_successors};
 use coreslot::cluster::now::Now;
 use coreslot::cluster::options::Options;
 use coreslot::cluster::{Action, Cluster, LinkEnd, LinkId, Replication};

@@ -8,7 +8,7 @@ use crate::resp::{Error, Reply};
 
 /// CLUSTER BUMPEPOCH
 pub(super) fn bump_epoch(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
-    if cluster.may_be_replaced(call.now) {
+    if cluster.view.may_be_replaced(call.now) {
         return Err(Error::new("TRYAGAIN This master does not know yet whether a replica has taken its place"));
     }
     let word = if cluster.bump_epoch(call.now)? { "BUMPED" } else { "STILL" };
@@ -20,16 +20,16 @@ pub(super) fn bump_epoch(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Rep
 pub(super) fn set_config_epoch(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
     let given = parse_integer(call.parameters()[0]).ok_or(Error::NotAnInteger)?;
     let epoch = u64::try_from(given).map_err(|_| Refusal::InvalidEpoch(given))?;
-    if cluster.nodes.len() > 1 {
+    if cluster.view.nodes.len() > 1 {
         return Err(Refusal::EpochWithOthers.into());
     }
     if cluster.myself().config_epoch != 0 {
         return Err(Refusal::EpochAlreadySet.into());
     }
-    cluster.nodes[cluster.me].config_epoch = epoch;
-    cluster.epochs.current = cluster.epochs.current.max(epoch);
+    cluster.view.nodes[cluster.view.me].config_epoch = epoch;
+    cluster.view.epochs.current = cluster.view.epochs.current.max(epoch);
     log::warn!("configEpoch set to {epoch} via CLUSTER SET-CONFIG-EPOCH");
-    cluster.config_changed();
+    cluster.pending.config_changed();
     reply.ok();
     Ok(())
 }
@@ -57,30 +57,30 @@ pub(super) fn reset(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_
     if hard {
         start_a_new_life(cluster);
     }
-    cluster.config_changed();
+    cluster.pending.config_changed();
     reply.ok();
     Ok(())
 }
 
 fn forget_the_cluster(cluster: &mut Cluster) {
     if cluster.myself().is_replica() {
-        cluster.become_primary();
+        cluster.set_primary(cluster.view.me);
         cluster.pending.actions.push(Action::FlushAll);
     }
-    cluster.slots.close_all();
-    cluster.reset_manual_failover();
-    cluster.slots.unassign_all_of(cluster.me);
-    let others: Vec<_> = cluster.nodes.iter().map(|(ix, _)| ix).filter(|ix| *ix != cluster.me).collect();
+    cluster.view.slots.close_all();
+    cluster.failover.manual.reset(&mut cluster.view, &mut cluster.pending);
+    cluster.view.slots.unassign_all_of(cluster.view.me);
+    let others: Vec<_> = cluster.view.nodes.iter().map(|(ix, _)| ix).filter(|ix| *ix != cluster.view.me).collect();
     for other in others {
         cluster.forget(other);
     }
 }
 
 fn start_a_new_life(cluster: &mut Cluster) {
-    cluster.epochs = Epochs::default();
-    cluster.nodes[cluster.me].config_epoch = 0;
+    cluster.view.epochs = Epochs::default();
+    cluster.view.nodes[cluster.view.me].config_epoch = 0;
     log::warn!("configEpoch set to 0 via CLUSTER RESET HARD");
     let id = random_id(&mut cluster.random);
-    cluster.nodes.rename(cluster.me, id);
+    cluster.view.nodes.rename(cluster.view.me, id);
     log::info!("Node hard reset, now I'm {id}");
 }

@@ -18,7 +18,7 @@ pub(super) fn failover(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply
         return Err(Refusal::FailoverOfPrimary.into());
     }
     let primary = cluster.myself().replicaof.ok_or(Refusal::PrimaryUnknown)?;
-    let node = &cluster.nodes[primary];
+    let node = &cluster.view.nodes[primary];
     if how == How::Agreed && (node.has_failed() || node.link.is_none()) {
         return Err(Refusal::PrimaryIsDown.into());
     }

@@ -32,7 +32,7 @@ pub(super) fn meet(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>
 /// CLUSTER FORGET id
 pub(super) fn forget(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
     let node = find(cluster, call.parameters()[0])?;
-    if node == cluster.me {
+    if node == cluster.view.me {
         return Err(Refusal::ForgetMyself.into());
     }
     if cluster.myself().replicaof == Some(node) {
@@ -47,25 +47,25 @@ pub(super) fn forget(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'
 /// CLUSTER REPLICATE id
 pub(super) fn replicate(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
     let primary = find(cluster, call.parameters()[0])?;
-    if primary == cluster.me {
+    if primary == cluster.view.me {
         return Err(Refusal::ReplicateMyself.into());
     }
-    if cluster.nodes[primary].is_replica() {
+    if cluster.view.nodes[primary].is_replica() {
         return Err(Refusal::ReplicateReplica.into());
     }
-    let is_in_use = cluster.slots.count(cluster.me) != 0 || call.facts.keys != 0;
+    let is_in_use = cluster.view.slots.count(cluster.view.me) != 0 || call.facts.keys != 0;
     if cluster.myself().is_primary() && is_in_use {
         return Err(Refusal::ReplicateWithData.into());
     }
     cluster.become_replica_of(primary);
     // Nobody votes for a replica that it takes for a primary: should this one's fail now, it could not take over.
-    cluster.announce_change();
+    cluster.pending.announce_change();
     reply.ok();
     Ok(())
 }
 
 fn find(cluster: &Cluster, id: &[u8]) -> Result<NodeIx, Refusal> {
-    NodeId::parse(id).and_then(|id| cluster.nodes.find(id)).ok_or_else(|| Refusal::UnknownNode(shown(id)))
+    NodeId::parse(id).and_then(|id| cluster.view.nodes.find(id)).ok_or_else(|| Refusal::UnknownNode(shown(id)))
 }
 
 fn port_number(number: i64) -> Option<u16> {

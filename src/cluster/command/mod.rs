@@ -155,8 +155,8 @@ impl Cluster {
         reply: &mut Reply<'_>,
     ) -> Result<Vec<Action>, Error> {
         let bumps = all.iter().any(|args| find(args).is_ok_and(|subcommand| subcommand.name == "bumpepoch"));
-        if may_wait && bumps && !self.epochs.is_greatest(&self.nodes, self.me) {
-            self.check_next_epoch(now)?;
+        if may_wait && bumps && !self.view.epochs.is_greatest(&self.view.nodes, self.view.me) {
+            self.view.check_next_epoch(now)?;
         }
         for args in all {
             if let Err(error) = self.execute(&Call { args, now, facts: Facts::default() }, reply) {

@@ -1,6 +1,6 @@
 //! Why a CLUSTER command is refused. Texts are Redis 7.0's, to the letter, where it has one.
 
-use crate::cluster::failover::successors::awaits_successors;
+use crate::cluster::migration::replica_sync::awaits_successors;
 use crate::contract::topology::NodeId;
 use crate::resp::Error;
 

@@ -14,8 +14,10 @@
 
 use super::{Call, Refusal, parse_slot, shown};
 use crate::cluster::Cluster;
+use crate::cluster::migration::arrivals::slot_arrived;
 use crate::cluster::nodes::NodeIx;
 use crate::cluster::now::Now;
+use crate::cluster::slots::Phase;
 use crate::contract::topology::{Direction, NodeId};
 use crate::resp::{Error, Reply};
 use crate::slot::Slot;
@@ -26,7 +28,7 @@ pub(super) fn set_slot(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply
         return Err(Refusal::SetSlotOnReplica.into());
     }
     let slot = parse_slot(call.parameters()[0])?;
-    if cluster.is_handed_over(slot) {
+    if cluster.migration.handover.is_handed_over(slot) {
         return Err(Refusal::SlotHandedOver(slot.number()).into());
     }
     match call.parameters()[1..] {
@@ -41,18 +43,18 @@ pub(super) fn set_slot(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply
 }
 
 fn migrating(cluster: &mut Cluster, slot: Slot, id: &[u8], now: Now) -> Result<(), Error> {
-    if cluster.slots.owner(slot) != Some(cluster.me) {
+    if cluster.view.slots.owner(slot) != Some(cluster.view.me) {
         return Err(Refusal::NotOwner(slot.number()).into());
     }
     let target = find_primary(cluster, id, Refusal::NodeNotKnown)?;
-    if let Some(source) = cluster.slots.arrived_from(slot) {
-        return Err(Refusal::SlotNotSettled(slot.number(), cluster.nodes[source].id).into());
+    if let Phase::Arrived(source) = cluster.view.slots.phase(slot, cluster.view.me) {
+        return Err(Refusal::SlotNotSettled(slot.number(), cluster.view.nodes[source].id).into());
     }
     cluster.open_slot(slot, Direction::Migrating, target, now)
 }
 
 fn importing(cluster: &mut Cluster, slot: Slot, id: &[u8], now: Now) -> Result<(), Error> {
-    if cluster.slots.owner(slot) == Some(cluster.me) {
+    if cluster.view.slots.owner(slot) == Some(cluster.view.me) {
         return Err(Refusal::AlreadyOwner(slot.number()).into());
     }
     let source = find_primary(cluster, id, Refusal::NodeNotKnown)?;
@@ -60,29 +62,29 @@ fn importing(cluster: &mut Cluster, slot: Slot, id: &[u8], now: Now) -> Result<(
 }
 
 fn stable(cluster: &mut Cluster, slot: Slot) {
-    cluster.slots.close(slot, Direction::Importing);
-    cluster.slots.close(slot, Direction::Migrating);
-    if cluster.slots.arrived_from(slot).is_some_and(|source| cluster.nodes[source].link.is_none()) {
-        cluster.slots.settle(slot); // There is nobody to ask.
+    cluster.view.slots.close(slot, Direction::Importing);
+    cluster.view.slots.close(slot, Direction::Migrating);
+    if cluster.view.slots.arrived_from(slot).is_some_and(|source| cluster.view.nodes[source].link.is_none()) {
+        cluster.view.slots.settle(slot); // There is nobody to ask.
     }
-    cluster.slots_heard_of();
+    cluster.pending.slots_heard_of();
 }
 
 fn node(cluster: &mut Cluster, slot: Slot, id: &[u8], call: &Call<'_>) -> Result<(), Error> {
     let keys = call.facts.keys_in_slot;
     let owner = find_primary(cluster, id, Refusal::UnknownNode)?;
-    let was_mine = cluster.slots.owner(slot) == Some(cluster.me);
-    let is_mine = owner == cluster.me;
+    let was_mine = cluster.view.slots.owner(slot) == Some(cluster.view.me);
+    let is_mine = owner == cluster.view.me;
     if was_mine && !is_mine && keys != 0 {
         return Err(Refusal::SlotHasKeys(slot.number()).into());
     }
-    let source = cluster.slots.opened(slot, Direction::Importing).filter(|_| is_mine);
+    let source = cluster.view.slots.opened(slot, Direction::Importing).filter(|_| is_mine);
     let is_bumped = source.is_some() && cluster.prepare_arrival(slot, call.now)?;
     if is_bumped {
         log::warn!("configEpoch updated after importing slot {}", slot.number());
     }
     if keys == 0 {
-        cluster.slots.close(slot, Direction::Migrating);
+        cluster.view.slots.close(slot, Direction::Migrating);
     }
     if !(was_mine && is_mine) {
         cluster.assign(slot, owner);
@@ -95,20 +97,21 @@ fn node(cluster: &mut Cluster, slot: Slot, id: &[u8], call: &Call<'_>) -> Result
         cluster.spread_arrival(is_bumped, call.now);
     }
     if was_mine || is_mine {
-        cluster.slots_moved();
+        cluster.pending.slots_moved();
     } else {
-        cluster.slots_heard_of();
+        cluster.pending.slots_heard_of();
     }
     Ok(())
 }
 
 /// A primary whose last slot has gone serves best as a replica of who took it, unless it is about to get others.
 fn follow_if_left_empty(cluster: &mut Cluster, new_owner: NodeIx) {
-    let is_empty = cluster.slots.count(cluster.me) == 0 && !cluster.imports_slots();
-    if is_empty && cluster.options.allow_replica_migration {
+    let is_empty =
+        cluster.view.slots.count(cluster.view.me) == 0 && !cluster.migration.inherited.imports_slots(&cluster.view);
+    if is_empty && cluster.view.options.allow_replica_migration {
         log::warn!(
             "Configuration change detected. Reconfiguring myself as a replica of {}",
-            cluster.nodes[new_owner].label()
+            cluster.view.nodes[new_owner].label()
         );
         cluster.become_replica_of(new_owner);
     }
@@ -116,15 +119,15 @@ fn follow_if_left_empty(cluster: &mut Cluster, new_owner: NodeIx) {
 
 /// The source may still claim the slot, and under a newer epoch.
 fn finish_import(cluster: &mut Cluster, slot: Slot, source: NodeIx) {
-    cluster.slots.close(slot, Direction::Importing);
-    if source != cluster.me {
-        cluster.slot_arrived(slot, source);
+    cluster.view.slots.close(slot, Direction::Importing);
+    if source != cluster.view.me {
+        slot_arrived(&mut cluster.view, slot, source);
     }
 }
 
 fn find_primary(cluster: &Cluster, id: &[u8], unknown: fn(String) -> Refusal) -> Result<NodeIx, Refusal> {
-    let found = NodeId::parse(id).and_then(|id| cluster.nodes.find(id)).ok_or_else(|| unknown(shown(id)))?;
-    if cluster.nodes[found].is_replica() {
+    let found = NodeId::parse(id).and_then(|id| cluster.view.nodes.find(id)).ok_or_else(|| unknown(shown(id)))?;
+    if cluster.view.nodes[found].is_replica() {
         return Err(Refusal::TargetNotPrimary);
     }
     Ok(found)

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 /// CLUSTER SLOTS
 pub(super) fn slots(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
     let teller = Teller { cluster, facts: &call.facts };
-    let runs = cluster.slots.runs().iter();
+    let runs = cluster.view.slots.runs().iter();
     let pieces: Vec<(Piece, NodeIx)> =
         runs.flat_map(|run| teller.pieces(run).into_iter().map(move |piece| (piece, run.owner))).collect();
     let replicas = replicas_by_primary(cluster);
@@ -39,10 +39,10 @@ pub(super) fn shards(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'
     let teller = Teller { cluster, facts: &call.facts };
     let mut shards = Vec::new();
     let mut runs: BTreeMap<NodeIx, Vec<Piece>> = BTreeMap::new();
-    for run in cluster.slots.runs() {
+    for run in cluster.view.slots.runs() {
         runs.entry(run.owner).or_default().extend(teller.pieces(run));
     }
-    for (primary, _) in cluster.nodes.iter().filter(|(_, node)| node.is_primary()) {
+    for (primary, _) in cluster.view.nodes.iter().filter(|(_, node)| node.is_primary()) {
         let by_port = group_by_port(runs.remove(&primary).unwrap_or_default());
         shards.extend(by_port.into_iter().map(|(port, pieces)| (primary, port, pieces)));
     }
@@ -88,7 +88,7 @@ fn group_by_port(pieces: Vec<Piece>) -> BTreeMap<Option<u16>, Vec<Piece>> {
 
 fn replicas_by_primary(cluster: &Cluster) -> BTreeMap<NodeIx, Vec<NodeIx>> {
     let mut replicas: BTreeMap<NodeIx, Vec<NodeIx>> = BTreeMap::new();
-    for (ix, node) in cluster.nodes.iter() {
+    for (ix, node) in cluster.view.nodes.iter() {
         if let Some(primary) = node.replicaof {
             replicas.entry(primary).or_default().push(ix);
         }
@@ -105,7 +105,7 @@ struct Teller<'c> {
 impl Teller<'_> {
     /// Cuts a run of slots where its owner's core port changes.
     fn pieces(&self, run: &Run) -> Vec<Piece> {
-        let (ports, tls) = (self.cluster.nodes[run.owner].core_ports, self.facts.tls);
+        let (ports, tls) = (self.cluster.view.nodes[run.owner].core_ports, self.facts.tls);
         let from = |start: Slot| {
             let end = Slot::new(ports.end_of_stripe(start, tls) as u16)?.min(run.end);
             (start <= end).then(|| Piece { start, end, port: ports.port_of(start, tls) })
@@ -118,7 +118,7 @@ impl Teller<'_> {
     }
 
     fn endpoint<'n>(&'n self, node: &'n Node) -> &'n str {
-        match self.cluster.options.endpoint {
+        match self.cluster.view.options.endpoint {
             EndpointType::Ip => self.ip(node),
             preferred => node.endpoint(preferred),
         }
@@ -129,13 +129,13 @@ impl Teller<'_> {
     }
 
     fn port_of(&self, ix: NodeIx, core_port: Option<u16>) -> u16 {
-        core_port.unwrap_or_else(|| self.cluster.nodes[ix].port_for(self.facts.tls, &self.cluster.options))
+        core_port.unwrap_or_else(|| self.cluster.view.nodes[ix].port_for(self.facts.tls, &self.cluster.view.options))
     }
 
     /// Returns the port without TLS and the one with; 0 for none. That of the client's kind may be a core's.
     fn ports_of(&self, ix: NodeIx, core_port: Option<u16>) -> [(&'static str, u16); 2] {
-        let node = &self.cluster.nodes[ix];
-        let (plain, tls) = if self.cluster.options.tls_cluster {
+        let node = &self.cluster.view.nodes[ix];
+        let (plain, tls) = if self.cluster.view.options.tls_cluster {
             (node.secondary_port, node.port)
         } else {
             (node.port, node.secondary_port)
@@ -149,13 +149,13 @@ impl Teller<'_> {
 
     /// Returns whether a replica has data to read: clients need not hear of it before.
     fn is_available(&self, ix: NodeIx) -> bool {
-        let node = &self.cluster.nodes[ix];
+        let node = &self.cluster.view.nodes[ix];
         !node.has_failed() && self.offset_of(node) != 0
     }
 
     /// `[endpoint, port, id, {what else is known of the address}]`
     fn write_endpoint(&self, reply: &mut Reply<'_>, ix: NodeIx, core_port: Option<u16>) {
-        let (node, preferred) = (&self.cluster.nodes[ix], self.cluster.options.endpoint);
+        let (node, preferred) = (&self.cluster.view.nodes[ix], self.cluster.view.options.endpoint);
         reply.array(4);
         match preferred {
             EndpointType::Unknown => reply.null(),
@@ -175,7 +175,7 @@ impl Teller<'_> {
     }
 
     fn write_details(&self, reply: &mut Reply<'_>, ix: NodeIx, core_port: Option<u16>) {
-        let node = &self.cluster.nodes[ix];
+        let node = &self.cluster.view.nodes[ix];
         let ports = self.ports_of(ix, core_port).into_iter().filter(|(_, port)| *port != 0);
         let text = |reply: &mut Reply<'_>, name: &str, value: &str| {
             reply.bulk(name.as_bytes());

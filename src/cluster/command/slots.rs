@@ -32,11 +32,11 @@ pub(super) fn flush(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_
     if call.facts.keys != 0 {
         return Err(Refusal::FlushWithKeys.into());
     }
-    if let Some(slot) = Slot::all().find(|slot| cluster.is_handed_over(*slot)) {
+    if let Some(slot) = Slot::all().find(|slot| cluster.migration.handover.is_handed_over(*slot)) {
         return Err(Refusal::SlotHandedOver(slot.number()).into());
     }
-    cluster.slots.unassign_all_of(cluster.me);
-    cluster.config_changed();
+    cluster.view.slots.unassign_all_of(cluster.view.me);
+    cluster.pending.config_changed();
     reply.ok();
     Ok(())
 }
@@ -96,9 +96,9 @@ impl Chosen {
     }
 
     fn choose(&mut self, cluster: &Cluster, slot: Slot) -> Result<(), Refusal> {
-        match (self.change, cluster.slots.owner(slot)) {
+        match (self.change, cluster.view.slots.owner(slot)) {
             (Change::Add, Some(_)) => return Err(Refusal::SlotBusy(slot.number())),
-            (Change::Delete, Some(_)) if cluster.is_handed_over(slot) => {
+            (Change::Delete, Some(_)) if cluster.migration.handover.is_handed_over(slot) => {
                 return Err(Refusal::SlotHandedOver(slot.number()));
             }
             (Change::Delete, None) => return Err(Refusal::SlotUnassigned(slot.number())),
@@ -113,12 +113,12 @@ impl Chosen {
     fn apply(self, cluster: &mut Cluster) {
         for slot in Slot::all().filter(|slot| self.slots[slot.index()]) {
             // Who owns a slot does not import it, and what has no owner comes from nobody.
-            cluster.slots.close(slot, Direction::Importing);
+            cluster.view.slots.close(slot, Direction::Importing);
             match self.change {
-                Change::Add => cluster.assign(slot, cluster.me),
-                Change::Delete => cluster.slots.unassign(slot),
+                Change::Add => cluster.assign(slot, cluster.view.me),
+                Change::Delete => cluster.view.slots.unassign(slot),
             }
         }
-        cluster.config_changed();
+        cluster.pending.config_changed();
     }
 }

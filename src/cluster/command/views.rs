@@ -18,7 +18,7 @@ pub(super) fn my_id(cluster: &mut Cluster, _: &Call<'_>, reply: &mut Reply<'_>) 
 /// CLUSTER MYSHARDID: the id of the shard's primary, by which all of its nodes call it.
 pub(super) fn my_shard_id(cluster: &mut Cluster, _: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
     let myself = cluster.myself();
-    let primary = myself.replicaof.map_or(myself.id, |primary| cluster.nodes[primary].id);
+    let primary = myself.replicaof.map_or(myself.id, |primary| cluster.view.nodes[primary].id);
     reply.bulk(primary.as_bytes());
     Ok(())
 }
@@ -31,7 +31,8 @@ pub(super) fn key_slot(_: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>) 
 
 /// CLUSTER NODES
 pub(super) fn nodes(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
-    let describer = Describer::new(&cluster.nodes, &cluster.slots, &cluster.options).for_client(call.facts.tls);
+    let describer =
+        Describer::new(&cluster.view.nodes, &cluster.view.slots, &cluster.view.options).for_client(call.facts.tls);
     let lines = describer.all(NodeFlags::default());
     reply.verbatim(lines.as_bytes());
     Ok(())
@@ -40,12 +41,13 @@ pub(super) fn nodes(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_
 /// CLUSTER REPLICAS id, and by its old name CLUSTER SLAVES id
 pub(super) fn replicas(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
     let primary = find(cluster, call.parameters()[0])?;
-    if cluster.nodes[primary].is_replica() {
+    if cluster.view.nodes[primary].is_replica() {
         return Err(Refusal::NotPrimary.into());
     }
-    let describer = Describer::new(&cluster.nodes, &cluster.slots, &cluster.options).for_client(call.facts.tls);
-    reply.array(cluster.nodes.replicas_of(primary).count());
-    for (replica, _) in cluster.nodes.replicas_of(primary) {
+    let describer =
+        Describer::new(&cluster.view.nodes, &cluster.view.slots, &cluster.view.options).for_client(call.facts.tls);
+    reply.array(cluster.view.nodes.replicas_of(primary).count());
+    for (replica, _) in cluster.view.nodes.replicas_of(primary) {
         reply.bulk(describer.line(replica).as_bytes());
     }
     Ok(())
@@ -57,19 +59,19 @@ pub(super) fn count_failure_reports(
     call: &Call<'_>,
     reply: &mut Reply<'_>,
 ) -> Result<(), Error> {
-    let node = &cluster.nodes[find(cluster, call.parameters()[0])?];
-    reply.int(node.count_failure_reports(call.now, cluster.options.node_timeout_ms) as i64);
+    let node = &cluster.view.nodes[find(cluster, call.parameters()[0])?];
+    reply.int(node.count_failure_reports(call.now, cluster.view.options.node_timeout_ms) as i64);
     Ok(())
 }
 
 fn find(cluster: &Cluster, id: &[u8]) -> Result<NodeIx, Refusal> {
-    NodeId::parse(id).and_then(|id| cluster.nodes.find(id)).ok_or_else(|| Refusal::UnknownNode(shown(id)))
+    NodeId::parse(id).and_then(|id| cluster.view.nodes.find(id)).ok_or_else(|| Refusal::UnknownNode(shown(id)))
 }
 
 impl Cluster {
     /// Bytes that wait on all links to be sent.
     pub fn link_bytes(&self) -> u64 {
-        let links = self.nodes.iter().flat_map(|(_, node)| node.link.into_iter().chain(node.inbound_link));
+        let links = self.view.nodes.iter().flat_map(|(_, node)| node.link.into_iter().chain(node.inbound_link));
         links.map(|link| link.send_buffer_allocated).sum()
     }
 }
@@ -77,7 +79,7 @@ impl Cluster {
 /// CLUSTER LINKS
 pub(super) fn links(cluster: &mut Cluster, _: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
     let links = || {
-        cluster.nodes.iter().flat_map(|(_, node)| {
+        cluster.view.nodes.iter().flat_map(|(_, node)| {
             let outbound = node.link.map(|link| ("to", node.id, link));
             outbound.into_iter().chain(node.inbound_link.map(|link| ("from", node.id, link)))
         })
@@ -112,7 +114,7 @@ fn write_link(reply: &mut Reply<'_>, direction: &str, id: NodeId, link: Link) {
 
 /// CLUSTER INFO
 pub(super) fn info(cluster: &mut Cluster, _: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
-    let state = if cluster.state.down().is_some() { "fail" } else { "ok" };
+    let state = if cluster.view.state.down().is_some() { "fail" } else { "ok" };
     let health = SlotHealth::of(cluster);
     let mut text = format!(
         "cluster_state:{state}\r\n\
@@ -124,14 +126,14 @@ pub(super) fn info(cluster: &mut Cluster, _: &Call<'_>, reply: &mut Reply<'_>) -
          cluster_size:{}\r\n\
          cluster_current_epoch:{}\r\n\
          cluster_my_epoch:{}\r\n",
-        cluster.slots.assigned(),
+        cluster.view.slots.assigned(),
         health.ok,
         health.pfail,
         health.fail,
-        cluster.nodes.len(),
-        cluster.state.size(),
-        cluster.epochs.current,
-        cluster.nodes.effective_epoch(cluster.myself()),
+        cluster.view.nodes.len(),
+        cluster.view.state.size(),
+        cluster.view.epochs.current,
+        cluster.view.nodes.effective_epoch(cluster.myself()),
     );
     text += &messages(&cluster.stats.sent, "sent");
     text += &messages(&cluster.stats.received, "received");
@@ -154,9 +156,9 @@ struct SlotHealth {
 impl SlotHealth {
     fn of(cluster: &Cluster) -> SlotHealth {
         let mut health = SlotHealth::default();
-        for owner in cluster.slots.owners() {
-            let node = &cluster.nodes[owner];
-            let slots = cluster.slots.count(owner);
+        for owner in cluster.view.slots.owners() {
+            let node = &cluster.view.nodes[owner];
+            let slots = cluster.view.slots.count(owner);
             if node.has_failed() {
                 health.fail += slots;
             } else if node.flags.any(NodeFlags::PFAIL) {

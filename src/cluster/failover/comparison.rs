@@ -17,11 +17,10 @@
 //! by the time that a manual failover may take. Replicas of Redis pass over the request: who does not ask for votes soon is
 //! not waited for.
 
-use super::manual::{How, TIMEOUT_MS};
+use super::manual::TIMEOUT_MS;
 use crate::cluster::nodes::{Node, NodeIx};
 use crate::cluster::now::Now;
-use crate::cluster::wire::Body;
-use crate::cluster::{Action, Cluster};
+use crate::cluster::view::View;
 
 /// How long the replicas may take to tell their offsets: as long as a primary is down after its start.
 const PATIENCE_MS: u64 = 2000;
@@ -32,86 +31,55 @@ const REFUSED_MS: u64 = 500;
 /// How long a replica that was asked may take to ask for votes.
 const SILENT_MS: u64 = 1000;
 
-/// A comparison under way.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Comparison {
-    /// How much data this node has.
-    offset: u64,
-    began: Now,
-    /// When a replica was asked to take over.
-    asked: Option<Now>,
+#[derive(Debug, Default)]
+pub enum OffsetComparison {
+    #[default]
+    Done,
+    /// Waiting for the replicas' offsets; `offset` is this node's own.
+    Collecting { offset: u64, began: Now },
+    /// A replica was asked to take over.
+    Requested(Now),
 }
 
-impl Cluster {
-    /// Begins to compare the data that this node has loaded, which is of replication offset `offset`, with what its replicas
-    /// have. The node is not to serve while [`compares_data`](Cluster::compares_data) says so.
-    pub fn compare_data(&mut self, offset: u64, now: Now) -> Vec<Action> {
-        self.failover.comparison = Some(Comparison { offset, began: now, asked: None });
-        self.compare_further(now);
-        self.settle(now)
-    }
-
-    /// Returns whether it is not known yet if a replica has more data than this primary.
-    pub fn compares_data(&self) -> bool {
-        self.failover.comparison.is_some()
-    }
-
-    /// Goes on with the comparison, as far as the replicas have answered.
-    pub(super) fn compare_further(&mut self, now: Now) {
-        let Some(comparison) = self.failover.comparison else { return };
-        let Comparison { offset, began, asked } = comparison;
-        let is_over = match asked {
-            _ if !self.is_voter(self.me) => true,
-            Some(at) => {
-                let stands = self.failover.last_request.is_some_and(|request| request.is_to_succeed(self.my_id()));
-                now.since(at) > if stands { TIMEOUT_MS } else { SILENT_MS }
-            }
-            None => now.since(began) > PATIENCE_MS,
-        };
-        if is_over {
-            if asked.is_some() && self.is_voter(self.me) {
+impl OffsetComparison {
+    /// Returns the replica to ask to take over, if any. `is_electing` is set once a replica has requested votes.
+    pub fn poll(&mut self, view: &View, is_electing: bool, now: Now) -> Option<NodeIx> {
+        match *self {
+            _ if !view.is_voter(view.me) => *self = Self::Done,
+            Self::Requested(at) if now.since(at) > if is_electing { TIMEOUT_MS } else { SILENT_MS } => {
                 log::warn!("No replica has taken my place: I serve what I have.");
+                *self = Self::Done;
             }
-            self.failover.comparison = None;
-        } else if asked.is_none() && !self.awaits_replicas(began, now) {
-            self.failover.comparison =
-                self.ask_to_take_over(offset).then_some(Comparison { asked: Some(now), ..comparison });
+            Self::Collecting { began, .. } if now.since(began) > PATIENCE_MS => *self = Self::Done,
+            Self::Collecting { offset, began } if !awaits_replicas(view, began, now) => {
+                let replica = replica_ahead_of(view, offset);
+                *self = replica.map_or(Self::Done, |_| Self::Requested(now));
+                return replica;
+            }
+            _ => {}
         }
+        None
     }
+}
 
-    /// Returns whether a replica that could take over has not told yet how much data it has.
-    fn awaits_replicas(&self, began: Now, now: Now) -> bool {
-        let is_gone = |node: &Node| node.dialing.refused.is_some() && now.since(began) > REFUSED_MS;
-        self.heirs().any(|(_, node)| !has_told(node) && !is_gone(node))
-    }
+fn awaits_replicas(view: &View, began: Now, now: Now) -> bool {
+    let is_gone = |node: &Node| node.dialing.refused.is_some() && now.since(began) > REFUSED_MS;
+    heirs(view).any(|(_, node)| !has_told(node) && !is_gone(node))
+}
 
-    /// Asks the replica with the most data to take over, if it has more than this node. Returns whether one does.
-    fn ask_to_take_over(&mut self, offset: u64) -> bool {
-        let ahead = self.heirs().filter(|(_, node)| has_told(node) && node.replication_offset > offset);
-        let Some((heir, node)) = ahead.max_by_key(|(_, node)| (node.terms().is_heir, node.replication_offset)) else {
-            return false;
-        };
-        log::warn!(
-            "Replica {} has more data than I have (offset {}, mine is {offset}): asking it to take my place.",
-            node.label(),
-            node.replication_offset
-        );
-        self.send_to(heir, Body::TakeOver);
-        true
-    }
+fn replica_ahead_of(view: &View, offset: u64) -> Option<NodeIx> {
+    let ahead = heirs(view).filter(|(_, node)| has_told(node) && node.replication_offset > offset);
+    let (replica, node) = ahead.max_by_key(|(_, node)| (node.terms().is_heir, node.replication_offset))?;
+    log::warn!(
+        "Replica {} has more data than I have (offset {}, mine is {offset}): asking it to take my place.",
+        node.label(),
+        node.replication_offset
+    );
+    Some(replica)
+}
 
-    fn heirs(&self) -> impl Iterator<Item = (NodeIx, &Node)> {
-        self.nodes.replicas_of(self.me).filter(|(_, node)| node.is_electable())
-    }
-
-    /// Takes the place of this node's primary, which has less data than this node.
-    pub(in crate::cluster) fn take_over_on_request(&mut self, primary: NodeIx, now: Now) {
-        if self.replication.data_missing || self.failover.manual.is_some() || self.slots.count(primary) == 0 {
-            return;
-        }
-        log::warn!("My master has started with less data than I have, and asks me to take its place.");
-        self.begin_manual_failover(primary, How::Forced, now);
-    }
+fn heirs(view: &View) -> impl Iterator<Item = (NodeIx, &Node)> {
+    view.nodes.replicas_of(view.me).filter(|(_, node)| node.is_electable())
 }
 
 fn has_told(node: &Node) -> bool {

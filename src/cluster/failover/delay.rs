@@ -20,9 +20,10 @@
 //!  turns to wait:      B 0, C 1, D 2   C 0, D 1
 //! ```
 
-use crate::cluster::Cluster;
+use crate::cluster::lease::promised_until;
 use crate::cluster::nodes::{Node, NodeIx};
 use crate::cluster::now::Now;
+use crate::cluster::view::View;
 use crate::contract::topology::NodeId;
 use std::collections::BTreeSet;
 
@@ -30,21 +31,13 @@ use std::collections::BTreeSet;
 /// everybody with its epoch, by then. What chance adds to a wait is less. Valkey 9 waits half a second for each other failed
 /// primary, which is half a minute when 50 are lost at once.
 const TURN_MS: u64 = 50;
+const FIRST_RETRY_MS: u64 = 250;
 
 /// A request for votes of another node's.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Request {
-    /// Whom to succeed.
-    primary: NodeId,
-    /// When it was heard.
-    at: Now,
-}
-
-impl Request {
-    /// Returns whether the votes are to succeed `primary`.
-    pub(super) fn is_to_succeed(self, primary: NodeId) -> bool {
-        self.primary == primary
-    }
+pub struct Request {
+    pub primary: NodeId,
+    pub at: Now,
 }
 
 /// Milliseconds of each part of the wait.
@@ -101,23 +94,37 @@ impl ElectionDelay {
     }
 }
 
-impl Cluster {
+/// Returns the retry timeout, which doubles up to Redis's four node timeouts. Early retries recover from lost packets
+/// and from elections that shared an epoch.
+pub fn retry_ms(view: &View, earlier: u32) -> u64 {
+    let slow = view.vote_timeout_ms().saturating_mul(2);
+    let fast = FIRST_RETRY_MS.saturating_mul(1 << earlier.min(32));
+    if view.options.fast_failover { fast.min(slow) } else { slow }
+}
+
+/// Orders this replica among all candidates.
+pub struct Ranking<'a> {
+    pub view: &'a View,
+    pub last_request: Option<Request>,
+}
+
+impl Ranking<'_> {
     /// Returns when to ask for votes, as of now, by the monotonic clock; `dice` is what chance gave this election,
     /// which began at that time after so many in vain.
-    pub(super) fn election_time(&self, primary: NodeIx, began: Now, dice: u64, earlier: u32, now: Now) -> u64 {
+    pub fn election_time(&self, primary: NodeIx, began: Now, dice: u64, earlier: u32, now: Now) -> u64 {
         let pace = self.pace(primary);
-        let pace = if earlier > 0 && self.options.fast_failover { pace.again() } else { pace };
+        let pace = if earlier > 0 && self.view.options.fast_failover { pace.again() } else { pace };
         let silence = if self.all_replicas_have_told(primary, began) { 0 } else { pace.silence };
         let own = began.mono_ms.saturating_add(pace.fixed + dice % pace.random + silence);
         let turn = match self.last_request(now).filter(|_| pace.turn > 0) {
             None => 0,
             // Another replica of this primary is about to be elected.
-            Some(last) if last.primary == self.nodes[primary].id => last.at.mono_ms + pace.rank,
+            Some(last) if last.primary == self.view.nodes[primary].id => last.at.mono_ms + pace.rank,
             Some(last) => last.at.mono_ms,
         };
         // Who comes behind another replica does so in its primary's turn, too.
-        own.max(turn).max(self.promised_until(primary))
-            + if self.stands_back(primary, earlier) { 2 * self.retry_ms(earlier) } else { 0 }
+        own.max(turn).max(promised_until(self.view, primary))
+            + if self.stands_back(primary, earlier) { 2 * retry_ms(self.view, earlier) } else { 0 }
             + pace.turn * self.turns_before(primary, pace.fixed, now)
             + pace.tie * self.place_among_equals(primary)
             + pace.rank * self.rank_among_replicas(primary)
@@ -127,27 +134,20 @@ impl Cluster {
     fn stands_back(&self, primary: NodeIx, earlier: u32) -> bool {
         const TRIES: u32 = 4;
         let better = || self.rank_among_replicas(primary) + self.place_among_equals(primary);
-        self.options.fast_failover && (1..=TRIES).contains(&earlier) && better() > 0
-    }
-
-    /// Takes note of a request for votes, be it for this node's or not.
-    pub(super) fn note_request(&mut self, candidate: NodeIx, now: Now) {
-        if let Some(primary) = self.nodes[candidate].replicaof {
-            self.failover.last_request = Some(Request { primary: self.nodes[primary].id, at: now });
-        }
+        self.view.options.fast_failover && (1..=TRIES).contains(&earlier) && better() > 0
     }
 
     /// The last one, unless it is of another failure.
     fn last_request(&self, now: Now) -> Option<Request> {
-        self.failover.last_request.filter(|last| now.since(last.at) < self.vote_timeout_ms())
+        self.last_request.filter(|last| now.since(last.at) < self.view.vote_timeout_ms())
     }
 
     fn pace(&self, primary: NodeIx) -> ElectionDelay {
-        if !self.options.fast_failover {
+        if !self.view.options.fast_failover {
             return ElectionDelay::REDIS;
         }
-        let scaled = ElectionDelay::scaled(self.options.node_timeout_ms);
-        if self.looks_crashed(primary) || self.nodes[primary].terms().lapses {
+        let scaled = ElectionDelay::scaled(self.view.options.node_timeout_ms);
+        if self.view.looks_crashed(primary) || self.view.nodes[primary].terms().lapses {
             ElectionDelay::DEAD.at_most(scaled)
         } else {
             scaled
@@ -155,14 +155,14 @@ impl Cluster {
     }
 
     /// Returns how many replicas of `primary` that could take over have more of its data than this one.
-    pub(super) fn rank_among_replicas(&self, primary: NodeIx) -> u64 {
-        let offset = self.replication.offset;
+    pub fn rank_among_replicas(&self, primary: NodeIx) -> u64 {
+        let offset = self.view.replication.offset;
         self.rivals(primary).filter(|node| node.replication_offset > offset).count() as u64
     }
 
     /// Returns how many of them have as much as this one and go first, lest two ask in one epoch.
     fn place_among_equals(&self, primary: NodeIx) -> u64 {
-        let (offset, id) = (self.replication.offset, self.my_id());
+        let (offset, id) = (self.view.replication.offset, self.view.myself().id);
         self.rivals(primary).filter(|node| node.replication_offset == offset && node.id < id).count() as u64
     }
 
@@ -175,7 +175,7 @@ impl Cluster {
 
     /// The other replicas of `primary` that could take over.
     fn rivals(&self, primary: NodeIx) -> impl Iterator<Item = &Node> {
-        let replicas = self.nodes.replicas_of(primary).map(|(_, node)| node);
+        let replicas = self.view.nodes.replicas_of(primary).map(|(_, node)| node);
         replicas.filter(|node| !node.is_myself() && node.is_electable())
     }
 
@@ -184,16 +184,16 @@ impl Cluster {
     fn turns_before(&self, primary: NodeIx, fixed: u64, now: Now) -> u64 {
         let last = self.last_request(now).map(|last| last.primary);
         let place = |ix: NodeIx| {
-            let id = self.nodes[ix].id;
+            let id = self.view.nodes[ix].id;
             (last.is_some_and(|last| id <= last), id)
         };
-        let recent = fixed.saturating_sub(TURN_MS)..self.vote_timeout_ms();
+        let recent = fixed.saturating_sub(TURN_MS)..self.view.vote_timeout_ms();
         let goes_first = |ix: &NodeIx| {
-            let node = &self.nodes[*ix];
+            let node = &self.view.nodes[*ix];
             let waits = node.has_failed() && node.failed_at.is_some_and(|at| recent.contains(&now.since(at)));
-            waits && self.slots.count(*ix) > 0 && place(*ix) < place(primary)
+            waits && self.view.slots.count(*ix) > 0 && place(*ix) < place(primary)
         };
-        let candidates = self.nodes.iter().map(|(_, node)| node).filter(|node| node.is_electable());
+        let candidates = self.view.nodes.iter().map(|(_, node)| node).filter(|node| node.is_electable());
         let primaries: BTreeSet<NodeIx> = candidates.filter_map(|node| node.replicaof).filter(goes_first).collect();
         primaries.len() as u64
     }

@@ -31,7 +31,7 @@ impl StepDown {
             return is_redirecting.then(Vec::new);
         }
         let mut replicas: Vec<_> =
-            cluster.nodes.replicas_of(cluster.me).filter(|(_, node)| node.link.is_some()).collect();
+            cluster.view.nodes.replicas_of(cluster.view.me).filter(|(_, node)| node.link.is_some()).collect();
         let awaits_response = self.asked.last().is_some_and(|(_, at)| now.since(*at) < RESPONSE_MS);
         if !replicas.is_empty() && (awaits_response || cluster.is_in_manual_failover()) {
             return Some(Vec::new());
@@ -53,12 +53,12 @@ impl StepDown {
 impl Cluster {
     /// Returns whether this node is a primary that owns slots.
     pub fn is_voting_primary(&self) -> bool {
-        self.is_voter(self.me)
+        self.view.is_voter(self.view.me)
     }
 
     pub(in crate::cluster) fn primary_steps_down(&mut self, primary: NodeIx, now: Now) {
-        let can_take_over = self.replication.link_up && !self.replication.data_missing;
-        if can_take_over && self.nodes[primary].link.is_some() && !self.is_in_manual_failover() {
+        let can_take_over = self.view.replication.link_up && !self.view.replication.data_missing;
+        if can_take_over && self.view.nodes[primary].link.is_some() && !self.is_in_manual_failover() {
             log::warn!("The primary is shutting down and requests a failover.");
             self.begin_manual_failover(primary, How::Agreed, now);
         }

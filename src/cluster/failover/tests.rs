@@ -9,7 +9,7 @@ use crate::contract::topology::{DownReason, NodeFlags};
 use crate::slot::Slot;
 
 /// Three primaries 0, 1, 2, and replicas 3, 4, 5 of them in this order.
-pub(super) fn three_shards(options: Options) -> Network {
+pub fn three_shards(options: Options) -> Network {
     let mut network = Network::cluster(3, 1, options);
     settle(&mut network);
     network
@@ -28,23 +28,23 @@ fn tell(network: &mut Network, member: usize, offset: u64, silent_ms: u64) {
     network.members[member].cluster.replication(known);
 }
 
-pub(super) fn owner_of_slot_0(network: &Network, member: usize) -> Option<usize> {
+pub fn owner_of_slot_0(network: &Network, member: usize) -> Option<usize> {
     let cluster = &network.members[member].cluster;
-    let owner = cluster.nodes[cluster.slots.owner(Slot::new(0).unwrap())?].id;
+    let owner = cluster.view.nodes[cluster.view.slots.owner(Slot::new(0).unwrap())?].id;
     (0..network.members.len()).find(|member| network.id(*member) == owner)
 }
 
-pub(super) fn all_agree(network: &Network, owner: usize) -> bool {
+pub fn all_agree(network: &Network, owner: usize) -> bool {
     let up = (0..network.members.len()).filter(|member| network.members[*member].machine == Machine::Up);
     up.into_iter().all(|member| owner_of_slot_0(network, member) == Some(owner))
 }
 
-pub(super) fn is_primary(network: &Network, member: usize) -> bool {
+pub fn is_primary(network: &Network, member: usize) -> bool {
     network.members[member].cluster.myself().is_primary()
 }
 
 fn elections(network: &Network, member: usize) -> u32 {
-    network.members[member].cluster.failover.election.as_ref().map_or(0, |election| election.tries())
+    network.members[member].cluster.failover.election.tries()
 }
 
 #[test]
@@ -78,9 +78,9 @@ fn a_primary_that_is_replaced_tells_all_at_once_unless_redis_is_among_them() {
         let mut network = three_shards(Options::default());
         let (successor, now) = (network.id(3), network.now);
         let cluster = &mut network.members[0].cluster;
-        cluster.lease.foreign_nodes = foreign_nodes;
-        cluster.slots.unassign_all_of(cluster.me);
-        let successor = cluster.nodes.find(successor).unwrap();
+        cluster.view.foreign_nodes = foreign_nodes;
+        cluster.view.slots.unassign_all_of(cluster.view.me);
+        let successor = cluster.view.nodes.find(successor).unwrap();
         cluster.set_primary(successor);
         cluster.become_replica_of(successor);
         assert_eq!(cluster.settle(now).iter().any(|action| matches!(action, Action::Send(..))), foreign_nodes == 0);
@@ -122,7 +122,7 @@ fn a_silent_primary_is_replaced_after_the_node_timeout_and_follows_when_it_is_ba
     network.set(0, Machine::Up);
     network.run_until(6000, |network| !is_primary(network, 0) && all_agree(network, 3));
     let primary = network.view(0, 0).and_then(|node| node.replicaof);
-    assert_eq!(primary.map(|ix| network.members[0].cluster.nodes[ix].id), Some(network.id(3)));
+    assert_eq!(primary.map(|ix| network.members[0].cluster.view.nodes[ix].id), Some(network.id(3)));
 }
 
 #[test]
@@ -131,12 +131,10 @@ fn the_winner_holds_the_greatest_epoch_and_saved_it_before_anyone_heard() {
     network.set(0, Machine::Dead);
     network.run_until(1000, |network| all_agree(network, 3));
     let epoch = network.members[3].cluster.myself().config_epoch;
-    assert_eq!(epoch, network.members[3].cluster.epochs.current);
-    assert!(
-        (0..3).all(
-            |member| network.members[member].cluster.nodes[network.members[member].cluster.me].config_epoch < epoch
-        )
-    );
+    assert_eq!(epoch, network.members[3].cluster.view.epochs.current);
+    assert!((0..3).all(|member| {
+        network.members[member].cluster.view.nodes[network.members[member].cluster.view.me].config_epoch < epoch
+    }));
     let text = &network.members[3].saved;
     assert!(text.contains(&format!("myself,master - 0 0 {epoch} connected 0-5460")), "{text}");
 }
@@ -185,7 +183,7 @@ fn a_node_that_may_have_been_replaced_does_not_vote() {
     network.now.mono_ms += 8000;
     let request = request_of(&network, 3, |_| {});
     assert!(!ask(&mut network, 1, 3, request).iter().any(is_vote));
-    assert!(network.members[1].cluster.state.down().is_some());
+    assert!(network.members[1].cluster.view.state.down().is_some());
 }
 
 #[test]
@@ -222,7 +220,7 @@ fn the_replica_with_most_data_goes_first_and_others_follow_it() {
     network.run_until(1000, |network| all_agree(network, 6));
     network.run(1000);
     let cluster = &network.members[3].cluster;
-    assert_eq!(cluster.myself().replicaof.map(|ix| cluster.nodes[ix].id), Some(network.id(6)));
+    assert_eq!(cluster.myself().replicaof.map(|ix| cluster.view.nodes[ix].id), Some(network.id(6)));
 }
 
 #[test]
@@ -308,12 +306,12 @@ fn many_primaries_that_fail_at_once_are_all_replaced() {
 fn of_many_replicas_with_the_same_data_one_asks() {
     let mut network = Network::cluster(3, 5, Options::default());
     settle(&mut network);
-    let before = network.members[1].cluster.epochs.current;
+    let before = network.members[1].cluster.view.epochs.current;
     network.set(0, Machine::Dead);
     let heirs = [3, 6, 9, 12, 15];
     network.run_until(1000, |network| heirs.iter().any(|member| all_agree(network, *member)));
     network.run(1000);
-    assert_eq!(network.members[1].cluster.epochs.current, before + 1);
+    assert_eq!(network.members[1].cluster.view.epochs.current, before + 1);
 }
 
 #[test]
@@ -383,8 +381,9 @@ fn writes_that_were_held_back_go_on_when_they_are_sent_to_the_new_primary_not_be
     network.run(300);
     tell(&mut network, 3, 1, 0);
     let (now, me) = (network.now, &mut network.members[0].cluster);
-    let successor = me.nodes.iter().find(|(_, node)| node.replicaof == Some(me.me)).map(|(ix, _)| ix).unwrap();
-    me.slots.unassign_all_of(me.me);
+    let successor =
+        me.view.nodes.iter().find(|(_, node)| node.replicaof == Some(me.view.me)).map(|(ix, _)| ix).unwrap();
+    me.view.slots.unassign_all_of(me.view.me);
     me.become_replica_of(successor);
     let actions = me.settle(now);
     let place = |wanted: fn(&Action) -> bool| actions.iter().position(wanted);
@@ -432,8 +431,8 @@ fn an_orphaned_primary_gets_a_replica_from_one_that_can_spare_it() {
     network.run(4000);
     let replicas_of_0 = |network: &Network| {
         let working = |cluster: &Cluster| {
-            let primary = cluster.nodes.find(network.id(0)).unwrap();
-            cluster.nodes.replicas_of(primary).filter(|(_, node)| !node.flags.any(NodeFlags::FAIL)).count()
+            let primary = cluster.view.nodes.find(network.id(0)).unwrap();
+            cluster.view.nodes.replicas_of(primary).filter(|(_, node)| !node.flags.any(NodeFlags::FAIL)).count()
         };
         working(&network.members[1].cluster)
     };
@@ -465,7 +464,7 @@ fn is_vote(action: &Action) -> bool {
 }
 
 fn votes(network: &Network, member: usize) -> usize {
-    network.members[member].cluster.failover.election.as_ref().map_or(0, |election| election.votes())
+    network.members[member].cluster.failover.election.votes()
 }
 
 /// Returns what `candidate` would ask, in the epoch after the greatest.
@@ -478,7 +477,7 @@ fn request_of(network: &Network, candidate: usize, change: impl Fn(&mut Packet))
 
 fn vote_of(network: &Network, voter: usize, candidate: usize) -> Packet {
     let mut packet = network.members[voter].cluster.packet(Body::AuthAck);
-    packet.header.current_epoch = network.members[candidate].cluster.epochs.current;
+    packet.header.current_epoch = network.members[candidate].cluster.view.epochs.current;
     packet
 }
 
@@ -486,7 +485,7 @@ fn vote_of(network: &Network, voter: usize, candidate: usize) -> Packet {
 fn ask(network: &mut Network, voter: usize, candidate: usize, request: Packet) -> Vec<Action> {
     let (id, ip, now) = (network.id(candidate), network.members[candidate].ip.clone(), network.now);
     let cluster = &mut network.members[voter].cluster;
-    let inbound = cluster.nodes[cluster.nodes.find(id).unwrap()].inbound_link.expect("they are connected").id;
+    let inbound = cluster.view.nodes[cluster.view.nodes.find(id).unwrap()].inbound_link.expect("they are connected").id;
     cluster.received(inbound, request, &ip, now)
 }
 
@@ -546,8 +545,8 @@ fn a_primary_that_is_back_leaves_its_slots_to_who_was_elected_in_the_epoch_that_
         let Some((old, heir)) = pair.map(|old| (old, old + 3)) else { continue };
         // It takes an epoch by itself, saves it, and ends before anybody hears of it.
         let cluster = &mut network.members[old].cluster;
-        cluster.epochs.outbid(&mut cluster.nodes, cluster.me);
-        let taken = cluster.epochs.current;
+        cluster.view.epochs.outbid(&mut cluster.view.nodes, cluster.view.me);
+        let taken = cluster.view.epochs.current;
         network.members[old].saved = network.members[old].cluster.nodes_conf();
         network.set(old, Machine::Dead);
         network.run_until(1000, |network| is_primary(network, heir));

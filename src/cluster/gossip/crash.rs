@@ -8,8 +8,10 @@
 //!
 //! A witness that does not reply is not waited for. When evidence is missing, the node timeout or the lease still applies.
 
+use super::send::choose;
 use crate::cluster::nodes::NodeIx;
 use crate::cluster::now::Now;
+use crate::cluster::view::View;
 use crate::cluster::wire::{Body, Contact};
 use crate::cluster::{Cluster, LinkId};
 use crate::contract::topology::NodeId;
@@ -21,9 +23,9 @@ const REFUSED_MS: u64 = 200;
 
 const RANDOM_WITNESSES: usize = 3;
 
-impl Cluster {
+impl View {
     /// Returns whether all evidence so far says that the process of `node` is gone.
-    pub(in crate::cluster) fn looks_crashed(&self, node: NodeIx) -> bool {
+    pub fn looks_crashed(&self, node: NodeIx) -> bool {
         let entry = &self.nodes[node];
         // A peer that was down before this process started had no connection to close.
         let has_closed = entry.crash.has_closed || entry.data_received.is_none();
@@ -34,7 +36,7 @@ impl Cluster {
     }
 
     /// Returns whether the others may take this primary for crashed and replace it: something closed all its connections.
-    pub(in crate::cluster) fn looks_crashed_to_others(&self) -> bool {
+    pub fn looks_crashed_to_others(&self) -> bool {
         self.options.fast_failure_detection
             && !self.replication.link_up
             && self.nodes.iter().all(|(node, _)| self.contact(node) != Contact::Connected)
@@ -42,48 +44,8 @@ impl Cluster {
             && self.nodes.replicas_of(self.me).any(|(_, node)| node.crash.has_closed && node.dialing.in_vain > 0)
     }
 
-    pub(super) fn peer_closed(&mut self, node: NodeIx) {
-        self.nodes[node].crash.has_closed = true;
-    }
-
-    /// Asks all witnesses after the first refusal, and later those that were still connected.
-    pub(super) fn connection_refused(&mut self, node: NodeIx, now: Now) {
-        let entry = &self.nodes[node];
-        let witnesses: Vec<NodeIx> = match entry.dialing.refused {
-            _ if entry.is_in_handshake() => return,
-            Some((1, _)) => {
-                let primary = entry.replicaof.unwrap_or(node);
-                let voters =
-                    self.slots.owners().filter(|ix| *ix != primary && self.nodes[*ix].link.is_some()).collect();
-                let voters = self.choose(voters, RANDOM_WITNESSES);
-                self.nodes.replicas_of(primary).map(|(ix, _)| ix).chain([primary]).chain(voters).collect()
-            }
-            _ => self.connected_witnesses(node).collect(),
-        };
-        for witness in witnesses {
-            if !self.nodes[witness].is_foreign() {
-                self.send_to(witness, Body::ContactRequest(self.nodes[node].id));
-            }
-        }
-        self.suspect_if_crashed(node, now);
-    }
-
-    /// Replies as a witness.
-    pub(super) fn contact_requested(&mut self, link: LinkId, id: NodeId) {
-        let contact = self.nodes.find(id).map_or(Contact::Lost, |node| self.contact(node));
-        self.send(link, Arc::new(self.packet(Body::ContactReply(id, contact))));
-    }
-
-    pub(super) fn contact_replied(&mut self, witness: NodeIx, node: NodeIx, contact: Contact, now: Now) {
-        let (witness, evidence) = (self.nodes[witness].id, &mut self.nodes[node].crash);
-        evidence.connected.retain(|other| *other != witness);
-        evidence.connected.extend((contact == Contact::Connected).then_some(witness));
-        evidence.has_closed |= contact == Contact::Closed;
-        self.suspect_if_crashed(node, now);
-    }
-
     /// Returns the state of this node's own connections with `node`.
-    pub(super) fn contact(&self, node: NodeIx) -> Contact {
+    pub fn contact(&self, node: NodeIx) -> Contact {
         let entry = &self.nodes[node];
         let replicates = self.myself().replicaof == Some(node) && self.replication.link_up;
         match entry.link.is_some() || entry.inbound_link.is_some() || replicates {
@@ -97,15 +59,58 @@ impl Cluster {
         let witnesses = self.nodes[node].crash.connected.iter().filter_map(|id| self.nodes.find(*id));
         witnesses.filter(|witness| self.nodes[*witness].link.is_some())
     }
+}
+
+impl Cluster {
+    /// Asks all witnesses after the first refusal, and later those that were still connected.
+    pub(super) fn connection_refused(&mut self, node: NodeIx, now: Now) {
+        let entry = &self.view.nodes[node];
+        let witnesses: Vec<NodeIx> = match entry.dialing.refused {
+            _ if entry.is_in_handshake() => return,
+            Some((1, _)) => {
+                let primary = entry.replicaof.unwrap_or(node);
+                let voters = self
+                    .view
+                    .slots
+                    .owners()
+                    .filter(|ix| *ix != primary && self.view.nodes[*ix].link.is_some())
+                    .collect();
+                let voters = choose(&mut self.random, voters, RANDOM_WITNESSES);
+                self.view.nodes.replicas_of(primary).map(|(ix, _)| ix).chain([primary]).chain(voters).collect()
+            }
+            _ => self.view.connected_witnesses(node).collect(),
+        };
+        for witness in witnesses {
+            if !self.view.nodes[witness].is_foreign() {
+                self.send_to(witness, Body::ContactRequest(self.view.nodes[node].id));
+            }
+        }
+        self.suspect_if_crashed(node, now);
+    }
+
+    /// Replies as a witness.
+    pub(super) fn contact_requested(&mut self, link: LinkId, id: NodeId) {
+        let contact = self.view.nodes.find(id).map_or(Contact::Lost, |node| self.view.contact(node));
+        self.send(link, Arc::new(self.packet(Body::ContactReply(id, contact))));
+    }
+
+    pub(super) fn contact_replied(&mut self, witness: NodeIx, node: NodeIx, contact: Contact, now: Now) {
+        let (witness, evidence) = (self.view.nodes[witness].id, &mut self.view.nodes[node].crash);
+        evidence.connected.retain(|other| *other != witness);
+        evidence.connected.extend((contact == Contact::Connected).then_some(witness));
+        evidence.has_closed |= contact == Contact::Closed;
+        self.suspect_if_crashed(node, now);
+    }
 
     fn suspect_if_crashed(&mut self, node: NodeIx, now: Now) {
-        let entry = &self.nodes[node];
+        let entry = &self.view.nodes[node];
         let persists =
             entry.dialing.refused.is_some_and(|(times, first)| times >= REFUSALS && now.since(first) >= REFUSED_MS);
         let was_up = entry.pong_received.is_some() && !entry.is_suspected() && !entry.has_failed();
-        if self.options.fast_failure_detection && persists && was_up && self.looks_crashed(node) {
+        if self.view.options.fast_failure_detection && persists && was_up && self.view.looks_crashed(node) {
             log::info!("Node {} closed its connections and refuses new ones: assuming that it crashed.", entry.label());
-            self.suspect(node, now);
+            self.bus.detector.suspect(&mut self.view, &mut self.pending, node);
+            self.fail_if_agreed(node, now);
         }
     }
 }

@@ -1,40 +1,63 @@
 //! The regular work, ten times a second: whom to connect to, whom to ping, who is silent for too long.
 
+use super::failure::check_silence;
+use super::failure::{counters, holds_failure, mark_failed, uses_redis_rules};
+use super::links::link_is_stuck;
+use super::send::{choose, draw};
 use crate::cluster::Cluster;
 use crate::cluster::nodes::{Dialing, NodeIx};
 use crate::cluster::now::Now;
+use crate::cluster::wire::{Body, GossipKind};
+use crate::contract::topology::NodeId;
 
 /// How often one of [`CHOICES`] random nodes is pinged, the one that was silent for longest. Source: Redis 7.0
 /// `clusterCron`.
 const RANDOM_PING_MS: u64 = 1000;
 const CHOICES: usize = 5;
 
+/// How many voters one node tells: enough that all know after a few rounds, whoever tells whom.
+const TOLD: usize = 4;
+
 impl Cluster {
-    /// The conversation's part of a tick.
     pub(in crate::cluster) fn converse(&mut self, now: Now) {
-        let nodes: Vec<NodeIx> = self.nodes.iter().map(|(ix, _)| ix).filter(|ix| *ix != self.me).collect();
+        let nodes: Vec<NodeIx> = self.view.nodes.iter().map(|(ix, _)| ix).filter(|ix| *ix != self.view.me).collect();
         self.ping_a_random_node(&nodes, now);
-        self.check_quorum_contact(now);
-        self.expire_probes(now);
+        if self.bus.detector.check_quorum_contact(&self.view, now) {
+            self.failover.election.reset_backoff();
+        }
+        self.bus.links.expire_probes(&mut self.pending, now);
         // All of a node at once: a thousand of them are more than a core's nearest cache holds.
         for node in nodes {
             self.look_after(node, now);
         }
-        self.watch_primary(now);
-        self.probe_lag(now);
+        if let Some(primary) = self.bus.inquiry.watch_primary(&self.view, now) {
+            self.ping_if_idle(primary, now);
+        }
+        if let Some(primary) = self.bus.lag.poll(&self.view, now) {
+            self.ping(primary, now);
+        }
         self.spread_if_due(now);
         self.ask_sources(now);
-        self.ask_everybody_if_cut_off(now);
-        self.tell_overdue(now);
+        if self.bus.inquiry.is_isolated(&self.view) {
+            let voters: Vec<NodeIx> =
+                self.view.slots.owners().filter(|ix| *ix != self.view.me && self.view.is_idle(*ix)).collect();
+            voters.into_iter().for_each(|voter| self.ping(voter, now));
+        }
+        let due = self.bus.inquiry.tick(&self.view, now);
+        if !due.is_empty() {
+            let voters = self.view.slots.owners().filter(|ix| *ix != self.view.me && !due.contains(ix)).collect();
+            let told = choose(&mut self.random, voters, TOLD);
+            self.tell_suspicion(&due, &told);
+        }
         self.tell_failure_news();
     }
 
     /// A process that was stopped for a while, and goes on, has heard nobody meanwhile: that is no sign of failure, and
     /// what waits on its links may be old.
     pub(in crate::cluster) fn start_afresh(&mut self, now: Now) {
-        for ix in self.nodes.iter().map(|(ix, _)| ix).collect::<Vec<_>>() {
-            self.disconnect(ix);
-            let node = &mut self.nodes[ix];
+        for ix in self.view.nodes.iter().map(|(ix, _)| ix).collect::<Vec<_>>() {
+            self.bus.links.disconnect(&mut self.view, &mut self.pending, ix);
+            let node = &mut self.view.nodes[ix];
             node.ping_sent = node.ping_sent.map(|_| now);
             node.dialing = Dialing::default();
         }
@@ -46,11 +69,11 @@ impl Cluster {
             return;
         }
         self.bus.last_random_ping = Some(now);
-        let chosen: Vec<NodeIx> = (0..CHOICES).map(|_| nodes[self.draw(nodes.len())]).collect();
+        let chosen: Vec<NodeIx> = (0..CHOICES).map(|_| nodes[draw(&mut self.random, nodes.len())]).collect();
         let silent_longest = chosen
             .into_iter()
-            .filter(|ix| self.is_idle(*ix) && !self.nodes[*ix].is_in_handshake())
-            .min_by_key(|ix| self.nodes[*ix].pong_received.map(|pong| pong.mono_ms));
+            .filter(|ix| self.view.is_idle(*ix) && !self.view.nodes[*ix].is_in_handshake())
+            .min_by_key(|ix| self.view.nodes[*ix].pong_received.map(|pong| pong.mono_ms));
         if let Some(node) = silent_longest {
             self.ping(node, now);
         }
@@ -60,46 +83,82 @@ impl Cluster {
         if self.handshake_is_stale(node, now) {
             return self.forget(node);
         }
-        self.give_up_slow_attempt(node, now);
-        self.connect_if_due(node, now);
-        self.probe_hostname(node, now);
-        if !self.nodes[node].is_in_handshake() && !self.nodes[node].has_no_address() {
+        self.bus.links.give_up_slow_attempt(&mut self.view, &mut self.pending, node, now);
+        self.bus.links.connect_if_due(&mut self.view, &mut self.pending, node, now);
+        self.bus.links.probe_hostname(&self.view, &mut self.pending, node, now);
+        if !self.view.nodes[node].is_in_handshake() && !self.view.nodes[node].has_no_address() {
             self.examine(node, now);
         }
     }
 
     /// Looks whether a node answers, and suspects it if it does not.
     fn examine(&mut self, node: NodeIx, now: Now) {
-        let half_timeout = self.options.node_timeout_ms / 2;
-        if self.link_is_stuck(node, half_timeout, now) {
-            self.disconnect(node);
-            self.connect_if_due(node, now);
+        let half_timeout = self.view.options.node_timeout_ms / 2;
+        if link_is_stuck(&self.view, node, half_timeout, now) {
+            self.bus.links.disconnect(&mut self.view, &mut self.pending, node);
+            self.bus.links.connect_if_due(&mut self.view, &mut self.pending, node, now);
         }
-        let pong_is_old = self.nodes[node].pong_received.is_none_or(|pong| now.since(pong) > half_timeout);
+        let pong_is_old = self.view.nodes[node].pong_received.is_none_or(|pong| now.since(pong) > half_timeout);
         // Only a pong of its own takes the word back, however often it answers others.
-        let may_be_back = self.nodes[node].has_failed() && !self.holds_failure(node, now);
-        if self.is_idle(node) && (pong_is_old || may_be_back) {
+        let may_be_back = self.view.nodes[node].has_failed() && !holds_failure(&self.view, node, now);
+        if self.view.is_idle(node) && (pong_is_old || may_be_back) {
             self.ping(node, now);
         }
-        self.note_if_overdue(node, now);
-        self.suspect_if_silent(node, now);
+        self.bus.inquiry.note_if_overdue(&self.view, node, now);
+        if check_silence(&mut self.view, &mut self.pending, &self.lease, node, now) {
+            self.bus.detector.suspect(&mut self.view, &mut self.pending, node);
+        }
         self.fail_if_agreed(node, now);
-        self.fail_if_verified(node, now);
+        self.bus.detector.fail_if_verified(&mut self.view, &mut self.pending, node, now);
     }
 
-    /// Returns whether there is a link to the node, and no ping waits for its pong.
-    pub(super) fn is_idle(&self, node: NodeIx) -> bool {
-        self.nodes[node].link.is_some() && self.nodes[node].ping_sent.is_none()
+    /// Has a new suspicion counted without waiting for gossip to spread it. One node that knows of a majority's suspicion
+    /// is enough: it tells everybody. So a voter's word goes to a few that are the same for all voters: the replicas of the
+    /// suspects, which have an election to win, and the first [`COUNTERS`] primaries that are up. Told to all, it would
+    /// be a packet from everybody to everybody.
+    pub(super) fn tell_failure_news(&mut self) {
+        let suspects = self.bus.detector.take_new_suspects(&self.view);
+        if suspects.is_empty() || !self.view.is_voter(self.view.me) {
+            return;
+        }
+        let counters = counters(&self.view);
+        self.tell_suspicion(&suspects, &counters);
+        // Whoever counts tells everybody: of all that fail at once, a replica counts for its own primary only.
+        let heirs = self.view.nodes.iter().filter_map(|(ix, node)| Some((node.replicaof?, ix)));
+        let heirs: Vec<_> = heirs.filter(|(primary, _)| suspects.contains(primary)).collect();
+        for (primary, heir) in heirs {
+            self.tell_suspicion(&[primary], &[heir]);
+        }
     }
 
-    /// Returns whether nothing has come from a node for so long that the fault may be the link's. It surely is where
-    /// the node is heard, over the link that it made, but does not answer over this one: Redis waits for that answer
-    /// for ever.
-    fn link_is_stuck(&self, node: NodeIx, half_timeout: u64, now: Now) -> bool {
-        let (entry, timeout) = (&self.nodes[node], self.options.node_timeout_ms);
-        let (Some(link), Some(ping)) = (entry.link, entry.ping_sent) else { return false };
-        let is_silent = entry.data_received.is_none_or(|at| now.since(at) > half_timeout);
-        let unanswered = now.since(ping);
-        now.since(link.created) > timeout && (unanswered > half_timeout && is_silent || unanswered > timeout)
+    pub(super) fn fail_if_agreed(&mut self, node: NodeIx, now: Now) {
+        if self.bus.detector.has_quorum(&self.view, node, now) {
+            let entry = &self.view.nodes[node];
+            log::info!("Marking node {} as failing (quorum reached).", entry.label());
+            let packet = self.packet(Body::Fail(entry.id));
+            mark_failed(&mut self.view, &mut self.pending, node, now);
+            self.broadcast(packet);
+        }
+    }
+
+    /// A majority was found by another node.
+    pub(super) fn fail_received(&mut self, sender: NodeIx, failed: NodeId, now: Now) {
+        let Some(node) = self.view.nodes.find(failed).filter(|node| *node != self.view.me) else { return };
+        let entry = &self.view.nodes[node];
+        if !entry.has_failed() && !entry.is_in_handshake() {
+            log::info!("FAIL message received from {} about {}", self.view.nodes[sender].label(), entry.label());
+            if uses_redis_rules(&self.view) {
+                return mark_failed(&mut self.view, &mut self.pending, node, now);
+            }
+            self.view.nodes[node].fail_received = Some(now);
+            self.ping_if_idle(node, now);
+            self.bus.detector.fail_if_verified(&mut self.view, &mut self.pending, node, now);
+        }
+    }
+
+    /// Sends the cluster state to this primary's replicas, which do not replace it while it serves.
+    pub(in crate::cluster) fn report_state_to_replicas(&mut self) {
+        let me = Some(self.view.me);
+        self.gossip_with(GossipKind::Pong, |node| node.replicaof == me && !node.is_foreign());
     }
 }

@@ -22,7 +22,7 @@ impl Cluster {
     /// while a handshake with that address is under way, or if there is no room.
     pub(in crate::cluster) fn shake_hands(&mut self, ip: &str, port: u16, bus_port: u16, meet: bool, now: Now) {
         let handshakes: Vec<&Node> =
-            self.nodes.iter().map(|(_, node)| node).filter(|node| node.is_in_handshake()).collect();
+            self.view.nodes.iter().map(|(_, node)| node).filter(|node| node.is_in_handshake()).collect();
         let same = |node: &&Node| node.ip == ip && node.port == port && node.bus_port == bus_port;
         if handshakes.iter().any(same) || handshakes.len() >= MAX_HANDSHAKES {
             return;
@@ -31,8 +31,8 @@ impl Cluster {
         let mut node = Node::new(random_id(&mut self.random), flags);
         node.ip = ip.into();
         (node.port, node.bus_port, node.created) = (port, bus_port, Some(now));
-        if let Ok(ix) = self.nodes.insert(node) {
-            self.connect_if_due(ix, now);
+        if let Ok(ix) = self.view.nodes.insert(node) {
+            self.bus.links.connect_if_due(&mut self.view, &mut self.pending, ix, now);
         }
     }
 
@@ -53,31 +53,31 @@ impl Cluster {
         ip: &str,
         now: Now,
     ) -> Option<NodeIx> {
-        if let Some(known) = self.nodes.find(header.sender) {
+        if let Some(known) = self.view.nodes.find(header.sender) {
             // Somebody known, or this node itself.
-            if known != self.me && !self.nodes[known].is_in_handshake() {
+            if known != self.view.me && !self.view.nodes[known].is_in_handshake() {
                 self.update_address(known, link, header, ip, now);
             }
             self.forget(node);
             return None;
         }
-        self.nodes.rename(node, header.sender);
-        log::info!("Handshake with node {} completed.", self.nodes[node].label());
-        let entry = &mut self.nodes[node];
+        self.view.nodes.rename(node, header.sender);
+        log::info!("Handshake with node {} completed.", self.view.nodes[node].label());
+        let entry = &mut self.view.nodes[node];
         entry.flags = entry.flags.without(NodeFlags::HANDSHAKE).with(role_of(header.flags));
-        self.config_changed();
+        self.pending.config_changed();
         Some(node)
     }
 
     /// Keeps `node`, which is about to be forgotten, from being learnt again for a while.
     pub(in crate::cluster) fn ban(&mut self, node: NodeIx, now: Now) {
-        self.bus.bans.add(self.nodes[node].id, now);
+        self.bus.bans.add(self.view.nodes[node].id, now);
     }
 
     /// Returns whether a node's handshake has taken too long.
     pub(super) fn handshake_is_stale(&self, node: NodeIx, now: Now) -> bool {
-        let longest = self.options.node_timeout_ms.max(MIN_HANDSHAKE_MS);
-        let node = &self.nodes[node];
+        let longest = self.view.options.node_timeout_ms.max(MIN_HANDSHAKE_MS);
+        let node = &self.view.nodes[node];
         node.is_in_handshake() && node.created.is_none_or(|at| now.since(at) > longest)
     }
 
@@ -85,12 +85,12 @@ impl Cluster {
     /// `overrides` it.
     pub(super) fn learn_own_address(&mut self, link: LinkId, overrides: bool) {
         let Some(Peer::Inbound { local_ip: Some(ip), .. }) = self.bus.links.peer(link) else { return };
-        let myself = &self.nodes[self.me];
-        let wanted = self.options.announce_ip.is_none() && (overrides || myself.ip.is_empty());
+        let myself = &self.view.nodes[self.view.me];
+        let wanted = self.view.options.announce_ip.is_none() && (overrides || myself.ip.is_empty());
         if wanted && *ip != myself.ip && is_ip_text(ip) {
             log::warn!("IP address for this node updated to {ip}");
-            self.nodes[self.me].ip = ip.clone();
-            self.config_changed();
+            self.view.nodes[self.view.me].ip = ip.clone();
+            self.pending.config_changed();
         }
     }
 }

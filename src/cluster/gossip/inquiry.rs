@@ -13,9 +13,9 @@
 //! This is off with default settings: failing over seconds before Redis would loses writes in partitions that Redis survives.
 
 use super::failure::DOWN;
-use crate::cluster::Cluster;
 use crate::cluster::nodes::{Node, NodeIx};
 use crate::cluster::now::Now;
+use crate::cluster::view::View;
 
 /// An answer is overdue after this part of a node timeout, but not sooner or later than these.
 const OVERDUE_PART: u64 = 30;
@@ -28,94 +28,91 @@ const ANSWERED_MS: u64 = 50;
 /// would not help; and who has not been asked yet is told of again.
 const ASKED_A_TICK: usize = 32;
 
-/// How many voters one node tells: enough that all know after a few rounds, whoever tells whom.
-const TOLD: usize = 4;
+#[derive(Debug, Default)]
+pub struct Inquiry {
+    /// The nodes that owe an answer for a while, and some that did.
+    overdue: Vec<NodeIx>,
+    /// Nodes that have been asked, and of which other voters are told if they do not answer.
+    inquired: Vec<NodeIx>,
+    /// How many nodes were asked for another one's word since the last tick.
+    asked: usize,
+    /// When a packet of a known node last came.
+    last_heard: Option<Now>,
+}
 
-impl Cluster {
-    fn may_inquire(&self, node: NodeIx) -> bool {
-        let is_requested = self.options.lease_time_ms > 0 || self.options.ack_replicas > 0;
-        self.options.fast_failure_detection && (is_requested || self.nodes[node].terms().lapses)
+impl Inquiry {
+    pub fn packet_received(&mut self, now: Now) {
+        self.last_heard = Some(now);
     }
 
-    fn overdue_ms(&self) -> u64 {
-        (self.options.node_timeout_ms / OVERDUE_PART).clamp(*OVERDUE_MS.start(), *OVERDUE_MS.end())
-    }
-
-    /// Takes note of an answer that is overdue.
-    pub(super) fn note_if_overdue(&mut self, node: NodeIx, now: Now) {
-        if self.may_inquire(node)
-            && self.nodes[node].waiting_since().is_some_and(|since| now.since(since) > self.overdue_ms())
+    pub fn note_if_overdue(&mut self, view: &View, node: NodeIx, now: Now) {
+        if may_inquire(view, node)
+            && view.nodes[node].waiting_since().is_some_and(|since| now.since(since) > overdue_ms(view))
         {
             self.inquire(node);
         }
     }
 
-    /// Another node waits for an answer of `node`. If this one has a say, it asks as well.
-    pub(super) fn look_into(&mut self, node: NodeIx, now: Now) {
-        let is_quiet = self.nodes[node].data_received.is_none_or(|at| now.since(at) > self.overdue_ms());
-        let may_ask = self.may_inquire(node) && self.bus.asked < ASKED_A_TICK;
-        if may_ask && is_quiet && self.is_idle(node) && self.is_voter(self.me) {
-            self.bus.asked += 1;
-            self.ping(node, now);
+    /// Handles a peer's report that `node` is overdue. Returns whether to ping it.
+    pub fn reported(&mut self, view: &View, node: NodeIx, now: Now) -> bool {
+        let is_quiet = view.nodes[node].data_received.is_none_or(|at| now.since(at) > overdue_ms(view));
+        let may_ask = may_inquire(view, node) && self.asked < ASKED_A_TICK;
+        let pings = may_ask && is_quiet && view.is_idle(node) && view.is_voter(view.me);
+        if pings {
+            self.asked += 1;
             self.inquire(node);
         }
+        pings
     }
 
-    /// Asks this replica's primary, and has the voters ask it, if it is late to renew its lease.
-    pub(super) fn watch_primary(&mut self, now: Now) {
-        let Some(primary) = self.myself().replicaof else { return };
-        let (node, terms) = (&self.nodes[primary], self.nodes[primary].terms());
-        if terms.lapses && node.data_received.is_some_and(|at| now.since(at) > u64::from(terms.lease_ms) / 4) {
-            if self.is_idle(primary) {
-                self.ping(primary, now);
-            }
-            self.inquire(primary);
-        }
+    /// Starts an inquiry about this replica's primary, and returns it, if its lease renewal is late.
+    pub fn watch_primary(&mut self, view: &View, now: Now) -> Option<NodeIx> {
+        let primary = view.myself().replicaof?;
+        let (node, terms) = (&view.nodes[primary], view.nodes[primary].terms());
+        node.data_received.filter(|at| terms.lapses && now.since(*at) > u64::from(terms.lease_ms) / 4)?;
+        self.inquire(primary);
+        Some(primary)
     }
 
     fn inquire(&mut self, node: NodeIx) {
-        if !self.bus.overdue.contains(&node) && !self.bus.inquired.contains(&node) {
-            self.bus.inquired.push(node);
+        if !self.overdue.contains(&node) && !self.inquired.contains(&node) {
+            self.inquired.push(node);
         }
     }
 
     /// Returns who owes an answer and is not suspected yet.
-    pub(super) fn overdue(&mut self) -> Vec<NodeIx> {
-        let nodes = &self.nodes;
-        self.bus.overdue.retain(|ix| nodes.get(*ix).is_some_and(is_overdue));
-        self.bus.overdue.clone()
+    pub fn overdue(&mut self, view: &View) -> Vec<NodeIx> {
+        let nodes = &view.nodes;
+        self.overdue.retain(|ix| nodes.get(*ix).is_some_and(is_overdue));
+        self.overdue.clone()
     }
 
-    /// Has some more voters ask those that have not answered since the last tick.
-    pub(super) fn tell_overdue(&mut self, now: Now) {
-        self.bus.asked = 0;
-        let nodes = &self.nodes;
-        self.bus.inquired.retain(|ix| nodes.get(*ix).is_some_and(is_overdue));
+    /// Returns the nodes that became overdue since the last tick.
+    pub fn tick(&mut self, view: &View, now: Now) -> Vec<NodeIx> {
+        self.asked = 0;
+        let nodes = &view.nodes;
+        self.inquired.retain(|ix| nodes.get(*ix).is_some_and(is_overdue));
         let has_waited = |ix: &NodeIx| nodes[*ix].waiting_since().is_some_and(|since| now.since(since) >= ANSWERED_MS);
-        let (due, later): (Vec<NodeIx>, _) = self.bus.inquired.iter().partition(|ix| has_waited(ix));
-        self.bus.inquired = later;
-        self.bus.overdue.extend(&due);
-        if due.is_empty() {
-            return;
-        }
-        let voters = self.slots.owners().filter(|ix| *ix != self.me && !due.contains(ix)).collect();
-        let told = self.choose(voters, TOLD);
-        self.tell_suspicion(&due, &told);
+        let (due, later): (Vec<NodeIx>, _) = self.inquired.iter().partition(|ix| has_waited(ix));
+        self.inquired = later;
+        self.overdue.extend(&due);
+        due
     }
 
-    /// If nobody was heard since an answer is due, it may be this node that is cut off. It asks all voters, to know in time
-    /// that it is in the minority.
-    pub(super) fn ask_everybody_if_cut_off(&mut self, now: Now) {
-        let Some(since) = self.overdue().iter().filter_map(|ix| self.nodes[*ix].ping_sent).min_by_key(|at| at.mono_ms)
-        else {
-            return;
-        };
-        if self.bus.last_heard.is_some_and(|at| at.mono_ms >= since.mono_ms) {
-            return;
-        }
-        let voters: Vec<NodeIx> = self.slots.owners().filter(|ix| *ix != self.me && self.is_idle(*ix)).collect();
-        voters.into_iter().for_each(|voter| self.ping(voter, now));
+    /// Returns whether nothing was received since an overdue ping was sent, so this node may be the one that is partitioned.
+    pub fn is_isolated(&mut self, view: &View) -> bool {
+        let since = self.overdue(view).iter().filter_map(|ix| Some(view.nodes[*ix].ping_sent?.mono_ms)).min();
+        since.is_some_and(|since| self.last_heard.is_none_or(|at| at.mono_ms < since))
     }
+}
+
+fn may_inquire(view: &View, node: NodeIx) -> bool {
+    let is_requested = view.options.lease_time_ms > 0 || view.options.ack_replicas > 0;
+    view.options.fast_failure_detection && (is_requested || view.nodes[node].terms().lapses)
+}
+
+fn overdue_ms(view: &View) -> u64 {
+    (view.options.node_timeout_ms / OVERDUE_PART).clamp(*OVERDUE_MS.start(), *OVERDUE_MS.end())
 }
 
 fn is_overdue(node: &Node) -> bool {

@@ -1,6 +1,6 @@
 //! What one node tells of itself beside its slots, and of others: addresses, flags, names.
 
-use super::failure::DOWN;
+use super::failure::{DOWN, note_report};
 use super::handshake::role_of;
 use crate::cluster::nodes::{Node, NodeIx};
 use crate::cluster::now::Now;
@@ -17,7 +17,7 @@ impl Cluster {
     /// Takes over the address that a node has now, and connects to it there.
     pub(super) fn update_address(&mut self, sender: NodeIx, link: LinkId, header: &Header, ip: &str, now: Now) {
         let ip = if header.ip.is_empty() { ip } else { &header.ip };
-        let node = &mut self.nodes[sender];
+        let node = &mut self.view.nodes[sender];
         let is_own_link = node.link.is_some_and(|own| own.id == link);
         let is_same = node.ip == ip && (node.port, node.bus_port) == (header.port, header.bus_port);
         if is_own_link || is_same || !is_ip_text(ip) || ip.is_empty() || header.bus_port == 0 {
@@ -28,40 +28,40 @@ impl Cluster {
     }
 
     fn move_node(&mut self, node: NodeIx, ip: &str, ports: (u16, u16, u16), now: Now) {
-        self.disconnect(node);
-        let node_entry = &mut self.nodes[node];
+        self.bus.links.disconnect(&mut self.view, &mut self.pending, node);
+        let node_entry = &mut self.view.nodes[node];
         node_entry.ip = ip.into();
         (node_entry.port, node_entry.bus_port, node_entry.secondary_port) = ports;
         node_entry.flags = node_entry.flags.without(NodeFlags::NO_ADDRESS);
-        self.connect_if_due(node, now);
-        self.config_changed();
+        self.bus.links.connect_if_due(&mut self.view, &mut self.pending, node, now);
+        self.pending.config_changed();
     }
 
     /// Flags that a node knows best of itself.
     pub(super) fn note_flags(&mut self, sender: NodeIx, header: &Header) {
         let told = NodeFlags(header.flags.0 & NodeFlags::NO_FAILOVER.0);
-        let node = &mut self.nodes[sender];
+        let node = &mut self.view.nodes[sender];
         let flags = node.flags.without(NodeFlags::NO_FAILOVER).with(told);
         if flags != node.flags {
             node.flags = flags;
-            self.config_changed();
+            self.pending.config_changed();
         }
     }
 
     /// A node that does not tell a host name has none.
     pub(super) fn note_hostname(&mut self, sender: NodeIx, hostname: Option<String>) {
         let hostname = hostname.filter(|name| is_hostname(name)).unwrap_or_default();
-        if self.nodes[sender].hostname != hostname {
-            self.nodes[sender].hostname = hostname;
-            self.config_changed();
+        if self.view.nodes[sender].hostname != hostname {
+            self.view.nodes[sender].hostname = hostname;
+            self.pending.config_changed();
         }
     }
 
     /// Goes through a gossip section.
     pub(super) fn learn_of_others(&mut self, sender: NodeIx, entries: &[GossipEntry], now: Now) {
         for entry in entries {
-            match self.nodes.find(entry.id) {
-                Some(node) if node == self.me => {}
+            match self.view.nodes.find(entry.id) {
+                Some(node) if node == self.view.me => {}
                 Some(node) => self.compare(sender, node, entry, now),
                 None => self.learn(entry, now),
             }
@@ -71,22 +71,27 @@ impl Cluster {
     /// Compares what another node says of a third with what this node knows.
     fn compare(&mut self, sender: NodeIx, node: NodeIx, entry: &GossipEntry, now: Now) {
         let is_up = !entry.flags.any(DOWN);
-        if self.nodes[sender].is_primary() && sender != node {
-            self.note_report(sender, node, is_up, now);
+        if self.view.nodes[sender].is_primary() && sender != node {
+            if note_report(&mut self.view, sender, node, is_up, now) {
+                self.fail_if_agreed(node, now);
+            }
             if entry.flags.any(NodeFlags::FAIL) && self.myself().replicaof == Some(node) {
                 // This replica may have missed the FAIL message, or still reached its primary then.
-                self.nodes[node].fail_received = Some(now);
+                self.view.nodes[node].fail_received = Some(now);
             }
         }
-        if entry.ping_sent != 0 {
-            self.look_into(node, now);
+        if entry.ping_sent != 0 && self.bus.inquiry.reported(&self.view, node, now) {
+            self.ping(node, now);
         }
-        let known = &self.nodes[node];
-        if is_up && known.ping_sent.is_none() && known.count_failure_reports(now, self.options.node_timeout_ms) == 0 {
+        let known = &self.view.nodes[node];
+        if is_up
+            && known.ping_sent.is_none()
+            && known.count_failure_reports(now, self.view.options.node_timeout_ms) == 0
+        {
             self.note_indirect_pong(node, entry, now);
         }
         // Here a hundred entries a packet end, most of them for nodes that are up: nothing that they need not.
-        let known = &self.nodes[node];
+        let known = &self.view.nodes[node];
         let moved = || known.ip != entry.ip.as_str() || (known.port, known.bus_port) != (entry.port, entry.bus_port);
         if is_up && known.flags.any(DOWN) && moved() && has_address(entry) {
             self.move_node(node, &entry.ip, (entry.port, entry.bus_port, entry.secondary_port), now);
@@ -96,10 +101,10 @@ impl Cluster {
     /// A node that answers others need not be pinged by this one so soon.
     fn note_indirect_pong(&mut self, node: NodeIx, entry: &GossipEntry, now: Now) {
         let unix_ms = u64::from(entry.pong_received) * 1000;
-        let is_later = self.nodes[node].pong_received.is_none_or(|known| known.unix_ms < unix_ms);
+        let is_later = self.view.nodes[node].pong_received.is_none_or(|known| known.unix_ms < unix_ms);
         if is_later && unix_ms <= now.unix_ms + CLOCK_TOLERANCE_MS {
             let age = now.unix_ms.saturating_sub(unix_ms);
-            self.nodes[node].pong_received = Some(Now { unix_ms, mono_ms: now.mono_ms.saturating_sub(age) });
+            self.view.nodes[node].pong_received = Some(Now { unix_ms, mono_ms: now.mono_ms.saturating_sub(age) });
         }
     }
 
@@ -115,11 +120,11 @@ impl Cluster {
         (node.port, node.bus_port, node.secondary_port) = (entry.port, entry.bus_port, entry.secondary_port);
         node.created = Some(now);
         node.failed_at = node.has_failed().then_some(now);
-        match self.nodes.insert(node) {
-            Ok(ix) => self.connect_if_due(ix, now),
+        match self.view.nodes.insert(node) {
+            Ok(ix) => self.bus.links.connect_if_due(&mut self.view, &mut self.pending, ix, now),
             Err(full) => return log::warn!("A node that others know is left out: {full}"),
         }
-        self.config_changed();
+        self.pending.config_changed();
     }
 }
 

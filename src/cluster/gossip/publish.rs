@@ -10,11 +10,11 @@ use std::sync::Arc;
 impl Cluster {
     /// Sends what clients of this node published to all nodes; sharded messages only to this node's shard.
     pub fn publish(&mut self, batch: &Publications, now: Now) -> Vec<Action> {
-        let primary = self.myself().replicaof.unwrap_or(self.me);
+        let primary = self.myself().replicaof.unwrap_or(self.view.me);
         let messages: Vec<Published<'_>> = batch.iter().collect();
         for run in messages.chunk_by(|one, next| one.sharded == next.sharded) {
             let mut links = [Vec::new(), Vec::new()];
-            for (ix, node) in self.nodes.iter().filter(|(_, node)| !node.is_in_handshake()) {
+            for (ix, node) in self.view.nodes.iter().filter(|(_, node)| !node.is_in_handshake()) {
                 if let Some(link) = node.link.filter(|_| !run[0].sharded || node.replicaof.unwrap_or(ix) == primary) {
                     links[usize::from(link.takes_batches && run.len() > 1)].push(link.id);
                 }

@@ -1,6 +1,9 @@
 //! What this node hears: who says it, and to whom in here it is of interest.
 
+use super::claims::{may_be_of_an_older_epoch, may_be_older_than_demotion};
+use super::failure::answered;
 use super::links::Peer;
+use crate::cluster::migration::handover::Event;
 use crate::cluster::nodes::{CrashEvidence, NodeIx};
 use crate::cluster::now::Now;
 use crate::cluster::stats::MessageKind;
@@ -47,6 +50,8 @@ impl Cluster {
         if let Some(sender) = sender {
             self.note_sender(sender, heard);
         }
+        let primary = sender.filter(|sender| self.myself().replicaof == Some(*sender));
+        let replica = sender.filter(|sender| self.view.nodes[*sender].replicaof == Some(self.view.me));
         match body {
             Body::Gossip { kind, entries, hostname } => {
                 return self.hear_gossip(sender, heard, kind, &entries, hostname);
@@ -62,41 +67,39 @@ impl Cluster {
                 self.pending.outgoing.push(Action::Deliver(batch));
             }
             Body::AuthRequest => self.auth_requested(sender?, heard.header, heard.now),
-            Body::AuthAck => self.auth_granted(sender?, heard.header, heard.now),
+            Body::AuthAck => {
+                self.failover.election.record_vote(&self.view, sender?, heard.header.current_epoch);
+                if self.failover.election.asks_for_votes() {
+                    self.stand_for_election(heard.now);
+                }
+            }
             Body::Update { config_epoch, node, slots } => {
                 sender?;
                 return self.hear_update(node, config_epoch, &slots);
             }
             Body::ManualFailoverStart => {
-                let replica = sender.filter(|sender| self.nodes[*sender].replicaof == Some(self.me))?;
-                self.manual_failover_requested(replica, heard.header, heard.now);
+                let replica = replica?;
+                if self.myself().is_primary() && !self.hands_over() {
+                    self.failover.manual.accept(&mut self.view, &mut self.pending, replica, heard.now);
+                }
             }
             Body::OpenSlots(open) => {
-                let primary = sender.filter(|sender| self.myself().replicaof == Some(*sender))?;
-                self.inherit(open, heard.header);
+                let primary = primary?;
+                self.migration.inherited.update(&self.view, open, heard.header);
                 if heard.header.replicaof.is_none() {
                     self.note_slots(primary, heard.header);
                 }
                 self.confirm_briefing(heard.link, heard.header);
             }
-            Body::OpenSlotsKnown => {
-                let replica = sender.filter(|sender| self.nodes[*sender].replicaof == Some(self.me))?;
-                self.briefing_confirmed(replica, heard.header);
-            }
-            Body::TakeOver => {
-                let primary = sender.filter(|sender| self.myself().replicaof == Some(*sender))?;
-                self.take_over_on_request(primary, heard.now);
-            }
-            Body::StepDown => {
-                let primary = sender.filter(|sender| self.myself().replicaof == Some(*sender))?;
-                self.primary_steps_down(primary, heard.now);
-            }
+            Body::OpenSlotsKnown => self.briefing_confirmed(replica?, heard.header),
+            Body::TakeOver => self.take_over_on_request(primary?, heard.now),
+            Body::StepDown => self.primary_steps_down(primary?, heard.now),
             Body::ContactRequest(node) => {
                 sender?;
                 self.contact_requested(heard.link, node);
             }
             Body::ContactReply(node, contact) => {
-                self.contact_replied(sender?, self.nodes.find(node)?, contact, heard.now)
+                self.contact_replied(sender?, self.view.nodes.find(node)?, contact, heard.now)
             }
         }
         Some(())
@@ -105,9 +108,9 @@ impl Cluster {
     /// Returns who sends: a node that is known by name, or `Some(None)`, somebody not known. Where a link leads to a node,
     /// nobody else can speak over it; where another node made it, the packet tells who.
     fn sender(&mut self, heard: &Heard<'_>) -> Option<Option<NodeIx>> {
-        let named = self.nodes.find(heard.header.sender);
+        let named = self.view.nodes.find(heard.header.sender);
         match self.bus.links.peer(heard.link)? {
-            Peer::Outbound(node) if self.nodes[*node].is_in_handshake() => Some(None),
+            Peer::Outbound(node) if self.view.nodes[*node].is_in_handshake() => Some(None),
             Peer::Outbound(node) if named == Some(*node) => Some(named),
             Peer::Outbound(node) => {
                 self.lose_address(*node);
@@ -115,9 +118,11 @@ impl Cluster {
             }
             Peer::Probe => None,
             Peer::Inbound { .. } => {
-                let known = named.filter(|node| *node != self.me && !self.nodes[*node].is_in_handshake());
-                if let Some(node) = known {
-                    self.claim_inbound(heard.link, node, heard.now);
+                let known = named.filter(|node| *node != self.view.me && !self.view.nodes[*node].is_in_handshake());
+                if let Some(node) = known
+                    && self.bus.links.identify(&mut self.view, &mut self.pending, heard.link, node, heard.now)
+                {
+                    self.ask_again(node, heard.now);
                 }
                 Some(known)
             }
@@ -126,22 +131,22 @@ impl Cluster {
 
     /// Somebody else answers where a node was: its address is not known any more.
     fn lose_address(&mut self, node: NodeIx) {
-        log::info!("Node {} is no longer at its address: another node answers there.", self.nodes[node].label());
-        self.disconnect(node);
-        let entry = &mut self.nodes[node];
+        log::info!("Node {} is no longer at its address: another node answers there.", self.view.nodes[node].label());
+        self.bus.links.disconnect(&mut self.view, &mut self.pending, node);
+        let entry = &mut self.view.nodes[node];
         entry.flags = entry.flags.with(NodeFlags::NO_ADDRESS);
         entry.ip.clear();
         if entry.hostname.is_empty() {
             (entry.port, entry.bus_port, entry.secondary_port) = (0, 0, 0);
         }
-        self.config_changed();
+        self.pending.config_changed();
     }
 
     /// Learns what every packet of a known node tells.
     fn note_sender(&mut self, sender: NodeIx, heard: &Heard<'_>) {
         let header = heard.header;
-        self.bus.last_heard = Some(heard.now);
-        let node = &mut self.nodes[sender];
+        self.bus.inquiry.packet_received(heard.now);
+        let node = &mut self.view.nodes[sender];
         let was_foreign = node.is_foreign();
         node.data_received = Some(heard.now);
         (node.crash, node.reports_down) = (CrashEvidence::default(), header.down);
@@ -153,24 +158,30 @@ impl Cluster {
         let Extras { core_ports, zone, .. } = header.extras.unwrap_or_default();
         self.pending.publish |= (node.core_ports, node.zone) != (core_ports, zone);
         (node.core_ports, node.zone) = (core_ports, zone);
-        if header.current_epoch > self.epochs.current {
-            self.epochs.current = header.current_epoch;
+        if header.current_epoch > self.view.epochs.current {
+            self.view.epochs.current = header.current_epoch;
             // Nothing was promised in it: a vote or a candidacy is saved by itself.
-            self.later.write = true;
+            self.pending.write_later = true;
         }
         if is_newer && header.replicaof.is_none() {
             // What it has let go of must never go by its new epoch.
-            self.slots.disclaim_others(sender, &header.slots);
+            self.view.slots.disclaim_others(sender, &header.slots);
         }
         if is_newer || has_new_port {
-            self.config_changed();
+            self.pending.config_changed();
         }
-        self.note_terms(sender, header);
-        if !was_foreign && self.nodes[sender].is_foreign() {
-            self.announce_tls_port(sender);
+        self.view.nodes[sender].lease.terms = header.extras.map(|extras| extras.terms);
+        self.failover.voter.release_ballots(header);
+        self.lease.adopt_strictness(&self.view, sender);
+        // Redis and Valkey learn the TLS port only from a PING; see `ports.rs`.
+        let has_tls_port = !self.view.options.tls_cluster && self.myself().secondary_port != 0;
+        let node = &self.view.nodes[sender];
+        if let Some(link) = node.link.filter(|_| has_tls_port && !was_foreign && node.is_foreign()) {
+            self.send_gossip_to(link.id, GossipKind::Ping, Some(sender));
         }
-        if self.myself().replicaof == Some(sender) {
-            self.heard_of_primary(header, heard.now);
+        let is_paused_primary = self.myself().replicaof == Some(sender) && header.message_flags.paused;
+        if is_paused_primary && self.failover.manual.primary_paused(header.offset, self.view.replication.offset) {
+            self.stand_for_election(heard.now);
         }
     }
 
@@ -195,22 +206,26 @@ impl Cluster {
             // A stranger is answered too: it may know this node from others, who have yet to tell of it.
             match sender.filter(|_| stamp != 0) {
                 Some(primary) => self.grant_lease(primary, link, header, now),
-                None => self.answer(link, sender),
+                None => self.send_gossip_to(link, GossipKind::Pong, sender),
             }
         }
         let mut is_fresh = false;
         if let Some(Peer::Outbound(node)) = self.bus.links.peer(link) {
             let node = *node;
-            if self.nodes[node].is_in_handshake() {
+            if self.view.nodes[node].is_in_handshake() {
                 sender = self.finish_handshake(node, link, header, heard.ip, now);
                 self.note_sender(sender?, heard);
             }
             if kind == GossipKind::Pong {
-                is_fresh = self.answered(node, header, now);
+                let was_fenced = self.view.is_fenced();
+                is_fresh = answered(&mut self.view, &mut self.pending, node, header, now);
+                if was_fenced && !self.view.is_fenced() {
+                    self.failover.fence.begin_unfencing(self.view.nodes[node].id, self.bus.links.last_ping(), now);
+                }
                 let takes_batches = header.extras.is_some() && header.message_flags.batches;
-                self.nodes[node].link.iter_mut().for_each(|link| link.takes_batches = takes_batches);
-                self.note_primary_offset(node, header.offset);
-                self.lease_granted(node, stamp, now);
+                self.view.nodes[node].link.iter_mut().for_each(|link| link.takes_batches = takes_batches);
+                self.bus.lag.note_primary_offset(&self.view, node, header.offset);
+                self.lease.record_grant(&mut self.view, &mut self.pending, node, stamp, now);
             }
         }
         let Some(sender) = sender else { return (kind == GossipKind::Meet).then_some(()) };
@@ -218,19 +233,19 @@ impl Cluster {
             self.update_address(sender, link, header, heard.ip, now);
         }
         self.note_flags(sender, header);
-        let may_be_old = self.may_be_of_an_older_epoch(sender, header)
-            || self.may_be_older_than_demotion(sender, header)
-            || self.may_be_older_than_grant(sender, header);
+        let may_be_old = may_be_of_an_older_epoch(&self.view, sender, header)
+            || may_be_older_than_demotion(&self.view, sender, header)
+            || self.migration.handover.may_be_older_than_grant(&self.view, sender, header);
         if is_fresh || !may_be_old {
             self.note_role(sender, header);
             self.note_slots(sender, header);
             self.resolve_epoch_collision(sender, header, now);
             if is_fresh {
                 self.settle_arrivals(sender, header, now);
-                self.handover_answered(sender);
-                self.strays_answered(sender);
+                self.handover_event(Event::Replied(sender));
+                self.migration.strays.owner_replied(&self.view, &mut self.pending, sender);
             }
-        } else if self.is_idle(sender) {
+        } else if self.view.is_idle(sender) {
             // Its turn to be asked could be long to come.
             self.ping(sender, now);
         }

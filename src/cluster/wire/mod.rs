@@ -81,7 +81,7 @@ pub struct Extras {
     pub stamp: u64,
 }
 
-/// What a node says of its part in leases (`lease.rs`) and elections (`failover/heir.rs`).
+/// What a node says of its part in leases (`lease.rs`) and elections (`failover/eligibility.rs`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Terms {
     /// How long its leases last.

@@ -20,13 +20,13 @@ fn take_over(network: &mut Network, member: usize, from: usize) {
     let id = network.id(from);
     let now = network.now;
     let cluster: &mut Cluster = &mut network.members[member].cluster;
-    let old = cluster.nodes.find(id).unwrap();
-    let owned: Vec<Slot> = Slot::all().filter(|slot| cluster.slots.owner(*slot) == Some(old)).collect();
-    cluster.become_primary();
-    owned.into_iter().for_each(|slot| cluster.assign(slot, cluster.me));
-    cluster.epochs.outbid(&mut cluster.nodes, cluster.me);
-    cluster.config_changed();
-    cluster.announce_change();
+    let old = cluster.view.nodes.find(id).unwrap();
+    let owned: Vec<Slot> = Slot::all().filter(|slot| cluster.view.slots.owner(*slot) == Some(old)).collect();
+    cluster.set_primary(cluster.view.me);
+    owned.into_iter().for_each(|slot| cluster.assign(slot, cluster.view.me));
+    cluster.view.epochs.outbid(&mut cluster.view.nodes, cluster.view.me);
+    cluster.pending.config_changed();
+    cluster.pending.announce_change();
     let actions = cluster.settle(now);
     network.act(member, actions);
 }
@@ -89,8 +89,8 @@ fn replicas_follow_the_winner_of_their_primarys_slots() {
 fn a_primary_that_keeps_some_slots_drops_the_keys_of_those_it_lost() {
     let mut network = Network::cluster(2, 0, quick());
     let cluster = &mut network.members[1].cluster;
-    cluster.assign(slot(7), cluster.me);
-    cluster.epochs.outbid(&mut cluster.nodes, cluster.me);
+    cluster.assign(slot(7), cluster.view.me);
+    cluster.view.epochs.outbid(&mut cluster.view.nodes, cluster.view.me);
     network.run(3000);
     assert_eq!(owner(&network, 0, 7), Some(network.id(1).to_string()));
     assert_eq!(dropped(&network, 0), [7]);
@@ -120,8 +120,8 @@ fn a_primary_without_the_slots_it_left_stays_alone_if_replicas_do_not_migrate() 
     let mut network = Network::cluster(2, 0, Options { allow_replica_migration: false, ..quick() });
     let cluster = &mut network.members[1].cluster;
     let all: Vec<Slot> = Slot::all().collect();
-    all.into_iter().for_each(|slot| cluster.assign(slot, cluster.me));
-    cluster.epochs.outbid(&mut cluster.nodes, cluster.me);
+    all.into_iter().for_each(|slot| cluster.assign(slot, cluster.view.me));
+    cluster.view.epochs.outbid(&mut cluster.view.nodes, cluster.view.me);
     network.run(3000);
     assert!(line(&mut network, 0, 0).contains(" myself,master - "));
     assert_eq!(dropped(&network, 0).len(), 8192);
@@ -134,10 +134,10 @@ fn a_slot_on_its_way_here_is_left_to_the_administrator() {
     network.says(0, &format!("CLUSTER SETSLOT 6000 IMPORTING {source}"));
     network.set(1, Machine::Stopped);
     let cluster = &mut network.members[2].cluster;
-    cluster.assign(slot(6000), cluster.me);
-    cluster.epochs.outbid(&mut cluster.nodes, cluster.me);
-    cluster.config_changed();
-    cluster.announce_change();
+    cluster.assign(slot(6000), cluster.view.me);
+    cluster.view.epochs.outbid(&mut cluster.view.nodes, cluster.view.me);
+    cluster.pending.config_changed();
+    cluster.pending.announce_change();
     network.run(200);
     assert_eq!(network.view(0, 2).unwrap().config_epoch, network.view(2, 2).unwrap().config_epoch);
     assert_eq!(owner(&network, 0, 6000), Some(source.to_string()));
@@ -149,9 +149,9 @@ fn who_imports_a_slot_learns_its_owner_when_the_source_has_let_go_of_it() {
     let source = network.id(1);
     network.says(0, &format!("CLUSTER SETSLOT 6000 IMPORTING {source}"));
     let cluster = &mut network.members[2].cluster;
-    cluster.assign(slot(6000), cluster.me);
-    cluster.epochs.outbid(&mut cluster.nodes, cluster.me);
-    cluster.config_changed();
+    cluster.assign(slot(6000), cluster.view.me);
+    cluster.view.epochs.outbid(&mut cluster.view.nodes, cluster.view.me);
+    cluster.pending.config_changed();
     network.run(5000);
     for member in 0..3 {
         assert_eq!(owner(&network, member, 6000), Some(network.id(2).to_string()), "member {member}");
@@ -181,8 +181,8 @@ fn a_slot_its_owner_disclaims_stays_until_another_claims_it() {
     network.says(0, "CLUSTER BUMPEPOCH");
     network.run(3000);
     let cluster = &mut network.members[2].cluster;
-    cluster.assign(slot(3), cluster.me);
-    cluster.config_changed();
+    cluster.assign(slot(3), cluster.view.me);
+    cluster.pending.config_changed();
     network.run(3000);
     assert!((0..3).all(|member| owner(&network, member, 3) == Some(network.id(2).to_string())));
 }
@@ -206,7 +206,7 @@ fn a_primary_that_gives_its_slots_away_and_replicates_one_of_an_older_epoch_is_b
     let top = network.id(0);
     network.says(2, "CLUSTER FLUSHSLOTS");
     assert_eq!(network.says(2, &format!("CLUSTER REPLICATE {top}")), "+OK|");
-    network.members[2].cluster.announce_change();
+    network.members[2].cluster.pending.announce_change();
     network.run(100 + 10);
     assert!(line(&mut network, 1, 2).contains(&format!(" slave {top} ")));
 }
@@ -218,7 +218,7 @@ fn it_is_believed_too_if_answers_were_lost() {
     let now = network.now;
     let asker = &mut network.members[1].cluster;
     asker.drop_kind(Some(MessageKind::Pong));
-    let node = asker.nodes.find(id).unwrap();
+    let node = asker.view.nodes.find(id).unwrap();
     (0..3).for_each(|_| asker.ping(node, now));
     let actions = asker.settle(now);
     network.act(1, actions);
@@ -227,7 +227,7 @@ fn it_is_believed_too_if_answers_were_lost() {
     network.says(2, "CLUSTER FLUSHSLOTS");
     assert_eq!(network.says(2, &format!("CLUSTER REPLICATE {top}")), "+OK|");
     network.run_until(4000, |network| {
-        let nodes = &network.members[1].cluster.nodes;
+        let nodes = &network.members[1].cluster.view.nodes;
         nodes[nodes.find(id).unwrap()].is_replica()
     });
 }
@@ -259,9 +259,9 @@ fn a_slot_that_has_arrived_stays_where_it_is_though_both_ends_take_the_same_epoc
         assert_eq!(network.says(target, &format!("CLUSTER SETSLOT 5 NODE {to}")), "+OK|");
         let epoch = network.view(target, target).unwrap().config_epoch;
         let cluster = &mut network.members[source].cluster;
-        cluster.epochs.current = epoch;
-        let me = cluster.me;
-        cluster.nodes[me].config_epoch = epoch;
+        cluster.view.epochs.current = epoch;
+        let me = cluster.view.me;
+        cluster.view.nodes[me].config_epoch = epoch;
         network.run(5000);
         for member in [source, target] {
             assert_eq!(owner(&network, member, 5), Some(to.to_string()));
@@ -282,8 +282,8 @@ fn arrived_at_an_older_epoch() -> Network {
     assert_eq!(network.says(1, &format!("CLUSTER SETSLOT 5 IMPORTING {from}")), "+OK|");
     assert_eq!(network.says(0, &format!("CLUSTER SETSLOT 5 MIGRATING {to}")), "+OK|");
     let cluster = &mut network.members[0].cluster;
-    let me = cluster.me;
-    (cluster.epochs.current, cluster.nodes[me].config_epoch) = (9, 9);
+    let me = cluster.view.me;
+    (cluster.view.epochs.current, cluster.view.nodes[me].config_epoch) = (9, 9);
     assert_eq!(network.says(1, &format!("CLUSTER SETSLOT 5 NODE {to}")), "+OK|");
     assert!(network.view(1, 1).unwrap().config_epoch < 9);
     network
@@ -353,7 +353,10 @@ fn a_slot_does_not_go_by_an_epoch_of_its_former_owner_that_a_new_replica_tells()
     let ip = network.members[1].ip.clone();
     network.inject(2, packet, &ip);
     let cluster = &network.members[2].cluster;
-    assert_eq!([0, 1].map(|number| cluster.slots.claimed_owner(slot(number))), [None, cluster.nodes.find(former)]);
+    assert_eq!(
+        [0, 1].map(|number| cluster.view.slots.claimed_owner(slot(number))),
+        [None, cluster.view.nodes.find(former)]
+    );
 }
 
 #[test]
@@ -372,10 +375,10 @@ fn a_replica_that_was_elected_does_not_go_by_a_later_epoch_of_its_former_primary
     let mut network = Network::cluster(3, 1, quick());
     let (former, elected) = (network.id(0), network.id(3));
     let cluster = &mut network.members[1].cluster;
-    let primary = cluster.nodes.find(former).unwrap();
-    cluster.nodes[primary].config_epoch = 100;
+    let primary = cluster.view.nodes.find(former).unwrap();
+    cluster.view.nodes[primary].config_epoch = 100;
     let (text, random) = (cluster.nodes_conf(), Xoshiro256PlusPlus::seed_from_u64(1));
     let mut cluster = Cluster::load(quick(), random, &text, network.now).unwrap();
-    let elected = cluster.nodes.find(elected).unwrap();
-    assert!(cluster.nodes[elected].learn_epoch(50));
+    let elected = cluster.view.nodes.find(elected).unwrap();
+    assert!(cluster.view.nodes[elected].learn_epoch(50));
 }

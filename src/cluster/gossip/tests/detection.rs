@@ -167,9 +167,9 @@ fn crashes_stop_other_shards_only_after_the_node_timeout() {
     for (dead, reason) in [(&[0][..], DownReason::SlotsUncovered), (&[0, 1], DownReason::Minority)] {
         let mut network = Network::cluster(3, 0, Options::default());
         dead.iter().for_each(|member| network.set(*member, Machine::Dead));
-        let took = network.run_until(15_500, |network| network.members[2].cluster.state.down().is_some());
+        let took = network.run_until(15_500, |network| network.members[2].cluster.view.state.down().is_some());
         assert!(took > 14_900, "{took} ms");
-        assert_eq!(network.members[2].cluster.state.down(), Some(reason));
+        assert_eq!(network.members[2].cluster.view.state.down(), Some(reason));
     }
 }
 

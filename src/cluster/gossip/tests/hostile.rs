@@ -177,7 +177,7 @@ fn addresses_that_would_spoil_the_file_are_not_learnt() {
     let peer = header(network.id(1));
     let peer = Header {
         config_epoch: 2,
-        slots: Box::new(*network.members[1].cluster.slots.bits(network.members[1].cluster.me)),
+        slots: Box::new(*network.members[1].cluster.view.slots.bits(network.members[1].cluster.view.me)),
         ..peer
     };
     let body = Body::Gossip { kind: GossipKind::Pong, entries: told, hostname: Some("a,b c".into()) };
@@ -264,7 +264,7 @@ proptest! {
                 Now::default(),
             );
             prop_assert!(again.is_ok(), "{:?}\n{}", again.err(), text);
-            prop_assert!(cluster.myself().is_primary() || cluster.slots.count(cluster.me) == 0);
+            prop_assert!(cluster.myself().is_primary() || cluster.view.slots.count(cluster.view.me) == 0);
         }
     }
 }

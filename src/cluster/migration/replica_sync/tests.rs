@@ -2,7 +2,7 @@
 
 use crate::cluster::Action;
 use crate::cluster::failover::tests::{all_agree, is_primary, owner_of_slot_0, settle};
-use crate::cluster::handover::ASK_AFTER_MS;
+use crate::cluster::migration::handover::ASK_AFTER_MS;
 use crate::cluster::options::Options;
 use crate::cluster::testing::{Machine, Network};
 use crate::cluster::wire::Body;
@@ -116,7 +116,7 @@ fn a_target_guards_a_slot_until_the_replicas_of_its_source_have_let_go_of_it() {
     network.run(500);
     assert_eq!(owner_of_slot_0(&network, SOURCE), Some(TARGET));
     // The one that has heard nothing takes the source's place, with all its slots and the newest epoch.
-    network.members[HEIR].cluster.epochs.current += 5;
+    network.members[HEIR].cluster.view.epochs.current += 5;
     assert_eq!(network.says(HEIR, "CLUSTER FAILOVER TAKEOVER"), "+OK|");
     network.set(HEIR, Machine::Up);
     network.run(10_000);
@@ -133,7 +133,7 @@ fn keys_are_not_deleted_on_hearsay() {
     assert_eq!(owner_of_slot_0(&network, SOURCE), Some(TARGET));
     network.run(2000);
     assert!(!has_dropped(&network, SOURCE), "its new owner knows nothing of it");
-    network.members[TARGET].cluster.epochs.current = 99;
+    network.members[TARGET].cluster.view.epochs.current = 99;
     set_slot(&mut network, TARGET, "IMPORTING", SOURCE);
     set_slot(&mut network, TARGET, "NODE", TARGET);
     network.run_until(2000, |network| has_dropped(network, SOURCE));
@@ -168,7 +168,7 @@ fn two_operators_who_open_one_slot_take_turns() {
 fn a_replica_of_an_older_release_is_not_waited_for() {
     let mut network = five_shards();
     let (heir, words) = (network.id(HEIR), format!("CLUSTER SETSLOT 0 MIGRATING {}", network.id(TARGET)));
-    let nodes = &mut network.members[SOURCE].cluster.nodes;
+    let nodes = &mut network.members[SOURCE].cluster.view.nodes;
     let heir = nodes.find(heir).unwrap();
     nodes[heir].lease.terms.as_mut().unwrap().confirms = false;
     assert_eq!(network.says_within(SOURCE, &words, 0), "+OK|");

@@ -178,7 +178,7 @@ fn the_successor_of_a_target_has_the_slot_that_was_about_to_arrive() {
         network.set(1, Machine::Up);
         network.run(3000);
         assert!(all_agree(&network, 4));
-        assert_eq!(network.view(1, 1).unwrap().replicaof, network.members[1].cluster.nodes.find(network.id(4)));
+        assert_eq!(network.view(1, 1).unwrap().replicaof, network.members[1].cluster.view.nodes.find(network.id(4)));
         assert!((0..6).all(|member| open(&mut network, member).is_empty()));
         assert!((0..6).all(|member| network.says(member, "CLUSTER INFO").contains("cluster_state:ok|")));
     }
@@ -225,6 +225,6 @@ fn a_replaced_source_follows_its_successor_whoever_takes_its_last_slot() {
         assert!(network.says(0, "CLUSTER INFO").contains("cluster_state:fail|"), "it does not serve what it has left");
         network.set(1, Machine::Up);
         network.run(3000);
-        assert_eq!(network.view(0, 0).unwrap().replicaof, network.members[0].cluster.nodes.find(network.id(3)));
+        assert_eq!(network.view(0, 0).unwrap().replicaof, network.members[0].cluster.view.nodes.find(network.id(3)));
     }
 }

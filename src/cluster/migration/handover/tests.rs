@@ -1,9 +1,9 @@
 //! Slots that change hands as a whole, one fault at a time. `tests/sim/whole.rs` has them all at once.
 
-use super::{ASK_AFTER_MS, LEASE_MS};
+use super::*;
 use crate::cluster::Action;
 use crate::cluster::options::Options;
-use crate::cluster::testing::{Machine, Network};
+use crate::cluster::testing::{Machine, Network, at, view_of};
 use crate::cluster::wire::{Body, GossipKind, Header, MessageFlags, Packet};
 use crate::contract::topology::NodeFlags;
 use crate::slot::Slot;
@@ -143,4 +143,20 @@ fn a_grant_without_a_claim_ends_when_the_target_has_answered() {
     network.run(ASK_AFTER_MS);
     assert_eq!(ends(&network).first(), Some(&false));
     assert!(!is_held(&network, 7));
+}
+
+#[test]
+fn a_reply_ends_a_grant_only_after_the_lease_has_expired() {
+    let (mut view, mut handover, mut pending) = (view_of(0), Handover::default(), Pending::default());
+    let target = NodeIx(1);
+    handover.offer(target, Slot::new(0).into_iter().collect(), 1);
+    handover.grant(&mut view, false, at(0));
+    assert_eq!(handover.tick(&mut view, &mut pending, at(ASK_AFTER_MS - 1)), None);
+    for event in [Event::Withdrawn, Event::Replied(target), Event::OwnersChanged] {
+        assert!(!handover.handle(&view, &mut pending, event));
+    }
+    assert_eq!(handover.tick(&mut view, &mut pending, at(ASK_AFTER_MS)), Some(target));
+    assert!(handover.handle(&view, &mut pending, Event::Replied(target)));
+    assert!(matches!(pending.outgoing[..], [Action::HandoverIsLate, Action::HandedOver(1, false)]));
+    assert!(!handover.is_idle() && handover.acknowledge(1) && handover.is_idle());
 }

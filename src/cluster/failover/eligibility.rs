@@ -1,0 +1,198 @@
+//! Election eligibility, and fencing under `ack-policy replicas N`.
+//!
+//! [`Evidence::check`] is the eligibility rule. A replica applies it to itself, and other nodes apply it to what they observe.
+//! Manual failovers bypass it. Rankings skip replicas marked FAIL ([`Node::is_electable`]) even while they may be eligible.
+//!
+//! In a *strict* shard, where some node has used a policy, the winner must also have the highest offset:
+//!
+//! 1. Only acknowledgements from replicas with failover enabled count. A replica that marks its primary FAIL is *fenced*: it
+//!    stops sending them, and reports that with its offset.
+//! 2. A replica requests votes only when every sibling is either marked FAIL, or fenced and not ahead.
+//! 3. A voter denies a candidate that does not assert this, or that it knows to be behind.
+//! 4. If the primary recovers, the fence stays until every sibling reports being unfenced or all votes have expired.
+//!
+//! N replicas acknowledged each confirmed write before being fenced (1), and all hold prefixes of one stream. The winner is not
+//! behind any that survive (2), so it has the write unless all N are lost. The proof does not depend on clocks.
+//!
+//! A replica counts as lost while the majority cannot reach it, and after a restart until it connects to its primary. If N
+//! replicas become unreachable together with the primary, the election waits two more node timeouts for them.
+
+use crate::cluster::Replication;
+use crate::cluster::nodes::{Node, NodeIx};
+use crate::cluster::now::Now;
+use crate::cluster::view::View;
+use crate::cluster::wire::Terms;
+use crate::contract::topology::{NodeFlags, NodeId};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Ineligible {
+    #[error("cluster-replica-no-failover is set.")]
+    Disabled,
+    #[error(
+        "Disconnected from master for longer than allowed. Please check the 'cluster-replica-validity-factor' \
+         configuration option."
+    )]
+    DataAge,
+    #[error("The data of the master is not here.")]
+    NoData,
+}
+
+/// The inputs to the eligibility rule.
+pub struct Evidence {
+    pub is_enabled: bool,
+    has_data: bool,
+    is_fresh: bool,
+}
+
+impl Evidence {
+    pub fn own(view: &View) -> Evidence {
+        let Replication { data_missing, primary_silent_ms, .. } = view.replication;
+        let is_fresh = longest_silence_ms(view).is_none_or(|max| primary_silent_ms.is_some_and(|age| age <= max));
+        Evidence { is_enabled: !view.options.replica_no_failover, has_data: !data_missing, is_fresh }
+    }
+
+    /// Errs towards eligibility, because an unreachable peer may be on the majority side of a partition.
+    fn of_peer(view: &View, node: NodeIx, now: Now) -> Evidence {
+        let replica = &view.nodes[node];
+        let is_silent_for = |ms: u64| replica.waiting_since().is_some_and(|since| now.since(since) >= ms);
+        Evidence {
+            is_enabled: !replica.flags.any(NodeFlags::NO_FAILOVER),
+            has_data: !view.looks_crashed(node) && !replica.has_no_address(),
+            is_fresh: !(replica.has_failed() && is_silent_for(longest_silence_ms(view).unwrap_or(0))),
+        }
+    }
+
+    pub fn check(self) -> Result<(), Ineligible> {
+        match self {
+            Evidence { is_enabled: false, .. } => Err(Ineligible::Disabled),
+            Evidence { has_data: false, .. } => Err(Ineligible::NoData),
+            Evidence { is_fresh: false, .. } => Err(Ineligible::DataAge),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Returns for how long a replica may not have heard its primary, and still stand; none: for ever.
+pub fn longest_silence_ms(view: &View) -> Option<u64> {
+    let (factor, timeout) = (view.options.replica_validity_factor, view.options.node_timeout_ms);
+    let oldest = view.options.repl_ping_period_ms.saturating_add(timeout.saturating_mul(factor));
+    // As long as it takes to find out that the primary has failed, everybody is without news of it.
+    (factor > 0).then_some(oldest.saturating_add(timeout))
+}
+
+pub fn primary_to_replace(view: &View, manual: bool) -> Option<NodeIx> {
+    let primary = view.myself().replicaof?;
+    let wanted = manual || view.is_fenced() && Evidence::own(view).is_enabled;
+    (view.myself().is_replica() && wanted && view.slots.count(primary) > 0).then_some(primary)
+}
+
+impl View {
+    /// Returns whether this replica has the stream of its present primary, and may stand for election.
+    pub fn is_heir(&self) -> bool {
+        let has_stream = self.myself().replicaof.is_some() && self.replication.primary_silent_ms.is_some();
+        has_stream && Evidence::own(self).check().is_ok()
+    }
+
+    /// Returns whether a replica could be elected without hearing its primary again.
+    pub fn may_succeed(&self, node: NodeIx, now: Now) -> bool {
+        Evidence::of_peer(self, node, now).check().is_ok()
+    }
+
+    pub fn is_fenced(&self) -> bool {
+        self.myself().replicaof.is_some_and(|primary| self.nodes[primary].has_failed())
+    }
+
+    /// Returns the other replicas of `primary` that count. Those of Redis and Valkey do not. Who was last heard of as a replica of
+    /// one of these does: it may have followed `primary` since.
+    pub fn fellows(&self, replica: NodeIx, primary: NodeIx) -> impl Iterator<Item = &Node> {
+        let follows = move |its: NodeIx| its == primary || self.nodes[its].replicaof == Some(primary);
+        let is_fellow = move |(other, node): &(NodeIx, &Node)| *other != replica && node.replicaof.is_some_and(follows);
+        let others = self.nodes.iter().filter(is_fellow).map(|(_, node)| node);
+        others.filter(|node| node.is_electable() && !node.is_foreign())
+    }
+}
+
+/// Implements rule 4. Holds the recovered primary, and the last ping number and the time at its recovery.
+#[derive(Debug, Default)]
+pub struct Fence(Option<(NodeId, u64, Now)>);
+
+impl Fence {
+    pub fn is_lifting(&self) -> bool {
+        self.0.is_some()
+    }
+
+    pub fn begin_unfencing(&mut self, primary: NodeId, last_ping: u64, now: Now) {
+        self.0 = Some((primary, last_ping, now));
+    }
+
+    pub fn finish_unfencing(&mut self, view: &View, now: Now) {
+        let Some((primary, last_ping, began)) = self.0 else { return };
+        let primary = view.myself().replicaof.filter(|current| view.nodes[*current].id == primary);
+        let is_unfenced = |node: &Node| node.reply.ping > last_ping && !node.reply.terms.is_fenced;
+        if now.since(began) > view.vote_timeout_ms()
+            || primary.is_none_or(|primary| view.fellows(view.me, primary).all(is_unfenced))
+        {
+            self.0 = None;
+        }
+    }
+}
+
+/// Checks rule 2, using only replies to pings sent after `last_ping`.
+pub fn is_foremost(view: &View, last_ping: u64, now: Now) -> bool {
+    let Some(primary) = view.myself().replicaof else { return false };
+    !awaits_lost_siblings(view, primary, now)
+        && view.fellows(view.me, primary).all(|Node { reply, .. }| {
+            let is_ahead = is_ahead((reply.terms, reply.offset), view.is_heir(), view.replication.offset);
+            reply.ping > last_ping && reply.terms.is_fenced && !is_ahead
+        })
+}
+
+/// Returns whether enough siblings to confirm a write fell silent with the primary, and the partition may still heal.
+fn awaits_lost_siblings(view: &View, primary: NodeIx, now: Now) -> bool {
+    let heard = view.nodes[primary].data_received.map_or(0, |at| at.mono_ms);
+    let is_recent = |at: Now| at.mono_ms > heard && now.since(at) < view.vote_timeout_ms();
+    let may_have_writes =
+        |(ix, node): &(NodeIx, &Node)| node.failed_at.is_some_and(is_recent) && !view.looks_crashed(*ix);
+    (1..=view.nodes.replicas_of(primary).filter(may_have_writes).count()).contains(&view.options.ack_replicas.into())
+}
+
+/// Returns whether a voter may believe that of a candidate whose request it has just read.
+pub fn may_be_foremost(view: &View, candidate: NodeIx, primary: NodeIx) -> bool {
+    let (node, is_strict) = (&view.nodes[candidate], view.nodes[primary].terms().is_strict);
+    let Some(terms) = node.lease.terms.filter(|terms| terms.is_strict || is_strict) else { return true };
+    let is_better = |fellow: &Node| {
+        fellow.terms().is_fenced
+            && is_ahead((fellow.terms(), fellow.replication_offset), terms.is_heir, node.replication_offset)
+    };
+    terms.is_foremost && !view.fellows(candidate, primary).any(is_better)
+}
+
+/// Returns whether a sibling has more than a replica with this offset. Only an heir's offset is of the primary's stream.
+fn is_ahead((terms, its_offset): (Terms, u64), is_heir: bool, offset: u64) -> bool {
+    terms.is_heir && (!is_heir || its_offset > offset)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::testing::view_of;
+
+    #[test]
+    fn a_replica_needs_fresh_data_and_failover_enabled() {
+        let mut view = view_of(3);
+        assert_eq!(Evidence::own(&view).check(), Err(Ineligible::DataAge));
+        view.replication.primary_silent_ms = longest_silence_ms(&view);
+        assert!(view.is_heir());
+        view.replication.data_missing = true;
+        assert_eq!(Evidence::own(&view).check(), Err(Ineligible::NoData));
+        view.options.replica_no_failover = true;
+        assert_eq!(Evidence::own(&view).check(), Err(Ineligible::Disabled));
+    }
+
+    #[test]
+    fn a_demoted_primary_counts_its_former_replicas_as_siblings() {
+        let mut view = view_of(3);
+        view.nodes[NodeIx(4)].replicaof = Some(view.me);
+        assert!(view.fellows(view.me, NodeIx(0)).map(|node| node.id).eq([view.nodes[NodeIx(4)].id]));
+    }
+}

@@ -1,0 +1,239 @@
+//! The source's state machine for atomic slot migration (CLUSTER MIGRATESLOTS).
+//!
+//! ```text
+//!  idle --offer--> Offered --grant--> Granted --the target claims the slots------------> idle (moved)
+//!    ^                |                  +------it replies without a claim; cancelled--> idle (not moved)
+//!    +---withdrawn----+
+//! ```
+//!
+//! The target T builds a hidden copy of the slots, and requests them from the source S once it has caught up.
+//!
+//! 1. S accepts no writes to the slots from before it sends the last change until it knows the outcome of the grant.
+//! 2. T claims them only with a grant received on the link that carried the changes, and within [`LEASE_MS`] of its request.
+//!    It persists the claim under a new epoch before it serves or announces it.
+//! 3. S accepts that claim regardless of epochs. It resumes writes only if T, queried after the lease has expired, replies
+//!    without the claim, or on `CANCELSLOTMIGRATIONS` or `FORGET`. Until then it rejects writes to these slots only.
+//! 4. After a restart, S treats a persisted offer as granted. So does a promoted replica, which confirmed the offer earlier.
+//!
+//! By (1) and (2), a claimant has every acknowledged write. The outcome is final when the lease expires, even if T restarts, so
+//! by (3) the two never both serve. A claim whose epoch is not above S's may be a delayed packet from an earlier ownership, so
+//! S accepts it only in reply to a ping sent after the grant. T defends the slots against S's old claim (`arrivals.rs`).
+//!
+//! If T is replaced, S takes a higher epoch than T can have and queries the successor. T may return with an unannounced claim,
+//! but takes no new epoch during the rejoin delay. Limitation: if it cannot reach its successor for that long, it wins the
+//! slots back, and the writes that S accepted in the meantime are lost.
+
+use crate::cluster::Action;
+use crate::cluster::nodes::NodeIx;
+use crate::cluster::now::Now;
+use crate::cluster::pending::Pending;
+use crate::cluster::slots::slots_in;
+use crate::cluster::view::View;
+use crate::cluster::wire::Header;
+use crate::contract::topology::{NO_NODE, NodeId};
+use crate::slot::Slot;
+use crate::slot::set::SlotSet;
+
+/// How long after it asked a target may take the slots, in ms.
+pub const LEASE_MS: u64 = 1500;
+/// How long a source waits until it asks what has become of them: clocks of two machines do not go equally fast.
+pub const ASK_AFTER_MS: u64 = 2 * LEASE_MS;
+/// How long writes to granted slots wait for the claim; from then on they are refused.
+/// Until the lease is over the claim may only be late, as on a slow disk: clients rather wait than see an error.
+const HOLD_MS: u64 = LEASE_MS;
+/// How often the target is asked.
+const ASK_EVERY_MS: u64 = 500;
+
+/// How long the end of a hand-over may take to be noted, in ms. Where nodes.conf can't be written, what was decided is not done.
+const NOTED_WITHIN_MS: u64 = 500;
+
+#[derive(Debug, Default)]
+pub(in crate::cluster) struct Handover {
+    transfer: Option<Transfer>,
+    /// The number of grants that have ended.
+    ended: u64,
+    /// Until the driver acknowledges the last outcome: whether the slots moved, and when that was last reported.
+    outcome: Option<(bool, Option<u64>)>,
+}
+
+#[derive(Debug)]
+struct Transfer {
+    target: NodeIx,
+    slots: SlotSet,
+    /// The first replica sync version that includes the offer.
+    sync_version: u64,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Offered,
+    Granted { since: u64, rejects_writes: bool, query: Query },
+}
+
+/// The query to the target about the outcome of a grant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Query {
+    /// The target was replaced, so this node must take a new epoch first.
+    NeedsEpoch,
+    Unsent,
+    SentAt(u64),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(in crate::cluster) enum Event {
+    OwnersChanged,
+    Demoted,
+    Withdrawn,
+    Cancelled,
+    Forgotten(NodeIx),
+    /// The node replied to a recent ping, and its claims have been applied.
+    Replied(NodeIx),
+    Replaced {
+        old: NodeIx,
+        successor: NodeIx,
+    },
+}
+
+impl Handover {
+    pub fn offer(&mut self, target: NodeIx, slots: SlotSet, sync_version: u64) {
+        self.transfer = Some(Transfer { target, slots, sync_version, stage: Stage::Offered });
+    }
+
+    pub fn grant(&mut self, view: &mut View, rejects_writes: bool, now: Now) {
+        let transfer = self.transfer.as_mut().expect("a grant follows an offer");
+        transfer.stage = Stage::Granted { since: now.mono_ms, rejects_writes, query: Query::Unsent };
+        view.nodes[transfer.target].doubt_answers();
+    }
+
+    /// Applies `event`. Returns whether the offer ended or changed its target.
+    pub fn handle(&mut self, view: &View, pending: &mut Pending, event: Event) -> bool {
+        let Some(Transfer { target, slots, stage, .. }) = &mut self.transfer else { return false };
+        let has_left = |slot: Slot| view.slots.owner(slot) != Some(view.me);
+        let moved = match (event, &mut *stage) {
+            // A slot that has left may return with different keys, so it voids the whole offer.
+            (Event::OwnersChanged, Stage::Offered) if slots.iter().any(has_left) => true,
+            (Event::OwnersChanged, Stage::Granted { .. }) if slots.iter().all(has_left) => true,
+            (Event::Demoted, _) => true,
+            (Event::Withdrawn, Stage::Offered) | (Event::Cancelled, _) => false,
+            (Event::Forgotten(node), _) if node == *target => false,
+            (Event::Replaced { old, .. }, Stage::Offered) if old == *target => false,
+            (Event::Replaced { old, successor }, Stage::Granted { query, .. }) if old == *target => {
+                (*target, *query) = (successor, Query::NeedsEpoch);
+                return true;
+            }
+            (Event::Replied(sender), Stage::Granted { query: Query::SentAt(_), .. }) if sender == *target => {
+                if let Some(successor) = view.nodes[sender].replicaof.filter(|primary| *primary != view.me) {
+                    return self.handle(view, pending, Event::Replaced { old: sender, successor });
+                }
+                log::warn!("Node {} has not taken the slots that were granted to it", view.nodes[sender].label());
+                false
+            }
+            _ => return false,
+        };
+        if *stage != Stage::Offered {
+            self.ended += 1;
+            self.outcome = Some((moved, None));
+            pending.routing_changed();
+            let action = Action::HandedOver(self.ended, moved);
+            if moved { pending.urgent = Some(action) } else { pending.outgoing.push(action) }
+        }
+        self.transfer = None;
+        pending.write_later = true;
+        true
+    }
+
+    /// Applies the timeouts. Returns the target if it must be queried now.
+    pub fn tick(&mut self, view: &mut View, pending: &mut Pending, now: Now) -> Option<NodeIx> {
+        if let Some((moved, reported)) = &mut self.outcome
+            && now.mono_ms >= *reported.get_or_insert(now.mono_ms) + NOTED_WITHIN_MS
+        {
+            *reported = Some(now.mono_ms);
+            pending.slots_moved();
+            pending.outgoing.push(Action::HandedOver(self.ended, *moved));
+        }
+        let Transfer { target, slots, stage, .. } = self.transfer.as_mut()?;
+        let Stage::Granted { since, rejects_writes, query } = stage else { return None };
+        let (age, node) = (now.mono_ms.saturating_sub(*since), &mut view.nodes[*target]);
+        if age >= HOLD_MS && !std::mem::replace(rejects_writes, true) {
+            log::warn!("Node {} has not claimed the granted slots {slots}: rejecting writes to them", node.label());
+            pending.publish = true;
+            pending.outgoing.push(Action::HandoverIsLate);
+        }
+        match *query {
+            Query::Unsent if age >= ASK_AFTER_MS => node.doubt_answers(),
+            Query::SentAt(at) if now.mono_ms >= at + ASK_EVERY_MS => {}
+            _ => return None,
+        }
+        *query = Query::SentAt(now.mono_ms);
+        Some(*target)
+    }
+
+    /// Takes a newer epoch than a target can have that was replaced: it may have claimed the slots with its last breath, and come
+    /// back with that. Not while this node may have been replaced itself, as it would win all its slots back.
+    pub fn outbid_old_target(&mut self, view: &mut View, pending: &mut Pending, now: Now) {
+        if let Some(Transfer { stage: Stage::Granted { query: query @ Query::NeedsEpoch, .. }, .. }) =
+            &mut self.transfer
+            && view.state.is_in_touch(&view.options, now)
+            && view.check_next_epoch(now).is_ok()
+        {
+            *query = Query::Unsent;
+            view.epochs.outbid(&mut view.nodes, view.me);
+            pending.config_changed();
+        }
+    }
+
+    pub fn acknowledge(&mut self, number: u64) -> bool {
+        number == self.ended && self.outcome.take().is_some()
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.transfer.is_none() && self.outcome.is_none()
+    }
+
+    pub fn sync_version(&self) -> u64 {
+        self.transfer.as_ref().map_or(0, |transfer| transfer.sync_version)
+    }
+
+    pub fn offered(&self, view: &View) -> Option<(NodeId, &SlotSet)> {
+        self.transfer.as_ref().map(|transfer| (view.nodes[transfer.target].id, &transfer.slots))
+    }
+
+    pub fn granted_at(&self) -> Option<u64> {
+        if let Stage::Granted { since, .. } = self.transfer.as_ref()?.stage { Some(since) } else { None }
+    }
+
+    fn granted(&self) -> Option<&Transfer> {
+        self.transfer.as_ref().filter(|transfer| transfer.stage != Stage::Offered)
+    }
+
+    pub fn is_granted(&self, slot: Slot, claimer: NodeIx) -> bool {
+        self.granted().is_some_and(|transfer| transfer.target == claimer && transfer.slots.has(slot))
+    }
+
+    pub fn is_handed_over(&self, slot: Slot) -> bool {
+        self.granted().is_some_and(|transfer| transfer.slots.has(slot))
+    }
+
+    /// Returns whether a packet claims slots that were granted to its sender, but may be older than the grant.
+    pub fn may_be_older_than_grant(&self, view: &View, sender: NodeIx, header: &Header) -> bool {
+        self.granted().is_some()
+            && header.config_epoch <= view.myself().config_epoch
+            && slots_in(&header.slots).any(|slot| self.is_granted(slot, sender))
+    }
+
+    /// Slots whose writes are refused, as the topology has them: on their way to nobody.
+    pub fn held_slots(&self) -> impl Iterator<Item = (Slot, u16)> {
+        let rejects = |transfer: &&Transfer| matches!(transfer.stage, Stage::Granted { rejects_writes: true, .. });
+        self.transfer.iter().filter(rejects).flat_map(|transfer| transfer.slots.iter().map(|slot| (slot, NO_NODE)))
+    }
+
+    pub fn check_invariants(&self, view: &View) {
+        let Some(Transfer { target, .. }) = self.transfer else { return };
+        assert!(view.myself().is_primary(), "a replica offers slots");
+        assert!(target != view.me && view.nodes.get(target).is_some(), "invalid handover target");
+    }
+}
+
+#[cfg(test)]
+mod tests;
