@@ -4,6 +4,7 @@ use super::nodes::{Node, NodeIx, NodeTable};
 use super::now::Now;
 use super::options::Options;
 use super::slots::{Run, SlotMap};
+use super::view::View;
 use crate::contract::topology::{Direction, NodeFlags};
 use crate::slot::Slot;
 use std::collections::BTreeMap;
@@ -39,7 +40,7 @@ const USUAL_LINE: usize = 160;
 
 impl<'c> Describer<'c> {
     /// A describer of these nodes and slots, with their main ports.
-    pub fn new(nodes: &'c NodeTable, slots: &'c SlotMap, options: &'c Options) -> Self {
+    pub fn new(View { nodes, slots, options, .. }: &'c View) -> Self {
         let mut runs = slots.runs().to_vec();
         runs.sort_by_key(|run| run.owner);
         Describer { nodes, slots, options, runs, tls: options.tls_cluster, for_file: false }

@@ -49,8 +49,7 @@ impl Cluster {
 
     /// The text of this node's nodes.conf. Nodes in handshake have no real name yet and stay out.
     pub fn nodes_conf(&self) -> String {
-        let lines =
-            Describer::new(&self.view.nodes, &self.view.slots, &self.view.options).for_file().all(NodeFlags::HANDSHAKE);
+        let lines = Describer::new(&self.view).for_file().all(NodeFlags::HANDSHAKE);
         let Epochs { current, last_vote } = self.view.epochs;
         let handover = self
             .migration

@@ -9,21 +9,21 @@
 //! - A configuration change is persisted before it is published or sent. `pending.rs` lists the exceptions.
 
 pub mod command;
-pub mod describe;
-pub mod epochs;
+mod describe;
+mod epochs;
 pub mod failover;
 pub mod gossip;
 pub mod lease;
 pub mod load;
 pub mod migration;
-pub mod nodes;
+mod nodes;
 pub mod nodes_conf;
 pub mod now;
 pub mod options;
 mod pending;
-pub mod slots;
+mod slots;
 pub mod snapshot;
-pub mod state;
+mod state;
 pub mod stats;
 mod view;
 pub mod wire;
@@ -31,12 +31,12 @@ pub mod wire;
 use crate::contract::publications::Publications;
 use crate::contract::topology::{Direction, DownReason, NodeFlags, NodeId, Topology};
 use crate::slot::Slot;
-pub use gossip::LinkStats;
 use lease::Lease;
 use migration::arrivals::forget_arrivals;
 pub use migration::handover;
 use migration::handover::Event;
 use nodes::{Confirmed, Node, NodeIx, NodeTable};
+pub use nodes::{LinkStats, random_id};
 use now::Now;
 use options::{Options, OptionsError};
 use pending::Pending;
@@ -167,7 +167,7 @@ impl Cluster {
     /// A node that knows nobody, owns nothing, and has a new random name.
     pub fn new(options: Options, mut random: Xoshiro256PlusPlus) -> Result<Cluster, OptionsError> {
         let mut nodes = NodeTable::default();
-        let myself = Node::new(nodes::random_id(&mut random), NodeFlags::MYSELF.with(NodeFlags::PRIMARY));
+        let myself = Node::new(random_id(&mut random), NodeFlags::MYSELF.with(NodeFlags::PRIMARY));
         let me = nodes.insert(myself).expect("an empty table has room");
         Cluster::assemble(View::new(options, nodes, me), random)
     }
@@ -319,8 +319,7 @@ impl Cluster {
         let primary = &self.view.nodes[self.myself().replicaof?];
         // Another node may have taken over its IP address.
         let host = if primary.ip.is_empty() && primary.port != 0 { &primary.hostname } else { &primary.ip };
-        (!host.is_empty())
-            .then(|| (host.clone(), primary.port_for(self.view.options.tls_replication, &self.view.options)))
+        self.view.replication_address(host, primary)
     }
 
     fn myself(&self) -> &Node {

@@ -201,20 +201,24 @@ pub struct Link {
     pub told_open: Option<u64>,
     /// Whether a reply on it has announced support for batches of published messages.
     pub takes_batches: bool,
-    /// Whether it is read from.
-    pub reading: bool,
-    /// Whether something waits to be written.
+    pub stats: LinkStats,
+}
+
+/// Socket statistics for CLUSTER LINKS.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LinkStats {
+    /// Whether output is pending.
     pub writing: bool,
-    /// Bytes its send buffer has room for.
+    /// The capacity of the send buffer, in bytes.
     pub send_buffer_allocated: u64,
-    /// Bytes in its send buffer.
+    /// The length of the send buffer, in bytes.
     pub send_buffer_used: u64,
 }
 
 impl Link {
     /// A link that has just been made.
     pub fn new(id: LinkId, created: Now) -> Link {
-        Link { id, created, reading: true, ..Link::default() }
+        Link { id, created, ..Link::default() }
     }
 
     /// An answer came over it. Returns whether it answers a ping that was sent since then.
@@ -259,15 +263,6 @@ impl Node {
             dialing: Dialing::default(),
             link: None,
             inbound_link: None,
-        }
-    }
-
-    /// Names it for the log: the beginning of its id, and its address.
-    pub fn label(&self) -> String {
-        let (id, host) = (self.id.to_string(), if self.hostname.is_empty() { &self.ip } else { &self.hostname });
-        match host.as_str() {
-            "" => format!("{id:.8}"),
-            host => format!("{id:.8} ({host}:{})", self.port),
         }
     }
 
@@ -385,6 +380,15 @@ impl Node {
     }
 }
 
+/// Formats the ID prefix and the address, for logs.
+impl std::fmt::Display for Node {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let host = if self.hostname.is_empty() { &self.ip } else { &self.hostname };
+        write!(f, "{:.8}", self.id.as_str())?;
+        if host.is_empty() { Ok(()) } else { write!(f, " ({host}:{})", self.port) }
+    }
+}
+
 /// The nodes by place and by name.
 #[derive(Clone, Debug, Default)]
 pub struct NodeTable {
@@ -451,11 +455,6 @@ impl NodeTable {
         self.places.len()
     }
 
-    /// Returns whether there is none.
-    pub fn is_empty(&self) -> bool {
-        self.by_id.is_empty()
-    }
-
     /// All nodes, by place.
     pub fn iter(&self) -> impl Iterator<Item = (NodeIx, &Node)> {
         let placed = self.places.iter().enumerate();
@@ -467,7 +466,7 @@ impl NodeTable {
         self.iter().filter(move |(_, node)| node.replicaof == Some(primary))
     }
 
-    pub(super) fn replicas_mut(&mut self, primary: NodeIx) -> impl Iterator<Item = &mut Node> {
+    pub fn replicas_mut(&mut self, primary: NodeIx) -> impl Iterator<Item = &mut Node> {
         self.places.iter_mut().flatten().filter(move |node| node.replicaof == Some(primary))
     }
 

@@ -35,7 +35,7 @@ const MAX_REJOIN_DELAY_MS: u64 = 5000;
 const SHORTEST_STOP_MS: u64 = 500;
 
 /// The state, and what its waits are measured from.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct State {
     down: Option<DownReason>,
     size: usize,
@@ -51,23 +51,12 @@ pub struct State {
     pub(super) has_lapsed: bool,
 }
 
-impl Default for State {
-    fn default() -> State {
-        // Redis says 1 until it first looks.
-        State {
-            down: Some(DownReason::Starting),
-            size: 1,
-            first_look: None,
-            last_in_minority: None,
-            last_awake: None,
-            resumed: None,
-            leased_at: 0,
-            has_lapsed: false,
-        }
-    }
-}
-
 impl State {
+    pub fn starting() -> State {
+        // Redis reports a size of 1 until the first evaluation.
+        State { down: Some(DownReason::Starting), size: 1, ..State::default() }
+    }
+
     /// Why the cluster is down; `None` when it is not.
     pub fn down(&self) -> Option<DownReason> {
         self.down
@@ -207,7 +196,7 @@ mod tests {
                 nodes: NodeTable::default(),
                 slots: SlotMap::default(),
                 options: Options::default(),
-                state: State::default(),
+                state: State::starting(),
             };
             for letter in 0..primaries {
                 let id = NodeId::parse(&[b'a' + letter; 40]).unwrap();

@@ -405,10 +405,7 @@ fn links_are_told_by_their_direction() {
         answers: 0,
         doubtful_pings: 0,
         told_open: None,
-        reading: true,
-        writing: false,
-        send_buffer_allocated: 9,
-        send_buffer_used: 3,
+        stats: LinkStats { writing: false, send_buffer_allocated: 9, send_buffer_used: 3 },
     };
     node.cluster.view.nodes[peer].inbound_link = Some(link);
     assert_eq!(

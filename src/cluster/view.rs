@@ -26,8 +26,8 @@ pub struct View {
 
 impl View {
     pub fn new(options: Options, nodes: NodeTable, me: NodeIx) -> View {
-        let (slots, epochs, state, replication) = Default::default();
-        View { options, nodes, me, slots, epochs, state, replication, foreign_nodes: 0 }
+        let (slots, epochs, replication) = Default::default();
+        View { options, nodes, me, slots, epochs, state: State::starting(), replication, foreign_nodes: 0 }
     }
 
     pub fn myself(&self) -> &Node {
@@ -96,6 +96,10 @@ impl View {
     pub fn announcement(&self) -> (String, String, [u16; 3], CorePorts, NodeFlags) {
         let Node { ip, hostname, port, secondary_port, bus_port, core_ports, flags, .. } = self.myself();
         (ip.clone(), hostname.clone(), [*port, *secondary_port, *bus_port], *core_ports, *flags)
+    }
+
+    pub fn replication_address(&self, host: &str, node: &Node) -> Option<(String, u16)> {
+        (!host.is_empty()).then(|| (host.to_owned(), node.port_for(self.options.tls_replication, &self.options)))
     }
 
     pub fn check_invariants(&self) {

@@ -534,7 +534,7 @@ fn nodes_confs(shape: &Shape, chance: &mut Chance) -> Vec<(NodeId, String)> {
     let members = shape.primaries * (1 + shape.replicas);
     let count = members + shape.spares;
     let mut random = chance.fork();
-    let ids: Vec<NodeId> = (0..count).map(|_| coreslot::cluster::nodes::random_id(&mut random)).collect();
+    let ids: Vec<NodeId> = (0..count).map(|_| coreslot::cluster::random_id(&mut random)).collect();
     let line = |ix: usize, me: bool| {
         let (address, myself) = (address(ix), if me { "myself," } else { "" });
         let primary = ix % shape.primaries;

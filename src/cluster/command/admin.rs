@@ -17,7 +17,7 @@ pub(super) fn bump_epoch(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Rep
 }
 
 /// CLUSTER SET-CONFIG-EPOCH epoch: gives each node of a cluster that is being made an epoch of its own.
-pub(super) fn set_config_epoch(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
+pub(super) fn set_config_epoch(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error> {
     let given = parse_integer(call.parameters()[0]).ok_or(Error::NotAnInteger)?;
     let epoch = u64::try_from(given).map_err(|_| Refusal::InvalidEpoch(given))?;
     if cluster.view.nodes.len() > 1 {
@@ -30,19 +30,17 @@ pub(super) fn set_config_epoch(cluster: &mut Cluster, call: &Call<'_>, reply: &m
     cluster.view.epochs.current = cluster.view.epochs.current.max(epoch);
     log::warn!("configEpoch set to {epoch} via CLUSTER SET-CONFIG-EPOCH");
     cluster.pending.config_changed();
-    reply.ok();
     Ok(())
 }
 
 /// CLUSTER SAVECONFIG
-pub(super) fn save_config(cluster: &mut Cluster, _: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
+pub(super) fn save_config(cluster: &mut Cluster, _: &Call<'_>) -> Result<(), Error> {
     cluster.pending.save = true;
-    reply.ok();
     Ok(())
 }
 
 /// CLUSTER RESET [HARD|SOFT]
-pub(super) fn reset(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
+pub(super) fn reset(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error> {
     let hard = match call.parameters().len() {
         0 => false,
         1 if call.is(0, "hard") => true,
@@ -58,7 +56,6 @@ pub(super) fn reset(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_
         start_a_new_life(cluster);
     }
     cluster.pending.config_changed();
-    reply.ok();
     Ok(())
 }
 

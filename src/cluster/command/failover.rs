@@ -3,10 +3,10 @@
 use super::{Call, Refusal, shown_short};
 use crate::cluster::Cluster;
 use crate::cluster::failover::manual::How;
-use crate::resp::{Error, Reply};
+use crate::resp::Error;
 
 /// CLUSTER FAILOVER [FORCE|TAKEOVER]
-pub(super) fn failover(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
+pub(super) fn failover(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error> {
     let how = match call.parameters().len() {
         0 => How::Agreed,
         1 if call.is(0, "force") => How::Forced,
@@ -23,6 +23,5 @@ pub(super) fn failover(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply
         return Err(Refusal::PrimaryIsDown.into());
     }
     cluster.begin_manual_failover(primary, how, call.now);
-    reply.ok();
     Ok(())
 }

@@ -73,7 +73,7 @@ const LINES: &[&str] = &[
 ];
 
 /// CLUSTER HELP
-pub(super) fn help(_: &mut Cluster, _: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
+pub(super) fn help(_: &Cluster, _: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
     reply.array(LINES.len());
     LINES.iter().for_each(|line| reply.simple(line));
     Ok(())

@@ -1,15 +1,13 @@
 //! Subcommands on who belongs to the cluster, and who replicates whom.
 
-use super::{Call, Refusal, parse_integer, shown, shown_short};
+use super::{Call, Refusal, find_node, parse_integer, shown, shown_short};
 use crate::cluster::Cluster;
-use crate::cluster::nodes::NodeIx;
 use crate::cluster::options::BUS_PORT_OFFSET;
-use crate::contract::topology::NodeId;
-use crate::resp::{Error, Reply};
+use crate::resp::Error;
 use std::net::IpAddr;
 
 /// CLUSTER MEET ip port [bus-port]
-pub(super) fn meet(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
+pub(super) fn meet(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error> {
     let (ip, port, bus_port) = match *call.parameters() {
         [ip, port] => (ip, port, None),
         [ip, port, bus_port] => (ip, port, Some(bus_port)),
@@ -25,13 +23,12 @@ pub(super) fn meet(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>
         return Err(Refusal::InvalidAddress(shown(ip), shown(port)).into());
     };
     cluster.shake_hands(&address.to_string(), base, bus, true, call.now);
-    reply.ok();
     Ok(())
 }
 
 /// CLUSTER FORGET id
-pub(super) fn forget(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
-    let node = find(cluster, call.parameters()[0])?;
+pub(super) fn forget(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error> {
+    let node = find_node(cluster, call.parameters()[0])?;
     if node == cluster.view.me {
         return Err(Refusal::ForgetMyself.into());
     }
@@ -40,13 +37,12 @@ pub(super) fn forget(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'
     }
     cluster.ban(node, call.now);
     cluster.forget(node);
-    reply.ok();
     Ok(())
 }
 
 /// CLUSTER REPLICATE id
-pub(super) fn replicate(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
-    let primary = find(cluster, call.parameters()[0])?;
+pub(super) fn replicate(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error> {
+    let primary = find_node(cluster, call.parameters()[0])?;
     if primary == cluster.view.me {
         return Err(Refusal::ReplicateMyself.into());
     }
@@ -60,12 +56,7 @@ pub(super) fn replicate(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Repl
     cluster.become_replica_of(primary);
     // Nobody votes for a replica that it takes for a primary: should this one's fail now, it could not take over.
     cluster.pending.announce_change();
-    reply.ok();
     Ok(())
-}
-
-fn find(cluster: &Cluster, id: &[u8]) -> Result<NodeIx, Refusal> {
-    NodeId::parse(id).and_then(|id| cluster.view.nodes.find(id)).ok_or_else(|| Refusal::UnknownNode(shown(id)))
 }
 
 fn port_number(number: i64) -> Option<u16> {

@@ -12,8 +12,10 @@ mod shards;
 mod slots;
 mod views;
 
+use super::nodes::NodeIx;
 use super::now::Now;
 use super::{Action, Cluster};
+use crate::contract::topology::NodeId;
 use crate::resp::{Error, Reply};
 use crate::slot::Slot;
 use refusal::Refusal;
@@ -82,53 +84,43 @@ impl<'a> Call<'a> {
     }
 }
 
-/// A subcommand's code. It checks everything before it changes anything, and either writes one reply or refuses.
-type Handler = fn(&mut Cluster, &Call<'_>, &mut Reply<'_>) -> Result<(), Error>;
-
-/// One row of the table. `arity` counts CLUSTER and the name; negative: at least as many.
-struct Subcommand {
-    name: &'static str,
-    arity: i32,
-    handler: Handler,
-    /// Whether it is to have nodes.conf written.
-    changes: bool,
+/// A subcommand's implementation. It validates its input before it changes any state.
+#[derive(Clone, Copy)]
+enum Handler {
+    Read(fn(&Cluster, &Call<'_>, &mut Reply<'_>) -> Result<(), Error>),
+    /// Replies OK on success.
+    Write(fn(&mut Cluster, &Call<'_>) -> Result<(), Error>),
+    BumpEpoch,
 }
 
-const fn row(name: &'static str, arity: i32, handler: Handler) -> Subcommand {
-    Subcommand { name, arity, handler, changes: false }
-}
-
-const fn change(name: &'static str, arity: i32, handler: Handler) -> Subcommand {
-    Subcommand { name, arity, handler, changes: true }
-}
-
-const SUBCOMMANDS: &[Subcommand] = &[
-    change("addslots", -3, slots::add),
-    change("addslotsrange", -4, slots::add_ranges),
-    change("bumpepoch", 2, admin::bump_epoch),
-    row("count-failure-reports", 3, views::count_failure_reports),
-    change("delslots", -3, slots::delete),
-    change("delslotsrange", -4, slots::delete_ranges),
-    change("failover", -2, failover::failover),
-    change("flushslots", 2, slots::flush),
-    change("forget", 3, membership::forget),
-    row("help", 2, help::help),
-    row("info", 2, views::info),
-    row("keyslot", 3, views::key_slot),
-    row("links", 2, views::links),
-    change("meet", -4, membership::meet),
-    row("myid", 2, views::my_id),
-    row("myshardid", 2, views::my_shard_id),
-    row("nodes", 2, views::nodes),
-    row("replicas", 3, views::replicas),
-    change("replicate", 3, membership::replicate),
-    change("reset", -2, admin::reset),
-    change("saveconfig", 2, admin::save_config),
-    change("set-config-epoch", 3, admin::set_config_epoch),
-    change("setslot", -4, setslot::set_slot),
-    row("shards", 2, shards::shards),
-    row("slaves", 3, views::replicas),
-    row("slots", 2, shards::slots),
+/// Name, arity and handler. The arity includes CLUSTER and the name; a negative arity is a minimum.
+const SUBCOMMANDS: &[(&str, i32, Handler)] = &[
+    ("addslots", -3, Handler::Write(slots::add)),
+    ("addslotsrange", -4, Handler::Write(slots::add_ranges)),
+    ("bumpepoch", 2, Handler::BumpEpoch),
+    ("count-failure-reports", 3, Handler::Read(views::count_failure_reports)),
+    ("delslots", -3, Handler::Write(slots::delete)),
+    ("delslotsrange", -4, Handler::Write(slots::delete_ranges)),
+    ("failover", -2, Handler::Write(failover::failover)),
+    ("flushslots", 2, Handler::Write(slots::flush)),
+    ("forget", 3, Handler::Write(membership::forget)),
+    ("help", 2, Handler::Read(help::help)),
+    ("info", 2, Handler::Read(views::info)),
+    ("keyslot", 3, Handler::Read(views::key_slot)),
+    ("links", 2, Handler::Read(views::links)),
+    ("meet", -4, Handler::Write(membership::meet)),
+    ("myid", 2, Handler::Read(views::my_id)),
+    ("myshardid", 2, Handler::Read(views::my_shard_id)),
+    ("nodes", 2, Handler::Read(views::nodes)),
+    ("replicas", 3, Handler::Read(views::replicas)),
+    ("replicate", 3, Handler::Write(membership::replicate)),
+    ("reset", -2, Handler::Write(admin::reset)),
+    ("saveconfig", 2, Handler::Write(admin::save_config)),
+    ("set-config-epoch", 3, Handler::Write(admin::set_config_epoch)),
+    ("setslot", -4, Handler::Write(setslot::set_slot)),
+    ("shards", 2, Handler::Read(shards::shards)),
+    ("slaves", 3, Handler::Read(views::replicas)),
+    ("slots", 2, Handler::Read(shards::slots)),
 ];
 
 impl Cluster {
@@ -154,7 +146,7 @@ impl Cluster {
         may_wait: bool,
         reply: &mut Reply<'_>,
     ) -> Result<Vec<Action>, Error> {
-        let bumps = all.iter().any(|args| find(args).is_ok_and(|subcommand| subcommand.name == "bumpepoch"));
+        let bumps = all.iter().any(|args| matches!(find(args), Ok(Handler::BumpEpoch)));
         if may_wait && bumps && !self.view.epochs.is_greatest(&self.view.nodes, self.view.me) {
             self.view.check_next_epoch(now)?;
         }
@@ -167,11 +159,12 @@ impl Cluster {
     }
 
     fn execute(&mut self, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
-        let subcommand = find(call.args)?;
-        if subcommand.changes && self.saves_fail {
-            return Err(Refusal::NotSaved.into());
+        match find(call.args)? {
+            Handler::Read(read) => read(self, call, reply),
+            _ if self.saves_fail => Err(Refusal::NotSaved.into()),
+            Handler::Write(write) => write(self, call).map(|()| reply.ok()),
+            Handler::BumpEpoch => admin::bump_epoch(self, call, reply),
         }
-        (subcommand.handler)(self, call, reply)
     }
 
     fn conclude(&mut self, now: Now) -> Vec<Action> {
@@ -180,17 +173,21 @@ impl Cluster {
     }
 }
 
-fn find(args: &[&[u8]]) -> Result<&'static Subcommand, Error> {
+fn find(args: &[&[u8]]) -> Result<Handler, Error> {
     let name = args.get(1).ok_or(Error::Arity("cluster".into()))?;
-    let found = SUBCOMMANDS.iter().find(|subcommand| name.eq_ignore_ascii_case(subcommand.name.as_bytes()));
-    let subcommand = found.ok_or_else(|| Refusal::UnknownSubcommand(shown_short(name)))?;
+    let found = SUBCOMMANDS.iter().find(|(known, ..)| name.eq_ignore_ascii_case(known.as_bytes()));
+    let &(name, expected, handler) = found.ok_or_else(|| Refusal::UnknownSubcommand(shown_short(name)))?;
     let given = args.len() as i32;
-    let fits = if subcommand.arity >= 0 { given == subcommand.arity } else { given >= -subcommand.arity };
-    if fits { Ok(subcommand) } else { Err(arity(subcommand.name)) }
+    let fits = if expected >= 0 { given == expected } else { given >= -expected };
+    if fits { Ok(handler) } else { Err(arity(name)) }
 }
 
 fn arity(subcommand: &str) -> Error {
     Error::Arity(Cow::Owned(format!("cluster|{subcommand}")))
+}
+
+fn find_node(cluster: &Cluster, id: &[u8]) -> Result<NodeIx, Refusal> {
+    NodeId::parse(id).and_then(|id| cluster.view.nodes.find(id)).ok_or_else(|| Refusal::UnknownNode(shown(id)))
 }
 
 fn parse_slot(arg: &[u8]) -> Result<Slot, Refusal> {
@@ -255,6 +252,6 @@ mod tests {
 
     #[test]
     fn the_table_is_in_order() {
-        assert!(SUBCOMMANDS.is_sorted_by_key(|subcommand| subcommand.name));
+        assert!(SUBCOMMANDS.is_sorted_by_key(|(name, ..)| name));
     }
 }

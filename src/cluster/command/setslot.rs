@@ -19,11 +19,11 @@ use crate::cluster::nodes::NodeIx;
 use crate::cluster::now::Now;
 use crate::cluster::slots::Phase;
 use crate::contract::topology::{Direction, NodeId};
-use crate::resp::{Error, Reply};
+use crate::resp::Error;
 use crate::slot::Slot;
 
 /// CLUSTER SETSLOT slot IMPORTING id | MIGRATING id | STABLE | NODE id
-pub(super) fn set_slot(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
+pub(super) fn set_slot(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error> {
     if cluster.myself().is_replica() {
         return Err(Refusal::SetSlotOnReplica.into());
     }
@@ -38,7 +38,6 @@ pub(super) fn set_slot(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply
         [_] if call.is(1, "stable") => stable(cluster, slot),
         _ => return Err(Refusal::SetSlotGrammar.into()),
     }
-    reply.ok();
     Ok(())
 }
 
@@ -93,7 +92,10 @@ fn node(cluster: &mut Cluster, slot: Slot, id: &[u8], call: &Call<'_>) -> Result
         follow_if_left_empty(cluster, owner);
     }
     if let Some(source) = source {
-        finish_import(cluster, slot, source);
+        cluster.view.slots.close(slot, Direction::Importing);
+        if source != cluster.view.me {
+            slot_arrived(&mut cluster.view, slot, source);
+        }
         cluster.spread_arrival(is_bumped, call.now);
     }
     if was_mine || is_mine {
@@ -106,22 +108,8 @@ fn node(cluster: &mut Cluster, slot: Slot, id: &[u8], call: &Call<'_>) -> Result
 
 /// A primary whose last slot has gone serves best as a replica of who took it, unless it is about to get others.
 fn follow_if_left_empty(cluster: &mut Cluster, new_owner: NodeIx) {
-    let is_empty =
-        cluster.view.slots.count(cluster.view.me) == 0 && !cluster.migration.inherited.imports_slots(&cluster.view);
-    if is_empty && cluster.view.options.allow_replica_migration {
-        log::warn!(
-            "Configuration change detected. Reconfiguring myself as a replica of {}",
-            cluster.view.nodes[new_owner].label()
-        );
-        cluster.become_replica_of(new_owner);
-    }
-}
-
-/// The source may still claim the slot, and under a newer epoch.
-fn finish_import(cluster: &mut Cluster, slot: Slot, source: NodeIx) {
-    cluster.view.slots.close(slot, Direction::Importing);
-    if source != cluster.view.me {
-        slot_arrived(&mut cluster.view, slot, source);
+    if !cluster.migration.inherited.imports_slots(&cluster.view) && cluster.view.options.allow_replica_migration {
+        cluster.follow(new_owner);
     }
 }
 

@@ -9,13 +9,14 @@ use crate::cluster::Cluster;
 use crate::cluster::nodes::{Node, NodeIx};
 use crate::cluster::options::EndpointType;
 use crate::cluster::slots::Run;
+use crate::cluster::view::View;
 use crate::resp::{Error, Reply};
 use crate::slot::Slot;
 use std::collections::BTreeMap;
 
 /// CLUSTER SLOTS
-pub(super) fn slots(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
-    let teller = Teller { cluster, facts: &call.facts };
+pub(super) fn slots(cluster: &Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
+    let teller = Teller { view: &cluster.view, facts: &call.facts };
     let runs = cluster.view.slots.runs().iter();
     let pieces: Vec<(Piece, NodeIx)> =
         runs.flat_map(|run| teller.pieces(run).into_iter().map(move |piece| (piece, run.owner))).collect();
@@ -35,8 +36,8 @@ pub(super) fn slots(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_
 }
 
 /// CLUSTER SHARDS
-pub(super) fn shards(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
-    let teller = Teller { cluster, facts: &call.facts };
+pub(super) fn shards(cluster: &Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
+    let teller = Teller { view: &cluster.view, facts: &call.facts };
     let mut shards = Vec::new();
     let mut runs: BTreeMap<NodeIx, Vec<Piece>> = BTreeMap::new();
     for run in cluster.view.slots.runs() {
@@ -98,14 +99,14 @@ fn replicas_by_primary(cluster: &Cluster) -> BTreeMap<NodeIx, Vec<NodeIx>> {
 
 /// Writes nodes as the two replies show them.
 struct Teller<'c> {
-    cluster: &'c Cluster,
+    view: &'c View,
     facts: &'c Facts,
 }
 
 impl Teller<'_> {
     /// Cuts a run of slots where its owner's core port changes.
     fn pieces(&self, run: &Run) -> Vec<Piece> {
-        let (ports, tls) = (self.cluster.view.nodes[run.owner].core_ports, self.facts.tls);
+        let (ports, tls) = (self.view.nodes[run.owner].core_ports, self.facts.tls);
         let from = |start: Slot| {
             let end = Slot::new(ports.end_of_stripe(start, tls) as u16)?.min(run.end);
             (start <= end).then(|| Piece { start, end, port: ports.port_of(start, tls) })
@@ -118,7 +119,7 @@ impl Teller<'_> {
     }
 
     fn endpoint<'n>(&'n self, node: &'n Node) -> &'n str {
-        match self.cluster.view.options.endpoint {
+        match self.view.options.endpoint {
             EndpointType::Ip => self.ip(node),
             preferred => node.endpoint(preferred),
         }
@@ -129,17 +130,14 @@ impl Teller<'_> {
     }
 
     fn port_of(&self, ix: NodeIx, core_port: Option<u16>) -> u16 {
-        core_port.unwrap_or_else(|| self.cluster.view.nodes[ix].port_for(self.facts.tls, &self.cluster.view.options))
+        core_port.unwrap_or_else(|| self.view.nodes[ix].port_for(self.facts.tls, &self.view.options))
     }
 
     /// Returns the port without TLS and the one with; 0 for none. That of the client's kind may be a core's.
     fn ports_of(&self, ix: NodeIx, core_port: Option<u16>) -> [(&'static str, u16); 2] {
-        let node = &self.cluster.view.nodes[ix];
-        let (plain, tls) = if self.cluster.view.options.tls_cluster {
-            (node.secondary_port, node.port)
-        } else {
-            (node.port, node.secondary_port)
-        };
+        let node = &self.view.nodes[ix];
+        let (main, secondary) = (node.port, node.secondary_port);
+        let (plain, tls) = if self.view.options.tls_cluster { (secondary, main) } else { (main, secondary) };
         let mut ports = [("port", plain), ("tls-port", tls)];
         if let Some(port) = core_port {
             ports[usize::from(self.facts.tls)].1 = port;
@@ -149,13 +147,13 @@ impl Teller<'_> {
 
     /// Returns whether a replica has data to read: clients need not hear of it before.
     fn is_available(&self, ix: NodeIx) -> bool {
-        let node = &self.cluster.view.nodes[ix];
+        let node = &self.view.nodes[ix];
         !node.has_failed() && self.offset_of(node) != 0
     }
 
     /// `[endpoint, port, id, {what else is known of the address}]`
     fn write_endpoint(&self, reply: &mut Reply<'_>, ix: NodeIx, core_port: Option<u16>) {
-        let (node, preferred) = (&self.cluster.view.nodes[ix], self.cluster.view.options.endpoint);
+        let (node, preferred) = (&self.view.nodes[ix], self.view.options.endpoint);
         reply.array(4);
         match preferred {
             EndpointType::Unknown => reply.null(),
@@ -175,7 +173,7 @@ impl Teller<'_> {
     }
 
     fn write_details(&self, reply: &mut Reply<'_>, ix: NodeIx, core_port: Option<u16>) {
-        let node = &self.cluster.view.nodes[ix];
+        let node = &self.view.nodes[ix];
         let ports = self.ports_of(ix, core_port).into_iter().filter(|(_, port)| *port != 0);
         let text = |reply: &mut Reply<'_>, name: &str, value: &str| {
             reply.bulk(name.as_bytes());

@@ -1,34 +1,34 @@
 //! ADDSLOTS, DELSLOTS and their relatives: which slots this node owns, by an administrator's word.
 
 use super::{Call, Refusal, arity, parse_slot};
-use crate::base::limits::SLOTS;
 use crate::cluster::Cluster;
 use crate::contract::topology::Direction;
-use crate::resp::{Error, Reply};
+use crate::resp::Error;
 use crate::slot::Slot;
+use crate::slot::set::SlotSet;
 
 /// CLUSTER ADDSLOTS slot [slot ...]
-pub(super) fn add(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
-    one_by_one(cluster, call, reply, Change::Add)
+pub(super) fn add(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error> {
+    one_by_one(cluster, call, Change::Add)
 }
 
 /// CLUSTER DELSLOTS slot [slot ...]
-pub(super) fn delete(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
-    one_by_one(cluster, call, reply, Change::Delete)
+pub(super) fn delete(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error> {
+    one_by_one(cluster, call, Change::Delete)
 }
 
 /// CLUSTER ADDSLOTSRANGE start end [start end ...]
-pub(super) fn add_ranges(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
-    by_ranges(cluster, call, reply, Change::Add, "addslotsrange")
+pub(super) fn add_ranges(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error> {
+    by_ranges(cluster, call, Change::Add, "addslotsrange")
 }
 
 /// CLUSTER DELSLOTSRANGE start end [start end ...]
-pub(super) fn delete_ranges(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
-    by_ranges(cluster, call, reply, Change::Delete, "delslotsrange")
+pub(super) fn delete_ranges(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error> {
+    by_ranges(cluster, call, Change::Delete, "delslotsrange")
 }
 
 /// CLUSTER FLUSHSLOTS
-pub(super) fn flush(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
+pub(super) fn flush(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error> {
     if call.facts.keys != 0 {
         return Err(Refusal::FlushWithKeys.into());
     }
@@ -37,7 +37,6 @@ pub(super) fn flush(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_
     }
     cluster.view.slots.unassign_all_of(cluster.view.me);
     cluster.pending.config_changed();
-    reply.ok();
     Ok(())
 }
 
@@ -47,56 +46,39 @@ enum Change {
     Delete,
 }
 
-fn one_by_one(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>, change: Change) -> Result<(), Error> {
+fn one_by_one(cluster: &mut Cluster, call: &Call<'_>, change: Change) -> Result<(), Error> {
     let slots = call.parameters().iter().map(|arg| parse_slot(arg)).collect::<Result<Vec<_>, _>>()?;
-    let mut chosen = Chosen::new(change);
+    let mut chosen = SlotSet::default();
     for slot in slots {
-        chosen.choose(cluster, slot)?;
+        change.select(cluster, &mut chosen, slot)?;
     }
-    chosen.apply(cluster);
-    reply.ok();
+    change.apply(cluster, &chosen);
     Ok(())
 }
 
-fn by_ranges(
-    cluster: &mut Cluster,
-    call: &Call<'_>,
-    reply: &mut Reply<'_>,
-    change: Change,
-    name: &str,
-) -> Result<(), Error> {
+fn by_ranges(cluster: &mut Cluster, call: &Call<'_>, change: Change, name: &str) -> Result<(), Error> {
     let (ranges, rest) = call.parameters().as_chunks::<2>();
     if !rest.is_empty() {
         return Err(arity(name));
     }
-    let mut chosen = Chosen::new(change);
+    let mut chosen = SlotSet::default();
     for [start, end] in ranges {
         let (start, end) = (parse_slot(start)?.number(), parse_slot(end)?.number());
         if start > end {
             return Err(Refusal::RangeBackwards(start, end).into());
         }
         for slot in (start..=end).filter_map(Slot::new) {
-            chosen.choose(cluster, slot)?;
+            change.select(cluster, &mut chosen, slot)?;
         }
     }
-    chosen.apply(cluster);
-    reply.ok();
+    change.apply(cluster, &chosen);
     Ok(())
 }
 
-/// The slots one command names. All are checked before the first is changed.
-struct Chosen {
-    change: Change,
-    slots: Box<[bool; SLOTS]>,
-}
-
-impl Chosen {
-    fn new(change: Change) -> Chosen {
-        Chosen { change, slots: Box::new([false; SLOTS]) }
-    }
-
-    fn choose(&mut self, cluster: &Cluster, slot: Slot) -> Result<(), Refusal> {
-        match (self.change, cluster.view.slots.owner(slot)) {
+impl Change {
+    /// Validates `slot` and adds it to `chosen`. All slots are validated before any is changed.
+    fn select(self, cluster: &Cluster, chosen: &mut SlotSet, slot: Slot) -> Result<(), Refusal> {
+        match (self, cluster.view.slots.owner(slot)) {
             (Change::Add, Some(_)) => return Err(Refusal::SlotBusy(slot.number())),
             (Change::Delete, Some(_)) if cluster.migration.handover.is_handed_over(slot) => {
                 return Err(Refusal::SlotHandedOver(slot.number()));
@@ -104,17 +86,18 @@ impl Chosen {
             (Change::Delete, None) => return Err(Refusal::SlotUnassigned(slot.number())),
             _ => {}
         }
-        if std::mem::replace(&mut self.slots[slot.index()], true) {
+        if chosen.has(slot) {
             return Err(Refusal::SlotRepeated(slot.number()));
         }
+        chosen.insert(slot);
         Ok(())
     }
 
-    fn apply(self, cluster: &mut Cluster) {
-        for slot in Slot::all().filter(|slot| self.slots[slot.index()]) {
+    fn apply(self, cluster: &mut Cluster, chosen: &SlotSet) {
+        for slot in chosen.iter() {
             // Who owns a slot does not import it, and what has no owner comes from nobody.
             cluster.view.slots.close(slot, Direction::Importing);
-            match self.change {
+            match self {
                 Change::Add => cluster.assign(slot, cluster.view.me),
                 Change::Delete => cluster.view.slots.unassign(slot),
             }

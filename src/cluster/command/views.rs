@@ -1,22 +1,23 @@
 //! Subcommands that only tell what this node knows; the slots' whereabouts are told by [`shards`](super::shards).
 
-use super::{Call, Refusal, shown};
+use super::{Call, Refusal, find_node};
 use crate::cluster::Cluster;
 use crate::cluster::describe::Describer;
-use crate::cluster::nodes::{Link, NodeIx};
+use crate::cluster::nodes::{Link, Node};
 use crate::cluster::stats::MessageCounts;
+use crate::cluster::view::View;
 use crate::contract::topology::{NodeFlags, NodeId};
 use crate::resp::{Error, Reply};
 use crate::slot::Slot;
 
 /// CLUSTER MYID
-pub(super) fn my_id(cluster: &mut Cluster, _: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
+pub(super) fn my_id(cluster: &Cluster, _: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
     reply.bulk(cluster.my_id().as_bytes());
     Ok(())
 }
 
 /// CLUSTER MYSHARDID: the id of the shard's primary, by which all of its nodes call it.
-pub(super) fn my_shard_id(cluster: &mut Cluster, _: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
+pub(super) fn my_shard_id(cluster: &Cluster, _: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
     let myself = cluster.myself();
     let primary = myself.replicaof.map_or(myself.id, |primary| cluster.view.nodes[primary].id);
     reply.bulk(primary.as_bytes());
@@ -24,28 +25,26 @@ pub(super) fn my_shard_id(cluster: &mut Cluster, _: &Call<'_>, reply: &mut Reply
 }
 
 /// CLUSTER KEYSLOT key
-pub(super) fn key_slot(_: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
+pub(super) fn key_slot(_: &Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
     reply.int(i64::from(Slot::of_key(call.parameters()[0]).number()));
     Ok(())
 }
 
 /// CLUSTER NODES
-pub(super) fn nodes(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
-    let describer =
-        Describer::new(&cluster.view.nodes, &cluster.view.slots, &cluster.view.options).for_client(call.facts.tls);
+pub(super) fn nodes(cluster: &Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
+    let describer = Describer::new(&cluster.view).for_client(call.facts.tls);
     let lines = describer.all(NodeFlags::default());
     reply.verbatim(lines.as_bytes());
     Ok(())
 }
 
 /// CLUSTER REPLICAS id, and by its old name CLUSTER SLAVES id
-pub(super) fn replicas(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
-    let primary = find(cluster, call.parameters()[0])?;
+pub(super) fn replicas(cluster: &Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
+    let primary = find_node(cluster, call.parameters()[0])?;
     if cluster.view.nodes[primary].is_replica() {
         return Err(Refusal::NotPrimary.into());
     }
-    let describer =
-        Describer::new(&cluster.view.nodes, &cluster.view.slots, &cluster.view.options).for_client(call.facts.tls);
+    let describer = Describer::new(&cluster.view).for_client(call.facts.tls);
     reply.array(cluster.view.nodes.replicas_of(primary).count());
     for (replica, _) in cluster.view.nodes.replicas_of(primary) {
         reply.bulk(describer.line(replica).as_bytes());
@@ -54,30 +53,22 @@ pub(super) fn replicas(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply
 }
 
 /// CLUSTER COUNT-FAILURE-REPORTS id
-pub(super) fn count_failure_reports(
-    cluster: &mut Cluster,
-    call: &Call<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), Error> {
-    let node = &cluster.view.nodes[find(cluster, call.parameters()[0])?];
+pub(super) fn count_failure_reports(cluster: &Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
+    let node = &cluster.view.nodes[find_node(cluster, call.parameters()[0])?];
     reply.int(node.count_failure_reports(call.now, cluster.view.options.node_timeout_ms) as i64);
     Ok(())
-}
-
-fn find(cluster: &Cluster, id: &[u8]) -> Result<NodeIx, Refusal> {
-    NodeId::parse(id).and_then(|id| cluster.view.nodes.find(id)).ok_or_else(|| Refusal::UnknownNode(shown(id)))
 }
 
 impl Cluster {
     /// Bytes that wait on all links to be sent.
     pub fn link_bytes(&self) -> u64 {
         let links = self.view.nodes.iter().flat_map(|(_, node)| node.link.into_iter().chain(node.inbound_link));
-        links.map(|link| link.send_buffer_allocated).sum()
+        links.map(|link| link.stats.send_buffer_allocated).sum()
     }
 }
 
 /// CLUSTER LINKS
-pub(super) fn links(cluster: &mut Cluster, _: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
+pub(super) fn links(cluster: &Cluster, _: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
     let links = || {
         cluster.view.nodes.iter().flat_map(|(_, node)| {
             let outbound = node.link.map(|link| ("to", node.id, link));
@@ -100,36 +91,33 @@ fn write_link(reply: &mut Reply<'_>, direction: &str, id: NodeId, link: Link) {
     reply.bulk(b"create-time");
     reply.int(link.created.unix_ms as i64);
     reply.bulk(b"events");
-    reply.bulk(match (link.reading, link.writing) {
-        (true, true) => b"rw",
-        (true, false) => b"r",
-        (false, true) => b"w",
-        (false, false) => b"",
-    });
+    reply.bulk(if link.stats.writing { b"rw" } else { b"r" });
     reply.bulk(b"send-buffer-allocated");
-    reply.int(link.send_buffer_allocated as i64);
+    reply.int(link.stats.send_buffer_allocated as i64);
     reply.bulk(b"send-buffer-used");
-    reply.int(link.send_buffer_used as i64);
+    reply.int(link.stats.send_buffer_used as i64);
 }
 
 /// CLUSTER INFO
-pub(super) fn info(cluster: &mut Cluster, _: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
+pub(super) fn info(cluster: &Cluster, _: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
     let state = if cluster.view.state.down().is_some() { "fail" } else { "ok" };
-    let health = SlotHealth::of(cluster);
+    let View { nodes, slots, .. } = &cluster.view;
+    let count = |filter: fn(&Node) -> bool| -> usize {
+        slots.owners().filter(|owner| filter(&nodes[*owner])).map(|owner| slots.count(owner)).sum()
+    };
+    let (fail, pfail) = (count(Node::has_failed), count(|node| node.is_suspected() && !node.has_failed()));
     let mut text = format!(
         "cluster_state:{state}\r\n\
          cluster_slots_assigned:{}\r\n\
          cluster_slots_ok:{}\r\n\
-         cluster_slots_pfail:{}\r\n\
-         cluster_slots_fail:{}\r\n\
+         cluster_slots_pfail:{pfail}\r\n\
+         cluster_slots_fail:{fail}\r\n\
          cluster_known_nodes:{}\r\n\
          cluster_size:{}\r\n\
          cluster_current_epoch:{}\r\n\
          cluster_my_epoch:{}\r\n",
-        cluster.view.slots.assigned(),
-        health.ok,
-        health.pfail,
-        health.fail,
+        slots.assigned(),
+        slots.assigned() - fail - pfail,
         cluster.view.nodes.len(),
         cluster.view.state.size(),
         cluster.view.epochs.current,
@@ -143,32 +131,6 @@ pub(super) fn info(cluster: &mut Cluster, _: &Call<'_>, reply: &mut Reply<'_>) -
     text += &format!("total_cluster_links_buffer_limit_exceeded:{}\r\n", cluster.stats.links_over_buffer_limit);
     reply.verbatim(text.as_bytes());
     Ok(())
-}
-
-/// How many slots have an owner in which health.
-#[derive(Default)]
-struct SlotHealth {
-    ok: usize,
-    pfail: usize,
-    fail: usize,
-}
-
-impl SlotHealth {
-    fn of(cluster: &Cluster) -> SlotHealth {
-        let mut health = SlotHealth::default();
-        for owner in cluster.view.slots.owners() {
-            let node = &cluster.view.nodes[owner];
-            let slots = cluster.view.slots.count(owner);
-            if node.has_failed() {
-                health.fail += slots;
-            } else if node.flags.any(NodeFlags::PFAIL) {
-                health.pfail += slots;
-            } else {
-                health.ok += slots;
-            }
-        }
-        health
-    }
 }
 
 fn messages(counts: &MessageCounts, direction: &str) -> String {

@@ -72,7 +72,7 @@ fn replica_ahead_of(view: &View, offset: u64) -> Option<NodeIx> {
     let (replica, node) = ahead.max_by_key(|(_, node)| (node.terms().is_heir, node.replication_offset))?;
     log::warn!(
         "Replica {} has more data than I have (offset {}, mine is {offset}): asking it to take my place.",
-        node.label(),
+        node,
         node.replication_offset
     );
     Some(replica)

@@ -59,7 +59,7 @@ impl ManualFailover {
         view.replication.writes_paused = false;
         self.0 = Some((Side::Primary(view.nodes[replica].id), now));
         pending.actions.push(Action::PauseWrites(Some(now.unix_ms.saturating_add(PAUSE_MS))));
-        log::warn!("Manual failover requested by replica {}.", view.nodes[replica].label());
+        log::warn!("Manual failover requested by replica {}.", view.nodes[replica]);
     }
 
     /// Records the first offset that the paused primary reports. Returns whether to start the election.

@@ -74,7 +74,7 @@ impl Cluster {
             self.stand_for_election(now);
             self.ask_fellows(now);
             if let Some(target) = self.failover.orphans.poll(&mut self.view, now) {
-                log::warn!("Migrating to orphaned master {}", self.view.nodes[target].label());
+                log::warn!("Migrating to orphaned master {}", self.view.nodes[target]);
                 self.become_replica_of(target);
                 self.pending.announce_change();
             }
@@ -190,7 +190,7 @@ impl Cluster {
         if header.current_epoch == self.view.epochs.current {
             self.failover.election.note_request(&self.view, sender, now);
         }
-        let candidate = self.view.nodes[sender].label();
+        let candidate = self.view.nodes[sender].to_string();
         match self.failover.voter.vote(&mut self.view, &self.lease, sender, header, now) {
             Ok(()) => {
                 self.pending.config_changed();

@@ -43,7 +43,7 @@ impl StepDown {
             log::warn!("Unable to find a replica to perform the auto failover on shutdown.");
             return None;
         };
-        log::info!("Perform auto failover to replica {} on shutdown.", node.label());
+        log::info!("Perform auto failover to replica {} on shutdown.", node);
         self.asked.push((node.id, now));
         cluster.send_to(replica, Body::StepDown);
         Some(cluster.settle(now))

@@ -135,7 +135,7 @@ impl Cluster {
         self.view.epochs.current = self.view.epochs.current.saturating_add(1);
         log::info!(
             "configEpoch collision with node {}. configEpoch set to {}",
-            self.view.nodes[sender].label(),
+            self.view.nodes[sender],
             self.view.epochs.current
         );
         self.view.nodes[self.view.me].config_epoch = self.view.epochs.current;
@@ -218,11 +218,11 @@ impl Cluster {
         successor.or(may_follow.then_some(claimer))
     }
 
-    fn follow(&mut self, primary: NodeIx) {
+    pub(in crate::cluster) fn follow(&mut self, primary: NodeIx) {
         if self.view.slots.count(self.view.me) == 0 {
             log::warn!(
                 "Configuration change detected. Reconfiguring myself as a replica of {}",
-                self.view.nodes[primary].label()
+                self.view.nodes[primary]
             );
             self.become_replica_of(primary);
         }
@@ -235,10 +235,7 @@ impl Cluster {
         let grand =
             primary.and_then(|primary| self.view.nodes[primary].replicaof).filter(|grand| *grand != self.view.me);
         let Some(grand) = grand else { return false };
-        log::warn!(
-            "I'm a sub-replica! Reconfiguring myself as a replica of grandmaster {}",
-            self.view.nodes[grand].label()
-        );
+        log::warn!("I'm a sub-replica! Reconfiguring myself as a replica of grandmaster {}", self.view.nodes[grand]);
         self.follow(grand);
         true
     }
@@ -248,8 +245,8 @@ impl Cluster {
             let node = &self.view.nodes[owner];
             log::info!(
                 "Node {} has old slots configuration, sending an UPDATE message about {}",
-                self.view.nodes[sender].label(),
-                node.label()
+                self.view.nodes[sender],
+                node
             );
             let body = Body::Update {
                 config_epoch: node.config_epoch,

@@ -108,7 +108,7 @@ impl Cluster {
             entry.dialing.refused.is_some_and(|(times, first)| times >= REFUSALS && now.since(first) >= REFUSED_MS);
         let was_up = entry.pong_received.is_some() && !entry.is_suspected() && !entry.has_failed();
         if self.view.options.fast_failure_detection && persists && was_up && self.view.looks_crashed(node) {
-            log::info!("Node {} closed its connections and refuses new ones: assuming that it crashed.", entry.label());
+            log::info!("Node {} closed its connections and refuses new ones: assuming that it crashed.", entry);
             self.bus.detector.suspect(&mut self.view, &mut self.pending, node);
             self.fail_if_agreed(node, now);
         }

@@ -134,7 +134,7 @@ impl Cluster {
     pub(super) fn fail_if_agreed(&mut self, node: NodeIx, now: Now) {
         if self.bus.detector.has_quorum(&self.view, node, now) {
             let entry = &self.view.nodes[node];
-            log::info!("Marking node {} as failing (quorum reached).", entry.label());
+            log::info!("Marking node {} as failing (quorum reached).", entry);
             let packet = self.packet(Body::Fail(entry.id));
             mark_failed(&mut self.view, &mut self.pending, node, now);
             self.broadcast(packet);
@@ -146,7 +146,7 @@ impl Cluster {
         let Some(node) = self.view.nodes.find(failed).filter(|node| *node != self.view.me) else { return };
         let entry = &self.view.nodes[node];
         if !entry.has_failed() && !entry.is_in_handshake() {
-            log::info!("FAIL message received from {} about {}", self.view.nodes[sender].label(), entry.label());
+            log::info!("FAIL message received from {} about {}", self.view.nodes[sender], entry);
             if uses_redis_rules(&self.view) {
                 return mark_failed(&mut self.view, &mut self.pending, node, now);
             }

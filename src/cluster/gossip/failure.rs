@@ -224,7 +224,7 @@ fn clear_failure(view: &mut View, pending: &mut Pending, node: NodeIx) {
         false if view.is_voter(node) => "",
         false => "master without slots ",
     };
-    log::info!("Clear FAIL state for node {}: {role}is reachable again.", view.nodes[node].label());
+    log::info!("Clear FAIL state for node {}: {role}is reachable again.", view.nodes[node]);
     let entry = &mut view.nodes[node];
     entry.flags = entry.flags.without(NodeFlags::FAIL);
     (entry.failed_at, entry.fail_received) = (None, None);

@@ -62,7 +62,7 @@ impl Cluster {
             return None;
         }
         self.view.nodes.rename(node, header.sender);
-        log::info!("Handshake with node {} completed.", self.view.nodes[node].label());
+        log::info!("Handshake with node {} completed.", self.view.nodes[node]);
         let entry = &mut self.view.nodes[node];
         entry.flags = entry.flags.without(NodeFlags::HANDSHAKE).with(role_of(header.flags));
         self.pending.config_changed();

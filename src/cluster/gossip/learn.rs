@@ -23,7 +23,7 @@ impl Cluster {
         if is_own_link || is_same || !is_ip_text(ip) || ip.is_empty() || header.bus_port == 0 {
             return;
         }
-        log::warn!("Address updated for node {}, now {ip}:{}", node.label(), header.port);
+        log::warn!("Address updated for node {}, now {ip}:{}", node, header.port);
         self.move_node(sender, ip, (header.port, header.bus_port, header.announced_secondary_port()), now);
     }
 

@@ -65,17 +65,6 @@ pub struct Links {
     pings: u64,
 }
 
-/// What the owner of the sockets knows of a link, for CLUSTER LINKS.
-#[derive(Clone, Copy, Debug)]
-pub struct LinkStats {
-    /// Whether something waits to be written.
-    pub writing: bool,
-    /// Bytes its send buffer has room for.
-    pub send_buffer_allocated: u64,
-    /// Bytes in its send buffer.
-    pub send_buffer_used: u64,
-}
-
 impl Links {
     /// The other end of `link`.
     pub fn peer(&self, link: LinkId) -> Option<&Peer> {

@@ -31,6 +31,7 @@ mod publish;
 mod receive;
 mod send;
 
+pub use super::nodes::LinkStats;
 use super::nodes::{Dialing, Link, NodeIx};
 use super::now::Now;
 use super::stats::MessageKind;
@@ -39,7 +40,6 @@ use super::wire::GossipKind;
 use super::{Action, Cluster, LinkEnd, LinkId, Replication};
 use crate::contract::topology::{NodeFlags, NodeId};
 use crate::resp::Error;
-pub use links::LinkStats;
 use links::{Links, Peer};
 
 #[derive(Debug, Default)]
@@ -124,16 +124,14 @@ impl Cluster {
     }
 
     /// Takes note of a link's figures, for CLUSTER LINKS.
-    pub fn link_stats(&mut self, link: LinkId, figures: LinkStats) {
+    pub fn link_stats(&mut self, link: LinkId, stats: LinkStats) {
         let entry = match self.bus.links.peer(link) {
             Some(Peer::Outbound(node)) => self.view.nodes[*node].link.as_mut(),
             Some(Peer::Inbound { node: Some(node), .. }) => self.view.nodes[*node].inbound_link.as_mut(),
             _ => None,
         };
         if let Some(entry) = entry {
-            entry.writing = figures.writing;
-            entry.send_buffer_allocated = figures.send_buffer_allocated;
-            entry.send_buffer_used = figures.send_buffer_used;
+            entry.stats = stats;
         }
     }
 

@@ -131,7 +131,7 @@ impl Cluster {
 
     /// Somebody else answers where a node was: its address is not known any more.
     fn lose_address(&mut self, node: NodeIx) {
-        log::info!("Node {} is no longer at its address: another node answers there.", self.view.nodes[node].label());
+        log::info!("Node {} is no longer at its address: another node answers there.", self.view.nodes[node]);
         self.bus.links.disconnect(&mut self.view, &mut self.pending, node);
         let entry = &mut self.view.nodes[node];
         entry.flags = entry.flags.with(NodeFlags::NO_ADDRESS);

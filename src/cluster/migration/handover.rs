@@ -126,7 +126,7 @@ impl Handover {
                 if let Some(successor) = view.nodes[sender].replicaof.filter(|primary| *primary != view.me) {
                     return self.handle(view, pending, Event::Replaced { old: sender, successor });
                 }
-                log::warn!("Node {} has not taken the slots that were granted to it", view.nodes[sender].label());
+                log::warn!("Node {} has not taken the slots that were granted to it", view.nodes[sender]);
                 false
             }
             _ => return false,
@@ -156,7 +156,7 @@ impl Handover {
         let Stage::Granted { since, rejects_writes, query } = stage else { return None };
         let (age, node) = (now.mono_ms.saturating_sub(*since), &mut view.nodes[*target]);
         if age >= HOLD_MS && !std::mem::replace(rejects_writes, true) {
-            log::warn!("Node {} has not claimed the granted slots {slots}: rejecting writes to them", node.label());
+            log::warn!("Node {} has not claimed the granted slots {slots}: rejecting writes to them", node);
             pending.publish = true;
             pending.outgoing.push(Action::HandoverIsLate);
         }

@@ -45,10 +45,9 @@ pub(super) struct Migration {
 impl Migration {
     pub fn check_invariants(&self, view: &View) {
         self.handover.check_invariants(view);
-        assert!(
-            self.incremental(view).all(|(.., peer)| view.nodes.get(peer).is_some()),
-            "a migration peer was removed"
-        );
+        for (slot, _, peer) in self.incremental(view) {
+            assert!(view.nodes.get(peer).is_some(), "the peer of {slot:?} was removed");
+        }
         for (slot, source) in view.slots.arrivals() {
             assert_eq!(view.slots.phase(slot, view.me), Phase::Arrived(source), "inconsistent arrival of {slot:?}");
         }
@@ -98,8 +97,7 @@ impl Cluster {
     /// Returns where slots are sent to a node, or asked for.
     pub fn address_of(&self, id: NodeId) -> Option<(String, u16)> {
         let node = &self.view.nodes[self.view.nodes.find(id)?];
-        (!node.ip.is_empty())
-            .then(|| (node.ip.clone(), node.port_for(self.view.options.tls_replication, &self.view.options)))
+        self.view.replication_address(&node.ip, node)
     }
 
     /// Returns whose `slot` is, if it is another node's.
@@ -177,7 +175,7 @@ impl Cluster {
         };
         log::warn!(
             "Slots {slots} may have been granted to node {}: writes to them wait for its answer",
-            self.view.nodes[target].label()
+            self.view.nodes[target]
         );
         self.migration.handover.offer(target, slots, self.migration.sync.changed(&self.view));
         self.migration.handover.grant(&mut self.view, true, now);
@@ -331,8 +329,8 @@ impl Cluster {
         if self.view.slots.redirect(old, successor) {
             log::warn!(
                 "Slots on their way from or to {} have {} for it now.",
-                self.view.nodes[old].label(),
-                self.view.nodes[successor].label()
+                self.view.nodes[old],
+                self.view.nodes[successor]
             );
             self.pending.config_changed();
         }

@@ -168,7 +168,7 @@ fn refusal(replica: &Node) -> Error {
     Error::new(format!(
         "{UNCONFIRMED} Replica {} does not answer, and could still be elected without knowing of this. Try again when it is \
          back, or CLUSTER FORGET it.",
-        replica.label()
+        replica
     ))
 }
 
