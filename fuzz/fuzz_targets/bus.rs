@@ -69,7 +69,7 @@ fn packets_of(me: usize) -> Vec<Packet> {
         Body::ManualFailoverStart,
         Body::Update { config_epoch: 9, node: second, slots: header.slots.clone() },
         Body::OpenSlots(OpenSlots {
-            by_hand: vec![OpenSlot { slot, direction: Direction::Migrating, other: second }],
+            per_key: vec![OpenSlot { slot, direction: Direction::Migrating, other: second }],
             offer: Some((first, header.slots.clone())),
         }),
         Body::OpenSlotsKnown,

@@ -1,4 +1,4 @@
-//! The lines of CLUSTER NODES, which are those of nodes.conf too. Their grammar is in [`nodes_conf`](super::nodes_conf).
+//! Formats CLUSTER NODES and nodes.conf. See [`nodes_conf`](super::nodes_conf) for the grammar.
 
 use super::nodes::{Node, NodeIx, NodeTable};
 use super::now::Now;
@@ -22,42 +22,36 @@ pub(super) const FLAG_NAMES: [(NodeFlags, &str); 8] = [
     (NodeFlags::NO_FAILOVER, "nofailover"),
 ];
 
-/// Writes the lines of CLUSTER NODES. One walk over the slots serves every line.
 pub struct Describer<'c> {
     nodes: &'c NodeTable,
     slots: &'c SlotMap,
     options: &'c Options,
     /// By owner, then by slot.
     runs: Vec<Run>,
-    /// Whether it is for somebody who speaks TLS.
     tls: bool,
-    /// Whether it is for nodes.conf.
     for_file: bool,
 }
 
-/// What a line takes, and a bit more, so that the text of a thousand is not moved ten times.
+/// Bytes preallocated per line.
 const USUAL_LINE: usize = 160;
 
 impl<'c> Describer<'c> {
-    /// A describer of these nodes and slots, with their main ports.
     pub fn new(View { nodes, slots, options, .. }: &'c View) -> Self {
         let mut runs = slots.runs().to_vec();
         runs.sort_by_key(|run| run.owner);
         Describer { nodes, slots, options, runs, tls: options.tls_cluster, for_file: false }
     }
 
-    /// The same for nodes.conf. A slot of this node that its source may still claim is open there, as one on its way here:
-    /// a restart must not make this node forget it. For everybody else it has arrived.
+    /// Selects the nodes.conf format, which persists Arrived slots as importing.
     pub fn for_file(self) -> Self {
         Describer { for_file: true, ..self }
     }
 
-    /// The same for a client that came over TLS, or without.
     pub fn for_client(self, tls: bool) -> Self {
         Describer { tls, ..self }
     }
 
-    /// The lines of all nodes that have none of the flags `without`, each with its line end.
+    /// Formats all nodes that have none of the flags in `without`.
     pub fn all(&self, without: NodeFlags) -> String {
         let mut text = String::with_capacity(USUAL_LINE * self.nodes.len());
         for (ix, _) in self.nodes.iter().filter(|(_, node)| !node.flags.any(without)) {
@@ -67,7 +61,7 @@ impl<'c> Describer<'c> {
         text
     }
 
-    /// The line of one node, without a line end.
+    /// Formats one node, without a newline.
     pub fn line(&self, ix: NodeIx) -> String {
         let mut line = String::new();
         self.write_line(&mut line, ix);
@@ -113,11 +107,11 @@ impl<'c> Describer<'c> {
         }
     }
 
-    /// A slot open both ways is told as migrating only, as Redis does.
+    /// Reports a slot that is open in both directions as migrating, as Redis does.
     fn open_slots(&self) -> BTreeMap<Slot, (char, NodeIx)> {
         let importing = self.slots.all_open(Direction::Importing).map(|(slot, other)| (slot, ('<', other)));
         let migrating = self.slots.all_open(Direction::Migrating).map(|(slot, other)| (slot, ('>', other)));
-        let arrived = self.slots.arrivals_by_hand().filter(|_| self.for_file).map(|(slot, other)| (slot, ('<', other)));
+        let arrived = self.slots.per_key_arrivals().filter(|_| self.for_file).map(|(slot, other)| (slot, ('<', other)));
         arrived.chain(importing).chain(migrating).collect()
     }
 }

@@ -1,18 +1,17 @@
-//! Epochs: the logical clock by which nodes agree whose claim to a slot is the newer one.
+//! Epochs: the logical clock that orders slot claims.
 
 use super::nodes::{NodeIx, NodeTable};
 
-/// What this node knows of the cluster's time. Both only ever grow, but for CLUSTER RESET HARD.
+/// Both values are monotonic, except across CLUSTER RESET HARD.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Epochs {
-    /// The greatest epoch this node has seen.
     pub current: u64,
     /// The epoch of the last election this node voted in.
     pub last_vote: u64,
 }
 
 impl Epochs {
-    /// Catches up with the configuration epochs of `nodes`: a file edited by hand may be behind them.
+    /// Raises the current epoch to the highest config epoch, in case nodes.conf was edited.
     pub fn catch_up(&mut self, nodes: &NodeTable) {
         self.current = self.greatest(nodes);
     }
@@ -22,10 +21,8 @@ impl Epochs {
         nodes[node].config_epoch != 0 && nodes[node].config_epoch == self.greatest(nodes)
     }
 
-    /// Gives `node` a configuration epoch greater than all that are known, without asking anybody.
-    ///
-    /// Two nodes that do this at once get the same epoch; the collision rule of the bus sorts them out.
-    pub fn outbid(&mut self, nodes: &mut NodeTable, node: NodeIx) {
+    /// Gives `node` the highest config epoch without an election. Gossip resolves collisions.
+    pub fn bump(&mut self, nodes: &mut NodeTable, node: NodeIx) {
         self.current = self.greatest(nodes).saturating_add(1);
         nodes[node].config_epoch = self.current;
         log::warn!("New configEpoch set to {}", self.current);
@@ -50,7 +47,7 @@ mod tests {
         let mut epochs = Epochs::default();
         assert!(!epochs.is_greatest(&nodes, a), "zero is no epoch");
         for (node, other) in [(a, b), (b, a), (a, b)] {
-            epochs.outbid(&mut nodes, node);
+            epochs.bump(&mut nodes, node);
             assert!(epochs.is_greatest(&nodes, node) && !epochs.is_greatest(&nodes, other));
         }
         assert_eq!((nodes[a].config_epoch, nodes[b].config_epoch, epochs.current), (3, 2, 3));

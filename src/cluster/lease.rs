@@ -1,31 +1,21 @@
-//! Leases: how a primary knows that it has not been replaced, and how the others find a silent one before the node timeout.
+//! Leader leases: a primary that holds one has not been replaced.
 //!
-//! # The rule
+//! A primary sends its clock in a ping. A voter that agrees on its slots and has not voted against it echoes the timestamp, and
+//! promises not to elect a successor for one lease time. With a quorum, the lease lasts 90% of that time from the timestamp.
 //!
-//! A primary asks by a ping with the time of its clock. A voter that takes it for the owner of its slots, and has not voted against
-//! it, sends the time back, and elects no successor for one lease time. The primary holds a lease from the time that a majority has
-//! sent back, for a tenth less than that.
+//! Any election quorum includes one of these voters, so the lease expires first. Only clock rates must agree. A forward jump of
+//! the wall clock, as after a machine suspension, voids the lease. A new or restarted voter assumes that it has just promised.
 //!
-//! A successor needs a majority too. One voter is in both, and its promise began after the primary asked: so the lease is over
-//! first. Clocks need not agree, only go about equally fast. A stopped process finds its time gone by. A suspended machine shows
-//! by a wall clock that is ahead of the monotonic one: any such jump ends the lease. A new voter, or one that was started again,
-//! does as if it had just promised.
+//! Voters are contacted only for these uses:
 //!
-//! # What it is used for
+//! - Replies under `ack-policy` and `read-policy` require a lease ([`Tenure`]).
+//! - With a [short lease](super::options::Options::has_short_lease), a primary with eligible replicas stops serving unless all of
+//!   them, or a quorum, reply within the lease time. Peers suspect it after that time, and a replica starts no election until its
+//!   own promise expires. The bus core replies, so load on data cores has no effect.
+//! - A lease ends the rejoin delay early.
 //!
-//! - Replies under `ack-policy` and `read-policy` are confirmed while it is held ([`Cluster::tenure`]).
-//! - With a [short lease](super::options::Options::has_short_lease), a primary that has heirs stops serving when neither all of
-//!   these nor a majority have answered for a lease time. It says so ([`Terms::lapses`]), and the others suspect it after that much
-//!   silence. An heir starts no election while its own promise lasts. The bus core answers, so busy data cores do not matter.
-//! - A primary that was in the minority serves again as soon as it holds one.
-//!
-//! Voters are asked only when needed for these: otherwise the cost does not grow with the cluster.
-//!
-//! # Limits
-//!
-//! A crashed process (`gossip/crash.rs`) holds no lease. If a proxy closes all connections of a primary without the primary
-//! noticing, reads can be stale for a lease time. So they can after `CLUSTER FAILOVER FORCE` or `TAKEOVER`. With a node of Redis or
-//! Valkey in the cluster there are no leases.
+//! A crashed process (`gossip/crash.rs`) forfeits its lease. Reads can be stale for one lease time if a proxy closes all of a
+//! primary's connections unnoticed, and after `CLUSTER FAILOVER FORCE` or `TAKEOVER`. Redis or Valkey nodes disable leases.
 
 use super::LinkId;
 use super::nodes::{Node, NodeIx};
@@ -34,16 +24,16 @@ use super::pending::Pending;
 use super::view::View;
 use crate::contract::topology::NodeId;
 
-/// A lease is renewed so often within its time.
+/// Renewals per lease time.
 const RENEWALS: u64 = 6;
 
-/// How often it is requested while clients wait for it.
+/// The retry interval while clients wait for a lease.
 const RETRY_MS: u64 = 90;
 
-/// How long voters are asked after a reply last had to be confirmed.
+/// How long renewals continue after a reply last needed a lease.
 const WANTED_MS: u64 = 60_000;
 
-/// How far the wall clock may run ahead between two looks.
+/// The tolerated forward jump of the wall clock.
 const JUMP_MS: u64 = 50;
 
 /// Whether a primary may confirm replies.
@@ -51,7 +41,7 @@ const JUMP_MS: u64 = 50;
 pub enum Tenure {
     /// It holds a lease.
     Held,
-    /// Not now.
+    /// The lease has expired or is not granted yet.
     InDoubt,
     /// It was replaced.
     Lost,
@@ -59,33 +49,32 @@ pub enum Tenure {
     Unleased,
 }
 
-/// This node's own lease. Times are of the monotonic clock.
+/// This node's lease. All times are monotonic.
 #[derive(Debug, Default)]
 pub(super) struct Lease {
-    /// See [`Terms`].
+    /// See [`Terms`](super::wire::Terms).
     is_strict: bool,
     lapses: bool,
     wanted_until: u64,
-    asked_at: u64,
-    /// How long the leases are that were asked for from `valid_from` on. Earlier ones are void.
+    requested_at: u64,
+    /// The duration of leases requested since `valid_from`. Earlier ones are void.
     time_ms: u64,
     valid_from: u64,
-    /// From when a majority has granted it.
+    /// The latest timestamp granted by a quorum.
     held_from: Option<u64>,
-    /// When nobody was about to replace this node, by the word of a majority or of all heirs.
+    /// The latest timestamp granted by a quorum or by all eligible replicas.
     safe_at: u64,
-    /// When slots were last taken from it that it had not given away.
+    /// When this node last lost slots that were not migrating.
     deposed_at: Option<u64>,
-    /// The clocks at the last look, and since when there was no long gap between looks.
+    /// The last clock reading.
     clocks: Option<Now>,
     awake_since: u64,
     voter_since: Option<u64>,
-    /// Whom this replica has told that it is an heir, and over which link.
-    heirship_told: Option<(NodeId, LinkId)>,
+    /// The primary and link last notified of this replica's eligibility.
+    notified: Option<(NodeId, LinkId)>,
 }
 
 impl Lease {
-    /// Takes note that another node has taken this one's place.
     pub fn depose(&mut self) {
         self.deposed_at = self.clocks.map(|now| now.mono_ms);
     }
@@ -133,20 +122,20 @@ impl Lease {
     }
 
     /// Ends the lease if the machine may have been suspended, or the lease time has changed.
-    pub fn notice_clocks(&mut self, view: &View, now: Now) {
+    pub fn check_clocks(&mut self, view: &View, now: Now) {
         let time_ms = view.options.lease_ms();
         let last = self.clocks.replace(now).unwrap_or(now);
         let has_jumped = now.unix_ms.saturating_sub(last.unix_ms) > now.since(last) + JUMP_MS;
         if std::mem::replace(&mut self.time_ms, time_ms) != time_ms || has_jumped {
-            (self.held_from, self.valid_from, self.asked_at) = (None, now.mono_ms + 1, 0);
+            (self.held_from, self.valid_from, self.requested_at) = (None, now.mono_ms + 1, 0);
         }
         if now.since(last) > time_ms / 3 {
             self.awake_since = now.mono_ms;
         }
     }
 
-    /// Has the state follow the lease.
-    pub fn notice_lapse(&mut self, view: &mut View, pending: &mut Pending, now: Now) {
+    /// Updates the cluster state when the lease expires or is regained.
+    pub fn check_expiry(&mut self, view: &mut View, pending: &mut Pending, now: Now) {
         let has_expired = self.lapses && !self.lasts(self.safe_at, now);
         let has_lapsed = view.is_voter(view.me) && (has_expired || view.looks_crashed_to_others());
         if has_lapsed && !has_expired {
@@ -154,7 +143,7 @@ impl Lease {
             pending.publish |= view.state.rejoin(now);
         }
         if std::mem::replace(&mut view.state.has_lapsed, has_lapsed) != has_lapsed {
-            pending.look = true;
+            pending.evaluate = true;
             if has_lapsed {
                 log::warn!(
                     "The lease has expired: rejecting commands until the other nodes are reachable. Check the cluster bus port."
@@ -170,21 +159,21 @@ impl Lease {
         let lapses = is_voter && view.options.has_short_lease() && view.foreign_nodes == 0 && may_be_replaced;
         let is_down = view.state.has_lapsed || is_rejoining(view, now);
         self.voter_since = is_voter.then(|| self.voter_since.unwrap_or(now.mono_ms));
-        // Others suspect it early for as long as they have not heard otherwise.
+        // Peers apply the previous timeout until they are notified.
         pending.announce |= self.lapses != lapses && is_voter;
         if !std::mem::replace(&mut self.lapses, lapses) {
             self.safe_at = now.mono_ms;
         }
         let is_missed = now.mono_ms < self.wanted_until && self.held_from.is_none_or(|from| !self.lasts(from, now));
         let period = if is_missed || is_down { RETRY_MS } else { self.time_ms / RENEWALS };
-        now.mono_ms >= self.asked_at + period
+        now.mono_ms >= self.requested_at + period
     }
 
     /// Returns the primary if it must be notified that this replica is eligible. It uses no short lease until then.
     pub fn primary_to_notify(&mut self, view: &View) -> Option<NodeId> {
-        let primary = view.myself().replicaof.map(|primary| &view.nodes[primary]).filter(|_| view.is_heir());
+        let primary = view.myself().replicaof.map(|primary| &view.nodes[primary]).filter(|_| view.is_eligible());
         let link = primary.and_then(|primary| Some((primary.id, primary.link?.id)));
-        let has_changed = std::mem::replace(&mut self.heirship_told, link) != link;
+        let has_changed = std::mem::replace(&mut self.notified, link) != link;
         link.filter(|_| has_changed).map(|(primary, _)| primary)
     }
 
@@ -200,11 +189,11 @@ impl Lease {
         let (asked, links): (Vec<NodeIx>, Vec<LinkId>) =
             asked.filter_map(|(ix, node)| Some((ix, node.link?.id))).unzip();
         asked.into_iter().for_each(|node| _ = view.nodes[node].ping_sent.get_or_insert(now));
-        self.asked_at = now.mono_ms;
+        self.requested_at = now.mono_ms;
         Some(links)
     }
 
-    /// Takes note that `node` grants the lease that was asked for at `stamp`.
+    /// Records that `node` granted the lease requested at `stamp`.
     pub fn record_grant(&mut self, view: &mut View, pending: &mut Pending, node: NodeIx, stamp: u64, now: Now) {
         if !(self.valid_from..=now.mono_ms).contains(&stamp) {
             return;
@@ -215,17 +204,17 @@ impl Lease {
         if view.is_voter(node) && self.held_from < Some(stamp) && voters.count() >= view.quorum() {
             self.held_from = Some(stamp);
             view.state.lease_granted(stamp);
-            pending.look |= view.state.down().is_some();
+            pending.evaluate |= view.state.down().is_some();
         }
         // Without a quorum such a primary confirms no write, so its replicas must be free to replace it.
         let needs_quorum = view.options.ack_replicas > 0 && now.mono_ms < self.wanted_until;
-        let by_heirs = || !needs_quorum && eligible_replicas(view).map(has_granted).min() == Some(true);
-        if self.safe_at < stamp && (self.held_from >= Some(stamp) || by_heirs()) {
+        let by_replicas = || !needs_quorum && eligible_replicas(view).map(has_granted).min() == Some(true);
+        if self.safe_at < stamp && (self.held_from >= Some(stamp) || by_replicas()) {
             self.safe_at = stamp;
         }
     }
 
-    /// Returns for how long this voter must not elect `candidate` in the place of `primary`.
+    /// Returns the time until this voter may elect `candidate` to replace `primary`.
     pub fn promised_for(&self, view: &View, primary: NodeIx, candidate: NodeIx, now: Now) -> u64 {
         let node = &view.nodes[primary];
         if has_forfeited_lease(view, primary) {
@@ -236,7 +225,7 @@ impl Lease {
         node.lease.promised_until.max(unknown).saturating_sub(now.mono_ms)
     }
 
-    /// Returns whether a node that was silent for so long has stopped serving, if it runs at all.
+    /// Returns whether `node` must have stopped serving after `silence` milliseconds.
     pub fn has_outlasted_lease(&self, view: &View, node: NodeIx, silence: u64, now: Now) -> bool {
         let (terms, listened) = (view.nodes[node].terms(), now.mono_ms.saturating_sub(self.awake_since));
         terms.lapses && view.options.fast_failure_detection && silence.min(listened) > terms.lease_ms.into()
@@ -259,15 +248,15 @@ pub(super) fn count_foreign_nodes(view: &mut View, pending: &mut Pending) {
     match (before, count) {
         (0, 1..) => log::warn!(
             "This cluster has nodes that are not coreslot, or too old: there are no leases, and ack-policy replicas and \
-                 read-policy lease can't be kept in a failover."
+                 read-policy lease are not guaranteed across a failover."
         ),
-        (1.., 0) => log::warn!("All nodes of this cluster keep leases now."),
+        (1.., 0) => log::warn!("All cluster nodes now support leases."),
         _ => {}
     }
 }
 
 fn eligible_replicas(view: &View) -> impl Iterator<Item = &Node> {
-    view.nodes.replicas_of(view.me).map(|(_, node)| node).filter(|node| node.terms().is_heir)
+    view.nodes.replicas_of(view.me).map(|(_, node)| node).filter(|node| node.terms().is_eligible)
 }
 
 fn is_rejoining(view: &View, now: Now) -> bool {
@@ -282,13 +271,13 @@ mod tests {
     #[test]
     fn a_lease_needs_a_quorum_and_ends_on_expiry_or_a_clock_jump() {
         let (mut view, mut lease) = (view_of(0), Lease::default());
-        lease.notice_clocks(&view, at(0));
+        lease.check_clocks(&view, at(0));
         for (node, status) in [(0, Tenure::InDoubt), (3, Tenure::InDoubt), (1, Tenure::Held)] {
             lease.record_grant(&mut view, &mut Pending::default(), NodeIx(node), 10, at(20));
             assert_eq!(lease.status(&view, at(20)), status);
         }
         assert_eq!(lease.status(&view, at(10 + view.options.lease_ms() * 9 / 10)), Tenure::InDoubt);
-        lease.notice_clocks(&view, Now { unix_ms: 1000, mono_ms: 30 });
+        lease.check_clocks(&view, Now { unix_ms: 1000, mono_ms: 30 });
         assert_eq!(lease.status(&view, at(30)), Tenure::InDoubt);
     }
 }

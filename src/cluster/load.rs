@@ -1,4 +1,4 @@
-//! A node out of its nodes.conf, and back into one.
+//! Conversion between [`Cluster`] and nodes.conf.
 
 use super::Cluster;
 use super::describe::Describer;
@@ -17,16 +17,16 @@ use rand_xoshiro::Xoshiro256PlusPlus;
 /// Why a node cannot start from its nodes.conf.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LoadError {
-    /// The file is not one.
+    /// The file is corrupt.
     #[error(transparent)]
     Corrupt(#[from] Corrupt),
-    /// The directives cannot be.
+    /// The options are invalid.
     #[error(transparent)]
     Options(#[from] OptionsError),
 }
 
 impl Cluster {
-    /// The node that wrote `text`. What the directives announce goes before what the text says of this node.
+    /// Restores a node from nodes.conf. Announced addresses in `options` take precedence.
     pub fn load(options: Options, random: Xoshiro256PlusPlus, text: &str, now: Now) -> Result<Cluster, LoadError> {
         let conf = NodesConf::parse(text)?;
         let nodes = load_nodes(&conf, options.tls_cluster, now)?;
@@ -39,7 +39,7 @@ impl Cluster {
         for (source, slots) in &conf.arrived {
             let Some(source) = cluster.view.nodes.find(*source).filter(|source| *source != me) else { continue };
             let mine = slots.iter().filter(|slot| cluster.view.slots.owner(*slot) == Some(me)).collect::<Vec<_>>();
-            cluster.view.slots.arrive_whole(mine, source);
+            cluster.view.slots.arrive_atomic(mine, source);
         }
         if let Some((target, slots)) = conf.handover {
             cluster.resume_handover(target, slots, now);
@@ -47,7 +47,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// The text of this node's nodes.conf. Nodes in handshake have no real name yet and stay out.
+    /// Serializes nodes.conf, omitting nodes in handshake.
     pub fn nodes_conf(&self) -> String {
         let lines = Describer::new(&self.view).for_file().all(NodeFlags::HANDSHAKE);
         let Epochs { current, last_vote } = self.view.epochs;
@@ -55,19 +55,18 @@ impl Cluster {
             .migration
             .handover
             .offered(&self.view)
-            .map(|(target, slots)| whole(HANDOVER, target, slots))
+            .map(|(target, slots)| peer_slots(HANDOVER, target, slots))
             .unwrap_or_default();
-        let arrived = self.view.slots.arrivals_as_whole();
+        let arrived = self.view.slots.atomic_arrivals();
         let arrived: String =
-            arrived.map(|(source, slots)| whole(ARRIVED, self.view.nodes[source].id, slots)).collect();
+            arrived.map(|(source, slots)| peer_slots(ARRIVED, self.view.nodes[source].id, slots)).collect();
         let disclaimed = Some(self.view.slots.disclaimed()).filter(|slots| !slots.is_empty());
         let disclaimed = disclaimed.map(|slots| format!(" {DISCLAIMED} {}", ranges(&slots))).unwrap_or_default();
         format!("{lines}vars currentEpoch {current} lastVoteEpoch {last_vote}{handover}{arrived}{disclaimed}\n")
     }
 }
 
-/// A variable that tells of slots that change hands as a whole.
-fn whole(name: &str, other: NodeId, slots: &SlotSet) -> String {
+fn peer_slots(name: &str, other: NodeId, slots: &SlotSet) -> String {
     format!(" {name} {other}:{}", ranges(slots))
 }
 
@@ -75,7 +74,7 @@ fn ranges(slots: &SlotSet) -> String {
     slots.to_string().replace(' ', ",")
 }
 
-/// The nodes that have a line, and those that are only named by one. Lines may name nodes of later lines.
+/// Loads all listed or referenced nodes. Forward references are allowed.
 fn load_nodes(conf: &NodesConf, tls_cluster: bool, now: Now) -> Result<NodeTable, Corrupt> {
     let mut nodes = NodeTable::default();
     for line in &conf.nodes {
@@ -105,11 +104,11 @@ fn node_of(line: &NodeLine, tls_cluster: bool, now: Now) -> Node {
     node.hostname.clone_from(&line.address.hostname);
     (node.port, node.secondary_port) = line.address.client_ports(tls_cluster);
     node.bus_port = line.address.bus_port;
-    // The moments themselves are of another life of the process; that there were any is what counts.
+    // Timestamps from the previous process are meaningless; keep only their presence.
     node.ping_sent = line.pinged.then_some(now);
     node.pong_received = line.answered.then_some(now);
     node.failed_at = node.has_failed().then_some(now);
-    // A replica's line holds the epoch of whom this node took for its primary. It may have been elected under an older one.
+    // A replica's line holds its presumed primary's epoch, but it may have been elected under a lower one.
     node.config_epoch = if node.is_replica() && !node.is_myself() { 0 } else { line.config_epoch };
     node
 }
@@ -129,7 +128,7 @@ fn load_slots(conf: &NodesConf, nodes: &NodeTable) -> Result<SlotMap, Corrupt> {
     }
     for line in &conf.nodes {
         for (slot, direction, other) in &line.open {
-            // Who imports a slot that is its own has done so: its source may not know yet.
+            // An Arrived slot is persisted as both owned and importing.
             if *direction == Direction::Importing && slots.owner(*slot) == nodes.find(line.id) {
                 slots.arrive(*slot, known(*other));
             } else {

@@ -47,7 +47,7 @@ use std::sync::Arc;
 use view::View;
 use wire::{GossipKind, Packet};
 
-/// What the owner of the control plane has to do, in this order, before the reply of the command leaves.
+/// A side effect. The driver executes actions in order, before it replies to the command that caused them.
 #[derive(Clone, Debug)]
 pub enum Action {
     /// Stop replicating and serve as a primary.
@@ -61,18 +61,16 @@ pub enum Action {
     },
     /// Delete every key of the node.
     FlushAll,
-    /// Write nodes.conf, and have it on the disk. If that fails, the rest of the list must not be done: a vote or a claim
-    /// that a crash would make forgotten could be given twice. The text is [`Cluster::nodes_conf`], now or when it can be
-    /// written: several lists may share one.
+    /// Write and fsync [`Cluster::nodes_conf`]; saves may be batched. On failure, drop the remaining actions, or a vote or claim
+    /// could be repeated after a crash.
     SaveConfig,
-    /// Write nodes.conf, so that it outlives the process, and have it on the disk soon. If that fails, the rest of the
-    /// list must not be done.
+    /// Like [`Action::SaveConfig`], but fsync may be deferred.
     WriteConfig,
     /// Send this to every data core.
     PublishTopology(Arc<Topology>),
-    /// Connect to a node's bus and call it this; answer with [`Cluster::opened`] or [`Cluster::closed`].
+    /// Connect to a bus port, then call [`Cluster::opened`] or [`Cluster::closed`].
     Connect {
-        /// What the link will be called.
+        /// The ID of the new link.
         link: LinkId,
         /// The node's address.
         ip: String,
@@ -81,67 +79,64 @@ pub enum Action {
     },
     /// Send a packet over a link, if it is still open.
     Send(LinkId, Arc<Packet>),
-    /// Close a link, if it is still open; it is not answered with [`Cluster::closed`].
+    /// Close a link without calling [`Cluster::closed`].
     Close(LinkId),
-    /// Delete the keys of these slots: they are another node's now.
+    /// Delete the keys of these slots.
     DropSlots(Vec<Slot>),
-    /// Hold back the clients' writes until this time (Unix, ms), for a manual failover; none: no longer.
+    /// Pause writes for a manual failover until this Unix time in ms, or resume them if `None`.
     PauseWrites(Option<u64>),
-    /// Slots that were granted to another node have moved (true), or are served here again. If [`Cluster::handover_noted`]
-    /// says of this number that it is news, writes held for that go on.
+    /// A numbered handover ended, and its slots moved if true. Resume writes if [`Cluster::handover_noted`] returns true.
     HandedOver(u64, bool),
-    /// Granted slots were not claimed in time: writes that are held for them go on, to be refused.
+    /// Granted slots were not claimed in time. Unpause their writes so that they are rejected.
     HandoverIsLate,
-    /// A replica, or the source of a slot, has confirmed what it was told: try again what was refused for lack of that.
+    /// Retry operations that await confirmation from a replica or a migration source.
     Confirmed,
     /// Hand messages to the subscribers on this node.
     Deliver(Publications),
 }
 
-/// A connection of the bus. Links that others made to this node are numbered by the owner of the sockets from
-/// [`LinkId::INBOUND`] on; those this node makes, by the control plane, below it.
+/// Identifies a bus connection. The driver numbers inbound links, and the control plane outbound ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkId(pub u64);
 
 impl LinkId {
-    /// The first number of a link that another node made.
+    /// The lowest inbound link ID.
     pub const INBOUND: u64 = 1 << 63;
 
-    /// Returns whether another node made it.
+    /// Returns whether the peer opened the link.
     pub fn is_inbound(self) -> bool {
         self.0 >= LinkId::INBOUND
     }
 }
 
-/// Why a link is gone.
+/// Why a link closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkEnd {
     /// The connection was refused: nothing listens on the bus port, or a firewall rejects it.
     Refused,
     /// The other side closed it with a FIN.
     Closed,
-    /// Anything else: reset, unreachable, too much to send, a malformed packet.
+    /// Reset, unreachable, send buffer overflow or protocol error.
     Lost,
 }
 
-/// What the owner of the data knows, as of now, for the regular work of the control plane.
+/// The replication state that the driver reports.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Replication {
     /// This node's replication offset; 0 while the data is missing.
     pub offset: u64,
-    /// Whether a replica's data is being replaced: it does not stand for election, as all would be lost.
+    /// Whether a replica's dataset is being replaced, which makes it ineligible.
     pub data_missing: bool,
-    /// A replica's: milliseconds since its primary was last heard, `None` if it never was since the start.
+    /// The time since the last contact with the primary; `None` if there was none since startup.
     pub primary_silent_ms: Option<u64>,
     /// Whether a replica's link to its primary is up and it has the primary's data; whether a primary has a replica online.
     pub link_up: bool,
-    /// A primary's, after [`Action::PauseWrites`]: whether every data core holds its writes back, and `offset` counts
-    /// all that were executed before.
+    /// Whether all data cores have applied [`Action::PauseWrites`] and `offset` is final.
     pub writes_paused: bool,
 }
 
 impl Replication {
-    /// Returns the same for a replica whose link is still that to a former primary.
+    /// Clears the link state after a change of primary.
     pub fn without_link(self) -> Replication {
         Replication { primary_silent_ms: None, link_up: false, ..self }
     }
@@ -157,14 +152,14 @@ pub struct Cluster {
     lease: Lease,
     failover: failover::Failover,
     migration: migration::Migration,
-    /// The primary's address by which the owner of the data was last told to replicate.
+    /// The address in the last [`Action::Replicate`].
     following: Option<(String, u16)>,
     /// Whether the last attempt to save failed.
     saves_fail: bool,
 }
 
 impl Cluster {
-    /// A node that knows nobody, owns nothing, and has a new random name.
+    /// Creates a primary with a random ID, no peers and no slots.
     pub fn new(options: Options, mut random: Xoshiro256PlusPlus) -> Result<Cluster, OptionsError> {
         let mut nodes = NodeTable::default();
         let myself = Node::new(random_id(&mut random), NodeFlags::MYSELF.with(NodeFlags::PRIMARY));
@@ -200,20 +195,19 @@ impl Cluster {
         assert!(!(self.hands_over() && self.is_in_manual_failover()), "slots are granted during a manual failover");
     }
 
-    /// Refuses changed directives that [`reconfigure`](Cluster::reconfigure) would refuse. The bus stays where it is,
-    /// whatever port clients are told.
+    /// Validates options for [`reconfigure`](Cluster::reconfigure), keeping the current bus port.
     pub fn check(&self, options: Options) -> Result<Options, OptionsError> {
         let options = Options { bus_port: self.view.options.own_bus_port(), ..options };
         options.check().map(|()| options)
     }
 
-    /// Takes over changed directives (CONFIG SET).
+    /// Applies changed options (CONFIG SET).
     pub fn reconfigure(&mut self, options: Options, now: Now) -> Result<Vec<Action>, OptionsError> {
         let options = self.check(options)?;
         let announced_before = self.view.options.announce_ip.is_some();
         self.view.options = options;
         if announced_before && self.view.options.announce_ip.is_none() {
-            // What was announced is no longer true; the bus finds the address out again.
+            // Rediscover the address from inbound links.
             self.view.nodes[self.view.me].ip.clear();
         }
         let before = self.view.announcement();
@@ -225,48 +219,45 @@ impl Cluster {
         Ok(self.settle(now))
     }
 
-    /// The time-driven part, to be called ten times a second. The first call saves and publishes the start's state.
+    /// Runs the timers; call every 100 ms. The first call saves and publishes the initial state.
     pub fn tick(&mut self, now: Now) -> Vec<Action> {
         #[cfg(debug_assertions)]
         self.check_invariants();
-        self.notice_stop(now);
-        self.converse(now);
+        self.check_suspension(now);
+        self.gossip_tick(now);
         self.lease_tick(now);
         self.failover_tick(now);
         self.handover_tick(now);
-        self.pending.look |= self.view.state.down().is_some();
+        self.pending.evaluate |= self.view.state.down().is_some();
         self.pending.write |= self.pending.write_later;
         self.pending.publish |= self.pending.publish_later;
         self.settle(now)
     }
 
-    /// Finds out, out of turn, whether this process was stopped for long. If so, a primary takes no writes until the others
-    /// have answered.
+    /// Checks for a long process suspension, after which a primary rejects writes until a quorum replies.
     pub fn was_stopped(&mut self, now: Now) -> Vec<Action> {
-        self.notice_stop(now);
+        self.check_suspension(now);
         self.settle(now)
     }
 
-    /// Notes that the configuration was not saved: it is to be saved, and to take effect, with the next call. Until
-    /// then commands change nothing more.
+    /// Records a failed save and schedules a retry. Commands cannot change the configuration until it succeeds.
     pub fn save_failed(&mut self) {
         self.saves_fail = true;
-        // The word whom to replicate may be among what was not done.
+        // The dropped actions may have included `Replicate`.
         self.following.iter_mut().for_each(|(ip, _)| ip.clear());
         self.pending.config_changed();
     }
 
-    /// All that was to be saved up to some call is.
+    /// Records a successful save.
     pub fn saved(&mut self) {
         self.saves_fail = false;
     }
 
-    /// Brings the slot map into line with the keys that were loaded from disk: `populated` are the slots that hold
-    /// any. A slot of nobody becomes this node's; a slot of another node is marked as imported from it, so that the
-    /// keys are not lost and `redis-cli --cluster fix` sees them.
+    /// Reconciles the slot map with the slots `populated` from disk. Claims unassigned ones, and marks those of other nodes as
+    /// importing so that `redis-cli --cluster fix` finds their keys.
     pub fn adopt_loaded(&mut self, populated: impl IntoIterator<Item = Slot>, now: Now) -> Vec<Action> {
         if self.view.nodes[self.view.me].is_replica() {
-            return Vec::new(); // A replica's keys are its primary's business.
+            return Vec::new(); // Only primaries claim slots.
         }
         for slot in populated {
             let number = slot.number();
@@ -289,17 +280,17 @@ impl Cluster {
         self.settle(now)
     }
 
-    /// This node's name.
+    /// Returns this node's ID.
     pub fn my_id(&self) -> NodeId {
         self.myself().id
     }
 
-    /// Returns whether this node knows a node of this name that a majority takes for failed.
+    /// Returns whether the node is marked FAIL.
     pub fn has_failed(&self, id: NodeId) -> bool {
         self.view.nodes.find(id).is_some_and(|node| self.view.nodes[node].has_failed())
     }
 
-    /// Returns whether this node copies another.
+    /// Returns whether this node replicates a known primary.
     pub fn is_replica(&self) -> bool {
         self.myself().replicaof.is_some()
     }
@@ -309,12 +300,12 @@ impl Cluster {
         self.view.state.down().is_some()
     }
 
-    /// Returns whether this node serves nothing for a few seconds more, while others may.
+    /// Returns whether this node is in its startup or rejoin delay.
     pub fn is_joining(&self) -> bool {
         matches!(self.view.state.down(), Some(DownReason::Starting | DownReason::Rejoining))
     }
 
-    /// Returns where the primary that this node copies is, if it copies one and that is known.
+    /// Returns the replication address of this node's primary, if known.
     pub fn primary_address(&self) -> Option<(String, u16)> {
         let primary = &self.view.nodes[self.myself().replicaof?];
         // Another node may have taken over its IP address.
@@ -326,15 +317,12 @@ impl Cluster {
         &self.view.nodes[self.view.me]
     }
 
-    /// Gives `slot` to `owner`. A primary's first slot makes it a target for migrating replicas, if there are any:
-    /// in a cluster with replicas it would otherwise stay without one.
+    /// Assigns `slot`. In a cluster with replicas, a primary's first slot makes it a target for replica migration.
     fn assign(&mut self, slot: Slot, owner: NodeIx) {
         self.view.slots.assign(slot, owner);
         if owner != self.view.me {
-            // What is another's does not leave from here.
             self.view.slots.close(slot, Direction::Migrating);
         } else {
-            // It has a place of its own again.
             self.failover.successor = None;
         }
         if self.view.slots.count(owner) == 1 && self.view.nodes.iter().any(|(_, node)| node.replicaof.is_some()) {
@@ -343,7 +331,6 @@ impl Cluster {
         }
     }
 
-    /// Removes every trace of a node.
     fn forget(&mut self, node: NodeIx) {
         assert!(node != self.view.me, "a node does not forget itself");
         self.bus.links.disconnect(&mut self.view, &mut self.pending, node);
@@ -364,20 +351,19 @@ impl Cluster {
         self.failover.manual.reset(&mut self.view, &mut self.pending);
         self.handover_event(Event::Demoted);
         if self.myself().is_primary() {
-            self.view.slots.close_all(); // Migration state is a primary's.
+            self.view.slots.close_all(); // Only primaries have open slots.
         }
         if self.myself().replicaof != Some(primary) {
             self.migration.inherited = Default::default();
             self.failover.successor = None;
             self.view.replication = self.view.replication.without_link();
-            // Voters and fellows must know whose it is before that one fails. But Redis, told so before it has heard the
-            // successor, has no owner for the slots meanwhile and refuses its own clients.
+            // Voters and siblings must learn the new role before the next failure. Redis, however, leaves the slots unassigned
+            // if it learns of the demotion before the promotion.
             self.pending.announce |= self.view.foreign_nodes == 0;
         }
         self.set_replica_of(self.view.me, primary);
     }
 
-    /// Takes note that `node` is a primary, by its own word or by its slots.
     fn set_primary(&mut self, node: NodeIx) {
         if self.view.nodes[node].is_primary() {
             return;
@@ -386,13 +372,12 @@ impl Cluster {
         let entry = &mut self.view.nodes[node];
         entry.flags = entry.flags.without(NodeFlags::REPLICA).with(NodeFlags::PRIMARY);
         if was_replica && node != self.view.me {
-            // It took over from a primary that had replicas, so it is to have some.
+            // The shard had replicas, so it qualifies for replica migration.
             entry.flags = entry.flags.with(NodeFlags::MIGRATE_TO);
         }
         self.pending.config_changed();
     }
 
-    /// Takes note that `node` replicates `primary`.
     fn set_replica_of(&mut self, node: NodeIx, primary: NodeIx) {
         assert!(node != primary, "a node does not replicate itself");
         self.leave_primary(node);
@@ -400,14 +385,14 @@ impl Cluster {
         entry.flags = entry.flags.without(NodeFlags::PRIMARY.with(NodeFlags::MIGRATE_TO)).with(NodeFlags::REPLICA);
         (entry.replicaof, entry.confirmed) = (Some(primary), Confirmed::default());
         if let Some(link) = &mut entry.link {
-            link.told_open = None;
+            link.synced_version = None;
         }
         let primary = &mut self.view.nodes[primary];
         primary.flags = primary.flags.with(NodeFlags::MIGRATE_TO);
         self.pending.config_changed();
     }
 
-    /// Takes `node` from the replicas of its primary. Returns whether it had one.
+    /// Detaches `node` from its primary. Returns whether it had one.
     fn leave_primary(&mut self, node: NodeIx) -> bool {
         let Some(primary) = self.view.nodes[node].replicaof.take() else { return false };
         if primary == self.view.me {
@@ -420,26 +405,26 @@ impl Cluster {
         true
     }
 
-    /// Turns what is pending into actions, in the order they have to be done.
+    /// Completes the current call: runs deferred work and returns the actions.
     fn settle(&mut self, now: Now) -> Vec<Action> {
         self.follow_primary();
-        self.lease.notice_lapse(&mut self.view, &mut self.pending, now);
-        self.migration.handover.outbid_old_target(&mut self.view, &mut self.pending, now);
+        self.lease.check_expiry(&mut self.view, &mut self.pending, now);
+        self.migration.handover.supersede_old_target(&mut self.view, &mut self.pending, now);
         for owner in self.migration.strays.owners_to_query(&self.view, now) {
-            self.ask_again(owner, now);
+            self.ping_again(owner, now);
         }
         if std::mem::take(&mut self.pending.replaced) && self.view.is_voter(self.view.me) {
-            // It has slots left, and was away for long enough to have lost those as well.
+            // Its remaining slots may have been reassigned too.
             self.pending.publish |= self.view.state.rejoin(now);
             self.pending.announce_change();
         }
         if std::mem::take(&mut self.pending.contested) {
             self.defend_arrivals(now);
         }
-        if std::mem::take(&mut self.pending.look) {
+        if std::mem::take(&mut self.pending.evaluate) {
             let am_primary = self.myself().is_primary();
             let has_changed =
-                self.view.state.look(&self.view.nodes, &self.view.slots, &self.view.options, am_primary, now);
+                self.view.state.evaluate(&self.view.nodes, &self.view.slots, &self.view.options, am_primary, now);
             self.pending.publish |= has_changed;
             if has_changed {
                 self.report_state_to_replicas();
@@ -449,21 +434,19 @@ impl Cluster {
             self.gossip_with(GossipKind::Pong, |_| true);
         }
         if self.pending.publish || self.migration.sync.has_unsent_changes(&self.view) {
-            self.brief_replicas();
+            self.sync_replicas();
         }
         let topology = self.pending.publish.then(|| self.topology());
         self.pending.drain(topology)
     }
 
-    /// Has the owner of the data replicate whom the node table says, if it does not yet. While the primary's address
-    /// is not known, it goes on as it does.
+    /// Reconciles replication with the node table, unless the primary's address is unknown.
     fn follow_primary(&mut self) {
         let wanted = self.primary_address();
         if self.following == wanted || wanted.is_none() && self.myself().is_replica() {
             return;
         }
-        // Either way clients are redirected in between, and never told that this node, theirs by the topology, is read
-        // only.
+        // Order these around the topology change so that clients get MOVED, never READONLY.
         match wanted.clone() {
             Some((ip, port)) => self.pending.outgoing.insert(0, Action::Replicate { ip, port }),
             None => self.pending.actions.insert(0, Action::StopReplication),

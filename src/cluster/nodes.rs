@@ -1,8 +1,6 @@
-//! The node table: every node this one knows, itself included.
+//! The table of all known nodes, including this one.
 //!
-//! A [`NodeIx`] is a node's place in the table and stays its own until the node is removed; whoever keeps one
-//! (slot map, replicas, failure reports) lets go of it when the node is forgotten, before the place is used again.
-//! Iteration is by place, so the same history always gives the same order.
+//! A [`NodeIx`] is reused after its node is removed, so holders must drop it then. Iteration order is deterministic.
 
 use super::LinkId;
 use super::now::Now;
@@ -19,11 +17,9 @@ use std::ops::{Index, IndexMut};
 /// Nodes a table can hold: an index fits 16 bits, and the last value means "none".
 pub const MAX_NODES: usize = NO_NODE as usize;
 
-/// How long another node's word that a node has failed counts, in node timeouts. Source: Redis 7.0
-/// `CLUSTER_FAIL_REPORT_VALIDITY_MULT`.
+/// The validity of a failure report, in node timeouts. Source: Redis 7.0 `CLUSTER_FAIL_REPORT_VALIDITY_MULT`.
 const FAILURE_REPORT_TIMEOUTS: u64 = 2;
 
-/// A node's place in the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NodeIx(pub(super) u16);
 
@@ -33,40 +29,29 @@ impl NodeIx {
     }
 }
 
-/// A node whose place in the table nobody can give: it is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("more than {MAX_NODES} nodes")]
 pub struct TableFull;
 
-/// One node, as this one knows it.
-///
-/// In the order of use: of a thousand nodes, each tick and each gossip entry reads the first two cache lines, and little else.
+/// A known node. The fields read on every tick and gossip entry occupy the first two cache lines.
 #[derive(Clone, Debug)]
 #[repr(C, align(64))]
 pub struct Node {
-    /// Role, health and what else is known.
     pub flags: NodeFlags,
-    /// Its port for clients.
     pub port: u16,
-    /// Its port for the cluster bus.
     pub bus_port: u16,
     /// Its plaintext client port with `tls-cluster yes`, its TLS port otherwise; 0 if it announces none.
     pub secondary_port: u16,
-    /// When the ping that it has yet to answer was sent.
+    /// When the outstanding ping was sent.
     pub ping_sent: Option<Now>,
-    /// When it last answered.
     pub pong_received: Option<Now>,
-    /// Who said that it has failed, and when; in the order of the reporters.
+    /// Sorted by reporter.
     pub failure_reports: Vec<FailureReport>,
-    /// The connection this node made to it.
+    /// The outbound link.
     pub link: Option<Link>,
-    /// When anything last came from it.
     pub data_received: Option<Now>,
-    /// The attempts to connect to it.
     pub dialing: Dialing,
-    /// The connection it made to this node.
     pub inbound_link: Option<Link>,
-    /// Its name.
     pub id: NodeId,
     /// The node it replicates; a replica's primary can be unknown.
     pub replicaof: Option<NodeIx>,
@@ -74,49 +59,42 @@ pub struct Node {
     pub ip: String,
     /// Its announced host name; empty for none.
     pub hostname: String,
-    /// Leases between it and this node.
     pub lease: NodeLease,
-    /// What it has confirmed as this node's replica.
     pub confirmed: Confirmed,
-    /// The ports of its data cores, as it last told.
     pub core_ports: CorePorts,
     /// A hash of its `availability-zone`; 0: none.
     pub zone: u32,
-    /// Its configuration epoch. For a replica, the greatest it told of, which is one of its primary; what counts is
-    /// its primary's own, see [`NodeTable::effective_epoch`].
+    /// For a replica, the highest epoch it has advertised; see [`NodeTable::effective_epoch`].
     pub config_epoch: u64,
     /// Its current epoch when it last became a replica: an election that it wins has a later one.
     pub demoted_in: u64,
-    /// The epoch of the last claim that it made itself, if none of this node's slots was in that.
-    pub spared_in: Option<u64>,
-    /// Its replication offset, as it last told.
+    /// The epoch of its last direct claim, if that included none of this node's slots.
+    pub disjoint_in: Option<u64>,
     pub replication_offset: u64,
-    /// When this node first heard of it; `None`: before the start.
+    /// `None` if loaded from nodes.conf.
     pub created: Option<Now>,
-    /// Whether it was heard within the node timeout. Until then, PFAIL and FAIL do not affect the cluster state.
+    /// While set, PFAIL and FAIL do not affect the cluster state.
     pub is_within_timeout: bool,
     /// Whether its last packet had `cluster_state:fail`.
     pub reports_down: bool,
-    /// Whether its process may be gone.
     pub crash: CrashEvidence,
     /// Its last reply whose age is known.
     pub reply: Reply,
     /// When a FAIL message about it arrived that is not verified yet.
     pub fail_received: Option<Now>,
-    /// Since when it is marked FAIL.
     pub failed_at: Option<Now>,
-    /// Since when it is a primary that had replicas and has none left; only replicas keep this.
+    /// When this primary lost its last replica. Only replicas track this.
     pub orphaned_since: Option<Now>,
 }
 
-/// Leases between another node and this one. Times are of this node's monotonic clock.
+/// Lease state for one peer, in local monotonic time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NodeLease {
-    /// What it told last; none: nothing, or it is not of this project.
+    /// `None` before the first packet, and for Redis and Valkey.
     pub terms: Option<Terms>,
-    /// When this node asked for the last lease that it has granted.
+    /// The latest timestamp that it granted.
     pub granted_from: u64,
-    /// Until when this node has promised it to elect no successor.
+    /// When this node's promise not to replace it expires.
     pub promised_until: u64,
 }
 
@@ -134,32 +112,27 @@ pub struct CrashEvidence {
 pub struct Reply {
     /// The number, among all pings of this node, of one that was sent before the pong.
     pub ping: u64,
-    /// The terms in its header.
     pub terms: Terms,
-    /// The replication offset in its header.
     pub offset: u64,
 }
 
-/// What a replica knows for sure: see `failover/successors.rs`.
+/// A replica's latest confirmation; see `migration/replica_sync.rs`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Confirmed {
-    /// The number of the last briefing.
-    pub number: u64,
+    /// The confirmed version.
+    pub version: u64,
     /// Its current epoch then.
     pub epoch: u64,
 }
 
-/// Another node's word that a node does not answer.
+/// A peer's report that a node is unreachable.
 #[derive(Clone, Copy, Debug)]
 pub struct FailureReport {
-    /// Who said it.
     pub reporter: NodeIx,
-    /// When it was last said.
     pub at: Now,
 }
 
 impl FailureReport {
-    /// Returns whether it is recent enough to count.
     pub fn counts(&self, now: Now, node_timeout_ms: u64) -> bool {
         now.since(self.at) <= node_timeout_ms.saturating_mul(FAILURE_REPORT_TIMEOUTS)
     }
@@ -168,37 +141,28 @@ impl FailureReport {
 /// The attempts to connect to a node, since it was last connected.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Dialing {
-    /// The attempt under way, and its start.
+    /// The attempt in progress and its start time.
     pub attempt: Option<(LinkId, Now)>,
-    /// When the first was made.
     pub since: Option<Now>,
-    /// When the last was made.
     pub last: Option<Now>,
-    /// How many ended in vain.
-    pub in_vain: u32,
-    /// How many of the last ones in a row were refused, and when the first of these was.
+    pub failures: u32,
+    /// The count and start time of consecutive refusals.
     pub refused: Option<(u32, Now)>,
 }
 
-/// What is worth knowing of a bus connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Link {
-    /// Its name.
     pub id: LinkId,
-    /// When it was made.
     pub created: Now,
-    /// How many pings were sent over it.
     pub pings: u64,
-    /// How many answers came over it: in the order of the pings, so that the n-th answers the n-th ping, or, if one was
-    /// lost, a later one.
-    pub answers: u64,
-    /// How many pings had been sent over it when something was learnt that the node may not have known as it answered them:
-    /// its configuration epoch, or that a slot has come from it.
-    pub doubtful_pings: u64,
+    /// The n-th pong answers the n-th ping, or a later one if a packet was lost.
+    pub pongs: u64,
+    /// Replies to pings up to this number may predate a known epoch or slot change. Later replies are *fresh*.
+    pub stale_pings: u64,
     /// The ping whose pong becomes [`Node::reply`]: its number on this link, and among all pings.
     pub tracked_ping: Option<(u64, u64)>,
-    /// The number of the last briefing that was sent over it.
-    pub told_open: Option<u64>,
+    /// The last replica sync version sent.
+    pub synced_version: Option<u64>,
     /// Whether a reply on it has announced support for batches of published messages.
     pub takes_batches: bool,
     pub stats: LinkStats,
@@ -216,20 +180,18 @@ pub struct LinkStats {
 }
 
 impl Link {
-    /// A link that has just been made.
     pub fn new(id: LinkId, created: Now) -> Link {
         Link { id, created, ..Link::default() }
     }
 
-    /// An answer came over it. Returns whether it answers a ping that was sent since then.
-    pub fn answered(&mut self) -> bool {
-        self.answers = self.pings.min(self.answers + 1);
-        self.answers > self.doubtful_pings
+    /// Counts a pong, and returns whether it is fresh.
+    pub fn record_pong(&mut self) -> bool {
+        self.pongs = self.pings.min(self.pongs + 1);
+        self.pongs > self.stale_pings
     }
 }
 
 impl Node {
-    /// A node of which only the name is known.
     pub fn new(id: NodeId, flags: NodeFlags) -> Node {
         Node {
             id,
@@ -250,7 +212,7 @@ impl Node {
             pong_received: None,
             data_received: None,
             demoted_in: 0,
-            spared_in: None,
+            disjoint_in: None,
             is_within_timeout: false,
             reports_down: false,
             crash: CrashEvidence::default(),
@@ -271,49 +233,44 @@ impl Node {
         if tls != options.tls_cluster && self.secondary_port != 0 { self.secondary_port } else { self.port }
     }
 
-    /// Takes note that it has told of a configuration epoch, or another node has. Returns whether that is news.
+    /// Raises the config epoch. Returns whether it changed.
     pub fn learn_epoch(&mut self, epoch: u64) -> bool {
         let is_newer = epoch > self.config_epoch;
         if is_newer {
             self.config_epoch = epoch;
-            self.doubt_answers();
+            self.mark_pings_stale();
         }
         is_newer
     }
 
-    /// Takes note that answers to what it was asked so far may be out of date.
-    pub fn doubt_answers(&mut self) {
+    /// Marks the replies to all outstanding pings as stale.
+    pub fn mark_pings_stale(&mut self) {
         if let Some(link) = &mut self.link {
-            link.doubtful_pings = link.pings;
+            link.stale_pings = link.pings;
         }
     }
 
-    /// Returns what it told last of leases and elections.
     pub fn terms(&self) -> Terms {
         self.lease.terms.unwrap_or_default()
     }
 
-    /// Returns whether it was heard, and knows nothing of leases.
+    /// Returns whether it is known to lack lease support.
     pub fn is_foreign(&self) -> bool {
         self.data_received.is_some() && self.lease.terms.is_none()
     }
 
-    /// Returns whether it is a primary.
     pub fn is_primary(&self) -> bool {
         self.flags.any(NodeFlags::PRIMARY)
     }
 
-    /// Returns whether it is a replica.
     pub fn is_replica(&self) -> bool {
         self.flags.any(NodeFlags::REPLICA)
     }
 
-    /// Returns whether a majority agreed that it is down.
     pub fn has_failed(&self) -> bool {
         self.flags.any(NodeFlags::FAIL)
     }
 
-    /// Returns whether this node alone believes that it is down.
     pub fn is_suspected(&self) -> bool {
         self.flags.any(NodeFlags::PFAIL)
     }
@@ -323,43 +280,38 @@ impl Node {
         (self.is_suspected() || self.has_failed()) && (!self.is_within_timeout || self.has_no_address())
     }
 
-    /// Returns for how long it has owed a reply without sending anything.
+    /// Returns how long it has been silent with a reply outstanding.
     pub fn silence_ms(&self, now: Now) -> u64 {
         let unanswered = self.ping_sent.or(self.dialing.since).map_or(0, |since| now.since(since));
         self.data_received.map_or(unanswered, |at| now.since(at).min(unanswered))
     }
 
-    /// Returns whether this replica may run for election.
+    /// Returns whether this replica counts when candidates are ranked.
     pub fn is_electable(&self) -> bool {
         !self.flags.any(NodeFlags::NO_FAILOVER) && !self.has_failed()
     }
 
-    /// Returns whether its name is a placeholder still.
     pub fn is_in_handshake(&self) -> bool {
         self.flags.any(NodeFlags::HANDSHAKE)
     }
 
-    /// Returns whether there is no way to connect to it.
     pub fn has_no_address(&self) -> bool {
         self.flags.any(NodeFlags::NO_ADDRESS)
     }
 
-    /// Returns whether it is this node.
     pub fn is_myself(&self) -> bool {
         self.flags.any(NodeFlags::MYSELF)
     }
 
-    /// Returns whether `redis-cli` would call it connected: there is a link to it, or it is this node.
     pub fn is_connected(&self) -> bool {
         self.link.is_some() || self.is_myself()
     }
 
-    /// Since when it has owed an answer: to a ping, or to attempts to connect.
+    /// Returns the start of the outstanding ping or of the failed connection attempts.
     pub fn waiting_since(&self) -> Option<Now> {
-        self.ping_sent.or(self.dialing.since.filter(|_| self.dialing.in_vain > 0))
+        self.ping_sent.or(self.dialing.since.filter(|_| self.dialing.failures > 0))
     }
 
-    /// Returns where clients are told to find it.
     pub fn endpoint(&self, preferred: EndpointType) -> &str {
         match preferred {
             EndpointType::Ip => &self.ip,
@@ -369,12 +321,10 @@ impl Node {
         }
     }
 
-    /// Returns how many nodes say that it has failed, and said so recently enough to count.
     pub fn count_failure_reports(&self, now: Now, node_timeout_ms: u64) -> usize {
         self.recent_failure_reports(now, node_timeout_ms).count()
     }
 
-    /// The reports that it has failed which are recent enough to count.
     pub fn recent_failure_reports(&self, now: Now, node_timeout_ms: u64) -> impl Iterator<Item = &FailureReport> {
         self.failure_reports.iter().filter(move |report| report.counts(now, node_timeout_ms))
     }
@@ -389,36 +339,35 @@ impl std::fmt::Display for Node {
     }
 }
 
-/// The nodes by place and by name.
 #[derive(Clone, Debug, Default)]
 pub struct NodeTable {
-    places: Vec<Option<Node>>,
+    entries: Vec<Option<Node>>,
     by_id: HashMap<NodeId, NodeIx, RandomState>,
 }
 
 impl NodeTable {
-    /// Adds `node`. Its id must be new: names are unique.
+    /// Adds `node`, whose ID must be unique.
     pub fn insert(&mut self, node: Node) -> Result<NodeIx, TableFull> {
         assert!(!self.by_id.contains_key(&node.id), "a node's id is in the table once");
-        let place = match self.places.iter().position(Option::is_none) {
+        let index = match self.entries.iter().position(Option::is_none) {
             Some(free) => free,
-            None if self.places.len() < MAX_NODES => {
-                self.places.push(None);
-                self.places.len() - 1
+            None if self.entries.len() < MAX_NODES => {
+                self.entries.push(None);
+                self.entries.len() - 1
             }
             None => return Err(TableFull),
         };
-        let ix = NodeIx(place as u16);
+        let ix = NodeIx(index as u16);
         self.by_id.insert(node.id, ix);
-        self.places[place] = Some(node);
+        self.entries[index] = Some(node);
         Ok(ix)
     }
 
-    /// Takes a node out, and what the other nodes' entries say about it.
+    /// Removes a node and other nodes' references to it.
     pub fn remove(&mut self, ix: NodeIx) -> Option<Node> {
-        let node = self.places[ix.index()].take()?;
+        let node = self.entries[ix.index()].take()?;
         self.by_id.remove(&node.id);
-        for other in self.places.iter_mut().flatten() {
+        for other in self.entries.iter_mut().flatten() {
             other.failure_reports.retain(|report| report.reporter != ix);
             if other.replicaof == Some(ix) {
                 other.replicaof = None;
@@ -427,7 +376,6 @@ impl NodeTable {
         Some(node)
     }
 
-    /// Gives a node another name, which must be new.
     pub fn rename(&mut self, ix: NodeIx, id: NodeId) {
         assert!(!self.by_id.contains_key(&id), "a node's id is in the table once");
         let old = std::mem::replace(&mut self[ix].id, id);
@@ -435,42 +383,37 @@ impl NodeTable {
         self.by_id.insert(id, ix);
     }
 
-    /// The node called `id`.
     pub fn find(&self, id: NodeId) -> Option<NodeIx> {
         self.by_id.get(&id).copied()
     }
 
-    /// The node at a place where there may be none any more.
     pub fn get(&self, ix: NodeIx) -> Option<&Node> {
-        self.places.get(ix.index())?.as_ref()
+        self.entries.get(ix.index())?.as_ref()
     }
 
-    /// Returns how many nodes there are.
     pub fn len(&self) -> usize {
         self.by_id.len()
     }
 
-    /// Returns how many places there are, those of no node included: every index is below that.
-    pub fn places(&self) -> usize {
-        self.places.len()
+    /// Returns an exclusive upper bound for indices.
+    pub fn index_bound(&self) -> usize {
+        self.entries.len()
     }
 
-    /// All nodes, by place.
     pub fn iter(&self) -> impl Iterator<Item = (NodeIx, &Node)> {
-        let placed = self.places.iter().enumerate();
-        placed.filter_map(|(place, node)| Some((NodeIx(place as u16), node.as_ref()?)))
+        let indexed = self.entries.iter().enumerate();
+        indexed.filter_map(|(index, node)| Some((NodeIx(index as u16), node.as_ref()?)))
     }
 
-    /// The replicas of `primary`, by place.
     pub fn replicas_of(&self, primary: NodeIx) -> impl Iterator<Item = (NodeIx, &Node)> {
         self.iter().filter(move |(_, node)| node.replicaof == Some(primary))
     }
 
     pub fn replicas_mut(&mut self, primary: NodeIx) -> impl Iterator<Item = &mut Node> {
-        self.places.iter_mut().flatten().filter(move |node| node.replicaof == Some(primary))
+        self.entries.iter_mut().flatten().filter(move |node| node.replicaof == Some(primary))
     }
 
-    /// The configuration epoch that `node`'s slots are held under: a replica's is its primary's.
+    /// Returns the config epoch of `node`, or of its primary if it is a replica.
     pub fn effective_epoch(&self, node: &Node) -> u64 {
         match node.replicaof {
             Some(primary) if node.is_replica() => self[primary].config_epoch,
@@ -483,17 +426,17 @@ impl Index<NodeIx> for NodeTable {
     type Output = Node;
 
     fn index(&self, ix: NodeIx) -> &Node {
-        self.places[ix.index()].as_ref().expect("an index is cleared everywhere when its node is removed")
+        self.entries[ix.index()].as_ref().expect("an index is cleared everywhere when its node is removed")
     }
 }
 
 impl IndexMut<NodeIx> for NodeTable {
     fn index_mut(&mut self, ix: NodeIx) -> &mut Node {
-        self.places[ix.index()].as_mut().expect("an index is cleared everywhere when its node is removed")
+        self.entries[ix.index()].as_mut().expect("an index is cleared everywhere when its node is removed")
     }
 }
 
-/// A new random name: 40 hexadecimal digits.
+/// Generates a node ID of 40 hexadecimal digits.
 pub fn random_id(random: &mut Xoshiro256PlusPlus) -> NodeId {
     let digits: [u8; NodeId::LENGTH] = std::array::from_fn(|_| b"0123456789abcdef"[(random.next_u64() >> 60) as usize]);
     NodeId::parse(&digits).expect("hexadecimal digits make an id")
@@ -551,19 +494,19 @@ mod tests {
             node.link.as_mut().unwrap()
         }
         link(&mut node).pings = 2;
-        assert!(link(&mut node).answered(), "no epoch was learnt since the link is there");
+        assert!(link(&mut node).record_pong(), "no epoch was learnt since the link is there");
         assert!(node.learn_epoch(7) && !node.learn_epoch(7));
         link(&mut node).pings += 1;
-        assert!(!link(&mut node).answered(), "it was asked before");
-        assert!(link(&mut node).answered());
-        // Another epoch while a ping is on its way, whose answer gets lost.
+        assert!(!link(&mut node).record_pong(), "it was asked before");
+        assert!(link(&mut node).record_pong());
+        // The epoch changes while a ping is in flight, and its pong is lost.
         link(&mut node).pings += 1;
         node.learn_epoch(8);
         link(&mut node).pings += 2;
-        assert!(!link(&mut node).answered(), "this could be the lost one");
-        assert!(link(&mut node).answered(), "but it is not missed for ever");
+        assert!(!link(&mut node).record_pong(), "this could be the lost one");
+        assert!(link(&mut node).record_pong(), "but it is not missed for ever");
         node.link = Some(Link { pings: 1, ..Link::new(LinkId(2), at(0)) });
-        assert!(link(&mut node).answered(), "all that is sent over a new link is newer");
+        assert!(link(&mut node).record_pong(), "all that is sent over a new link is newer");
     }
 
     #[test]

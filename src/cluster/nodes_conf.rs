@@ -1,17 +1,12 @@
-//! nodes.conf: the node table as text, which is also the text of CLUSTER NODES.
+//! The parser for nodes.conf and CLUSTER NODES.
 //!
 //! ```text
 //! <id> <ip>:<port>@<bus port>[,<hostname>] <flags> <primary's id or -> <ping> <pong> <epoch> <link> [<slots> ...]
-//! vars currentEpoch <epoch> lastVoteEpoch <epoch>
+//! vars currentEpoch <epoch> lastVoteEpoch <epoch> [handover <id>:<ranges>] [arrived <id>:<ranges> ...] [disclaimed <ranges>]
 //! ```
 //!
-//! While slots change hands as a whole (`handover.rs`), the last line also has `handover <id>:<first>-<last>[,...]` for those
-//! that leave, with whither, and `arrived` with whence. `disclaimed <first>-<last>[,...]` are slots that their owners have
-//! let go of, and that nobody else was heard to claim yet. Redis skips what it does not know there.
-//!
-//! Slots are `start-end`, or one number, and on this node's own line also `[slot->-id]` for one that migrates there
-//! and `[slot-<-id]` for one that is imported from there. What Redis 7.0 writes is read back to the letter; where
-//! Redis would take a damaged file for good (a slot of two owners, a node of two lines) it is refused here.
+//! Slots are `n`, `start-end`, `[n->-id]` (migrating) or `[n-<-id]` (importing). Ranges are comma-separated. Redis ignores the
+//! optional variables. Files from Redis 7.0 are accepted, unless they contain duplicate nodes or slot owners.
 
 use super::describe::FLAG_NAMES;
 use super::options::{BUS_PORT_OFFSET, MAX_HOSTNAME_LENGTH, is_hostname, is_ip_text};
@@ -19,15 +14,15 @@ use crate::contract::topology::{Direction, NodeFlags, NodeId};
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
 
-/// The name of the variable that tells of slots that leave as a whole.
+/// The variable for the handover offer.
 pub const HANDOVER: &str = "handover";
-/// The same for slots that have come as a whole, and that their source may still claim.
+/// The variable for atomically imported slots that their source has not released.
 pub const ARRIVED: &str = "arrived";
 
-/// The name of the variable that tells of slots that their owners claim no more.
+/// The variable for slots that their owners no longer claim.
 pub const DISCLAIMED: &str = "disclaimed";
 
-/// What a nodes.conf says.
+/// A parsed nodes.conf.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodesConf {
     /// Its nodes, in the order of their lines.
@@ -36,20 +31,20 @@ pub struct NodesConf {
     pub current_epoch: u64,
     /// `lastVoteEpoch`.
     pub last_vote_epoch: u64,
-    /// The slots that were leaving, and whither.
+    /// The target and slots of the handover offer.
     pub handover: Option<(NodeId, SlotSet)>,
-    /// Slots that have come, and whence.
+    /// Atomically imported slots, by source.
     pub arrived: Vec<(NodeId, SlotSet)>,
-    /// Slots that their owners claim no more.
+    /// Slots that their owners no longer claim.
     pub disclaimed: SlotSet,
 }
 
-/// What the line of one node says.
+/// A parsed node line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeLine {
-    /// Its name.
+    /// The node ID.
     pub id: NodeId,
-    /// Where it is.
+    /// The address and ports.
     pub address: Address,
     /// Its flags.
     pub flags: NodeFlags,
@@ -59,11 +54,11 @@ pub struct NodeLine {
     pub pinged: bool,
     /// Whether it had ever answered.
     pub answered: bool,
-    /// Its configuration epoch, of a replica its primary's.
+    /// The config epoch; for a replica, that of its primary.
     pub config_epoch: u64,
-    /// Its slots, as first and last.
+    /// Inclusive slot ranges.
     pub slots: Vec<(Slot, Slot)>,
-    /// The open slots: which, whither or whence.
+    /// Migrating and importing slots, with their peers.
     pub open: Vec<(Slot, Direction, NodeId)>,
 }
 
@@ -95,17 +90,17 @@ impl Address {
     }
 }
 
-/// Why a text is no nodes.conf.
+/// A parse error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("Unrecoverable error: corrupted cluster config file: {}{problem}", .line.map(|line| format!("line {line}: ")).unwrap_or_default())]
 pub struct Corrupt {
     /// The line at fault, from 1; `None` when it is the file as a whole.
     pub line: Option<usize>,
-    /// What is wrong with it.
+    /// The cause.
     pub problem: Problem,
 }
 
-/// What can be wrong with a nodes.conf.
+/// The kinds of parse error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the texts say it")]
 pub enum Problem {
@@ -138,14 +133,14 @@ pub enum Problem {
 }
 
 impl Corrupt {
-    /// A problem of no line in particular.
+    /// Creates an error without a line number.
     pub fn file(problem: Problem) -> Corrupt {
         Corrupt { line: None, problem }
     }
 }
 
 impl NodesConf {
-    /// Reads a nodes.conf line by line. What a line means beside the others is judged by who loads it.
+    /// Parses each line. The loader checks consistency between lines.
     pub fn parse(text: &str) -> Result<NodesConf, Corrupt> {
         let mut conf = NodesConf::default();
         for (index, line) in text.lines().enumerate() {
@@ -175,9 +170,9 @@ impl NodesConf {
             } else if name.eq_ignore_ascii_case("lastVoteEpoch") {
                 self.last_vote_epoch = number(value)?;
             } else if name.eq_ignore_ascii_case(HANDOVER) {
-                self.handover = Some(parse_whole(value)?);
+                self.handover = Some(parse_peer_slots(value)?);
             } else if name.eq_ignore_ascii_case(ARRIVED) {
-                self.arrived.push(parse_whole(value)?);
+                self.arrived.push(parse_peer_slots(value)?);
             } else if name.eq_ignore_ascii_case(DISCLAIMED) {
                 self.disclaimed = parse_ranges(value)?;
             } else {
@@ -257,7 +252,7 @@ fn parse_slot_range(text: &str) -> Result<(Slot, Slot), Problem> {
 }
 
 /// `id:start-end,...`
-fn parse_whole(text: &str) -> Result<(NodeId, SlotSet), Problem> {
+fn parse_peer_slots(text: &str) -> Result<(NodeId, SlotSet), Problem> {
     let (id, ranges) = text.split_once(':').ok_or(Problem::Slot)?;
     Ok((node_id(id)?, parse_ranges(ranges)?))
 }

@@ -1,16 +1,16 @@
-//! The time, as a value: the control plane has no clock.
+//! Time as an input: the control plane never reads a clock.
 
-/// One moment, by both clocks of its owner.
+/// A reading of the wall clock and the monotonic clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
-    /// Unix time in milliseconds: for what people and other nodes read. May jump.
+    /// Unix time, for display and gossip. May jump.
     pub unix_ms: u64,
-    /// Milliseconds of a clock that never jumps: for every delay and timeout.
+    /// Monotonic time, for all delays and timeouts.
     pub mono_ms: u64,
 }
 
 impl Now {
-    /// Milliseconds passed since `earlier`.
+    /// Returns the milliseconds elapsed since `earlier`.
     pub fn since(self, earlier: Now) -> u64 {
         self.mono_ms.saturating_sub(earlier.mono_ms)
     }

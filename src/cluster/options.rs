@@ -1,4 +1,4 @@
-//! The directives of the configuration that the control plane obeys.
+//! Configuration of the control plane.
 
 use crate::base::limits::STALL_TIMEOUT_MS;
 use crate::slot::owner::{CorePorts, OwnerMap};
@@ -16,10 +16,10 @@ pub const MAX_HOSTNAME_LENGTH: usize = 255;
 const DEFAULT_TIMEOUT_MS: u64 = 15_000;
 const DEFAULT_LEASE_MS: u64 = 3000;
 
-/// A lease has to outlast some ticks.
+/// A lease must span several ticks.
 const SHORTEST_LEASE_MS: u64 = 500;
 
-/// What clients are told to connect to. Source: redis.conf, `cluster-preferred-endpoint-type`.
+/// `cluster-preferred-endpoint-type`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EndpointType {
     /// The node's address.
@@ -27,7 +27,7 @@ pub enum EndpointType {
     Ip,
     /// The node's announced host name, `?` when it has none.
     Hostname,
-    /// Nothing: clients go on with the host they know, and only change the port.
+    /// No host: clients reuse the current one with the new port.
     Unknown,
 }
 
@@ -38,11 +38,11 @@ pub struct Options {
     pub port: u16,
     /// `tls-port`.
     pub tls_port: u16,
-    /// `tls-cluster`: whether the cluster speaks TLS, so that the port with TLS is the one that nodes are known by.
+    /// `tls-cluster`: the bus uses TLS, and the TLS port is the main port.
     pub tls_cluster: bool,
     /// `tls-replication`.
     pub tls_replication: bool,
-    /// `cluster-port`; 0 means 10000 above the port that the node is known by.
+    /// `cluster-port`; 0 means the main port plus 10000.
     pub bus_port: u16,
     /// `cluster-announce-ip`.
     pub announce_ip: Option<String>,
@@ -70,8 +70,7 @@ pub struct Options {
     pub allow_replica_migration: bool,
     /// `cluster-replica-no-failover`.
     pub replica_no_failover: bool,
-    /// `cluster-fast-failure-detection`: whether a node whose machine refuses connections is suspected at once, and all
-    /// voters ask one that owes an answer.
+    /// `cluster-fast-failure-detection`: enables crash detection and cooperative probing.
     pub fast_failure_detection: bool,
     /// `cluster-replica-validity-factor`: in node timeouts; 0: data is never too old.
     pub replica_validity_factor: u64,
@@ -122,7 +121,7 @@ impl Default for Options {
     }
 }
 
-/// Why a set of options cannot be. Texts are Redis's where Redis has one.
+/// Invalid options. Messages match Redis where it has an equivalent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OptionsError {
     /// `port` leaves no room for the bus port above it.
@@ -132,15 +131,15 @@ pub enum OptionsError {
     )]
     PortTooHigh,
     /// Other nodes would not know where to send clients.
-    #[error("tls-cluster needs a tls-port: it is the port that others tell clients")]
+    #[error("tls-cluster needs a tls-port: other nodes redirect clients to it")]
     NoTlsPort,
     /// The announced host name does not fit.
     #[error("Hostnames must be less than 256 characters")]
     HostnameTooLong,
-    /// The announced host name would not survive nodes.conf.
+    /// The hostname cannot be stored in nodes.conf.
     #[error("Hostnames may only contain alphanumeric characters, hyphens or dots")]
     HostnameCharacters,
-    /// The announced address would not survive nodes.conf or a bus packet.
+    /// The address cannot be stored in nodes.conf or a bus packet.
     #[error("cluster-announce-ip must be an address of at most 45 characters")]
     AnnounceIp,
     /// The highest core's port would be beyond 65535.
@@ -149,7 +148,7 @@ pub enum OptionsError {
 }
 
 impl Options {
-    /// Refuses what could not be announced, or could be written to nodes.conf but not read back.
+    /// Rejects values that cannot be announced or would not round-trip through nodes.conf.
     pub fn check(&self) -> Result<(), OptionsError> {
         if self.bus_port == 0 && self.main_port() > u16::MAX - BUS_PORT_OFFSET {
             return Err(OptionsError::PortTooHigh);
@@ -197,7 +196,6 @@ impl Options {
         (self.has_short_lease() || self.ack_replicas > 0).then(|| STALL_TIMEOUT_MS.max(self.lease_ms() / 2))
     }
 
-    /// The port that this node is known by.
     fn main_port(&self) -> u16 {
         if self.tls_cluster { self.tls_port } else { self.port }
     }
@@ -215,7 +213,7 @@ impl Options {
         }
     }
 
-    /// Returns the core ports that clients are told. None where other ports are announced: those of the cores are not mapped.
+    /// Returns the core ports to announce. There are none if the client ports are remapped.
     pub fn core_ports(&self) -> CorePorts {
         let real = [0, self.port, self.tls_port];
         let is_mapped = !real.contains(&self.announce_port) || !real.contains(&self.announce_tls_port);
@@ -223,12 +221,12 @@ impl Options {
         CorePorts { bases, cores: if bases == [0, 0] { 0 } else { self.cores.active() as u8 } }
     }
 
-    /// The bus port other nodes are told.
+    /// Returns the bus port to announce.
     pub fn announced_bus_port(&self) -> u16 {
         if self.announce_bus_port != 0 { self.announce_bus_port } else { self.own_bus_port() }
     }
 
-    /// The bus port this node listens on.
+    /// Returns the bus port to listen on.
     pub fn own_bus_port(&self) -> u16 {
         if self.bus_port != 0 { self.bus_port } else { self.main_port().saturating_add(BUS_PORT_OFFSET) }
     }
@@ -239,7 +237,7 @@ pub fn is_hostname(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.'))
 }
 
-/// Returns whether `text` can stand where nodes.conf has the address: Redis itself does not insist on an IP.
+/// Returns whether `text` is a valid address field. As in Redis, it need not be an IP address.
 pub fn is_ip_text(text: &str) -> bool {
     text.len() <= MAX_IP_LENGTH && text.bytes().all(|byte| byte.is_ascii_graphic() && !matches!(byte, b',' | b'@'))
 }

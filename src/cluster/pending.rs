@@ -19,53 +19,52 @@ pub struct Pending {
     /// Deferred to the next tick, which batches the work when many nodes fail at once.
     pub write_later: bool,
     pub publish_later: bool,
-    pub look: bool,
-    /// Whether a slot that has arrived here is claimed by its source.
+    /// Recompute `cluster_state`.
+    pub evaluate: bool,
+    /// Another node claims an Arrived slot.
     pub contested: bool,
-    /// Whether this primary has learned that another has taken its place.
+    /// This primary has learned that it was replaced.
     pub replaced: bool,
-    /// Whether every node is to be sent a pong.
+    /// Broadcast a pong.
     pub announce: bool,
 }
 
 impl Pending {
-    /// Says that the node table, the slot map or the epochs have changed.
+    /// Records a change to nodes, slots or epochs that needs fsync before it takes effect.
     pub fn config_changed(&mut self) {
         self.save = true;
         self.routing_changed();
     }
 
-    /// Says that slots are on their way from one node to another, or have arrived, under epochs that are known already.
+    /// Records a migration step within known epochs. Gossip or `redis-cli --cluster fix` repairs it after a power loss.
     pub fn slots_moved(&mut self) {
         self.write = true;
         self.routing_changed();
     }
 
-    /// Says the same where nothing is lost if a crash makes this node forget it.
-    pub fn slots_heard_of(&mut self) {
+    /// Records a slot change that is safe to lose in a crash.
+    pub fn slots_observed(&mut self) {
         self.write_later = true;
         self.routing_changed();
     }
 
     pub fn routing_changed(&mut self) {
         self.publish = true;
-        self.look = true;
+        self.evaluate = true;
     }
 
-    /// Says that the majority's opinion of a node has changed.
+    /// Records a change to a FAIL flag.
     pub fn failure_changed(&mut self) {
         self.write_later = true;
         self.health_changed();
     }
 
-    /// Says that this node's opinion of others has changed, which need not survive a crash. Unless the cluster's state
-    /// changes with it, no command goes another way for it.
+    /// Records a change in reachability, which is not persisted and affects routing only through the cluster state.
     pub fn health_changed(&mut self) {
         self.publish_later = true;
-        self.look = true;
+        self.evaluate = true;
     }
 
-    /// Tells everybody, once the call under way is over, how this node sees itself now.
     pub fn announce_change(&mut self) {
         self.announce = true;
     }

@@ -1,4 +1,4 @@
-//! The topology that data cores route by, made out of what the control plane knows.
+//! Builds the topology snapshot that data cores route by.
 
 use super::Cluster;
 use super::nodes::{Node, NodeIx};
@@ -7,9 +7,9 @@ use crate::contract::topology::{Direction, NO_NODE, NodeView, Topology};
 use crate::slot::Slot;
 
 impl Cluster {
-    /// The present state as a snapshot. Node indices are the snapshot's own: the table may have gaps, it has none.
+    /// Returns a snapshot. Its node indices are dense, unlike those of the node table.
     pub fn topology(&self) -> Topology {
-        let mut dense = vec![NO_NODE; self.view.nodes.places()];
+        let mut dense = vec![NO_NODE; self.view.nodes.index_bound()];
         self.view.nodes.iter().zip(0..).for_each(|((ix, _), number)| dense[ix.index()] = number);
         let index = |ix: Option<NodeIx>| ix.map_or(NO_NODE, |ix| dense[ix.index()]);
         let open =

@@ -1,23 +1,14 @@
-//! The cluster's state: whether data commands may be served.
+//! `cluster_state`: whether this node may serve data commands.
 //!
 //! ```text
-//!            2 s after the first look, all covered, majority
-//!  Starting ------------------------------------------------> ok
-//!     |                                                       | ^
-//!     | 2 s, but uncovered / minority     uncovered, minority | | covered, and with the majority
-//!     v                                                       v | for clamp(node timeout, 0.5 s, 5 s)
-//!  SlotsUncovered, Minority <-------------------------------- fail (Rejoining meanwhile)
+//!  Starting --2 s--> ok <--rejoin delay or lease-- Rejoining <--recovery-- SlotsUncovered, Minority
+//!                     +------------coverage or quorum lost--------------------^
 //! ```
 //!
-//! The waits are a primary's only: it gives the cluster the time to tell it that it lost its slots, before it takes
-//! writes that would be lost. One that learns that it was replaced, and has slots left, waits as one that rejoins. All waits
-//! are by the monotonic clock, so that a clock jump cannot shorten one. A lease from a quorum ends the wait to rejoin at once.
+//! Only primaries wait, so that they learn of lost slots before accepting writes. The rejoin delay follows a loss of quorum, a
+//! partial replacement, or a long suspension (SIGSTOP, VM migration). After a suspension, a quorum must reply first.
 //!
-//! A failed or suspected node counts only when it has been silent for the node timeout. Earlier suspicion starts a failover, but
-//! does not stop other shards.
-//!
-//! A process that was stopped for long (SIGSTOP, a virtual machine that was moved) may have been replaced meanwhile, and
-//! what it knows looks as good as ever. It counts as in the minority until a majority has answered it again.
+//! A failed or suspected node counts only after the full node timeout, so an early failover does not stop other shards.
 
 use super::nodes::{Node, NodeTable};
 use super::now::Now;
@@ -26,24 +17,22 @@ use super::slots::SlotMap;
 use crate::base::limits::SLOTS;
 use crate::contract::topology::DownReason;
 
-/// How long a primary stays down after its first look. Source: Redis 7.0 `CLUSTER_WRITABLE_DELAY`.
+/// A primary's startup delay. Source: Redis 7.0 `CLUSTER_WRITABLE_DELAY`.
 const WRITABLE_DELAY_MS: u64 = 2000;
-/// Bounds of the wait of a primary that is back with the majority. Source: Redis 7.0 `CLUSTER_*_REJOIN_DELAY`.
+/// Bounds of the rejoin delay. Source: Redis 7.0 `CLUSTER_*_REJOIN_DELAY`.
 const MIN_REJOIN_DELAY_MS: u64 = 500;
 const MAX_REJOIN_DELAY_MS: u64 = 5000;
-/// A stop that is no stop, whatever the node timeout: a machine under load lets a tick wait as long.
+/// Shorter gaps between ticks are treated as scheduling delay.
 const SHORTEST_STOP_MS: u64 = 500;
 
-/// The state, and what its waits are measured from.
 #[derive(Clone, Debug, Default)]
 pub struct State {
     down: Option<DownReason>,
     size: usize,
-    first_look: Option<Now>,
+    started: Option<Now>,
     last_in_minority: Option<Now>,
-    /// When it was last seen that the process runs.
     last_awake: Option<Now>,
-    /// When the process went on after a long stop; until a majority has answered since.
+    /// When the process resumed from a suspension. Cleared once a quorum has replied.
     resumed: Option<Now>,
     /// When the last lease that a quorum granted was requested, by the monotonic clock.
     leased_at: u64,
@@ -57,35 +46,33 @@ impl State {
         State { down: Some(DownReason::Starting), size: 1, ..State::default() }
     }
 
-    /// Why the cluster is down; `None` when it is not.
     pub fn down(&self) -> Option<DownReason> {
         self.down
     }
 
-    /// Primaries with slots, when this node last looked.
+    /// Returns the number of voters at the last evaluation.
     pub fn size(&self) -> usize {
         self.size
     }
 
-    /// Takes note that the process runs. Returns whether it was stopped for so long that it may have been replaced: half
-    /// a node timeout, after which the others connect anew and may be refused, but not less than a few ticks. A few ticks
-    /// will do where this primary has slept through the end of a manual failover (`overdue`): the replica may have won.
-    pub fn awake(&mut self, options: &Options, overdue: bool, now: Now) -> bool {
+    /// Returns whether the process was suspended long enough to have been replaced. The threshold is half a node timeout, or a
+    /// few ticks if a manual failover is `overdue`.
+    pub fn was_suspended(&mut self, options: &Options, overdue: bool, now: Now) -> bool {
         let half_timeout = if overdue { 0 } else { options.node_timeout_ms / 2 };
         let longest = half_timeout.max(SHORTEST_STOP_MS);
         let stopped = self.last_awake.replace(now).is_some_and(|last| now.since(last) > longest);
         if stopped {
-            log::warn!("This process was stopped for more than {longest} ms: asking the others before taking writes");
+            log::warn!("This process was stopped for more than {longest} ms: rejecting writes until a quorum replies");
             self.resumed = Some(now);
             self.last_in_minority = Some(now);
         }
         stopped
     }
 
-    /// Has this primary wait as one does that is back with the majority. Returns whether the state has changed.
+    /// Starts the rejoin delay. Returns whether the state changed.
     pub fn rejoin(&mut self, now: Now) -> bool {
         self.last_in_minority = Some(now);
-        self.turn(self.down.or(Some(DownReason::Rejoining)))
+        self.transition(self.down.or(Some(DownReason::Rejoining)))
     }
 
     /// Records that a quorum has confirmed this primary's slots after that time.
@@ -94,20 +81,27 @@ impl State {
     }
 
     /// Returns whether this node knows that it was not replaced. Otherwise it and its successor could both vote.
-    pub fn knows_its_role(&self, options: &Options, now: Now) -> bool {
-        let has_started = self.first_look.is_some_and(|first| now.since(first) >= WRITABLE_DELAY_MS);
+    pub fn is_role_confirmed(&self, options: &Options, now: Now) -> bool {
+        let has_started = self.started.is_some_and(|first| now.since(first) >= WRITABLE_DELAY_MS);
         has_started && !self.has_lapsed && self.resumed.is_none() && !self.must_wait_to_rejoin(options, now)
     }
 
-    /// Returns whether this node has also had time to hear from nodes outside the quorum, as it must before taking an epoch.
-    pub fn is_in_touch(&self, options: &Options, now: Now) -> bool {
-        self.knows_its_role(options, now) && !self.was_recently_in_minority(options, now)
+    /// Returns whether the full rejoin delay has also passed, so that nodes outside the quorum had time to report.
+    pub fn may_bump_epoch(&self, options: &Options, now: Now) -> bool {
+        self.is_role_confirmed(options, now) && !self.was_recently_in_minority(options, now)
     }
 
-    /// Looks again. Returns whether the state, or the reason for it, has changed.
-    pub fn look(&mut self, nodes: &NodeTable, slots: &SlotMap, options: &Options, am_primary: bool, now: Now) -> bool {
-        let first_look = *self.first_look.get_or_insert(now);
-        if am_primary && self.down.is_some() && now.since(first_look) < WRITABLE_DELAY_MS {
+    /// Recomputes the state. Returns whether it or its reason changed.
+    pub fn evaluate(
+        &mut self,
+        nodes: &NodeTable,
+        slots: &SlotMap,
+        options: &Options,
+        am_primary: bool,
+        now: Now,
+    ) -> bool {
+        let started = *self.started.get_or_insert(now);
+        if am_primary && self.down.is_some() && now.since(started) < WRITABLE_DELAY_MS {
             return false;
         }
         let uncovered = options.require_full_coverage && !all_covered(nodes, slots);
@@ -129,10 +123,10 @@ impl State {
         } else {
             None
         };
-        self.turn(down)
+        self.transition(down)
     }
 
-    fn turn(&mut self, down: Option<DownReason>) -> bool {
+    fn transition(&mut self, down: Option<DownReason>) -> bool {
         if down.is_some() != self.down.is_some() {
             log::warn!("Cluster state changed: {}", if down.is_some() { "fail" } else { "ok" });
         }
@@ -158,8 +152,7 @@ impl State {
     }
 }
 
-/// Returns whether a majority of the primaries with slots, this node included, answered a ping that was sent after `moment`:
-/// the links are younger than that, so nothing on them is older.
+/// Returns whether a quorum has replied on links opened after `moment`, which cannot hold older packets.
 fn majority_answered_since(nodes: &NodeTable, slots: &SlotMap, moment: Now) -> bool {
     let answered = |node: &Node| {
         let link_is_new = node.link.is_some_and(|link| link.created.mono_ms >= moment.mono_ms);
@@ -209,7 +202,7 @@ mod tests {
         }
 
         fn down_at(&mut self, mono_ms: u64) -> Option<DownReason> {
-            self.state.look(&self.nodes, &self.slots, &self.options, true, Now { unix_ms: 0, mono_ms });
+            self.state.evaluate(&self.nodes, &self.slots, &self.options, true, Now { unix_ms: 0, mono_ms });
             self.state.down()
         }
 
@@ -229,7 +222,7 @@ mod tests {
     #[test]
     fn a_replica_does_not_wait_after_its_start() {
         let mut world = World::of(1);
-        assert!(world.state.look(&world.nodes, &world.slots, &world.options, false, Now::default()));
+        assert!(world.state.evaluate(&world.nodes, &world.slots, &world.options, false, Now::default()));
         assert_eq!(world.state.down(), None);
     }
 
@@ -274,9 +267,9 @@ mod tests {
         let at = |mono_ms| Now { unix_ms: 0, mono_ms };
         world.down_at(0);
         assert_eq!(world.down_at(2000), None);
-        assert!(!world.state.awake(&world.options, false, at(2000)));
-        assert!(!world.state.awake(&world.options, false, at(9500)), "half a node timeout is no stop");
-        assert!(world.state.awake(&world.options, false, at(17_001)));
+        assert!(!world.state.was_suspended(&world.options, false, at(2000)));
+        assert!(!world.state.was_suspended(&world.options, false, at(9500)), "half a node timeout is no stop");
+        assert!(world.state.was_suspended(&world.options, false, at(17_001)));
         assert_eq!(world.down_at(17_001), Some(DownReason::Rejoining));
         let pong = |world: &mut World, node, created, answered| {
             let link = Link::new(LinkId(u64::from(node)), at(created));
@@ -285,11 +278,11 @@ mod tests {
         };
         pong(&mut world, 1, 100, 30_000);
         assert_eq!(world.down_at(30_000), Some(DownReason::Rejoining), "an old link can hold old answers");
-        assert!(!world.state.is_in_touch(&world.options, at(30_000)));
+        assert!(!world.state.may_bump_epoch(&world.options, at(30_000)));
         pong(&mut world, 1, 17_001, 31_000);
         assert_eq!(world.down_at(31_000), Some(DownReason::Rejoining));
         assert_eq!(world.down_at(35_000), None);
-        assert!(world.state.is_in_touch(&world.options, at(35_000)));
+        assert!(world.state.may_bump_epoch(&world.options, at(35_000)));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What CLUSTER INFO counts of the bus.
+//! Bus counters for CLUSTER INFO.
 
 /// The kinds of bus message, by their number on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -6,9 +6,9 @@
 pub enum MessageKind {
     /// Asks for a pong, carries gossip.
     Ping = 0,
-    /// Answers a ping or a meet, or tells of a change.
+    /// Replies to a ping or meet, or announces a change.
     Pong = 1,
-    /// A ping that makes the receiver take the sender in.
+    /// A ping that adds the sender to the cluster.
     Meet = 2,
     /// A node has failed.
     Fail = 3,
@@ -18,7 +18,7 @@ pub enum MessageKind {
     FailoverAuthRequest = 5,
     /// A vote.
     FailoverAuthAck = 6,
-    /// A node's slots, for one whose view of them is old.
+    /// Corrects a stale slot claim.
     Update = 7,
     /// A replica asks its primary to pause for a manual failover.
     ManualFailoverStart = 8,
@@ -44,7 +44,7 @@ impl MessageKind {
         MessageKind::PublishShard,
     ];
 
-    /// Its name in CLUSTER INFO.
+    /// Returns the name used in CLUSTER INFO.
     pub fn name(self) -> &'static str {
         match self {
             MessageKind::Ping => "ping",
@@ -72,12 +72,12 @@ impl MessageCounts {
         self.0[kind as usize] += 1;
     }
 
-    /// All messages.
+    /// Returns the sum over all kinds.
     pub fn total(&self) -> u64 {
         self.0.iter().sum()
     }
 
-    /// The kinds that there were any of.
+    /// Returns the nonzero counts.
     pub fn by_kind(&self) -> impl Iterator<Item = (MessageKind, u64)> {
         MessageKind::ALL.into_iter().map(|kind| (kind, self.0[kind as usize])).filter(|(_, count)| *count > 0)
     }
@@ -90,8 +90,8 @@ pub struct BusStats {
     pub sent: MessageCounts,
     /// Messages received.
     pub received: MessageCounts,
-    /// Messages received that were of no use: of senders not known, or that contradict themselves.
+    /// Messages ignored as malformed, inconsistent or from unknown senders.
     pub ignored: u64,
-    /// Links cut because their send buffer had grown too large.
+    /// Links closed for exceeding the send buffer limit.
     pub links_over_buffer_limit: u64,
 }

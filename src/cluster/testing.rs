@@ -1,5 +1,4 @@
-//! A network in memory: several control planes, the links between them, and one clock. Packets arrive in order, each
-//! [`DELAY_MS`] after it was sent; machines can be dead (they refuse), deaf (nothing arrives) or up.
+//! An in-memory network of control planes with a shared clock and in-order delivery.
 
 use super::command::Facts;
 use super::migration::replica_sync::{CONFIRMED_WITHIN_MS, awaits_successors};
@@ -9,17 +8,16 @@ use crate::resp::{Proto, Reply};
 use rand_xoshiro::rand_core::SeedableRng;
 use std::collections::{BTreeMap, VecDeque};
 
-/// How long a packet or an answer to a connection takes.
+/// The one-way latency.
 const DELAY_MS: u64 = 1;
 
-/// How a machine is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Machine {
     Up,
     /// The process is gone: links are closed, new ones refused.
     Dead,
-    /// Nothing comes and nothing goes; the process runs.
-    Deaf,
+    /// The process runs, but all its traffic is dropped.
+    Isolated,
     /// The process does not run, but its sockets are open.
     Stopped,
 }
@@ -31,9 +29,8 @@ pub struct Member {
     pub ip: String,
     /// nodes.conf as last saved.
     pub saved: String,
-    /// What the owner of the data was told to do, in order.
+    /// The data plane actions, in order.
     pub data: Vec<Action>,
-    /// The last topology.
     pub topology: Option<Arc<Topology>>,
     pub facts: Facts,
 }
@@ -44,14 +41,13 @@ enum Event {
     Closed { to: usize, link: LinkId, end: LinkEnd },
 }
 
-/// The network.
 pub struct Network {
     pub members: Vec<Member>,
     pub now: Now,
     events: VecDeque<(u64, Event)>,
     /// The other end of each open link's end.
     links: BTreeMap<(usize, LinkId), (usize, LinkId)>,
-    /// Connections that are refused though the machine is up: from whom, to whom.
+    /// The source and destination of connections that a firewall rejects.
     barred: Option<(usize, usize)>,
     inbound: u64,
     seed: u64,
@@ -59,7 +55,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// So many nodes that don't know each other. Member `n` is at 10.0.0.`n + 1`:7000.
+    /// Creates unconnected nodes. Member `n` is at 10.0.0.`n + 1`:7000.
     pub fn of(count: usize, options: Options) -> Network {
         let mut network = Network {
             members: Vec::new(),
@@ -75,8 +71,7 @@ impl Network {
         network
     }
 
-    /// `primaries` nodes that share all slots and have met, each with `replicas` of its own; the first members are
-    /// the primaries. It is up and agrees.
+    /// Creates a converged cluster with `replicas` per primary. The primaries come first.
     pub fn cluster(primaries: usize, replicas: usize, options: Options) -> Network {
         let count = primaries * (1 + replicas);
         let mut network = Network::of(count, options);
@@ -122,12 +117,12 @@ impl Network {
         assert_eq!(self.says(member, &format!("CLUSTER MEET {ip} 7000")), "+OK|");
     }
 
-    /// The reply of `member` to `line` in RESP2, with `|` for each line end. Time passes while it waits for replicas.
+    /// Executes `line`, waiting for replica confirmation. Returns the RESP2 reply with `|` for CRLF.
     pub fn says(&mut self, member: usize, line: &str) -> String {
         self.says_within(member, line, CONFIRMED_WITHIN_MS)
     }
 
-    /// The same, with so many ms to wait.
+    /// Executes `line` with a confirmation timeout of `ms`.
     pub fn says_within(&mut self, member: usize, line: &str, ms: u64) -> String {
         let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let mut out = Vec::new();
@@ -149,7 +144,7 @@ impl Network {
         String::from_utf8(out).unwrap().replace("\r\n", "|")
     }
 
-    /// Lets so much time pass.
+    /// Advances the clock.
     pub fn run(&mut self, ms: u64) {
         for _ in 0..ms {
             self.now.mono_ms += 1;
@@ -159,7 +154,7 @@ impl Network {
                 self.happen(event);
             }
             for member in 0..self.members.len() {
-                // Not all in the same moment.
+                // Stagger the ticks.
                 if (self.now.mono_ms + 7 * member as u64).is_multiple_of(100) && self.is_running(member) {
                     let actions = self.members[member].cluster.tick(self.now);
                     self.act(member, actions);
@@ -168,7 +163,7 @@ impl Network {
         }
     }
 
-    /// Lets time pass until `done`, at most so long. Returns how long it took.
+    /// Runs until `done` and returns the elapsed time. Panics after `most_ms`.
     pub fn run_until(&mut self, most_ms: u64, done: impl Fn(&Network) -> bool) -> u64 {
         for passed in 0..most_ms {
             if done(self) {
@@ -179,7 +174,7 @@ impl Network {
         panic!("not within {most_ms} ms:\n{}", self.says(0, "CLUSTER NODES").replace('\n', "\n  "));
     }
 
-    /// Changes how a machine is. A process that ended and is up again starts from what it had saved.
+    /// Changes a machine's state. A restarted process loads its saved nodes.conf.
     pub fn set(&mut self, member: usize, machine: Machine) {
         let before = std::mem::replace(&mut self.members[member].machine, machine);
         if machine == Machine::Dead {
@@ -189,7 +184,7 @@ impl Network {
             for Member { cluster, .. } in &mut self.members {
                 cluster.view.replication.link_up &= cluster.myself().replicaof != cluster.view.nodes.find(id);
             }
-            // What was on its way to it is gone with it.
+            // Drop in-flight events.
             self.events.retain(
                 |(_, event)| !matches!(event, Event::Packet { to, .. } | Event::Closed { to, .. } if *to == member),
             );
@@ -214,7 +209,6 @@ impl Network {
         }
     }
 
-    /// Refuses no more.
     pub fn unbar(&mut self) {
         self.barred = None;
     }
@@ -235,7 +229,7 @@ impl Network {
     }
 
     fn is_running(&self, member: usize) -> bool {
-        matches!(self.members[member].machine, Machine::Up | Machine::Deaf)
+        matches!(self.members[member].machine, Machine::Up | Machine::Isolated)
     }
 
     fn later(&mut self, event: Event) {
@@ -262,7 +256,7 @@ impl Network {
     fn send(&mut self, member: usize, link: LinkId, packet: Arc<Packet>) {
         let Some((to, end)) = self.links.get(&(member, link)).copied() else { return };
         let ip = self.members[member].ip.clone();
-        if self.members[member].machine != Machine::Deaf && self.members[to].machine != Machine::Deaf {
+        if self.members[member].machine != Machine::Isolated && self.members[to].machine != Machine::Isolated {
             self.later(Event::Packet { to, link: end, packet, ip });
         }
     }
@@ -314,7 +308,6 @@ impl Network {
     }
 }
 
-/// All slots.
 const SLOTS: usize = crate::base::limits::SLOTS;
 
 pub fn at(mono_ms: u64) -> Now {

@@ -1,4 +1,4 @@
-//! The control plane as its owner sees it: calls in, replies and actions out.
+//! Tests of a single control plane through its public interface.
 
 use super::command::Facts;
 use super::options::EndpointType;
@@ -402,9 +402,9 @@ fn links_are_told_by_their_direction() {
         id: LinkId(LinkId::INBOUND),
         created: Now { unix_ms: 5, mono_ms: 0 },
         pings: 0,
-        answers: 0,
-        doubtful_pings: 0,
-        told_open: None,
+        pongs: 0,
+        stale_pings: 0,
+        synced_version: None,
         stats: LinkStats { writing: false, send_buffer_allocated: 9, send_buffer_used: 3 },
     };
     node.cluster.view.nodes[peer].inbound_link = Some(link);

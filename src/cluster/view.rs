@@ -34,12 +34,10 @@ impl View {
         &self.nodes[self.me]
     }
 
-    /// A primary with slots.
     pub fn is_voter(&self, node: NodeIx) -> bool {
         self.nodes[node].is_primary() && self.slots.count(node) > 0
     }
 
-    /// Returns how many votes are a majority.
     pub fn quorum(&self) -> usize {
         self.slots.owners().filter(|owner| self.nodes[*owner].is_primary()).count() / 2 + 1
     }
@@ -54,15 +52,13 @@ impl View {
         self.options.node_timeout_ms.saturating_mul(2).max(2000)
     }
 
-    /// Returns whether this primary may have a successor that it has not heard of. A new epoch would win that one's slots back,
-    /// without their keys.
+    /// Returns whether this primary may have an unknown successor, whose slots a new epoch would wrongly take back.
     pub fn may_be_replaced(&self, now: Now) -> bool {
         let has_replicas = self.nodes.replicas_of(self.me).next().is_some();
-        self.is_voter(self.me) && has_replicas && !self.state.knows_its_role(&self.options, now)
+        self.is_voter(self.me) && has_replicas && !self.state.is_role_confirmed(&self.options, now)
     }
 
-    /// Returns who owns, under a newer epoch, slots that a sender claims. The same epoch suffices for a failed owner, which cannot
-    /// announce that it was elected in the sender's place.
+    /// Returns the owners that supersede the sender's claim. A failed owner wins ties, since it cannot announce itself.
     pub fn newer_owners(&self, sender: NodeIx, header: &Header) -> BTreeSet<NodeIx> {
         let mut of_others = *header.slots;
         of_others.iter_mut().zip(self.slots.bits(sender)).for_each(|(claimed, own)| *claimed &= !own);
@@ -76,7 +72,7 @@ impl View {
             .collect()
     }
 
-    /// Writes our own entry as the directives announce it.
+    /// Applies the announce options to this node's entry.
     pub fn announce(&mut self) {
         let (options, myself) = (&self.options, &mut self.nodes[self.me]);
         (myself.port, myself.secondary_port) = options.client_ports();
@@ -92,7 +88,6 @@ impl View {
         }
     }
 
-    /// Returns what others are told of our own entry.
     pub fn announcement(&self) -> (String, String, [u16; 3], CorePorts, NodeFlags) {
         let Node { ip, hostname, port, secondary_port, bus_port, core_ports, flags, .. } = self.myself();
         (ip.clone(), hostname.clone(), [*port, *secondary_port, *bus_port], *core_ports, *flags)

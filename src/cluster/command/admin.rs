@@ -1,4 +1,4 @@
-//! Subcommands that change this node itself: its epoch, its name, its file.
+//! Subcommands that change this node's epoch, ID or nodes.conf.
 
 use super::{Call, Refusal, parse_integer, shown_short};
 use crate::cluster::epochs::Epochs;
@@ -9,14 +9,14 @@ use crate::resp::{Error, Reply};
 /// CLUSTER BUMPEPOCH
 pub(super) fn bump_epoch(cluster: &mut Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
     if cluster.view.may_be_replaced(call.now) {
-        return Err(Error::new("TRYAGAIN This master does not know yet whether a replica has taken its place"));
+        return Err(Error::new("TRYAGAIN This master does not know yet whether it was replaced"));
     }
     let word = if cluster.bump_epoch(call.now)? { "BUMPED" } else { "STILL" };
     reply.simple(&format!("{word} {}", cluster.myself().config_epoch));
     Ok(())
 }
 
-/// CLUSTER SET-CONFIG-EPOCH epoch: gives each node of a cluster that is being made an epoch of its own.
+/// CLUSTER SET-CONFIG-EPOCH epoch
 pub(super) fn set_config_epoch(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error> {
     let given = parse_integer(call.parameters()[0]).ok_or(Error::NotAnInteger)?;
     let epoch = u64::try_from(given).map_err(|_| Refusal::InvalidEpoch(given))?;
@@ -53,7 +53,7 @@ pub(super) fn reset(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error>
     }
     forget_the_cluster(cluster);
     if hard {
-        start_a_new_life(cluster);
+        reset_identity(cluster);
     }
     cluster.pending.config_changed();
     Ok(())
@@ -73,7 +73,7 @@ fn forget_the_cluster(cluster: &mut Cluster) {
     }
 }
 
-fn start_a_new_life(cluster: &mut Cluster) {
+fn reset_identity(cluster: &mut Cluster) {
     cluster.view.epochs = Epochs::default();
     cluster.view.nodes[cluster.view.me].config_epoch = 0;
     log::warn!("configEpoch set to 0 via CLUSTER RESET HARD");

@@ -1,4 +1,4 @@
-//! Subcommands on who belongs to the cluster, and who replicates whom.
+//! Subcommands that change membership and replication roles.
 
 use super::{Call, Refusal, find_node, parse_integer, shown, shown_short};
 use crate::cluster::Cluster;
@@ -22,7 +22,7 @@ pub(super) fn meet(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error> 
     let (Some(address), Some(base), Some(bus)) = (address, port_number(base), port_number(bus)) else {
         return Err(Refusal::InvalidAddress(shown(ip), shown(port)).into());
     };
-    cluster.shake_hands(&address.to_string(), base, bus, true, call.now);
+    cluster.start_handshake(&address.to_string(), base, bus, true, call.now);
     Ok(())
 }
 
@@ -54,7 +54,7 @@ pub(super) fn replicate(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Er
         return Err(Refusal::ReplicateWithData.into());
     }
     cluster.become_replica_of(primary);
-    // Nobody votes for a replica that it takes for a primary: should this one's fail now, it could not take over.
+    // Voters deny a candidate that they still consider a primary.
     cluster.pending.announce_change();
     Ok(())
 }

@@ -1,6 +1,4 @@
-//! The CLUSTER command: one table of its subcommands, and how a call runs through it.
-//!
-//! COUNTKEYSINSLOT and GETKEYSINSLOT are not here: the data cores, which have the keys, answer them.
+//! Dispatch of the CLUSTER command. The data cores handle COUNTKEYSINSLOT and GETKEYSINSLOT.
 
 mod admin;
 mod failover;
@@ -22,14 +20,12 @@ use refusal::Refusal;
 pub use refusal::awaits_confirmation;
 use std::borrow::Cow;
 
-/// What a call may have to know of the data plane. Whoever calls asks the data cores first, for what
-/// [`Query::of`] says.
+/// Inputs from the data plane. The caller collects those that [`Query::of`] requires.
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
-    /// The address by which the client reached this node; empty when not known. While the node has not learnt its own
-    /// address from others, clients are told this one: it is true for them, and some can't do with none.
+    /// The local address of the client connection, or empty. Reported until the node learns its own address.
     pub reached: String,
-    /// Whether the client came over TLS: it is told ports with TLS, others those without.
+    /// Whether the client uses TLS, which selects the ports to report.
     pub tls: bool,
     /// Keys of the whole node.
     pub keys: u64,
@@ -39,7 +35,7 @@ pub struct Facts {
     pub replication_offset: u64,
 }
 
-/// Which of the [`Facts`] a call depends on. The replication offset, which costs nothing to know, is always wanted.
+/// The [`Facts`] that a command requires in addition to the replication offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Query {
     /// None.
@@ -51,7 +47,7 @@ pub enum Query {
 }
 
 impl Query {
-    /// Returns what has to be asked before `args`, a whole CLUSTER command, can be run.
+    /// Returns the query that must precede the CLUSTER command `args`.
     pub fn of(args: &[&[u8]]) -> Query {
         let is =
             |index: usize, name: &str| args.get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
@@ -65,7 +61,6 @@ impl Query {
     }
 }
 
-/// One call: its arguments, and what it may depend on.
 struct Call<'a> {
     args: &'a [&'a [u8]],
     now: Now,
@@ -73,7 +68,6 @@ struct Call<'a> {
 }
 
 impl<'a> Call<'a> {
-    /// Returns what follows the subcommand's name.
     fn parameters(&self) -> &'a [&'a [u8]] {
         &self.args[2..]
     }
@@ -124,8 +118,8 @@ const SUBCOMMANDS: &[(&str, i32, Handler)] = &[
 ];
 
 impl Cluster {
-    /// Runs a whole CLUSTER command. Its reply may leave once the actions are done; an error changes nothing. While
-    /// nodes.conf can't be written, what it would have to keep is refused.
+    /// Executes a CLUSTER command. Send the reply only after the actions complete. Changes are rejected while nodes.conf is not
+    /// writable.
     pub fn command(
         &mut self,
         args: &[&[u8]],
@@ -137,8 +131,8 @@ impl Cluster {
         Ok(self.conclude(now))
     }
 
-    /// Runs CLUSTER commands that depend on no [`Facts`] as one step: nobody sees what is between them. Each gets its reply or
-    /// error. If they `may_wait`, none is run while the replicas have not confirmed an epoch that one of them needs.
+    /// Atomically executes CLUSTER commands that need no [`Facts`], with one reply each. With `may_wait`, executes none while a
+    /// BUMPEPOCH among them awaits replica confirmation.
     pub fn commands(
         &mut self,
         all: &[Vec<&[u8]>],
@@ -168,7 +162,7 @@ impl Cluster {
     }
 
     fn conclude(&mut self, now: Now) -> Vec<Action> {
-        // What could not be saved is tried again with the next tick: who only asks is not to wait for that.
+        // The next tick retries a failed save, so that read-only commands do not wait for it.
         if self.saves_fail { Vec::new() } else { self.settle(now) }
     }
 }
@@ -195,7 +189,7 @@ fn parse_slot(arg: &[u8]) -> Result<Slot, Refusal> {
     number.and_then(Slot::new).ok_or(Refusal::InvalidSlot)
 }
 
-/// A 64-bit integer as Redis takes it: no sign but `-`, no leading zero, no `-0`.
+/// Parses an integer as Redis does: no `+`, no leading zero, no `-0`.
 fn parse_integer(arg: &[u8]) -> Option<i64> {
     let digits = arg.strip_prefix(b"-").unwrap_or(arg);
     let canonical = match digits {
@@ -206,13 +200,13 @@ fn parse_integer(arg: &[u8]) -> Option<i64> {
     if canonical { std::str::from_utf8(arg).ok()?.parse().ok() } else { None }
 }
 
-/// An argument as an error shows it: up to the first zero byte, as C does.
+/// Formats an argument for an error message, stopping at NUL as Redis does.
 fn shown(arg: &[u8]) -> String {
     let end = arg.iter().position(|byte| *byte == 0).unwrap_or(arg.len());
     String::from_utf8_lossy(&arg[..end]).into_owned()
 }
 
-/// The same, at most 128 bytes of it.
+/// Formats at most 128 bytes of an argument for an error message.
 fn shown_short(arg: &[u8]) -> String {
     shown(&arg[..arg.len().min(128)])
 }

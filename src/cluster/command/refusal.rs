@@ -1,13 +1,12 @@
-//! Why a CLUSTER command is refused. Texts are Redis 7.0's, to the letter, where it has one.
+//! CLUSTER command errors. Messages match Redis 7.0 where it has an equivalent.
 
 use crate::cluster::migration::replica_sync::awaits_successors;
 use crate::contract::topology::NodeId;
 use crate::resp::Error;
 
-/// The reasons.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Refusal {
-    /// Redis 7.0 ends with the first change that it can't write.
+    /// Redis 7.0 exits instead.
     #[error("ERR the cluster configuration file can't be written, so nothing is changed; see the log")]
     NotSaved,
     #[error("ERR unknown subcommand '{0}'. Try CLUSTER HELP.")]
@@ -32,10 +31,10 @@ pub(super) enum Refusal {
     SetSlotGrammar,
     #[error("ERR I'm not the owner of hash slot {0}")]
     NotOwner(u16),
-    /// Redis 7.0 would move it on, and could lose it to who had it before.
+    /// Redis 7.0 allows this, and can lose the slot to its previous owner.
     #[error("ERR Hash slot {0} has just come from node {1}, which has not confirmed that yet. Try again.")]
     SlotNotSettled(u16, NodeId),
-    /// Valkey refuses likewise what would disturb a slot migration.
+    /// Valkey also rejects commands that interfere with a migration.
     #[error("ERR Hash slot {0} is being handed over to another node. Try again.")]
     SlotHandedOver(u16),
     #[error("ERR I'm already the owner of hash slot {0}")]
@@ -82,7 +81,7 @@ pub(super) enum Refusal {
     ResetWithKeys,
 }
 
-/// Returns whether a command that was refused in this way may succeed after [`Action::Confirmed`](crate::cluster::Action).
+/// Returns whether to retry the command after [`Action::Confirmed`](crate::cluster::Action).
 pub fn awaits_confirmation(error: &Error) -> bool {
     awaits_successors(error) || error.to_string().ends_with("has not confirmed that yet. Try again.")
 }

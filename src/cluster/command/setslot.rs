@@ -1,16 +1,12 @@
-//! SETSLOT: a slot's way from one node to another, step by step.
+//! CLUSTER SETSLOT: key-by-key slot migration. Each step is persisted in nodes.conf before its reply, as follows:
 //!
-//! What has to be in nodes.conf before a step is answered, as the next step relies on it:
-//!
-//! | step | waits until | or a crash would |
+//! | step | waits for | otherwise a crash would |
 //! |---|---|---|
-//! | MIGRATING, at the source | the system has the text | take keys that have left for keys that never were |
-//! | IMPORTING, at the target | the same | have the arrived slot claimed under an old epoch, and lost |
-//! | NODE, at the target | the disk has it, where a new epoch is taken | give one epoch to two claims |
-//! | NODE, at the source | the system has the text | claim the slot again, after the target was told that it does not |
-//! | NODE elsewhere, STABLE | nothing: it is written with the next tick | be made good by the next ping, or by `fix` |
-//!
-//! MIGRATING, IMPORTING and NODE at the target also wait for this node's replicas (`failover/successors.rs`).
+//! | MIGRATING | write(2) | treat migrated keys as nonexistent |
+//! | IMPORTING | write(2) | claim the slot under a stale epoch and lose it |
+//! | NODE on the target | fsync, if the epoch changes | reuse an epoch |
+//! | NODE on the source | write(2) | reclaim a released slot |
+//! | NODE elsewhere, STABLE | nothing | be repaired by gossip or `redis-cli --cluster fix` |
 
 use super::{Call, Refusal, parse_slot, shown};
 use crate::cluster::Cluster;
@@ -64,9 +60,9 @@ fn stable(cluster: &mut Cluster, slot: Slot) {
     cluster.view.slots.close(slot, Direction::Importing);
     cluster.view.slots.close(slot, Direction::Migrating);
     if cluster.view.slots.arrived_from(slot).is_some_and(|source| cluster.view.nodes[source].link.is_none()) {
-        cluster.view.slots.settle(slot); // There is nobody to ask.
+        cluster.view.slots.settle(slot); // The source is unreachable.
     }
-    cluster.pending.slots_heard_of();
+    cluster.pending.slots_observed();
 }
 
 fn node(cluster: &mut Cluster, slot: Slot, id: &[u8], call: &Call<'_>) -> Result<(), Error> {
@@ -96,17 +92,17 @@ fn node(cluster: &mut Cluster, slot: Slot, id: &[u8], call: &Call<'_>) -> Result
         if source != cluster.view.me {
             slot_arrived(&mut cluster.view, slot, source);
         }
-        cluster.spread_arrival(is_bumped, call.now);
+        cluster.announce_arrival(is_bumped, call.now);
     }
     if was_mine || is_mine {
         cluster.pending.slots_moved();
     } else {
-        cluster.pending.slots_heard_of();
+        cluster.pending.slots_observed();
     }
     Ok(())
 }
 
-/// A primary whose last slot has gone serves best as a replica of who took it, unless it is about to get others.
+/// Replicates the new owner if this primary neither owns nor imports any slots.
 fn follow_if_left_empty(cluster: &mut Cluster, new_owner: NodeIx) {
     if !cluster.migration.inherited.imports_slots(&cluster.view) && cluster.view.options.allow_replica_migration {
         cluster.follow(new_owner);

@@ -1,8 +1,7 @@
-//! SLOTS and SHARDS: where clients find each slot.
+//! CLUSTER SLOTS and CLUSTER SHARDS.
 //!
-//! The slots of a primary with core ports are cut where its data core changes, and each piece names that core's port, so that a
-//! client that knows the cluster needs no hop. Every node tells the same. CLUSTER NODES, which redis-cli goes by, keeps the
-//! canonical ports. So do replicas everywhere: some clients look up there whether an address is a replica's.
+//! If a primary has core ports, its ranges are split by data core so that clients can connect to the owning core. CLUSTER NODES,
+//! which redis-cli uses, reports canonical ports. So do all replica entries, because some clients look them up there.
 
 use super::{Call, Facts};
 use crate::cluster::Cluster;
@@ -16,20 +15,20 @@ use std::collections::BTreeMap;
 
 /// CLUSTER SLOTS
 pub(super) fn slots(cluster: &Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
-    let teller = Teller { view: &cluster.view, facts: &call.facts };
+    let writer = NodeWriter { view: &cluster.view, facts: &call.facts };
     let runs = cluster.view.slots.runs().iter();
     let pieces: Vec<(Piece, NodeIx)> =
-        runs.flat_map(|run| teller.pieces(run).into_iter().map(move |piece| (piece, run.owner))).collect();
+        runs.flat_map(|run| writer.pieces(run).into_iter().map(move |piece| (piece, run.owner))).collect();
     let replicas = replicas_by_primary(cluster);
     reply.array(pieces.len());
     for (piece, owner) in pieces {
-        let replicas = replicas.get(&owner).into_iter().flatten().filter(|replica| teller.is_available(**replica));
+        let replicas = replicas.get(&owner).into_iter().flatten().filter(|replica| writer.is_available(**replica));
         reply.array(3 + replicas.clone().count());
         reply.int(i64::from(piece.start.number()));
         reply.int(i64::from(piece.end.number()));
-        teller.write_endpoint(reply, owner, piece.port);
+        writer.write_endpoint(reply, owner, piece.port);
         for replica in replicas {
-            teller.write_endpoint(reply, *replica, None);
+            writer.write_endpoint(reply, *replica, None);
         }
     }
     Ok(())
@@ -37,11 +36,11 @@ pub(super) fn slots(cluster: &Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -
 
 /// CLUSTER SHARDS
 pub(super) fn shards(cluster: &Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
-    let teller = Teller { view: &cluster.view, facts: &call.facts };
+    let writer = NodeWriter { view: &cluster.view, facts: &call.facts };
     let mut shards = Vec::new();
     let mut runs: BTreeMap<NodeIx, Vec<Piece>> = BTreeMap::new();
     for run in cluster.view.slots.runs() {
-        runs.entry(run.owner).or_default().extend(teller.pieces(run));
+        runs.entry(run.owner).or_default().extend(writer.pieces(run));
     }
     for (primary, _) in cluster.view.nodes.iter().filter(|(_, node)| node.is_primary()) {
         let by_port = group_by_port(runs.remove(&primary).unwrap_or_default());
@@ -60,13 +59,13 @@ pub(super) fn shards(cluster: &Cluster, call: &Call<'_>, reply: &mut Reply<'_>) 
         reply.bulk(b"nodes");
         let replicas = replicas.get(&primary).into_iter().flatten();
         reply.array(1 + replicas.clone().count());
-        teller.write_details(reply, primary, port);
-        replicas.for_each(|replica| teller.write_details(reply, *replica, None));
+        writer.write_details(reply, primary, port);
+        replicas.for_each(|replica| writer.write_details(reply, *replica, None));
     }
     Ok(())
 }
 
-/// Consecutive slots that are found at one place.
+/// A slot range served at one endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Piece {
     start: Slot,
@@ -97,13 +96,12 @@ fn replicas_by_primary(cluster: &Cluster) -> BTreeMap<NodeIx, Vec<NodeIx>> {
     replicas
 }
 
-/// Writes nodes as the two replies show them.
-struct Teller<'c> {
+struct NodeWriter<'c> {
     view: &'c View,
     facts: &'c Facts,
 }
 
-impl Teller<'_> {
+impl NodeWriter<'_> {
     /// Cuts a run of slots where its owner's core port changes.
     fn pieces(&self, run: &Run) -> Vec<Piece> {
         let (ports, tls) = (self.view.nodes[run.owner].core_ports, self.facts.tls);
@@ -133,7 +131,7 @@ impl Teller<'_> {
         core_port.unwrap_or_else(|| self.view.nodes[ix].port_for(self.facts.tls, &self.view.options))
     }
 
-    /// Returns the port without TLS and the one with; 0 for none. That of the client's kind may be a core's.
+    /// Returns the plaintext and TLS ports, or 0. `core_port` replaces the one for the client's transport.
     fn ports_of(&self, ix: NodeIx, core_port: Option<u16>) -> [(&'static str, u16); 2] {
         let node = &self.view.nodes[ix];
         let (main, secondary) = (node.port, node.secondary_port);
@@ -145,13 +143,13 @@ impl Teller<'_> {
         ports
     }
 
-    /// Returns whether a replica has data to read: clients need not hear of it before.
+    /// Returns whether a replica can serve reads.
     fn is_available(&self, ix: NodeIx) -> bool {
         let node = &self.view.nodes[ix];
         !node.has_failed() && self.offset_of(node) != 0
     }
 
-    /// `[endpoint, port, id, {what else is known of the address}]`
+    /// Writes `[endpoint, port, id, {metadata}]`.
     fn write_endpoint(&self, reply: &mut Reply<'_>, ix: NodeIx, core_port: Option<u16>) {
         let (node, preferred) = (&self.view.nodes[ix], self.view.options.endpoint);
         reply.array(4);

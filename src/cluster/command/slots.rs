@@ -1,4 +1,4 @@
-//! ADDSLOTS, DELSLOTS and their relatives: which slots this node owns, by an administrator's word.
+//! Subcommands that assign and unassign slots.
 
 use super::{Call, Refusal, arity, parse_slot};
 use crate::cluster::Cluster;
@@ -95,7 +95,7 @@ impl Change {
 
     fn apply(self, cluster: &mut Cluster, chosen: &SlotSet) {
         for slot in chosen.iter() {
-            // Who owns a slot does not import it, and what has no owner comes from nobody.
+            // Neither an owned nor an unassigned slot can be importing.
             cluster.view.slots.close(slot, Direction::Importing);
             match self {
                 Change::Add => cluster.assign(slot, cluster.view.me),

@@ -1,4 +1,4 @@
-//! Subcommands that only tell what this node knows; the slots' whereabouts are told by [`shards`](super::shards).
+//! Read-only subcommands, except those in [`shards`](super::shards).
 
 use super::{Call, Refusal, find_node};
 use crate::cluster::Cluster;
@@ -16,7 +16,7 @@ pub(super) fn my_id(cluster: &Cluster, _: &Call<'_>, reply: &mut Reply<'_>) -> R
     Ok(())
 }
 
-/// CLUSTER MYSHARDID: the id of the shard's primary, by which all of its nodes call it.
+/// CLUSTER MYSHARDID: the ID of the shard's primary.
 pub(super) fn my_shard_id(cluster: &Cluster, _: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
     let myself = cluster.myself();
     let primary = myself.replicaof.map_or(myself.id, |primary| cluster.view.nodes[primary].id);
@@ -60,7 +60,7 @@ pub(super) fn count_failure_reports(cluster: &Cluster, call: &Call<'_>, reply: &
 }
 
 impl Cluster {
-    /// Bytes that wait on all links to be sent.
+    /// Returns the total capacity of all send buffers, in bytes.
     pub fn link_bytes(&self) -> u64 {
         let links = self.view.nodes.iter().flat_map(|(_, node)| node.link.into_iter().chain(node.inbound_link));
         links.map(|link| link.stats.send_buffer_allocated).sum()

@@ -14,11 +14,9 @@ use crate::cluster::view::View;
 use crate::contract::topology::NodeId;
 use std::collections::BTreeSet;
 
-/// How long the same reason for not failing over is not repeated in the log. Source: Redis 7.0
-/// `CLUSTER_CANT_FAILOVER_RELOG_PERIOD`.
+/// The interval for logging an unchanged blocker. Source: Redis 7.0 `CLUSTER_CANT_FAILOVER_RELOG_PERIOD`.
 const RELOG_MS: u64 = 300_000;
-/// How much longer than a node timeout a failover may take before the log says why. Source: Redis 7.0
-/// `clusterLogCantFailover`.
+/// Blockers are not logged until this long after the node timeout. Source: Redis 7.0 `clusterLogCantFailover`.
 const SILENT_MS: u64 = 5000;
 
 #[derive(Debug, Default)]
@@ -34,19 +32,18 @@ struct Attempt {
     primary: NodeId,
     began: Now,
     last_ping: u64,
-    dice: u64,
-    earlier: u32,
-    /// The rank that was last logged.
+    jitter: u64,
+    retries: u32,
     rank: u64,
     stage: Stage,
 }
 
 #[derive(Debug)]
 enum Stage {
-    /// Not before this moment of the monotonic clock; `u64::MAX`: it waits for other replicas.
+    /// `until` is a monotonic time, or `u64::MAX` while yielding to a sibling.
     Waiting { until: u64 },
-    /// Asked in this epoch, at this time, and these have voted.
-    Asking { epoch: u64, at: Now, voters: BTreeSet<NodeId> },
+    /// Votes were requested in `epoch`.
+    Requesting { epoch: u64, at: Now, voters: BTreeSet<NodeId> },
 }
 
 /// What the caller must do next, and in which epoch.
@@ -57,15 +54,15 @@ pub enum Step {
     Promote(u64),
 }
 
-/// Why a replica of a failed primary is not its successor yet.
+/// Why an election cannot proceed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Blocker {
     #[error(transparent)]
     Ineligible(#[from] Ineligible),
     #[error("Waiting the delay before I can start a new failover.")]
     Delay,
-    #[error("Another replica may have acknowledged more writes: waiting until it has told, taken over, or failed.")]
-    Fellow,
+    #[error("Another replica may have acknowledged more writes: waiting for its offset, promotion or failure.")]
+    Sibling,
     #[error("Failover attempt expired.")]
     Expired,
     #[error("Waiting for votes, but majority still not reached.")]
@@ -91,7 +88,7 @@ impl Election {
             Stage::Waiting { .. } if manual => {}
             Stage::Waiting { until } => {
                 let ranking = Ranking { view, last_request: self.last_request };
-                *until = ranking.election_time(primary, attempt.began, attempt.dice, attempt.earlier, now);
+                *until = ranking.election_time(primary, attempt.began, attempt.jitter, attempt.retries, now);
                 let rank = ranking.rank_among_replicas(primary);
                 if rank > attempt.rank {
                     log::warn!("Replica rank updated to #{rank}.");
@@ -102,16 +99,18 @@ impl Election {
                 }
                 if must_yield {
                     *until = u64::MAX;
-                    return Err(Blocker::Fellow);
+                    return Err(Blocker::Sibling);
                 }
             }
-            Stage::Asking { at, .. } if now.since(*at) > retry_ms(view, attempt.earlier) => return Ok(Step::Schedule),
-            Stage::Asking { at, .. } if now.since(*at) > view.vote_timeout_ms() => return Err(Blocker::Expired),
-            Stage::Asking { voters, .. } if voters.len() < view.quorum() => return Err(Blocker::Votes),
-            Stage::Asking { epoch, .. } => return Ok(Step::Promote(*epoch)),
+            Stage::Requesting { at, .. } if now.since(*at) > retry_ms(view, attempt.retries) => {
+                return Ok(Step::Schedule);
+            }
+            Stage::Requesting { at, .. } if now.since(*at) > view.vote_timeout_ms() => return Err(Blocker::Expired),
+            Stage::Requesting { voters, .. } if voters.len() < view.quorum() => return Err(Blocker::Votes),
+            Stage::Requesting { epoch, .. } => return Ok(Step::Promote(*epoch)),
         }
         let epoch = view.epochs.current.saturating_add(1);
-        attempt.stage = Stage::Asking { epoch, at: now, voters: BTreeSet::new() };
+        attempt.stage = Stage::Requesting { epoch, at: now, voters: BTreeSet::new() };
         Ok(Step::RequestVotes(epoch))
     }
 
@@ -121,29 +120,29 @@ impl Election {
         view: &View,
         primary: NodeIx,
         manual: bool,
-        dice: u64,
+        jitter: u64,
         last_ping: u64,
         now: Now,
     ) -> bool {
         let id = view.nodes[primary].id;
         let previous = self.attempt.take().filter(|attempt| attempt.primary == id);
-        let earlier = previous.map_or(0, |attempt| attempt.earlier.saturating_add(1));
+        let retries = previous.map_or(0, |attempt| attempt.retries.saturating_add(1));
         let ranking = Ranking { view, last_request: self.last_request };
         let rank = ranking.rank_among_replicas(primary);
-        let until = if manual { now.mono_ms } else { ranking.election_time(primary, now, dice, earlier, now) };
+        let until = if manual { now.mono_ms } else { ranking.election_time(primary, now, jitter, retries, now) };
         log::warn!(
             "Start of election delayed for {} milliseconds (rank #{rank}, offset {}).",
             until.saturating_sub(now.mono_ms),
             view.replication.offset
         );
         let stage = Stage::Waiting { until };
-        self.attempt = Some(Attempt { primary: id, began: now, last_ping, dice, earlier, rank, stage });
-        earlier > 0
+        self.attempt = Some(Attempt { primary: id, began: now, last_ping, jitter, retries, rank, stage });
+        retries > 0
     }
 
     /// Counts a vote. Redis also accepts later epochs, but a vote for this attempt always carries exactly its epoch.
     pub fn record_vote(&mut self, view: &View, sender: NodeIx, vote_epoch: u64) {
-        if let Some(Attempt { stage: Stage::Asking { epoch, voters, .. }, .. }) = &mut self.attempt
+        if let Some(Attempt { stage: Stage::Requesting { epoch, voters, .. }, .. }) = &mut self.attempt
             && view.is_voter(sender)
             && vote_epoch == *epoch
         {
@@ -151,7 +150,7 @@ impl Election {
         }
     }
 
-    pub fn note_request(&mut self, view: &View, candidate: NodeIx, now: Now) {
+    pub fn record_request(&mut self, view: &View, candidate: NodeIx, now: Now) {
         if let Some(primary) = view.nodes[candidate].replicaof {
             self.last_request = Some(Request { primary: view.nodes[primary].id, at: now });
         }
@@ -161,8 +160,8 @@ impl Election {
         self.last_request.is_some_and(|request| request.primary == primary)
     }
 
-    pub fn asks_for_votes(&self) -> bool {
-        matches!(self.attempt, Some(Attempt { stage: Stage::Asking { .. }, .. }))
+    pub fn is_requesting(&self) -> bool {
+        matches!(self.attempt, Some(Attempt { stage: Stage::Requesting { .. }, .. }))
     }
 
     /// Returns the number of the last ping sent before the current attempt, if there is an attempt.
@@ -176,7 +175,7 @@ impl Election {
     }
 
     pub fn reset_backoff(&mut self) {
-        self.attempt.iter_mut().for_each(|attempt| attempt.earlier = 0);
+        self.attempt.iter_mut().for_each(|attempt| attempt.retries = 0);
     }
 
     pub fn cancel(&mut self) {
@@ -207,12 +206,12 @@ mod tests {
 
     impl Election {
         pub fn tries(&self) -> u32 {
-            self.attempt.as_ref().map_or(0, |attempt| attempt.earlier + u32::from(self.asks_for_votes()))
+            self.attempt.as_ref().map_or(0, |attempt| attempt.retries + u32::from(self.is_requesting()))
         }
 
         pub fn votes(&self) -> usize {
             match &self.attempt {
-                Some(Attempt { stage: Stage::Asking { voters, .. }, .. }) => voters.len(),
+                Some(Attempt { stage: Stage::Requesting { voters, .. }, .. }) => voters.len(),
                 _ => 0,
             }
         }

@@ -33,7 +33,7 @@ pub enum Ineligible {
          configuration option."
     )]
     DataAge,
-    #[error("The data of the master is not here.")]
+    #[error("The master's dataset is not loaded.")]
     NoData,
 }
 
@@ -47,7 +47,7 @@ pub struct Evidence {
 impl Evidence {
     pub fn own(view: &View) -> Evidence {
         let Replication { data_missing, primary_silent_ms, .. } = view.replication;
-        let is_fresh = longest_silence_ms(view).is_none_or(|max| primary_silent_ms.is_some_and(|age| age <= max));
+        let is_fresh = max_data_age_ms(view).is_none_or(|max| primary_silent_ms.is_some_and(|age| age <= max));
         Evidence { is_enabled: !view.options.replica_no_failover, has_data: !data_missing, is_fresh }
     }
 
@@ -58,7 +58,7 @@ impl Evidence {
         Evidence {
             is_enabled: !replica.flags.any(NodeFlags::NO_FAILOVER),
             has_data: !view.looks_crashed(node) && !replica.has_no_address(),
-            is_fresh: !(replica.has_failed() && is_silent_for(longest_silence_ms(view).unwrap_or(0))),
+            is_fresh: !(replica.has_failed() && is_silent_for(max_data_age_ms(view).unwrap_or(0))),
         }
     }
 
@@ -72,11 +72,11 @@ impl Evidence {
     }
 }
 
-/// Returns for how long a replica may not have heard its primary, and still stand; none: for ever.
-pub fn longest_silence_ms(view: &View) -> Option<u64> {
+/// Returns how long a replica stays eligible without contact with its primary; `None` means unlimited.
+pub fn max_data_age_ms(view: &View) -> Option<u64> {
     let (factor, timeout) = (view.options.replica_validity_factor, view.options.node_timeout_ms);
     let oldest = view.options.repl_ping_period_ms.saturating_add(timeout.saturating_mul(factor));
-    // As long as it takes to find out that the primary has failed, everybody is without news of it.
+    // Failure detection itself takes one node timeout.
     (factor > 0).then_some(oldest.saturating_add(timeout))
 }
 
@@ -87,14 +87,14 @@ pub fn primary_to_replace(view: &View, manual: bool) -> Option<NodeIx> {
 }
 
 impl View {
-    /// Returns whether this replica has the stream of its present primary, and may stand for election.
-    pub fn is_heir(&self) -> bool {
+    /// Returns whether this replica is eligible and has replicated from its current primary.
+    pub fn is_eligible(&self) -> bool {
         let has_stream = self.myself().replicaof.is_some() && self.replication.primary_silent_ms.is_some();
         has_stream && Evidence::own(self).check().is_ok()
     }
 
-    /// Returns whether a replica could be elected without hearing its primary again.
-    pub fn may_succeed(&self, node: NodeIx, now: Now) -> bool {
+    /// Returns whether `node` could be elected without further contact with its primary.
+    pub fn may_be_elected(&self, node: NodeIx, now: Now) -> bool {
         Evidence::of_peer(self, node, now).check().is_ok()
     }
 
@@ -102,12 +102,12 @@ impl View {
         self.myself().replicaof.is_some_and(|primary| self.nodes[primary].has_failed())
     }
 
-    /// Returns the other replicas of `primary` that count. Those of Redis and Valkey do not. Who was last heard of as a replica of
-    /// one of these does: it may have followed `primary` since.
-    pub fn fellows(&self, replica: NodeIx, primary: NodeIx) -> impl Iterator<Item = &Node> {
+    /// Returns the other electable coreslot replicas of `primary`. Includes sub-replicas, whose role may be stale.
+    pub fn siblings(&self, replica: NodeIx, primary: NodeIx) -> impl Iterator<Item = &Node> {
         let follows = move |its: NodeIx| its == primary || self.nodes[its].replicaof == Some(primary);
-        let is_fellow = move |(other, node): &(NodeIx, &Node)| *other != replica && node.replicaof.is_some_and(follows);
-        let others = self.nodes.iter().filter(is_fellow).map(|(_, node)| node);
+        let is_sibling =
+            move |(other, node): &(NodeIx, &Node)| *other != replica && node.replicaof.is_some_and(follows);
+        let others = self.nodes.iter().filter(is_sibling).map(|(_, node)| node);
         others.filter(|node| node.is_electable() && !node.is_foreign())
     }
 }
@@ -130,7 +130,7 @@ impl Fence {
         let primary = view.myself().replicaof.filter(|current| view.nodes[*current].id == primary);
         let is_unfenced = |node: &Node| node.reply.ping > last_ping && !node.reply.terms.is_fenced;
         if now.since(began) > view.vote_timeout_ms()
-            || primary.is_none_or(|primary| view.fellows(view.me, primary).all(is_unfenced))
+            || primary.is_none_or(|primary| view.siblings(view.me, primary).all(is_unfenced))
         {
             self.0 = None;
         }
@@ -138,38 +138,38 @@ impl Fence {
 }
 
 /// Checks rule 2, using only replies to pings sent after `last_ping`.
-pub fn is_foremost(view: &View, last_ping: u64, now: Now) -> bool {
+pub fn is_freshest(view: &View, last_ping: u64, now: Now) -> bool {
     let Some(primary) = view.myself().replicaof else { return false };
     !awaits_lost_siblings(view, primary, now)
-        && view.fellows(view.me, primary).all(|Node { reply, .. }| {
-            let is_ahead = is_ahead((reply.terms, reply.offset), view.is_heir(), view.replication.offset);
+        && view.siblings(view.me, primary).all(|Node { reply, .. }| {
+            let is_ahead = is_ahead((reply.terms, reply.offset), view.is_eligible(), view.replication.offset);
             reply.ping > last_ping && reply.terms.is_fenced && !is_ahead
         })
 }
 
 /// Returns whether enough siblings to confirm a write fell silent with the primary, and the partition may still heal.
 fn awaits_lost_siblings(view: &View, primary: NodeIx, now: Now) -> bool {
-    let heard = view.nodes[primary].data_received.map_or(0, |at| at.mono_ms);
-    let is_recent = |at: Now| at.mono_ms > heard && now.since(at) < view.vote_timeout_ms();
+    let last_packet = view.nodes[primary].data_received.map_or(0, |at| at.mono_ms);
+    let is_recent = |at: Now| at.mono_ms > last_packet && now.since(at) < view.vote_timeout_ms();
     let may_have_writes =
         |(ix, node): &(NodeIx, &Node)| node.failed_at.is_some_and(is_recent) && !view.looks_crashed(*ix);
     (1..=view.nodes.replicas_of(primary).filter(may_have_writes).count()).contains(&view.options.ack_replicas.into())
 }
 
-/// Returns whether a voter may believe that of a candidate whose request it has just read.
-pub fn may_be_foremost(view: &View, candidate: NodeIx, primary: NodeIx) -> bool {
+/// Checks rule 3.
+pub fn may_be_freshest(view: &View, candidate: NodeIx, primary: NodeIx) -> bool {
     let (node, is_strict) = (&view.nodes[candidate], view.nodes[primary].terms().is_strict);
     let Some(terms) = node.lease.terms.filter(|terms| terms.is_strict || is_strict) else { return true };
-    let is_better = |fellow: &Node| {
-        fellow.terms().is_fenced
-            && is_ahead((fellow.terms(), fellow.replication_offset), terms.is_heir, node.replication_offset)
+    let is_better = |sibling: &Node| {
+        sibling.terms().is_fenced
+            && is_ahead((sibling.terms(), sibling.replication_offset), terms.is_eligible, node.replication_offset)
     };
-    terms.is_foremost && !view.fellows(candidate, primary).any(is_better)
+    terms.is_freshest && !view.siblings(candidate, primary).any(is_better)
 }
 
-/// Returns whether a sibling has more than a replica with this offset. Only an heir's offset is of the primary's stream.
-fn is_ahead((terms, its_offset): (Terms, u64), is_heir: bool, offset: u64) -> bool {
-    terms.is_heir && (!is_heir || its_offset > offset)
+/// Compares a sibling with a candidate. Only eligible replicas have comparable offsets.
+fn is_ahead((terms, its_offset): (Terms, u64), is_eligible: bool, offset: u64) -> bool {
+    terms.is_eligible && (!is_eligible || its_offset > offset)
 }
 
 #[cfg(test)]
@@ -181,8 +181,8 @@ mod tests {
     fn a_replica_needs_fresh_data_and_failover_enabled() {
         let mut view = view_of(3);
         assert_eq!(Evidence::own(&view).check(), Err(Ineligible::DataAge));
-        view.replication.primary_silent_ms = longest_silence_ms(&view);
-        assert!(view.is_heir());
+        view.replication.primary_silent_ms = max_data_age_ms(&view);
+        assert!(view.is_eligible());
         view.replication.data_missing = true;
         assert_eq!(Evidence::own(&view).check(), Err(Ineligible::NoData));
         view.options.replica_no_failover = true;
@@ -193,6 +193,6 @@ mod tests {
     fn a_demoted_primary_counts_its_former_replicas_as_siblings() {
         let mut view = view_of(3);
         view.nodes[NodeIx(4)].replicaof = Some(view.me);
-        assert!(view.fellows(view.me, NodeIx(0)).map(|node| node.id).eq([view.nodes[NodeIx(4)].id]));
+        assert!(view.siblings(view.me, NodeIx(0)).map(|node| node.id).eq([view.nodes[NodeIx(4)].id]));
     }
 }

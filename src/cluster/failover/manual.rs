@@ -1,14 +1,14 @@
-//! Manual failover: CLUSTER FAILOVER on a replica makes it take its primary's place without losing a write.
+//! Manual failover (CLUSTER FAILOVER), which loses no writes.
 //!
 //! ```text
 //!  replica                          primary
-//!  MFSTART     ------------------>  holds back writes (10 s at most)
+//!  MFSTART     ------------------>  pauses writes (at most 10 s)
 //!              <------------------  PING with `paused` and its offset
-//!  has that offset: election with `forceack`
-//!  wins, PONG  ------------------>  has lost its slots: becomes its replica, and lets the writes go (MOVED)
+//!  reaches the offset; election with `forceack`
+//!  wins, PONG  ------------------>  becomes a replica and redirects the paused writes
 //! ```
 //!
-//! Whoever has not seen the end after 5 s gives up; the replica does so before its primary, since it began before.
+//! Both sides time out after 5 s, the replica first.
 
 use crate::cluster::Action;
 use crate::cluster::nodes::NodeIx;
@@ -19,7 +19,7 @@ use crate::contract::topology::NodeId;
 
 /// How long a manual failover may take. Source: Redis 7.0 `CLUSTER_MF_TIMEOUT`.
 pub(super) const TIMEOUT_MS: u64 = 5000;
-/// How long the primary holds back writes at most. Source: Redis 7.0 `CLUSTER_MF_PAUSE_MULT`.
+/// The maximum write pause. Source: Redis 7.0 `CLUSTER_MF_PAUSE_MULT`.
 const PAUSE_MS: u64 = 2 * TIMEOUT_MS;
 
 /// The manual failover in progress and its start time.
@@ -28,34 +28,34 @@ pub struct ManualFailover(Option<(Side, Now)>);
 
 #[derive(Debug)]
 enum Side {
-    /// This primary is to be replaced by this replica.
+    /// Writes are paused for the given replica.
     Primary(NodeId),
-    /// This replica waits for its primary's offset, or for its own to get there.
+    /// Waiting to receive, then to reach, the primary's offset.
     Replica { primary_offset: Option<u64> },
     /// This replica may be elected though its primary has not failed.
     MayStart,
 }
 
-/// How CLUSTER FAILOVER is meant.
+/// The variants of CLUSTER FAILOVER.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum How {
-    /// With the primary's help.
-    Agreed,
-    /// Without it, but with the votes of a majority.
+pub enum Mode {
+    /// Coordinates with the primary.
+    Coordinated,
+    /// Needs only a quorum.
     Forced,
-    /// Without anybody's.
+    /// Skips the election.
     Takeover,
 }
 
 impl ManualFailover {
-    pub fn start(&mut self, how: How, now: Now) {
-        let side = if how == How::Agreed { Side::Replica { primary_offset: None } } else { Side::MayStart };
+    pub fn start(&mut self, mode: Mode, now: Now) {
+        let side = if mode == Mode::Coordinated { Side::Replica { primary_offset: None } } else { Side::MayStart };
         self.0 = Some((side, now));
     }
 
     /// Pauses writes at the request of `replica`.
     pub fn accept(&mut self, view: &mut View, pending: &mut Pending, replica: NodeIx, now: Now) {
-        // What an earlier try has found out is no longer so: its pause may have ended meanwhile.
+        // The pause of an earlier attempt may have expired.
         view.replication.writes_paused = false;
         self.0 = Some((Side::Primary(view.nodes[replica].id), now));
         pending.actions.push(Action::PauseWrites(Some(now.unix_ms.saturating_add(PAUSE_MS))));
@@ -92,8 +92,7 @@ impl ManualFailover {
         if let Some((Side::Primary(replica), _)) = self.0 { Some(replica) } else { None }
     }
 
-    /// Returns whether the time is over within which a replica may take the place of this primary by a manual failover,
-    /// and this one has not given that up yet.
+    /// Returns whether this primary's manual failover has timed out but is not reset yet.
     pub fn is_overdue(&self, now: Now) -> bool {
         matches!(self.0, Some((Side::Primary(_), began)) if now.since(began) > TIMEOUT_MS)
     }
@@ -106,8 +105,7 @@ impl ManualFailover {
         self.0.is_some()
     }
 
-    /// Ends the manual failover, whatever came of it. Writes go on only after the data cores know who has the slots
-    /// now: executed here, those that waited would be acknowledged and lost.
+    /// Ends the manual failover. Writes resume after the new topology is published, or they would be lost.
     pub fn reset(&mut self, view: &mut View, pending: &mut Pending) {
         if let Some((Side::Primary(_), _)) = self.0.take() {
             view.replication.writes_paused = false;
@@ -123,7 +121,7 @@ mod tests {
     #[test]
     fn the_election_starts_once_at_the_first_paused_offset() {
         let mut manual = ManualFailover::default();
-        manual.start(How::Agreed, Now::default());
+        manual.start(Mode::Coordinated, Now::default());
         assert!(!manual.catch_up(9));
         assert!(!manual.primary_paused(10, 9));
         assert!(!manual.primary_paused(20, 9));

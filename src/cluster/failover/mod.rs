@@ -3,9 +3,9 @@
 //! ```text
 //!  replica                                    the other primaries
 //!  primary FAIL -> wait (rank) -> epoch += 1
-//!                  FAIL, AUTH_REQUEST  ------->  one vote an epoch, saved before it leaves
+//!                  FAIL, AUTH_REQUEST  ------->  one vote per epoch, persisted first
 //!                  majority            <-------  AUTH_ACK
-//!  takes epoch and slots, saves, PONG  ------->  claims of a greater epoch are believed
+//!  takes epoch and slots, saves, PONG  ------->  the higher epoch wins
 //! ```
 //!
 //! Invariants:
@@ -30,7 +30,7 @@ use super::{Action, Cluster};
 use crate::contract::topology::NodeId;
 use election::Step;
 use eligibility::Evidence;
-use manual::How;
+use manual::Mode;
 use rand_xoshiro::rand_core::Rng;
 
 #[derive(Debug, Default)]
@@ -41,7 +41,7 @@ pub(super) struct Failover {
     pub fence: eligibility::Fence,
     comparison: comparison::OffsetComparison,
     orphans: orphans::Orphans,
-    /// Who has taken the place of this primary, or of this replica's, which still has slots that were on their way.
+    /// The node that replaced this shard's primary, while the old primary still owns migrating slots.
     pub successor: Option<NodeId>,
 }
 
@@ -53,7 +53,7 @@ impl Failover {
 }
 
 impl Cluster {
-    /// The regular work of failover, ten times a second: called by [`tick`](Cluster::tick) after the failure detection.
+    /// Runs the timers. Must follow failure detection.
     pub(super) fn failover_tick(&mut self, now: Now) {
         self.failover.manual.expire(&mut self.view, &mut self.pending, now);
         let requester = self.failover.manual.requester().filter(|_| self.view.replication.writes_paused);
@@ -61,18 +61,18 @@ impl Cluster {
             self.ping(replica, now);
         }
         if self.failover.manual.catch_up(self.view.replication.offset) {
-            self.stand_for_election(now);
+            self.run_election(now);
         }
         if self.migration.sync.tick(&mut self.view, now) {
-            self.brief_replicas();
+            self.sync_replicas();
         }
-        self.compare_further(now);
+        self.poll_comparison(now);
         self.failover.fence.finish_unfencing(&self.view, now);
         if self.myself().is_replica() {
-            // Its primary can have become a replica without a slot changing hands in this node's view.
+            // The primary may have been demoted without a visible change of slot ownership.
             self.follow_grand_primary();
-            self.stand_for_election(now);
-            self.ask_fellows(now);
+            self.run_election(now);
+            self.poll_siblings(now);
             if let Some(target) = self.failover.orphans.poll(&mut self.view, now) {
                 log::warn!("Migrating to orphaned master {}", self.view.nodes[target]);
                 self.become_replica_of(target);
@@ -81,59 +81,54 @@ impl Cluster {
         }
     }
 
-    /// Goes on with a failover where that depends on events rather than on time. Called when a packet has been dealt with.
+    /// Advances the failover after a packet or a wakeup.
     pub(super) fn failover_step(&mut self, now: Now) {
-        self.compare_further(now);
+        self.poll_comparison(now);
         self.failover.fence.finish_unfencing(&self.view, now);
         if self.myself().is_replica() {
-            self.stand_for_election(now);
+            self.run_election(now);
         }
     }
 
-    /// When, by the monotonic clock, [`wake`](Cluster::wake) has something to do that should not wait for the next
-    /// tick.
+    /// Returns the monotonic time at which to call [`wake`](Cluster::wake).
     pub fn wake_at(&self) -> Option<u64> {
         self.failover.election.wake_at().into_iter().chain(self.migration.announcements.due_at()).min()
     }
 
-    /// To be called at [`wake_at`](Cluster::wake_at). At any other time it does no harm.
+    /// Runs timers that cannot wait for the next tick. Spurious calls are harmless.
     pub fn wake(&mut self, now: Now) -> Vec<Action> {
         self.failover_step(now);
-        self.spread_if_due(now);
+        self.announce_if_due(now);
         self.settle(now)
     }
 
-    /// Returns what the next packet's header says of a failover: the sender's clients are paused, or a vote is asked for though
-    /// the primary has not failed.
+    /// Returns the manual failover flags for outgoing headers.
     pub(super) fn failover_flags(&self) -> MessageFlags {
         let paused = self.myself().is_primary() && self.is_in_manual_failover() && self.view.replication.writes_paused;
         let force_ack = self.failover.manual.may_start();
         MessageFlags { paused, force_ack, ..MessageFlags::default() }
     }
 
-    /// Finds out whether this process was stopped for so long that it may have been replaced. Then nothing that it has
-    /// heard so far tells how things are now: votes for it are void, and answers that came meanwhile are dropped with
-    /// the links that they are on.
-    pub(super) fn notice_stop(&mut self, now: Now) {
-        self.lease.notice_clocks(&self.view, now);
-        self.lease.notice_lapse(&mut self.view, &mut self.pending, now);
-        if !self.view.state.awake(&self.view.options, self.failover.manual.is_overdue(now), now) {
+    /// Detects a long process suspension, and then discards votes and links, which may be stale.
+    pub(super) fn check_suspension(&mut self, now: Now) {
+        self.lease.check_clocks(&self.view, now);
+        self.lease.check_expiry(&mut self.view, &mut self.pending, now);
+        if !self.view.state.was_suspended(&self.view.options, self.failover.manual.is_overdue(now), now) {
             return;
         }
         self.failover.election.cancel();
-        self.start_afresh(now);
+        self.reset_links(now);
         self.pending.health_changed();
     }
 
-    /// Goes on with the election as far as it can go now.
-    pub(super) fn stand_for_election(&mut self, now: Now) {
+    pub(super) fn run_election(&mut self, now: Now) {
         let manual = self.failover.manual.may_start();
         let Some(primary) = eligibility::primary_to_replace(&self.view, manual) else {
             // Voters grant the primary no lease until they learn that their votes are void.
-            self.pending.announce |= self.failover.election.asks_for_votes();
+            self.pending.announce |= self.failover.election.is_requesting();
             return self.failover.election.reset();
         };
-        let must_yield = self.lease.is_strict() && !self.is_foremost();
+        let must_yield = self.lease.is_strict() && !self.is_freshest();
         let election = &mut self.failover.election;
         match election.poll(&self.view, primary, manual, must_yield, now) {
             Ok(Step::Schedule) => {
@@ -141,12 +136,12 @@ impl Cluster {
                 // On a retry, a pong releases earlier votes and corrects voters that have the wrong role for this node.
                 self.pending.announce |= election.schedule(&self.view, primary, manual, jitter, last_ping, now);
                 if !manual {
-                    // Their rank depends on this one's offset, and this one's on theirs.
+                    // Exchange offsets with the siblings to determine the rank.
                     self.gossip_with(GossipKind::Ping, |node| node.replicaof == Some(primary) && !node.is_myself());
                 }
-                self.stand_for_election(now);
+                self.run_election(now);
             }
-            Ok(Step::RequestVotes(epoch)) => self.ask_for_votes(primary, epoch, now),
+            Ok(Step::RequestVotes(epoch)) => self.request_votes(primary, epoch, now),
             Ok(Step::Promote(epoch)) => {
                 log::warn!("Failover election won: I'm the new master.");
                 if self.myself().config_epoch < epoch {
@@ -159,22 +154,21 @@ impl Cluster {
         }
     }
 
-    fn ask_for_votes(&mut self, primary: NodeIx, epoch: u64, now: Now) {
+    fn request_votes(&mut self, primary: NodeIx, epoch: u64, now: Now) {
         self.view.epochs.current = epoch;
         log::warn!("Starting a failover election for epoch {epoch}.");
         let failed = &self.view.nodes[primary];
-        // A node that has not heard yet that the primary failed would not vote. Later than a node timeout, others may
-        // have cleared the flag for a reason, and must not be made to set it again.
-        let is_news = failed.has_failed()
+        // Voters must see FAIL first. After a node timeout they may have cleared it legitimately, so do not resend it.
+        let is_new = failed.has_failed()
             && failed.failed_at.is_some_and(|at| now.since(at) <= self.view.options.node_timeout_ms);
-        if is_news && self.view.options.fast_failover {
+        if is_new && self.view.options.fast_failover {
             self.broadcast(self.packet(Body::Fail(failed.id)));
         }
         self.broadcast(self.packet(Body::AuthRequest));
         self.pending.config_changed();
     }
 
-    /// Takes the primary's place and slots, under a configuration epoch that this node already has.
+    /// Promotes this replica. Its new config epoch must already be set.
     pub(super) fn replace_primary(&mut self, now: Now) {
         let Some(old) = self.myself().replicaof else { return };
         self.set_primary(self.view.me);
@@ -185,10 +179,10 @@ impl Cluster {
         self.pending.announce_change();
     }
 
-    /// A replica asks for this node's vote. Its header has been dealt with: current epoch and roles are up to date.
+    /// Handles a vote request whose header has been applied.
     pub(super) fn auth_requested(&mut self, sender: NodeIx, header: &Header, now: Now) {
         if header.current_epoch == self.view.epochs.current {
-            self.failover.election.note_request(&self.view, sender, now);
+            self.failover.election.record_request(&self.view, sender, now);
         }
         let candidate = self.view.nodes[sender].to_string();
         match self.failover.voter.vote(&mut self.view, &self.lease, sender, header, now) {
@@ -208,79 +202,78 @@ impl Cluster {
         self.is_replica() && Evidence::own(&self.view).is_enabled && !is_fenced && !self.failover.manual.may_start()
     }
 
-    pub(super) fn is_foremost(&self) -> bool {
+    pub(super) fn is_freshest(&self) -> bool {
         let since = self.failover.election.last_ping();
-        since.is_some_and(|ping| eligibility::is_foremost(&self.view, ping, self.lease.last_clock()))
+        since.is_some_and(|ping| eligibility::is_freshest(&self.view, ping, self.lease.last_clock()))
     }
 
-    /// Has the fellows that this candidate waits for hear of the failure, and tell again how far they are.
-    pub(super) fn ask_fellows(&mut self, now: Now) {
-        let waits = self.failover.election.last_ping().is_some() && self.lease.is_strict() && !self.is_foremost();
+    /// Sends FAIL to unfenced siblings and polls their offsets, while fencing depends on them.
+    pub(super) fn poll_siblings(&mut self, now: Now) {
+        let waits = self.failover.election.last_ping().is_some() && self.lease.is_strict() && !self.is_freshest();
         let waits = waits && self.view.is_fenced() || self.failover.fence.is_lifting();
         let Some(primary) = self.myself().replicaof.filter(|_| waits) else { return };
         if self.view.nodes[primary].failed_at.is_some_and(|at| now.since(at) <= self.view.options.node_timeout_ms) {
-            let untold = self.view.nodes.replicas_of(primary).filter(|(_, node)| !node.terms().is_fenced);
-            for fellow in untold.map(|(fellow, _)| fellow).collect::<Vec<_>>() {
-                self.send_to(fellow, Body::Fail(self.view.nodes[primary].id));
+            let unfenced = self.view.nodes.replicas_of(primary).filter(|(_, node)| !node.terms().is_fenced);
+            for sibling in unfenced.map(|(sibling, _)| sibling).collect::<Vec<_>>() {
+                self.send_to(sibling, Body::Fail(self.view.nodes[primary].id));
             }
         }
-        let siblings: Vec<NodeId> = self.view.fellows(self.view.me, primary).map(|node| node.id).collect();
+        let siblings: Vec<NodeId> = self.view.siblings(self.view.me, primary).map(|node| node.id).collect();
         self.gossip_with(GossipKind::Ping, |node| siblings.contains(&node.id));
     }
 
-    pub(super) fn begin_manual_failover(&mut self, primary: NodeIx, how: How, now: Now) {
+    pub(super) fn begin_manual_failover(&mut self, primary: NodeIx, mode: Mode, now: Now) {
         self.failover.manual.reset(&mut self.view, &mut self.pending);
         self.failover.election.cancel();
-        self.failover.manual.start(how, now);
-        match how {
-            How::Agreed => {
+        self.failover.manual.start(mode, now);
+        match mode {
+            Mode::Coordinated => {
                 log::warn!("Manual failover user request accepted.");
                 self.send_to(primary, Body::ManualFailoverStart);
             }
-            How::Forced => {
+            Mode::Forced => {
                 log::warn!("Forced failover user request accepted.");
-                self.stand_for_election(now);
+                self.run_election(now);
             }
-            How::Takeover => {
+            Mode::Takeover => {
                 log::warn!("Taking over the master (user request).");
-                self.view.epochs.outbid(&mut self.view.nodes, self.view.me);
+                self.view.epochs.bump(&mut self.view.nodes, self.view.me);
                 self.replace_primary(now);
             }
         }
     }
 
-    /// Returns whether a manual failover is under way.
+    /// Returns whether a manual failover is in progress.
     pub fn is_in_manual_failover(&self) -> bool {
         self.failover.manual.is_active()
     }
 
-    /// Begins to compare the data that this node has loaded, which is of replication offset `offset`, with what its replicas
-    /// have. The node is not to serve while [`compares_data`](Cluster::compares_data) says so.
+    /// Starts comparing the loaded `offset` with the replicas'. Do not serve while [`Self::compares_data`] is true.
     pub fn compare_data(&mut self, offset: u64, now: Now) -> Vec<Action> {
         self.failover.comparison = comparison::OffsetComparison::Collecting { offset, began: now };
-        self.compare_further(now);
+        self.poll_comparison(now);
         self.settle(now)
     }
 
-    /// Returns whether it is not known yet if a replica has more data than this primary.
+    /// Returns whether the startup offset comparison is in progress.
     pub fn compares_data(&self) -> bool {
         !matches!(self.failover.comparison, comparison::OffsetComparison::Done)
     }
 
-    fn compare_further(&mut self, now: Now) {
+    fn poll_comparison(&mut self, now: Now) {
         let is_electing = self.failover.election.was_requested_against(self.my_id());
         if let Some(replica) = self.failover.comparison.poll(&self.view, is_electing, now) {
             self.send_to(replica, Body::TakeOver);
         }
     }
 
-    /// Takes the place of this node's primary, which has less data than this node.
+    /// Handles TAKE_OVER from a primary that restarted with less data.
     pub(super) fn take_over_on_request(&mut self, primary: NodeIx, now: Now) {
         if self.view.replication.data_missing || self.is_in_manual_failover() || self.view.slots.count(primary) == 0 {
             return;
         }
-        log::warn!("My master has started with less data than I have, and asks me to take its place.");
-        self.begin_manual_failover(primary, How::Forced, now);
+        log::warn!("The primary restarted with a lower offset and requests a failover.");
+        self.begin_manual_failover(primary, Mode::Forced, now);
     }
 }
 

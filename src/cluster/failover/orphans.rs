@@ -1,8 +1,7 @@
-//! Replica migration: a primary that had replicas and has none left gets one from a primary that can spare it.
+//! Replica migration to orphaned primaries, which have lost all their replicas.
 //!
-//! Every replica decides for itself, by rules that choose the same one everywhere if all know the same: of the
-//! replicas of the primaries that have the most working ones, the one with the smallest id moves. Two may move where
-//! views differ for a moment, which does no harm.
+//! Each replica applies the same rule: among the shards with the most healthy replicas, the lowest ID migrates. If views differ,
+//! two may migrate, which is harmless.
 
 use crate::cluster::nodes::{Node, NodeIx};
 use crate::cluster::now::Now;
@@ -10,13 +9,12 @@ use crate::cluster::view::View;
 use crate::contract::topology::NodeFlags;
 use std::collections::BTreeMap;
 
-/// How long a primary must have been an orphan: after a failover, its own replicas are given this time to follow.
-/// Source: Redis 7.0 `CLUSTER_SLAVE_MIGRATION_DELAY`.
+/// Time for replicas to reattach after a failover. Source: Redis 7.0 `CLUSTER_SLAVE_MIGRATION_DELAY`.
 const DELAY_MS: u64 = 5000;
-/// How often orphans are looked for: it is a walk over all nodes, for something that takes seconds anyway.
-const LOOK_EVERY_MS: u64 = 500;
+/// Limits the cost of scanning all nodes.
+const SCAN_INTERVAL_MS: u64 = 500;
 
-/// How many replicas that have not failed each primary has.
+/// The number of healthy replicas per primary.
 type Working = BTreeMap<NodeIx, usize>;
 
 #[derive(Debug, Default)]
@@ -27,14 +25,14 @@ pub struct Orphans {
 impl Orphans {
     /// Returns the orphaned primary that this replica should migrate to, if any.
     pub fn poll(&mut self, view: &mut View, now: Now) -> Option<NodeIx> {
-        if self.last_scan.is_some_and(|at| now.since(at) < LOOK_EVERY_MS) {
+        if self.last_scan.is_some_and(|at| now.since(at) < SCAN_INTERVAL_MS) {
             return None;
         }
         self.last_scan = Some(now);
         let working = working_replicas(view);
-        note_orphans(view, &working, now);
+        mark_orphans(view, &working, now);
         let may_migrate = view.options.allow_replica_migration && view.state.down().is_none();
-        longest_orphan(view, now).filter(|_| may_migrate && is_to_spare(view, &working))
+        find_orphan(view, now).filter(|_| may_migrate && should_migrate(view, &working))
     }
 }
 
@@ -48,7 +46,7 @@ fn working_replicas(view: &View) -> Working {
     working
 }
 
-fn note_orphans(view: &mut View, working: &Working, now: Now) {
+fn mark_orphans(view: &mut View, working: &Working, now: Now) {
     let is_orphan = |ix: NodeIx, node: &Node| {
         let had_replicas = node.flags.any(NodeFlags::MIGRATE_TO);
         node.is_primary() && !node.has_failed() && had_replicas && !working.contains_key(&ix)
@@ -60,14 +58,14 @@ fn note_orphans(view: &mut View, working: &Working, now: Now) {
     }
 }
 
-/// An orphan with slots that has been one for long enough.
-fn longest_orphan(view: &View, now: Now) -> Option<NodeIx> {
+/// Returns a slot owner that has been orphaned for [`DELAY_MS`].
+fn find_orphan(view: &View, now: Now) -> Option<NodeIx> {
     let lasting = |node: &Node| node.orphaned_since.is_some_and(|since| now.since(since) > DELAY_MS);
     view.nodes.iter().find(|(ix, node)| lasting(node) && view.slots.count(*ix) > 0).map(|(ix, _)| ix)
 }
 
 /// Returns whether this node is the replica that moves.
-fn is_to_spare(view: &View, working: &Working) -> bool {
+fn should_migrate(view: &View, working: &Working) -> bool {
     let Some(primary) = view.myself().replicaof else { return false };
     let doubtful = NodeFlags::FAIL.with(NodeFlags::PFAIL);
     let left = view.nodes.replicas_of(primary).filter(|(_, node)| !node.flags.any(doubtful)).count();

@@ -2,7 +2,7 @@
 //!
 //! The primary keeps serving until one does. Replicas that run Redis, Valkey or an older release ignore the request.
 
-use super::manual::How;
+use super::manual::Mode;
 use crate::cluster::nodes::NodeIx;
 use crate::cluster::now::Now;
 use crate::cluster::wire::Body;
@@ -60,7 +60,7 @@ impl Cluster {
         let can_take_over = self.view.replication.link_up && !self.view.replication.data_missing;
         if can_take_over && self.view.nodes[primary].link.is_some() && !self.is_in_manual_failover() {
             log::warn!("The primary is shutting down and requests a failover.");
-            self.begin_manual_failover(primary, How::Agreed, now);
+            self.begin_manual_failover(primary, Mode::Coordinated, now);
         }
     }
 }

@@ -62,11 +62,11 @@ fn a_killed_primary_is_replaced_within_a_second() {
 #[test]
 fn votes_about_an_earlier_failure_do_not_hold_up_the_next() {
     let mut network = Network::cluster(3, 2, Options::default());
-    for (failing, heir) in [(0, 3), (3, 0), (0, 6)] {
+    for (failing, candidate) in [(0, 3), (3, 0), (0, 6)] {
         settle(&mut network);
-        tell(&mut network, heir, 200, 0);
+        tell(&mut network, candidate, 200, 0);
         network.set(failing, Machine::Dead);
-        network.run_until(2000, |network| all_agree(network, heir));
+        network.run_until(2000, |network| all_agree(network, candidate));
         network.set(failing, Machine::Up);
         network.run(3000);
     }
@@ -115,7 +115,7 @@ fn two_replicas_that_split_the_votes_soon_have_a_winner() {
 fn a_silent_primary_is_replaced_after_the_node_timeout_and_follows_when_it_is_back() {
     let options = Options { node_timeout_ms: 2000, ..Options::default() };
     let mut network = three_shards(options);
-    network.set(0, Machine::Deaf);
+    network.set(0, Machine::Isolated);
     network.run(1000);
     assert!(all_agree(&network, 0), "not yet");
     network.run_until(6000, |network| (1..6).all(|member| owner_of_slot_0(network, member) == Some(3)));
@@ -191,7 +191,7 @@ fn a_vote_counts_once_and_only_in_its_epoch() {
     let mut network = three_shards(Options { fast_failover: false, ..Options::default() });
     network.set(0, Machine::Dead);
     network.run_until(1000, |network| network.view(3, 0).unwrap().has_failed());
-    network.set(2, Machine::Deaf);
+    network.set(2, Machine::Isolated);
     network.run_until(3000, |network| votes(network, 3) == 1);
     let mut ack = vote_of(&network, 1, 3);
     let hand = |network: &mut Network, packet: Packet| {
@@ -308,8 +308,8 @@ fn of_many_replicas_with_the_same_data_one_asks() {
     settle(&mut network);
     let before = network.members[1].cluster.view.epochs.current;
     network.set(0, Machine::Dead);
-    let heirs = [3, 6, 9, 12, 15];
-    network.run_until(1000, |network| heirs.iter().any(|member| all_agree(network, *member)));
+    let candidates = [3, 6, 9, 12, 15];
+    network.run_until(1000, |network| candidates.iter().any(|member| all_agree(network, *member)));
     network.run(1000);
     assert_eq!(network.members[1].cluster.view.epochs.current, before + 1);
 }
@@ -322,10 +322,11 @@ fn a_shard_whose_replica_does_not_ask_holds_up_nobody_for_longer_than_a_turn() {
     let stale = Replication { data_missing: true, primary_silent_ms: Some(0), ..Replication::default() };
     network.members[9 + first].cluster.replication(stale);
     (0..3).for_each(|member| network.set(member, Machine::Dead));
-    let heirs: Vec<usize> = (9..12).filter(|member| *member != 9 + first).collect();
-    let failed = |network: &Network| heirs.iter().all(|member| network.view(*member, member - 9).unwrap().has_failed());
+    let candidates: Vec<usize> = (9..12).filter(|member| *member != 9 + first).collect();
+    let failed =
+        |network: &Network| candidates.iter().all(|member| network.view(*member, member - 9).unwrap().has_failed());
     network.run_until(1000, failed);
-    let took = network.run_until(1000, |network| heirs.iter().all(|member| is_primary(network, *member)));
+    let took = network.run_until(1000, |network| candidates.iter().all(|member| is_primary(network, *member)));
     assert!(took <= 15 + 35 + 2 * 50 + 10, "{took}");
 }
 
@@ -467,7 +468,7 @@ fn votes(network: &Network, member: usize) -> usize {
     network.members[member].cluster.failover.election.votes()
 }
 
-/// Returns what `candidate` would ask, in the epoch after the greatest.
+/// Returns a vote request from `candidate` for the next epoch.
 fn request_of(network: &Network, candidate: usize, change: impl Fn(&mut Packet)) -> Packet {
     let mut packet = network.members[candidate].cluster.packet(Body::AuthRequest);
     packet.header.current_epoch += 1;
@@ -481,7 +482,7 @@ fn vote_of(network: &Network, voter: usize, candidate: usize) -> Packet {
     packet
 }
 
-/// Hands a request to a voter, and returns what it wants done.
+/// Delivers a request to a voter and returns its actions.
 fn ask(network: &mut Network, voter: usize, candidate: usize, request: Packet) -> Vec<Action> {
     let (id, ip, now) = (network.id(candidate), network.members[candidate].ip.clone(), network.now);
     let cluster = &mut network.members[voter].cluster;
@@ -489,7 +490,7 @@ fn ask(network: &mut Network, voter: usize, candidate: usize, request: Packet) -
     cluster.received(inbound, request, &ip, now)
 }
 
-/// Ends a primary and starts it again at once, with data of this offset.
+/// Restarts a primary immediately, with data at this offset.
 fn start_again(network: &mut Network, member: usize, offset: u64) {
     network.set(member, Machine::Dead);
     network.run(20);
@@ -519,7 +520,7 @@ fn a_primary_that_starts_with_as_much_data_as_its_replica_serves_soon() {
 
 #[test]
 fn a_primary_does_not_wait_long_for_replicas_that_are_not_there() {
-    for machine in [Machine::Dead, Machine::Deaf] {
+    for machine in [Machine::Dead, Machine::Isolated] {
         let mut network = three_shards(Options::default());
         network.set(3, machine);
         start_again(&mut network, 0, 0);
@@ -542,19 +543,19 @@ fn a_primary_that_is_back_leaves_its_slots_to_who_was_elected_in_the_epoch_that_
     for smaller_comes_back in [true, false] {
         let mut network = three_shards(Options::default());
         let pair = (0..3).find(|old| (network.id(*old) < network.id(old + 3)) == smaller_comes_back);
-        let Some((old, heir)) = pair.map(|old| (old, old + 3)) else { continue };
-        // It takes an epoch by itself, saves it, and ends before anybody hears of it.
+        let Some((old, candidate)) = pair.map(|old| (old, old + 3)) else { continue };
+        // It bumps and persists its epoch, then crashes before announcing it.
         let cluster = &mut network.members[old].cluster;
-        cluster.view.epochs.outbid(&mut cluster.view.nodes, cluster.view.me);
+        cluster.view.epochs.bump(&mut cluster.view.nodes, cluster.view.me);
         let taken = cluster.view.epochs.current;
         network.members[old].saved = network.members[old].cluster.nodes_conf();
         network.set(old, Machine::Dead);
-        network.run_until(1000, |network| is_primary(network, heir));
-        assert_eq!(network.view(heir, heir).unwrap().config_epoch, taken);
+        network.run_until(1000, |network| is_primary(network, candidate));
+        assert_eq!(network.view(candidate, candidate).unwrap().config_epoch, taken);
         network.set(old, Machine::Up);
         network.run_until(10_000, |network| !is_primary(network, old));
         network.run(5000);
-        assert!(is_primary(&network, heir));
-        assert!(!network.members[heir].data.iter().any(|action| matches!(action, Action::DropSlots(_))));
+        assert!(is_primary(&network, candidate));
+        assert!(!network.members[candidate].data.iter().any(|action| matches!(action, Action::DropSlots(_))));
     }
 }

@@ -1,12 +1,10 @@
-//! A primary's vote: the ladder of reasons not to give it, and the vote itself.
+//! The voter's side of an election. It follows Redis 7.0's `clusterSendFailoverAuthIfNeeded`, with these differences:
 //!
-//! Every reason of Redis 7.0's `clusterSendFailoverAuthIfNeeded` is here. Beyond that:
-//! - A node that cannot know whether it still is a primary (it has just started, it was stopped, it was cut off from the
-//!   majority) does not vote: its vote and that of its successor could make two winners in one epoch.
-//! - A replica that asks again, in a newer epoch, may have the vote again: it is the same candidate.
-//! - One that says that it asks no more sets its voters free for another.
+//! - A primary that may have been replaced does not vote. If its successor also voted, one epoch could have two winners.
+//! - A candidate that retries in a later epoch may receive the vote again.
+//! - A candidate that withdraws releases its voters.
 
-use super::eligibility::may_be_foremost;
+use super::eligibility::may_be_freshest;
 use crate::cluster::lease::Lease;
 use crate::cluster::nodes::{Node, NodeIx};
 use crate::cluster::now::Now;
@@ -33,10 +31,10 @@ struct Ballot {
 /// Why a vote is denied. Texts are Redis 7.0's where it has one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Denial {
-    #[error("I have no say")]
+    #[error("this node is not a voter")]
     NoVoter,
-    #[error("I don't know whether I still have a say")]
-    OutOfTouch,
+    #[error("this node may have been replaced")]
+    RoleUnconfirmed,
     #[error("reqEpoch ({request}) < curEpoch({current})")]
     OldEpoch { request: u64, current: u64 },
     #[error("already voted for epoch {0}")]
@@ -51,10 +49,10 @@ pub enum Denial {
     VotedForAnother(u64),
     #[error("slot {slot} epoch ({owner}) > reqEpoch ({request})")]
     SlotEpoch { slot: u16, owner: u64, request: u64 },
-    #[error("the lease of its master may last for {0} milliseconds more")]
+    #[error("its master's lease is valid for up to {0} more milliseconds")]
     Leased(u64),
     #[error("another replica may have acknowledged more")]
-    NotForemost,
+    NotFreshest,
     #[error("I am not connected to it")]
     NoLink,
 }
@@ -72,8 +70,8 @@ impl Voter {
         if !view.is_voter(view.me) {
             return Err(Denial::NoVoter);
         }
-        if !view.state.knows_its_role(&view.options, now) {
-            return Err(Denial::OutOfTouch);
+        if !view.state.is_role_confirmed(&view.options, now) {
+            return Err(Denial::RoleUnconfirmed);
         }
         let (request, current) = (header.current_epoch, view.epochs.current);
         if request < current {
@@ -96,8 +94,8 @@ impl Voter {
             if let left @ 1.. = lease.promised_for(view, primary, sender, now) {
                 return Err(Denial::Leased(left));
             }
-            if !may_be_foremost(view, sender, primary) {
-                return Err(Denial::NotForemost);
+            if !may_be_freshest(view, sender, primary) {
+                return Err(Denial::NotFreshest);
             }
         }
         if candidate.link.is_none() {
@@ -111,7 +109,7 @@ impl Voter {
         Ok(())
     }
 
-    /// Returns whether a vote of this node for a successor of `primary` may still make one.
+    /// Returns whether an outstanding vote could still replace `primary`.
     pub fn has_voted_against(&self, view: &View, primary: NodeIx, now: Now) -> bool {
         let node = &view.nodes[primary];
         let counts =
@@ -119,9 +117,9 @@ impl Voter {
         self.ballots.iter().any(|ballot| ballot.primary == node.id && counts(ballot))
     }
 
-    /// Forgets votes for a replica that has given up: it took their epoch when it asked, so this packet is of a later time.
+    /// Releases votes for a candidate that has withdrawn. The epoch proves that the packet follows its request.
     pub fn release_ballots(&mut self, header: &Header) {
-        if header.extras.is_some_and(|extras| !extras.terms.is_asking) {
+        if header.extras.is_some_and(|extras| !extras.terms.is_candidate) {
             let is_its =
                 |ballot: &Ballot| ballot.candidate == header.sender && header.replicaof == Some(ballot.primary);
             self.ballots.retain(|ballot| !is_its(ballot) || ballot.epoch > header.current_epoch);
@@ -130,7 +128,7 @@ impl Voter {
 
     fn check_ballots(&self, view: &View, primary: &Node, candidate: &Node, now: Now) -> Result<(), Denial> {
         let wait = view.options.node_timeout_ms.saturating_mul(2);
-        // Older ones are of a failure from which it has come back by an election of its own.
+        // Ignore votes from before the primary was re-elected.
         let mut ballots = self.ballots.iter().filter(|ballot| ballot.epoch >= primary.config_epoch);
         match ballots.find(|ballot| ballot.primary == primary.id && ballot.candidate != candidate.id) {
             Some(ballot) if now.since(ballot.at) < wait => Err(Denial::VotedForAnother(wait - now.since(ballot.at))),
@@ -144,7 +142,7 @@ impl Voter {
     }
 }
 
-/// A candidate that does not know of a newer owner of a slot it claims has missed something.
+/// Rejects a candidate that claims a slot under a stale epoch.
 fn check_slot_epochs(view: &View, header: &Header) -> Result<(), Denial> {
     let request = header.config_epoch;
     for slot in slots_in(&header.slots) {

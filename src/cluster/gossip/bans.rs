@@ -1,4 +1,4 @@
-//! Banned names: a node that was forgotten is not learnt again by the gossip of those who still know it.
+//! Temporary bans, which stop gossip from re-adding a forgotten node.
 
 use crate::base::limits::MAX_BANS;
 use crate::cluster::now::Now;
@@ -8,12 +8,11 @@ use std::collections::BTreeMap;
 /// How long a ban holds. Source: Redis 7.0 `CLUSTER_BLACKLIST_TTL`.
 const BAN_MS: u64 = 60_000;
 
-/// The banned names, each with the time of the ban.
 #[derive(Debug, Default)]
 pub struct Bans(BTreeMap<NodeId, Now>);
 
 impl Bans {
-    /// Bans `id` from now on. If there are too many bans, the oldest ends.
+    /// Bans `id`, evicting the oldest ban if the table is full.
     pub fn add(&mut self, id: NodeId, now: Now) {
         self.0.retain(|_, since| now.since(*since) < BAN_MS);
         if self.0.len() == MAX_BANS {
@@ -23,7 +22,6 @@ impl Bans {
         self.0.insert(id, now);
     }
 
-    /// Returns whether `id` is banned.
     pub fn holds(&self, id: NodeId, now: Now) -> bool {
         self.0.get(&id).is_some_and(|since| now.since(*since) < BAN_MS)
     }

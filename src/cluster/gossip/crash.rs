@@ -1,4 +1,4 @@
-//! Crash detection: tells a dead process from a firewall or a restarted proxy, without waiting for the node timeout.
+//! Crash detection: distinguishes a dead process from a firewall or a restarted proxy, without waiting for the node timeout.
 //!
 //! All three refuse connections. A peer counts as crashed only if, in addition:
 //!
@@ -17,7 +17,7 @@ use crate::cluster::{Cluster, LinkId};
 use crate::contract::topology::NodeId;
 use std::sync::Arc;
 
-/// A peer must refuse so many consecutive attempts, over so much time. Witnesses reply meanwhile.
+/// The minimum count and duration of consecutive refusals. Witnesses reply in the meantime.
 const REFUSALS: u32 = 3;
 const REFUSED_MS: u64 = 200;
 
@@ -35,13 +35,13 @@ impl View {
             && self.connected_witnesses(node).next().is_none()
     }
 
-    /// Returns whether the others may take this primary for crashed and replace it: something closed all its connections.
+    /// Returns whether peers may consider this primary crashed because all its connections were closed.
     pub fn looks_crashed_to_others(&self) -> bool {
         self.options.fast_failure_detection
             && !self.replication.link_up
             && self.nodes.iter().all(|(node, _)| self.contact(node) != Contact::Connected)
             && self.quorum() < self.state.size()
-            && self.nodes.replicas_of(self.me).any(|(_, node)| node.crash.has_closed && node.dialing.in_vain > 0)
+            && self.nodes.replicas_of(self.me).any(|(_, node)| node.crash.has_closed && node.dialing.failures > 0)
     }
 
     /// Returns the state of this node's own connections with `node`.

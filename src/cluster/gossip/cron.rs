@@ -1,7 +1,7 @@
-//! The regular work, ten times a second: whom to connect to, whom to ping, who is silent for too long.
+//! Periodic bus work, and routing of failure detection events.
 
 use super::failure::check_silence;
-use super::failure::{counters, holds_failure, mark_failed, uses_redis_rules};
+use super::failure::{aggregators, holds_failure, mark_failed, uses_redis_rules};
 use super::links::link_is_stuck;
 use super::send::{choose, draw};
 use crate::cluster::Cluster;
@@ -10,25 +10,24 @@ use crate::cluster::now::Now;
 use crate::cluster::wire::{Body, GossipKind};
 use crate::contract::topology::NodeId;
 
-/// How often one of [`CHOICES`] random nodes is pinged, the one that was silent for longest. Source: Redis 7.0
-/// `clusterCron`.
+/// The interval for pinging the stalest of [`CHOICES`] random nodes. Source: Redis 7.0 `clusterCron`.
 const RANDOM_PING_MS: u64 = 1000;
 const CHOICES: usize = 5;
 
-/// How many voters one node tells: enough that all know after a few rounds, whoever tells whom.
-const TOLD: usize = 4;
+/// The number of voters that receive a report of overdue nodes.
+const FANOUT: usize = 4;
 
 impl Cluster {
-    pub(in crate::cluster) fn converse(&mut self, now: Now) {
+    pub(in crate::cluster) fn gossip_tick(&mut self, now: Now) {
         let nodes: Vec<NodeIx> = self.view.nodes.iter().map(|(ix, _)| ix).filter(|ix| *ix != self.view.me).collect();
         self.ping_a_random_node(&nodes, now);
         if self.bus.detector.check_quorum_contact(&self.view, now) {
             self.failover.election.reset_backoff();
         }
         self.bus.links.expire_probes(&mut self.pending, now);
-        // All of a node at once: a thousand of them are more than a core's nearest cache holds.
+        // Visit each node once, because a large table exceeds the L1 cache.
         for node in nodes {
-            self.look_after(node, now);
+            self.node_tick(node, now);
         }
         if let Some(primary) = self.bus.inquiry.watch_primary(&self.view, now) {
             self.ping_if_idle(primary, now);
@@ -36,8 +35,8 @@ impl Cluster {
         if let Some(primary) = self.bus.lag.poll(&self.view, now) {
             self.ping(primary, now);
         }
-        self.spread_if_due(now);
-        self.ask_sources(now);
+        self.announce_if_due(now);
+        self.query_sources(now);
         if self.bus.inquiry.is_isolated(&self.view) {
             let voters: Vec<NodeIx> =
                 self.view.slots.owners().filter(|ix| *ix != self.view.me && self.view.is_idle(*ix)).collect();
@@ -46,15 +45,14 @@ impl Cluster {
         let due = self.bus.inquiry.tick(&self.view, now);
         if !due.is_empty() {
             let voters = self.view.slots.owners().filter(|ix| *ix != self.view.me && !due.contains(ix)).collect();
-            let told = choose(&mut self.random, voters, TOLD);
-            self.tell_suspicion(&due, &told);
+            let recipients = choose(&mut self.random, voters, FANOUT);
+            self.send_reports(&due, &recipients);
         }
-        self.tell_failure_news();
+        self.report_new_suspects();
     }
 
-    /// A process that was stopped for a while, and goes on, has heard nobody meanwhile: that is no sign of failure, and
-    /// what waits on its links may be old.
-    pub(in crate::cluster) fn start_afresh(&mut self, now: Now) {
+    /// Resets links and timeouts after a process suspension, which is no evidence that peers have failed.
+    pub(in crate::cluster) fn reset_links(&mut self, now: Now) {
         for ix in self.view.nodes.iter().map(|(ix, _)| ix).collect::<Vec<_>>() {
             self.bus.links.disconnect(&mut self.view, &mut self.pending, ix);
             let node = &mut self.view.nodes[ix];
@@ -79,32 +77,31 @@ impl Cluster {
         }
     }
 
-    fn look_after(&mut self, node: NodeIx, now: Now) {
+    fn node_tick(&mut self, node: NodeIx, now: Now) {
         if self.handshake_is_stale(node, now) {
             return self.forget(node);
         }
-        self.bus.links.give_up_slow_attempt(&mut self.view, &mut self.pending, node, now);
+        self.bus.links.expire_attempt(&mut self.view, &mut self.pending, node, now);
         self.bus.links.connect_if_due(&mut self.view, &mut self.pending, node, now);
         self.bus.links.probe_hostname(&self.view, &mut self.pending, node, now);
         if !self.view.nodes[node].is_in_handshake() && !self.view.nodes[node].has_no_address() {
-            self.examine(node, now);
+            self.check_health(node, now);
         }
     }
 
-    /// Looks whether a node answers, and suspects it if it does not.
-    fn examine(&mut self, node: NodeIx, now: Now) {
+    fn check_health(&mut self, node: NodeIx, now: Now) {
         let half_timeout = self.view.options.node_timeout_ms / 2;
         if link_is_stuck(&self.view, node, half_timeout, now) {
             self.bus.links.disconnect(&mut self.view, &mut self.pending, node);
             self.bus.links.connect_if_due(&mut self.view, &mut self.pending, node, now);
         }
         let pong_is_old = self.view.nodes[node].pong_received.is_none_or(|pong| now.since(pong) > half_timeout);
-        // Only a pong of its own takes the word back, however often it answers others.
+        // Only a direct pong clears FAIL.
         let may_be_back = self.view.nodes[node].has_failed() && !holds_failure(&self.view, node, now);
         if self.view.is_idle(node) && (pong_is_old || may_be_back) {
             self.ping(node, now);
         }
-        self.bus.inquiry.note_if_overdue(&self.view, node, now);
+        self.bus.inquiry.check_overdue(&self.view, node, now);
         if check_silence(&mut self.view, &mut self.pending, &self.lease, node, now) {
             self.bus.detector.suspect(&mut self.view, &mut self.pending, node);
         }
@@ -112,22 +109,20 @@ impl Cluster {
         self.bus.detector.fail_if_verified(&mut self.view, &mut self.pending, node, now);
     }
 
-    /// Has a new suspicion counted without waiting for gossip to spread it. One node that knows of a majority's suspicion
-    /// is enough: it tells everybody. So a voter's word goes to a few that are the same for all voters: the replicas of the
-    /// suspects, which have an election to win, and the first [`COUNTERS`] primaries that are up. Told to all, it would
-    /// be a packet from everybody to everybody.
-    pub(super) fn tell_failure_news(&mut self) {
+    /// Reports new suspicions to the aggregators and to the suspects' replicas. Any of them broadcasts FAIL on reaching a quorum,
+    /// which is faster than gossip and avoids all-to-all traffic.
+    pub(super) fn report_new_suspects(&mut self) {
         let suspects = self.bus.detector.take_new_suspects(&self.view);
         if suspects.is_empty() || !self.view.is_voter(self.view.me) {
             return;
         }
-        let counters = counters(&self.view);
-        self.tell_suspicion(&suspects, &counters);
-        // Whoever counts tells everybody: of all that fail at once, a replica counts for its own primary only.
-        let heirs = self.view.nodes.iter().filter_map(|(ix, node)| Some((node.replicaof?, ix)));
-        let heirs: Vec<_> = heirs.filter(|(primary, _)| suspects.contains(primary)).collect();
-        for (primary, heir) in heirs {
-            self.tell_suspicion(&[primary], &[heir]);
+        let aggregators = aggregators(&self.view);
+        self.send_reports(&suspects, &aggregators);
+        // A replica aggregates reports only for its own primary, to limit broadcasts.
+        let candidates = self.view.nodes.iter().filter_map(|(ix, node)| Some((node.replicaof?, ix)));
+        let candidates: Vec<_> = candidates.filter(|(primary, _)| suspects.contains(primary)).collect();
+        for (primary, candidate) in candidates {
+            self.send_reports(&[primary], &[candidate]);
         }
     }
 
@@ -141,7 +136,6 @@ impl Cluster {
         }
     }
 
-    /// A majority was found by another node.
     pub(super) fn fail_received(&mut self, sender: NodeIx, failed: NodeId, now: Now) {
         let Some(node) = self.view.nodes.find(failed).filter(|node| *node != self.view.me) else { return };
         let entry = &self.view.nodes[node];

@@ -17,11 +17,10 @@ use crate::cluster::view::View;
 use crate::cluster::wire::{Contact, Header};
 use crate::contract::topology::{NodeFlags, NodeId};
 
-/// A primary that answers again, whose slots nobody took, has no longer failed after so many node timeouts. Source:
-/// Redis 7.0 `CLUSTER_FAIL_UNDO_TIME_MULT`.
+/// Node timeouts before FAIL is cleared on a reachable slot owner. Source: Redis 7.0 `CLUSTER_FAIL_UNDO_TIME_MULT`.
 const UNDO_TIMEOUTS: u64 = 2;
 
-/// A node that owes a reply for this long is not answering.
+/// A node is unresponsive once a reply is outstanding for this long.
 const UNANSWERED_MS: u64 = 1000;
 
 /// All connections are back this soon after a partition heals: attempts are a second apart.
@@ -30,17 +29,16 @@ const RECONNECT_MS: u64 = 1200;
 /// How long a FAIL message waits to be verified.
 const VERIFY_MS: u64 = 5000;
 
-/// How many primaries count new suspicions, beside the replicas of who is suspected.
-const COUNTERS: usize = 4;
+/// The number of primaries that aggregate failure reports.
+const AGGREGATORS: usize = 4;
 
-/// Suspected or failed.
 pub(super) const DOWN: NodeFlags = NodeFlags::PFAIL.with(NodeFlags::FAIL);
 
 #[derive(Debug, Default)]
 pub struct FailureDetector {
-    /// The nodes that are suspected, and some that were.
+    /// Nodes marked PFAIL; pruned lazily.
     suspects: Vec<NodeIx>,
-    /// Whom this node suspects since the last tick.
+    /// Nodes marked PFAIL since the last tick.
     new_suspects: Vec<NodeIx>,
     /// When this node last could not reach a quorum.
     cut_off_at: Option<Now>,
@@ -98,14 +96,14 @@ impl FailureDetector {
         if !entry.is_suspected() || entry.has_failed() || self.awaits_reconnects(view) {
             return false;
         }
-        // By what there was at the last look, too few have said so: nothing to count for each of a thousand words.
+        // Fast path: too few reports for the cached cluster size.
         if entry.failure_reports.len() < view.state.size() / 2 {
             return false;
         }
         let reporters = entry.recent_failure_reports(now, view.options.node_timeout_ms);
         // A report from before the node's last packet is about an earlier fault.
-        let heard = entry.data_received.map_or(0, |at| at.mono_ms);
-        let reporters = reporters.filter(|report| report.at.mono_ms >= heard && view.is_voter(report.reporter));
+        let last_packet = entry.data_received.map_or(0, |at| at.mono_ms);
+        let reporters = reporters.filter(|report| report.at.mono_ms >= last_packet && view.is_voter(report.reporter));
         reporters.count() + usize::from(view.is_voter(view.me)) >= view.quorum()
     }
 
@@ -132,7 +130,7 @@ pub fn check_silence(view: &mut View, pending: &mut Pending, lease: &Lease, node
     // Flags from nodes.conf or from gossip about a new node are of unknown age.
     let had_timed_out = entry.has_timed_out();
     entry.is_within_timeout = !is_late && (entry.data_received.is_some() || !had_timed_out);
-    pending.look |= entry.has_timed_out() != had_timed_out;
+    pending.evaluate |= entry.has_timed_out() != had_timed_out;
     is_late || lease.has_outlasted_lease(view, node, silence, now)
 }
 
@@ -145,34 +143,34 @@ fn is_down_primary(view: &View, node: NodeIx) -> bool {
     view.myself().replicaof == Some(node) && view.nodes[node].reports_down && !uses_redis_rules(view)
 }
 
-/// The primaries that count the words of all others: of those that are up, the ones with the smallest names.
-pub fn counters(view: &View) -> Vec<NodeIx> {
+/// Returns the healthy primaries with the lowest IDs.
+pub fn aggregators(view: &View) -> Vec<NodeIx> {
     let up = |node: &Node| node.is_primary() && !node.flags.any(DOWN.with(NodeFlags::HANDSHAKE));
     let mut first: Vec<(NodeId, NodeIx)> =
         view.nodes.iter().filter(|(_, node)| up(node)).map(|(ix, node)| (node.id, ix)).collect();
-    if first.len() > COUNTERS {
-        first.select_nth_unstable(COUNTERS);
-        first.truncate(COUNTERS);
+    if first.len() > AGGREGATORS {
+        first.select_nth_unstable(AGGREGATORS);
+        first.truncate(AGGREGATORS);
     }
     first.into_iter().map(|(_, ix)| ix).collect()
 }
 
 /// Adds or removes a primary's failure report about `node`. Returns whether the number of valid reports grew.
-pub fn note_report(view: &mut View, reporter: NodeIx, node: NodeIx, is_up: bool, now: Now) -> bool {
+pub fn record_report(view: &mut View, reporter: NodeIx, node: NodeIx, is_up: bool, now: Now) -> bool {
     let node_timeout_ms = view.options.node_timeout_ms;
     let reports = &mut view.nodes[node].failure_reports;
     match (reports.binary_search_by_key(&reporter, |report| report.reporter), is_up) {
-        (Ok(place), true) => {
-            reports.remove(place);
+        (Ok(index), true) => {
+            reports.remove(index);
             false
         }
         (Err(_), true) => false,
-        (Ok(place), false) => {
-            let before = std::mem::replace(&mut reports[place].at, now);
+        (Ok(index), false) => {
+            let before = std::mem::replace(&mut reports[index].at, now);
             !FailureReport { reporter, at: before }.counts(now, node_timeout_ms)
         }
-        (Err(place), false) => {
-            reports.insert(place, FailureReport { reporter, at: now });
+        (Err(index), false) => {
+            reports.insert(index, FailureReport { reporter, at: now });
             true
         }
     }
@@ -185,16 +183,15 @@ pub fn mark_failed(view: &mut View, pending: &mut Pending, node: NodeIx, now: No
     pending.failure_changed();
 }
 
-/// A pong came from `node`, over this node's own link to it. Returns whether its ping was sent since the node's
-/// configuration epoch is known.
-pub fn answered(view: &mut View, pending: &mut Pending, node: NodeIx, header: &Header, now: Now) -> bool {
+/// Handles a pong on the outbound link. Returns whether it is fresh (see [`Link::stale_pings`]).
+pub fn record_pong(view: &mut View, pending: &mut Pending, node: NodeIx, header: &Header, now: Now) -> bool {
     let is_my_primary = view.myself().replicaof == Some(node);
     let entry = &mut view.nodes[node];
     entry.pong_received = Some(now);
     entry.ping_sent = None;
-    let is_fresh = entry.link.as_mut().is_some_and(Link::answered);
+    let is_fresh = entry.link.as_mut().is_some_and(Link::record_pong);
     if let Some(link) = &mut entry.link
-        && let Some((_, ping)) = link.tracked_ping.take_if(|(number, _)| *number <= link.answers)
+        && let Some((_, ping)) = link.tracked_ping.take_if(|(number, _)| *number <= link.pongs)
     {
         entry.reply = Reply { ping, terms: entry.terms(), offset: header.offset };
     }
@@ -241,7 +238,7 @@ mod tests {
         let (mut view, mut detector, node) = (view_of(0), FailureDetector::default(), NodeIx(2));
         detector.suspect(&mut view, &mut Pending::default(), node);
         for (reporter, has_quorum) in [(3, false), (1, true)] {
-            assert!(note_report(&mut view, NodeIx(reporter), node, false, at(10)));
+            assert!(record_report(&mut view, NodeIx(reporter), node, false, at(10)));
             assert_eq!(detector.has_quorum(&view, node, at(10)), has_quorum);
         }
         view.nodes[node].data_received = Some(at(11));

@@ -1,9 +1,4 @@
-//! Handshakes: how two nodes that an administrator introduced to each other become known by name.
-//!
-//! ```text
-//! CLUSTER MEET: a node of a random name --MEET--> the other takes the sender in, under a random name too
-//!              renamed after the sender <--PONG--                 renamed by the answer to its own PING
-//! ```
+//! The CLUSTER MEET handshake. Each side adds the other under a random ID, and learns the real ID from the first PONG.
 
 use super::links::Peer;
 use crate::base::limits::MAX_HANDSHAKES;
@@ -14,13 +9,12 @@ use crate::cluster::wire::Header;
 use crate::cluster::{Cluster, LinkId};
 use crate::contract::topology::NodeFlags;
 
-/// A handshake that takes longer than the node timeout, and than this, has failed. Source: Redis 7.0 `clusterCron`.
+/// The minimum handshake timeout. Source: Redis 7.0 `clusterCron`.
 const MIN_HANDSHAKE_MS: u64 = 1000;
 
 impl Cluster {
-    /// Starts to make a node known; with `meet`, the other side is asked to take this node in too. Nothing happens
-    /// while a handshake with that address is under way, or if there is no room.
-    pub(in crate::cluster) fn shake_hands(&mut self, ip: &str, port: u16, bus_port: u16, meet: bool, now: Now) {
+    /// Starts a handshake unless it is a duplicate or over the limit. With `meet`, the peer also adds this node.
+    pub(in crate::cluster) fn start_handshake(&mut self, ip: &str, port: u16, bus_port: u16, meet: bool, now: Now) {
         let handshakes: Vec<&Node> =
             self.view.nodes.iter().map(|(_, node)| node).filter(|node| node.is_in_handshake()).collect();
         let same = |node: &&Node| node.ip == ip && node.port == port && node.bus_port == bus_port;
@@ -36,15 +30,14 @@ impl Cluster {
         }
     }
 
-    /// A node that is not known asks to be taken in.
     pub(super) fn met(&mut self, header: &Header, ip: &str, now: Now) {
         let ip = if header.ip.is_empty() { ip } else { &header.ip };
         if is_ip_text(ip) && header.bus_port != 0 {
-            self.shake_hands(ip, header.port, header.bus_port, false, now);
+            self.start_handshake(ip, header.port, header.bus_port, false, now);
         }
     }
 
-    /// The first answer of a node in handshake: it tells its name. Returns the node, if it was not known before.
+    /// Handles the first reply of a handshake. Returns the node if it is new.
     pub(super) fn finish_handshake(
         &mut self,
         node: NodeIx,
@@ -54,7 +47,6 @@ impl Cluster {
         now: Now,
     ) -> Option<NodeIx> {
         if let Some(known) = self.view.nodes.find(header.sender) {
-            // Somebody known, or this node itself.
             if known != self.view.me && !self.view.nodes[known].is_in_handshake() {
                 self.update_address(known, link, header, ip, now);
             }
@@ -69,12 +61,11 @@ impl Cluster {
         Some(node)
     }
 
-    /// Keeps `node`, which is about to be forgotten, from being learnt again for a while.
+    /// Temporarily stops gossip from re-adding `node`.
     pub(in crate::cluster) fn ban(&mut self, node: NodeIx, now: Now) {
         self.bus.bans.add(self.view.nodes[node].id, now);
     }
 
-    /// Returns whether a node's handshake has taken too long.
     pub(super) fn handshake_is_stale(&self, node: NodeIx, now: Now) -> bool {
         let longest = self.view.options.node_timeout_ms.max(MIN_HANDSHAKE_MS);
         let node = &self.view.nodes[node];
@@ -95,7 +86,7 @@ impl Cluster {
     }
 }
 
-/// A node is a primary or a replica; who says neither or both is taken for a primary until its next word.
+/// Extracts the role. Ambiguous flags default to primary.
 pub(super) fn role_of(flags: NodeFlags) -> NodeFlags {
     if flags.any(NodeFlags::REPLICA) && !flags.any(NodeFlags::PRIMARY) {
         NodeFlags::REPLICA

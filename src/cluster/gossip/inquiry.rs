@@ -1,51 +1,44 @@
-//! One node's unanswered ping makes all voters ask: so that a majority's node timeouts are over at about the same time.
+//! Cooperative probing, which starts all voters' timeouts for an unresponsive node at about the same time.
 //!
-//! By Redis's rules a node pings another one whose last answer is older than half the node timeout, and suspects it a node
-//! timeout after that ping. When a machine is lost, some voters ask it at once and others half a node timeout later, and
-//! until a majority suspects it one and a half node timeouts can pass. Here a node that waits for an answer for longer than
-//! [`overdue_ms`](Cluster::overdue_ms) tells some voters, in gossip entries, which have a field for it. Those that have not
-//! heard of the node lately ping it too, and if they get no answer either tell others. Nobody is suspected sooner than a
-//! node timeout after it was last heard, nor for another node's word; and who answers is asked no more than it would have
-//! been a little later anyway.
+//! Redis pings are up to half a node timeout apart, so reaching a quorum can take 1.5 node timeouts. Here a node reports an
+//! overdue reply to a few voters, which ping the target and forward the report if they get no reply either. Suspicion still
+//! requires each node's own timeout. A node that receives nothing pings all voters, to detect its own isolation equally fast.
 //!
-//! The other side of a partition has to find out as soon: a node that hears nothing from anybody asks everybody.
-//!
-//! This is off with default settings: failing over seconds before Redis would loses writes in partitions that Redis survives.
+//! This is off by default: failing over earlier than Redis would lose writes in partitions that Redis survives.
 
 use super::failure::DOWN;
 use crate::cluster::nodes::{Node, NodeIx};
 use crate::cluster::now::Now;
 use crate::cluster::view::View;
 
-/// An answer is overdue after this part of a node timeout, but not sooner or later than these.
-const OVERDUE_PART: u64 = 30;
+/// A reply is overdue after the node timeout divided by this, clamped to the range below.
+const OVERDUE_DIVISOR: u64 = 30;
 const OVERDUE_MS: std::ops::RangeInclusive<u64> = 100..=500;
 
-/// Who answers at all has usually done so within this time.
+/// The expected upper bound of a round trip.
 const ANSWERED_MS: u64 = 50;
 
-/// How many nodes are asked for another one's word between two ticks. Where answers take long everywhere, more questions
-/// would not help; and who has not been asked yet is told of again.
-const ASKED_A_TICK: usize = 32;
+/// Limits report-triggered pings, which would worsen cluster-wide overload.
+const MAX_PINGS_PER_TICK: usize = 32;
 
 #[derive(Debug, Default)]
 pub struct Inquiry {
-    /// The nodes that owe an answer for a while, and some that did.
+    /// Nodes already reported as overdue; pruned lazily.
     overdue: Vec<NodeIx>,
-    /// Nodes that have been asked, and of which other voters are told if they do not answer.
+    /// Nodes to report unless they reply.
     inquired: Vec<NodeIx>,
-    /// How many nodes were asked for another one's word since the last tick.
+    /// Report-triggered pings since the last tick.
     asked: usize,
-    /// When a packet of a known node last came.
-    last_heard: Option<Now>,
+    /// The time of the last packet from any known node.
+    last_received: Option<Now>,
 }
 
 impl Inquiry {
     pub fn packet_received(&mut self, now: Now) {
-        self.last_heard = Some(now);
+        self.last_received = Some(now);
     }
 
-    pub fn note_if_overdue(&mut self, view: &View, node: NodeIx, now: Now) {
+    pub fn check_overdue(&mut self, view: &View, node: NodeIx, now: Now) {
         if may_inquire(view, node)
             && view.nodes[node].waiting_since().is_some_and(|since| now.since(since) > overdue_ms(view))
         {
@@ -56,7 +49,7 @@ impl Inquiry {
     /// Handles a peer's report that `node` is overdue. Returns whether to ping it.
     pub fn reported(&mut self, view: &View, node: NodeIx, now: Now) -> bool {
         let is_quiet = view.nodes[node].data_received.is_none_or(|at| now.since(at) > overdue_ms(view));
-        let may_ask = may_inquire(view, node) && self.asked < ASKED_A_TICK;
+        let may_ask = may_inquire(view, node) && self.asked < MAX_PINGS_PER_TICK;
         let pings = may_ask && is_quiet && view.is_idle(node) && view.is_voter(view.me);
         if pings {
             self.asked += 1;
@@ -80,7 +73,7 @@ impl Inquiry {
         }
     }
 
-    /// Returns who owes an answer and is not suspected yet.
+    /// Returns the overdue nodes that are not suspected yet.
     pub fn overdue(&mut self, view: &View) -> Vec<NodeIx> {
         let nodes = &view.nodes;
         self.overdue.retain(|ix| nodes.get(*ix).is_some_and(is_overdue));
@@ -102,7 +95,7 @@ impl Inquiry {
     /// Returns whether nothing was received since an overdue ping was sent, so this node may be the one that is partitioned.
     pub fn is_isolated(&mut self, view: &View) -> bool {
         let since = self.overdue(view).iter().filter_map(|ix| Some(view.nodes[*ix].ping_sent?.mono_ms)).min();
-        since.is_some_and(|since| self.last_heard.is_none_or(|at| at.mono_ms < since))
+        since.is_some_and(|since| self.last_received.is_none_or(|at| at.mono_ms < since))
     }
 }
 
@@ -112,7 +105,7 @@ fn may_inquire(view: &View, node: NodeIx) -> bool {
 }
 
 fn overdue_ms(view: &View) -> u64 {
-    (view.options.node_timeout_ms / OVERDUE_PART).clamp(*OVERDUE_MS.start(), *OVERDUE_MS.end())
+    (view.options.node_timeout_ms / OVERDUE_DIVISOR).clamp(*OVERDUE_MS.start(), *OVERDUE_MS.end())
 }
 
 fn is_overdue(node: &Node) -> bool {

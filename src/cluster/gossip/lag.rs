@@ -1,6 +1,6 @@
-//! How far a replica with an `availability-zone` is behind, for reads that allow only so much.
+//! Measures replication lag for bounded-staleness reads on replicas with an `availability-zone`.
 //!
-//! It asks its primary for its offset. When it has come that far, it has all that the primary had when it asked.
+//! Once a replica reaches the offset in a pong, it has every write that preceded the ping.
 
 use crate::cluster::LinkId;
 use crate::cluster::nodes::NodeIx;
@@ -10,12 +10,12 @@ use crate::cluster::view::View;
 #[derive(Debug, Default)]
 pub struct LagProbe {
     probe: Option<Probe>,
-    level_at: Option<u64>,
+    caught_up_at: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Probe {
-    asked_at: u64,
+    requested_at: u64,
     /// The link, and the number of the ping on it.
     ping: (LinkId, u64),
     offset: Option<u64>,
@@ -23,7 +23,7 @@ struct Probe {
 
 impl LagProbe {
     pub fn take_result(&mut self) -> Option<u64> {
-        self.level_at.take()
+        self.caught_up_at.take()
     }
 
     /// Completes the current probe if possible. Returns the primary if it must be pinged for a new one.
@@ -34,18 +34,18 @@ impl LagProbe {
         if let Some(probe) =
             self.probe.take_if(|probe| probe.offset.is_some_and(|offset| offset <= view.replication.offset))
         {
-            self.level_at = Some(probe.asked_at);
+            self.caught_up_at = Some(probe.requested_at);
         }
         let (primary, link) =
             primary.zip(link).filter(|(primary, _)| self.probe.is_none() && view.is_idle(*primary))?;
-        self.probe = Some(Probe { asked_at: now.mono_ms, ping: (link.id, link.pings + 1), offset: None });
+        self.probe = Some(Probe { requested_at: now.mono_ms, ping: (link.id, link.pings + 1), offset: None });
         Some(primary)
     }
 
-    pub fn note_primary_offset(&mut self, view: &View, node: NodeIx, offset: u64) {
+    pub fn record_offset(&mut self, view: &View, node: NodeIx, offset: u64) {
         if let (Some(probe), Some(link)) = (&mut self.probe, view.nodes[node].link)
             && link.id == probe.ping.0
-            && link.answers >= probe.ping.1
+            && link.pongs >= probe.ping.1
         {
             probe.offset.get_or_insert(offset);
         }

@@ -1,6 +1,6 @@
-//! What one node tells of itself beside its slots, and of others: addresses, flags, names.
+//! Updates addresses, flags and membership from gossip.
 
-use super::failure::{DOWN, note_report};
+use super::failure::{DOWN, record_report};
 use super::handshake::role_of;
 use crate::cluster::nodes::{Node, NodeIx};
 use crate::cluster::now::Now;
@@ -9,12 +9,10 @@ use crate::cluster::wire::{GossipEntry, Header};
 use crate::cluster::{Cluster, LinkId};
 use crate::contract::topology::NodeFlags;
 
-/// How far in the future another node's clock may be before its word on when a third answered does not count.
-/// Source: Redis 7.0 `clusterProcessGossipSection`.
+/// The tolerated clock skew in gossiped pong times. Source: Redis 7.0 `clusterProcessGossipSection`.
 const CLOCK_TOLERANCE_MS: u64 = 500;
 
 impl Cluster {
-    /// Takes over the address that a node has now, and connects to it there.
     pub(super) fn update_address(&mut self, sender: NodeIx, link: LinkId, header: &Header, ip: &str, now: Now) {
         let ip = if header.ip.is_empty() { ip } else { &header.ip };
         let node = &mut self.view.nodes[sender];
@@ -37,19 +35,18 @@ impl Cluster {
         self.pending.config_changed();
     }
 
-    /// Flags that a node knows best of itself.
-    pub(super) fn note_flags(&mut self, sender: NodeIx, header: &Header) {
-        let told = NodeFlags(header.flags.0 & NodeFlags::NO_FAILOVER.0);
+    pub(super) fn apply_flags(&mut self, sender: NodeIx, header: &Header) {
+        let reported = NodeFlags(header.flags.0 & NodeFlags::NO_FAILOVER.0);
         let node = &mut self.view.nodes[sender];
-        let flags = node.flags.without(NodeFlags::NO_FAILOVER).with(told);
+        let flags = node.flags.without(NodeFlags::NO_FAILOVER).with(reported);
         if flags != node.flags {
             node.flags = flags;
             self.pending.config_changed();
         }
     }
 
-    /// A node that does not tell a host name has none.
-    pub(super) fn note_hostname(&mut self, sender: NodeIx, hostname: Option<String>) {
+    /// Updates the hostname. A missing extension clears it.
+    pub(super) fn apply_hostname(&mut self, sender: NodeIx, hostname: Option<String>) {
         let hostname = hostname.filter(|name| is_hostname(name)).unwrap_or_default();
         if self.view.nodes[sender].hostname != hostname {
             self.view.nodes[sender].hostname = hostname;
@@ -57,8 +54,7 @@ impl Cluster {
         }
     }
 
-    /// Goes through a gossip section.
-    pub(super) fn learn_of_others(&mut self, sender: NodeIx, entries: &[GossipEntry], now: Now) {
+    pub(super) fn apply_gossip(&mut self, sender: NodeIx, entries: &[GossipEntry], now: Now) {
         for entry in entries {
             match self.view.nodes.find(entry.id) {
                 Some(node) if node == self.view.me => {}
@@ -68,11 +64,10 @@ impl Cluster {
         }
     }
 
-    /// Compares what another node says of a third with what this node knows.
     fn compare(&mut self, sender: NodeIx, node: NodeIx, entry: &GossipEntry, now: Now) {
         let is_up = !entry.flags.any(DOWN);
         if self.view.nodes[sender].is_primary() && sender != node {
-            if note_report(&mut self.view, sender, node, is_up, now) {
+            if record_report(&mut self.view, sender, node, is_up, now) {
                 self.fail_if_agreed(node, now);
             }
             if entry.flags.any(NodeFlags::FAIL) && self.myself().replicaof == Some(node) {
@@ -88,9 +83,9 @@ impl Cluster {
             && known.ping_sent.is_none()
             && known.count_failure_reports(now, self.view.options.node_timeout_ms) == 0
         {
-            self.note_indirect_pong(node, entry, now);
+            self.record_indirect_pong(node, entry, now);
         }
-        // Here a hundred entries a packet end, most of them for nodes that are up: nothing that they need not.
+        // Hot path: compare addresses only for nodes that are down.
         let known = &self.view.nodes[node];
         let moved = || known.ip != entry.ip.as_str() || (known.port, known.bus_port) != (entry.port, entry.bus_port);
         if is_up && known.flags.any(DOWN) && moved() && has_address(entry) {
@@ -98,8 +93,8 @@ impl Cluster {
         }
     }
 
-    /// A node that answers others need not be pinged by this one so soon.
-    fn note_indirect_pong(&mut self, node: NodeIx, entry: &GossipEntry, now: Now) {
+    /// Postpones the next ping to a node that replies to others.
+    fn record_indirect_pong(&mut self, node: NodeIx, entry: &GossipEntry, now: Now) {
         let unix_ms = u64::from(entry.pong_received) * 1000;
         let is_later = self.view.nodes[node].pong_received.is_none_or(|known| known.unix_ms < unix_ms);
         if is_later && unix_ms <= now.unix_ms + CLOCK_TOLERANCE_MS {
@@ -108,8 +103,7 @@ impl Cluster {
         }
     }
 
-    /// A node that only others know so far. It is taken in under its name: at its address there may be somebody else
-    /// by now, even of another cluster.
+    /// Adds a node by ID, without a handshake: its address may now belong to a node of another cluster.
     fn learn(&mut self, entry: &GossipEntry, now: Now) {
         if !has_address(entry) || self.bus.bans.holds(entry.id, now) {
             return;
@@ -122,7 +116,7 @@ impl Cluster {
         node.failed_at = node.has_failed().then_some(now);
         match self.view.nodes.insert(node) {
             Ok(ix) => self.bus.links.connect_if_due(&mut self.view, &mut self.pending, ix, now),
-            Err(full) => return log::warn!("A node that others know is left out: {full}"),
+            Err(full) => return log::warn!("Ignoring a node learned from gossip: {full}"),
         }
         self.pending.config_changed();
     }

@@ -8,21 +8,21 @@ use crate::cluster::{Action, Cluster, LinkId};
 use crate::contract::topology::NodeId;
 
 impl Cluster {
-    /// Takes note that a reply waits for a lease. Returns whether [`renew_lease_now`](Self::renew_lease_now) is due.
+    /// Records that a reply needs a lease. Returns whether to call [`renew_lease_now`](Self::renew_lease_now).
     pub fn want_lease(&mut self, now: Now) -> bool {
         self.lease.want(now)
     }
 
-    /// Asks for a lease out of turn.
+    /// Requests a lease without waiting for the next tick.
     pub fn renew_lease_now(&mut self, now: Now) -> Vec<Action> {
-        self.notice_stop(now);
+        self.check_suspension(now);
         self.renew_lease(now);
         self.settle(now)
     }
 
-    /// Returns whether this node may confirm what it has executed as a primary.
+    /// Returns the status of this node's lease.
     pub fn tenure(&mut self, now: Now) -> Tenure {
-        self.lease.notice_clocks(&self.view, now);
+        self.lease.check_clocks(&self.view, now);
         self.lease.status(&self.view, now)
     }
 
@@ -31,16 +31,15 @@ impl Cluster {
         self.view.nodes.find(id).is_some_and(|node| self.view.nodes[node].terms().is_strict)
     }
 
-    /// Returns what this node tells the others.
     pub(super) fn terms(&self) -> Terms {
         Terms {
             lease_ms: self.view.options.lease_ms() as u32,
             is_strict: self.lease.is_strict(),
             lapses: self.lease.lapses(),
-            is_heir: self.view.is_heir(),
+            is_eligible: self.view.is_eligible(),
             is_fenced: self.view.is_fenced(),
-            is_foremost: self.is_foremost(),
-            is_asking: self.failover.election.asks_for_votes(),
+            is_freshest: self.is_freshest(),
+            is_candidate: self.failover.election.is_requesting(),
             has_arrivals: self.view.slots.arrivals().next().is_some(),
             confirms: true,
         }
@@ -63,10 +62,10 @@ impl Cluster {
         self.lease.record_grant(&mut self.view, &mut self.pending, me, now.mono_ms, now);
     }
 
-    /// Answers a primary that asks for a lease.
+    /// Grants or denies a lease request.
     pub(super) fn grant_lease(&mut self, primary: NodeIx, link: LinkId, header: &Header, now: Now) {
         let extras = header.extras.unwrap_or_default();
-        // One that was cut off may have lost only some of its slots.
+        // A partitioned primary may have lost only some of its slots.
         let is_current =
             self.view.is_voter(primary) && (!header.down || self.view.newer_owners(primary, header).is_empty());
         let is_granted = is_current

@@ -1,13 +1,10 @@
-//! Links: one that this node makes to every node whose address it knows, and those that others make to it.
+//! Bus connections. Each peer has an outbound and an inbound link. Replies use the link of the request; all other packets use the
+//! outbound link.
 //!
 //! ```text
-//!            connect                opened: PING or MEET
-//!  (none) ------------> dialing --------------------------> open
-//!     ^                    | closed: in vain                 | closed, cut
-//!     +--------------------+<--------------------------------+
+//!  none --connect--> dialing --opened: send PING or MEET--> open
+//!    ^------------------+-----------failed or closed----------+
 //! ```
-//!
-//! What a node says goes out over the links it made, but for answers, which go back where the question came from.
 
 use crate::base::limits::{MAX_STRANGER_LINKS, STALL_TIMEOUT_MS};
 use crate::cluster::nodes::{Dialing, Link, Node, NodeIx};
@@ -20,17 +17,15 @@ use crate::contract::topology::NodeId;
 use foldhash::fast::RandomState;
 use std::collections::{HashMap, VecDeque};
 
-/// Attempts in vain up to which the next one is made at the next tick. After that, a node is tried every
-/// [`SLOW_RETRY_MS`]: it comes back in its own time, and usually makes a link to this node first.
+/// After this many failures, reconnect every [`SLOW_RETRY_MS`] instead of every tick.
 const QUICK_RETRIES: u32 = 20;
 const SLOW_RETRY_MS: u64 = 500;
 
-/// An attempt to connect may take this part of a node timeout, but at least so long. A stuck link is made anew after half
-/// a node timeout; if that attempt is lost too, another one or two have to fit in before the node is suspected.
-const DIALING_PART: u64 = 6;
+/// The connect timeout is the node timeout divided by this, which leaves time for retries before PFAIL.
+const DIALING_DIVISOR: u64 = 6;
 const MIN_DIALING_MS: u64 = 500;
 
-/// A link that was open for less is made again at the next tick, not at once.
+/// A link that closes sooner than this is reconnected on the next tick instead of immediately.
 const SHORT_LIVED_MS: u64 = 1000;
 
 /// How long a node is unreachable before its hostname is probed, and how long each probe has.
@@ -40,33 +35,29 @@ const PROBE_MS: u64 = 2000;
 /// The other end of a link.
 #[derive(Debug)]
 pub enum Peer {
-    /// This node made the link, to that one.
     Outbound(NodeIx),
-    /// This node made the link to a hostname, only to send one ping: see `Cluster::probe_hostname`.
+    /// See [`Links::probe_hostname`].
     Probe,
-    /// Another node made it.
     Inbound {
-        /// Which, once it has said so and is known.
+        /// `None` until a known node identifies itself.
         node: Option<NodeIx>,
         /// The address of this node that it connected to, if known.
         local_ip: Option<String>,
     },
 }
 
-/// The links there are, those not yet open included.
+/// All links, including those that are still connecting.
 #[derive(Debug, Default)]
 pub struct Links {
-    /// Looked up by link only: a hash map has no order.
     peers: HashMap<LinkId, Peer, RandomState>,
     /// The probes of the last [`PROBE_MS`], oldest first.
     probes: VecDeque<(NodeId, LinkId, Now)>,
-    strangers: usize,
+    unidentified: usize,
     last: u64,
     pings: u64,
 }
 
 impl Links {
-    /// The other end of `link`.
     pub fn peer(&self, link: LinkId) -> Option<&Peer> {
         self.peers.get(&link)
     }
@@ -80,24 +71,24 @@ impl Links {
 
     fn remove(&mut self, link: LinkId) -> Option<Peer> {
         let peer = self.peers.remove(&link)?;
-        self.strangers -= usize::from(matches!(peer, Peer::Inbound { node: None, .. }));
+        self.unidentified -= usize::from(matches!(peer, Peer::Inbound { node: None, .. }));
         Some(peer)
     }
 
-    /// Says whose an inbound link is. Returns whose it was.
+    /// Sets the node of an inbound link, and returns the previous one.
     fn set_owner(&mut self, link: LinkId, owner: Option<NodeIx>) -> Option<NodeIx> {
         let Some(Peer::Inbound { node, .. }) = self.peers.get_mut(&link) else { return None };
         let before = std::mem::replace(node, owner);
-        self.strangers = self.strangers + usize::from(owner.is_none()) - usize::from(before.is_none());
+        self.unidentified = self.unidentified + usize::from(owner.is_none()) - usize::from(before.is_none());
         before
     }
 
     pub fn accept(&mut self, pending: &mut Pending, link: LinkId) {
-        if self.strangers >= MAX_STRANGER_LINKS {
+        if self.unidentified >= MAX_STRANGER_LINKS {
             log::warn!("Too many cluster bus links of unknown nodes: closing one");
             return pending.outgoing.push(Action::Close(link));
         }
-        self.strangers += 1;
+        self.unidentified += 1;
         self.peers.insert(link, Peer::Inbound { node: None, local_ip: None });
     }
 
@@ -134,8 +125,7 @@ impl Links {
         None
     }
 
-    /// Connects to a node if there is neither a link nor an attempt, the last attempt is long enough ago, and its
-    /// address is known.
+    /// Connects to a disconnected node with a known address, subject to backoff.
     pub fn connect_if_due(&mut self, view: &mut View, pending: &mut Pending, node: NodeIx, now: Now) {
         let entry = &view.nodes[node];
         let is_linked = entry.link.is_some() || entry.dialing.attempt.is_some();
@@ -144,7 +134,7 @@ impl Links {
         }
         let dialing = entry.dialing;
         let rests = dialing.last.is_some_and(|last| now.since(last) < SLOW_RETRY_MS);
-        if dialing.in_vain <= QUICK_RETRIES || !rests {
+        if dialing.failures <= QUICK_RETRIES || !rests {
             let link = self.add_outbound(Peer::Outbound(node));
             let entry = &mut view.nodes[node];
             entry.dialing.attempt = Some((link, now));
@@ -178,14 +168,13 @@ impl Links {
         }
     }
 
-    /// Gives up an attempt to connect that takes too long, so that the next one is made. Where links have TLS, only the
-    /// owner of the sockets knows whether the other side has answered: if nodes that are short of time gave each other up
-    /// halfway, each attempt would cost them more, and none succeed.
-    pub fn give_up_slow_attempt(&mut self, view: &mut View, pending: &mut Pending, node: NodeIx, now: Now) {
+    /// Applies the connect timeout. With TLS the socket layer does so instead: aborting slow handshakes under load could prevent
+    /// any from completing.
+    pub fn expire_attempt(&mut self, view: &mut View, pending: &mut Pending, node: NodeIx, now: Now) {
         if view.options.tls_cluster {
             return;
         }
-        let longest = MIN_DIALING_MS.max(view.options.node_timeout_ms / DIALING_PART);
+        let longest = MIN_DIALING_MS.max(view.options.node_timeout_ms / DIALING_DIVISOR);
         let Some((link, started)) = view.nodes[node].dialing.attempt else { return };
         if now.since(started) > longest {
             self.cut(pending, link);
@@ -193,14 +182,12 @@ impl Links {
         }
     }
 
-    /// Closes the link, or gives up the attempt to make one, from this node to `node`.
     pub fn disconnect(&mut self, view: &mut View, pending: &mut Pending, node: NodeIx) {
         let entry = &mut view.nodes[node];
         outbound(entry).for_each(|link| self.cut(pending, link));
         (entry.link, entry.dialing.attempt) = (None, None);
     }
 
-    /// Closes the link that `node` made to this one.
     pub fn disconnect_inbound(&mut self, view: &mut View, pending: &mut Pending, node: NodeIx) {
         if let Some(link) = view.nodes[node].inbound_link.take() {
             self.cut(pending, link.id);
@@ -217,8 +204,8 @@ impl Links {
             view.nodes[before].inbound_link = None;
         }
         view.nodes[node].inbound_link = Some(Link::new(link, now));
-        // It is up: no reason to wait until it is tried again.
-        view.nodes[node].dialing.in_vain = 0;
+        // The node is up, so reset the backoff.
+        view.nodes[node].dialing.failures = 0;
         self.connect_if_due(view, pending, node, now);
         // It may have dropped the other connection too, which only sending reveals.
         view.nodes[node].ping_sent.is_some_and(|sent| now.since(sent) >= STALL_TIMEOUT_MS)
@@ -230,7 +217,7 @@ impl Links {
         }
     }
 
-    /// Counts what is going to be answered over the link that it is sent over.
+    /// Numbers an outgoing ping so that its pong can be matched.
     pub fn count_ping(&mut self, view: &mut View, link: LinkId, kind: GossipKind) {
         if let (GossipKind::Ping | GossipKind::Meet, Some(Peer::Outbound(node))) = (kind, self.peer(link))
             && let Some(link) = &mut view.nodes[*node].link
@@ -247,13 +234,13 @@ impl Links {
     }
 
     pub fn check_invariants(&self, view: &View) {
-        let (mut attributed, mut strangers) = (0, 0);
+        let (mut attributed, mut unidentified) = (0, 0);
         for (id, peer) in &self.peers {
             let recorded = match *peer {
                 Peer::Outbound(node) => outbound(&view.nodes[node]).next(),
                 Peer::Inbound { node: Some(node), .. } => view.nodes[node].inbound_link.map(|link| link.id),
                 Peer::Inbound { node: None, .. } => {
-                    strangers += 1;
+                    unidentified += 1;
                     continue;
                 }
                 Peer::Probe => continue,
@@ -263,7 +250,7 @@ impl Links {
         }
         let recorded = view.nodes.iter().map(|(_, node)| outbound(node).count() + node.inbound_link.iter().len());
         assert_eq!(recorded.sum::<usize>(), attributed, "a node records a closed link");
-        assert_eq!(strangers, self.strangers, "wrong count of unidentified links");
+        assert_eq!(unidentified, self.unidentified, "wrong count of unidentified links");
     }
 }
 
@@ -273,14 +260,12 @@ fn outbound(node: &Node) -> impl Iterator<Item = LinkId> + use<> {
 
 fn record_failure(dialing: &mut Dialing, end: LinkEnd, now: Now) {
     dialing.attempt = None;
-    dialing.in_vain = dialing.in_vain.saturating_add(1);
+    dialing.failures = dialing.failures.saturating_add(1);
     let (times, first) = dialing.refused.unwrap_or((0, now));
     dialing.refused = (end == LinkEnd::Refused).then_some((times.saturating_add(1), first));
 }
 
-/// Returns whether nothing has come from a node for so long that the fault may be the link's. It surely is where
-/// the node is heard, over the link that it made, but does not answer over this one: Redis waits for that answer
-/// for ever.
+/// Returns whether to reconnect an unresponsive link. Unlike Redis, also does so while the inbound link works.
 pub fn link_is_stuck(view: &View, node: NodeIx, half_timeout: u64, now: Now) -> bool {
     let (entry, timeout) = (&view.nodes[node], view.options.node_timeout_ms);
     let (Some(link), Some(ping)) = (entry.link, entry.ping_sent) else { return false };

@@ -1,19 +1,10 @@
-//! The bus's conversation: links, pings and pongs, gossip, handshakes, failure detection, slot claims, messages of
-//! publishers. Part of the sans-I/O control plane; the facts are Redis 7.0's (`cluster.c`).
+//! The cluster bus protocol, compatible with Redis 7.0.
 //!
-//! ```text
-//! opened, closed -> links     connecting, the first packet of a link, trying again; crash: why it fails
-//! received       -> receive   who sends; then by kind: handshake, claims (roles, epochs, slots), failure, learn
-//! tick           -> cron      whom to ping, who is silent for too long; inquiry: who asks when one is not answered
-//! all of them    -> send      headers, gossip sections, broadcasts
-//! ```
+//! This file routes connection events, `receive` routes packets, `cron` routes ticks, and `send` builds packets.
 //!
 //! Invariants:
-//! - A packet changes nothing but this node's own address and the table of handshakes, unless its sender is known by
-//!   name. What contradicts itself is counted and dropped.
-//! - A link that is in the table of links belongs to the node that it names, and the node names it.
-//! - Nothing here grows without bound: nodes, handshakes, links of strangers and bans have each their limit, and a
-//!   node has one report of failure from each other at most.
+//! - A packet from an unknown sender changes only this node's address and the pending handshakes.
+//! - Nodes, handshakes, unidentified links, bans and failure reports are all bounded.
 
 mod bans;
 mod claims;
@@ -49,9 +40,8 @@ pub(super) struct Bus {
     inquiry: inquiry::Inquiry,
     lag: lag::LagProbe,
     bans: bans::Bans,
-    /// When a node chosen at random was last pinged.
     last_random_ping: Option<Now>,
-    /// The nodes that gossip sections will tell of next, the last one first, be it that they are gone meanwhile.
+    /// Shuffled nodes for upcoming gossip sections. May include removed nodes.
     deck: Vec<NodeIx>,
     /// The kind of packets that is dropped unread, for tests.
     dropped_kind: Option<MessageKind>,
@@ -71,29 +61,29 @@ impl Cluster {
         self.bus.dropped_kind = kind;
     }
 
-    /// Takes note of the data's state; to be called before [`tick`](Cluster::tick).
+    /// Updates the replication state. Call before [`tick`](Cluster::tick).
     pub fn replication(&mut self, replication: Replication) {
         self.view.replication = replication;
         self.view.nodes[self.view.me].replication_offset = replication.offset;
     }
 
-    /// Returns a time, in ms of the monotonic clock, of which this replica has all that its primary had, if there is a new one.
+    /// Takes the latest monotonic time up to which this replica is known to have all writes.
     pub fn take_level_time(&mut self) -> Option<u64> {
         self.bus.lag.take_result()
     }
 
-    /// A link is open: one this node asked for ([`Action::Connect`]) or one that another made from address `ip`.
+    /// Handles an established connection, inbound or from [`Action::Connect`].
     pub fn opened(&mut self, link: LinkId, _ip: &str, now: Now) -> Vec<Action> {
         match self.bus.links.peer(link) {
             Some(Peer::Outbound(node)) => self.dialed(*node, link, now),
-            Some(Peer::Probe) => self.send_gossip_to(link, GossipKind::Ping, None),
+            Some(Peer::Probe) => self.send_gossip(link, GossipKind::Ping, None),
             None if link.is_inbound() => self.bus.links.accept(&mut self.pending, link),
             None | Some(Peer::Inbound { .. }) => {}
         }
         self.settle(now)
     }
 
-    /// The first packet goes out at once, lest the node be taken for silent. A ping that waited before keeps its time.
+    /// Pings over a new outbound link. An outstanding ping keeps its timestamp.
     fn dialed(&mut self, node: NodeIx, link: LinkId, now: Now) {
         let entry = &mut self.view.nodes[node];
         if entry.link.is_some() {
@@ -104,18 +94,17 @@ impl Cluster {
         let waiting = entry.ping_sent;
         let kind = if entry.flags.any(NodeFlags::MEET) { GossipKind::Meet } else { GossipKind::Ping };
         entry.flags = entry.flags.without(NodeFlags::MEET);
-        self.send_gossip_to(link, kind, Some(node));
+        self.send_gossip(link, kind, Some(node));
         self.view.nodes[node].ping_sent = waiting.or(Some(now));
-        self.brief_replicas();
+        self.sync_replicas();
     }
 
-    /// Tells by which address of this node the other end of an inbound link reached it: to be called after
-    /// [`opened`](Cluster::opened). A node without an announced address takes its own from there.
+    /// Records the local address of an inbound link. Call after [`opened`](Cluster::opened).
     pub fn local_address(&mut self, link: LinkId, ip: &str) {
         self.bus.links.set_local_ip(link, ip);
     }
 
-    /// A link is gone, or could not be made.
+    /// Handles a closed connection or a failed connection attempt.
     pub fn closed(&mut self, link: LinkId, end: LinkEnd, now: Now) -> Vec<Action> {
         if let Some(node) = self.bus.links.closed(&mut self.view, &mut self.pending, link, end, now) {
             self.connection_refused(node, now);
@@ -123,7 +112,7 @@ impl Cluster {
         self.settle(now)
     }
 
-    /// Takes note of a link's figures, for CLUSTER LINKS.
+    /// Updates the statistics for CLUSTER LINKS.
     pub fn link_stats(&mut self, link: LinkId, stats: LinkStats) {
         let entry = match self.bus.links.peer(link) {
             Some(Peer::Outbound(node)) => self.view.nodes[*node].link.as_mut(),
@@ -135,12 +124,12 @@ impl Cluster {
         }
     }
 
-    /// Counts a link that the owner of the sockets cut because too much waited to be sent over it.
+    /// Counts a link that was closed for exceeding the send buffer limit.
     pub fn link_over_buffer_limit(&mut self) {
         self.stats.links_over_buffer_limit += 1;
     }
 
-    /// Closes the links with the node of this name (DEBUG CLUSTERLINK): the one to it, the one from it, or all.
+    /// Closes the links to a node, from it, or both (DEBUG CLUSTERLINK).
     pub fn kill_links(&mut self, id: &[u8], direction: &[u8], now: Now) -> Result<Vec<Action>, Error> {
         let node = NodeId::parse(id).and_then(|id| self.view.nodes.find(id));
         let node = node.ok_or_else(|| Error::new(format!("ERR Unknown node {}", String::from_utf8_lossy(id))))?;

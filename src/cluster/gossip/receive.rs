@@ -1,7 +1,7 @@
-//! What this node hears: who says it, and to whom in here it is of interest.
+//! Identifies the sender of each packet and routes the packet to the subsystems.
 
-use super::claims::{may_be_of_an_older_epoch, may_be_older_than_demotion};
-use super::failure::answered;
+use super::claims::{may_predate_demotion, may_predate_promotion};
+use super::failure::record_pong;
 use super::links::Peer;
 use crate::cluster::migration::handover::Event;
 use crate::cluster::nodes::{CrashEvidence, NodeIx};
@@ -12,31 +12,29 @@ use crate::cluster::{Action, Cluster, LinkId};
 use crate::contract::publications::Published;
 use crate::contract::topology::NodeFlags;
 
-/// One packet on its way through.
-pub(super) struct Heard<'p> {
+pub(super) struct Incoming<'p> {
     pub link: LinkId,
-    /// The address of the link's other end.
     pub ip: &'p str,
     pub header: &'p Header,
     pub now: Now,
 }
 
 impl Cluster {
-    /// A packet came over a link whose other end has address `ip`.
+    /// Handles a packet from the remote address `ip`.
     pub fn received(&mut self, link: LinkId, packet: Packet, ip: &str, now: Now) -> Vec<Action> {
-        self.notice_stop(now);
+        self.check_suspension(now);
         let kind = packet.body.kind();
         packet.body.count(|kind| self.stats.received.count(kind));
         let Packet { header, body } = packet;
         let is_dropped = self.bus.dropped_kind == Some(kind);
-        if is_dropped || self.hear(&Heard { link, ip, header: &header, now }, body).is_none() {
+        if is_dropped || self.dispatch(&Incoming { link, ip, header: &header, now }, body).is_none() {
             self.stats.ignored += 1;
         }
         self.failover_step(now);
         self.settle(now)
     }
 
-    /// A packet came that makes no sense: counted, by its kind if it tells that, and dropped.
+    /// Counts a malformed packet.
     pub fn malformed(&mut self, kind: Option<MessageKind>) {
         if let Some(kind) = kind {
             self.stats.received.count(kind);
@@ -44,19 +42,19 @@ impl Cluster {
         self.stats.ignored += 1;
     }
 
-    /// `None`: the packet was of no use.
-    fn hear(&mut self, heard: &Heard<'_>, body: Body) -> Option<()> {
-        let sender = self.sender(heard)?;
+    /// Returns `None` if the packet is ignored.
+    fn dispatch(&mut self, incoming: &Incoming<'_>, body: Body) -> Option<()> {
+        let sender = self.sender(incoming)?;
         if let Some(sender) = sender {
-            self.note_sender(sender, heard);
+            self.apply_header(sender, incoming);
         }
         let primary = sender.filter(|sender| self.myself().replicaof == Some(*sender));
         let replica = sender.filter(|sender| self.view.nodes[*sender].replicaof == Some(self.view.me));
         match body {
             Body::Gossip { kind, entries, hostname } => {
-                return self.hear_gossip(sender, heard, kind, &entries, hostname);
+                return self.handle_gossip(sender, incoming, kind, &entries, hostname);
             }
-            Body::Fail(failed) => self.fail_received(sender?, failed, heard.now),
+            Body::Fail(failed) => self.fail_received(sender?, failed, incoming.now),
             Body::Publish { sharded, channel, message } => {
                 sender?;
                 let published = Published { sharded, channel: &channel, message: &message };
@@ -66,50 +64,49 @@ impl Cluster {
                 sender?;
                 self.pending.outgoing.push(Action::Deliver(batch));
             }
-            Body::AuthRequest => self.auth_requested(sender?, heard.header, heard.now),
+            Body::AuthRequest => self.auth_requested(sender?, incoming.header, incoming.now),
             Body::AuthAck => {
-                self.failover.election.record_vote(&self.view, sender?, heard.header.current_epoch);
-                if self.failover.election.asks_for_votes() {
-                    self.stand_for_election(heard.now);
+                self.failover.election.record_vote(&self.view, sender?, incoming.header.current_epoch);
+                if self.failover.election.is_requesting() {
+                    self.run_election(incoming.now);
                 }
             }
             Body::Update { config_epoch, node, slots } => {
                 sender?;
-                return self.hear_update(node, config_epoch, &slots);
+                return self.handle_update(node, config_epoch, &slots);
             }
             Body::ManualFailoverStart => {
                 let replica = replica?;
                 if self.myself().is_primary() && !self.hands_over() {
-                    self.failover.manual.accept(&mut self.view, &mut self.pending, replica, heard.now);
+                    self.failover.manual.accept(&mut self.view, &mut self.pending, replica, incoming.now);
                 }
             }
             Body::OpenSlots(open) => {
                 let primary = primary?;
-                self.migration.inherited.update(&self.view, open, heard.header);
-                if heard.header.replicaof.is_none() {
-                    self.note_slots(primary, heard.header);
+                self.migration.inherited.update(&self.view, open, incoming.header);
+                if incoming.header.replicaof.is_none() {
+                    self.apply_slots(primary, incoming.header);
                 }
-                self.confirm_briefing(heard.link, heard.header);
+                self.confirm_sync(incoming.link, incoming.header);
             }
-            Body::OpenSlotsKnown => self.briefing_confirmed(replica?, heard.header),
-            Body::TakeOver => self.take_over_on_request(primary?, heard.now),
-            Body::StepDown => self.primary_steps_down(primary?, heard.now),
+            Body::OpenSlotsKnown => self.sync_confirmed(replica?, incoming.header),
+            Body::TakeOver => self.take_over_on_request(primary?, incoming.now),
+            Body::StepDown => self.primary_steps_down(primary?, incoming.now),
             Body::ContactRequest(node) => {
                 sender?;
-                self.contact_requested(heard.link, node);
+                self.contact_requested(incoming.link, node);
             }
             Body::ContactReply(node, contact) => {
-                self.contact_replied(sender?, self.view.nodes.find(node)?, contact, heard.now)
+                self.contact_replied(sender?, self.view.nodes.find(node)?, contact, incoming.now)
             }
         }
         Some(())
     }
 
-    /// Returns who sends: a node that is known by name, or `Some(None)`, somebody not known. Where a link leads to a node,
-    /// nobody else can speak over it; where another node made it, the packet tells who.
-    fn sender(&mut self, heard: &Heard<'_>) -> Option<Option<NodeIx>> {
-        let named = self.view.nodes.find(heard.header.sender);
-        match self.bus.links.peer(heard.link)? {
+    /// Identifies the sender. Returns `Some(None)` if it is unknown, and `None` to drop the packet.
+    fn sender(&mut self, incoming: &Incoming<'_>) -> Option<Option<NodeIx>> {
+        let named = self.view.nodes.find(incoming.header.sender);
+        match self.bus.links.peer(incoming.link)? {
             Peer::Outbound(node) if self.view.nodes[*node].is_in_handshake() => Some(None),
             Peer::Outbound(node) if named == Some(*node) => Some(named),
             Peer::Outbound(node) => {
@@ -120,16 +117,16 @@ impl Cluster {
             Peer::Inbound { .. } => {
                 let known = named.filter(|node| *node != self.view.me && !self.view.nodes[*node].is_in_handshake());
                 if let Some(node) = known
-                    && self.bus.links.identify(&mut self.view, &mut self.pending, heard.link, node, heard.now)
+                    && self.bus.links.identify(&mut self.view, &mut self.pending, incoming.link, node, incoming.now)
                 {
-                    self.ask_again(node, heard.now);
+                    self.ping_again(node, incoming.now);
                 }
                 Some(known)
             }
         }
     }
 
-    /// Somebody else answers where a node was: its address is not known any more.
+    /// Clears an address at which a different node replies.
     fn lose_address(&mut self, node: NodeIx) {
         log::info!("Node {} is no longer at its address: another node answers there.", self.view.nodes[node]);
         self.bus.links.disconnect(&mut self.view, &mut self.pending, node);
@@ -142,17 +139,17 @@ impl Cluster {
         self.pending.config_changed();
     }
 
-    /// Learns what every packet of a known node tells.
-    fn note_sender(&mut self, sender: NodeIx, heard: &Heard<'_>) {
-        let header = heard.header;
-        self.bus.inquiry.packet_received(heard.now);
+    /// Applies the header fields common to all packets.
+    fn apply_header(&mut self, sender: NodeIx, incoming: &Incoming<'_>) {
+        let header = incoming.header;
+        self.bus.inquiry.packet_received(incoming.now);
         let node = &mut self.view.nodes[sender];
         let was_foreign = node.is_foreign();
-        node.data_received = Some(heard.now);
+        node.data_received = Some(incoming.now);
         (node.crash, node.reports_down) = (CrashEvidence::default(), header.down);
         node.replication_offset = header.offset;
         let is_newer = node.learn_epoch(header.config_epoch);
-        // nodes.conf does not have this port, and the node is where it was.
+        // nodes.conf omits this port, so a change does not mean that the node moved.
         let secondary_port = header.announced_secondary_port();
         let has_new_port = std::mem::replace(&mut node.secondary_port, secondary_port) != secondary_port;
         let Extras { core_ports, zone, .. } = header.extras.unwrap_or_default();
@@ -160,11 +157,11 @@ impl Cluster {
         (node.core_ports, node.zone) = (core_ports, zone);
         if header.current_epoch > self.view.epochs.current {
             self.view.epochs.current = header.current_epoch;
-            // Nothing was promised in it: a vote or a candidacy is saved by itself.
+            // No fsync is needed: votes and candidacies are persisted separately.
             self.pending.write_later = true;
         }
         if is_newer && header.replicaof.is_none() {
-            // What it has let go of must never go by its new epoch.
+            // Slots that it has released must not be advertised under its new epoch.
             self.view.slots.disclaim_others(sender, &header.slots);
         }
         if is_newer || has_new_port {
@@ -177,23 +174,23 @@ impl Cluster {
         let has_tls_port = !self.view.options.tls_cluster && self.myself().secondary_port != 0;
         let node = &self.view.nodes[sender];
         if let Some(link) = node.link.filter(|_| has_tls_port && !was_foreign && node.is_foreign()) {
-            self.send_gossip_to(link.id, GossipKind::Ping, Some(sender));
+            self.send_gossip(link.id, GossipKind::Ping, Some(sender));
         }
         let is_paused_primary = self.myself().replicaof == Some(sender) && header.message_flags.paused;
         if is_paused_primary && self.failover.manual.primary_paused(header.offset, self.view.replication.offset) {
-            self.stand_for_election(heard.now);
+            self.run_election(incoming.now);
         }
     }
 
-    fn hear_gossip(
+    fn handle_gossip(
         &mut self,
         mut sender: Option<NodeIx>,
-        heard: &Heard<'_>,
+        incoming: &Incoming<'_>,
         kind: GossipKind,
         entries: &[GossipEntry],
         hostname: Option<String>,
     ) -> Option<()> {
-        let (link, header, now) = (heard.link, heard.header, heard.now);
+        let (link, header, now) = (incoming.link, incoming.header, incoming.now);
         let stamp = header.extras.map_or(0, |extras| extras.stamp);
         if kind != GossipKind::Pong {
             let met = kind == GossipKind::Meet;
@@ -201,44 +198,44 @@ impl Cluster {
             let is_first_peer = sender.is_some() && !std::mem::replace(&mut self.bus.has_confirmed_address, true);
             self.learn_own_address(link, met || is_first_peer);
             if met && sender.is_none() && header.sender != self.my_id() {
-                self.met(header, heard.ip, now);
+                self.met(header, incoming.ip, now);
             }
-            // A stranger is answered too: it may know this node from others, who have yet to tell of it.
+            // Reply to unknown senders too: gossip about them may not have arrived yet.
             match sender.filter(|_| stamp != 0) {
                 Some(primary) => self.grant_lease(primary, link, header, now),
-                None => self.send_gossip_to(link, GossipKind::Pong, sender),
+                None => self.send_gossip(link, GossipKind::Pong, sender),
             }
         }
         let mut is_fresh = false;
         if let Some(Peer::Outbound(node)) = self.bus.links.peer(link) {
             let node = *node;
             if self.view.nodes[node].is_in_handshake() {
-                sender = self.finish_handshake(node, link, header, heard.ip, now);
-                self.note_sender(sender?, heard);
+                sender = self.finish_handshake(node, link, header, incoming.ip, now);
+                self.apply_header(sender?, incoming);
             }
             if kind == GossipKind::Pong {
                 let was_fenced = self.view.is_fenced();
-                is_fresh = answered(&mut self.view, &mut self.pending, node, header, now);
+                is_fresh = record_pong(&mut self.view, &mut self.pending, node, header, now);
                 if was_fenced && !self.view.is_fenced() {
                     self.failover.fence.begin_unfencing(self.view.nodes[node].id, self.bus.links.last_ping(), now);
                 }
                 let takes_batches = header.extras.is_some() && header.message_flags.batches;
                 self.view.nodes[node].link.iter_mut().for_each(|link| link.takes_batches = takes_batches);
-                self.bus.lag.note_primary_offset(&self.view, node, header.offset);
+                self.bus.lag.record_offset(&self.view, node, header.offset);
                 self.lease.record_grant(&mut self.view, &mut self.pending, node, stamp, now);
             }
         }
         let Some(sender) = sender else { return (kind == GossipKind::Meet).then_some(()) };
         if kind == GossipKind::Ping {
-            self.update_address(sender, link, header, heard.ip, now);
+            self.update_address(sender, link, header, incoming.ip, now);
         }
-        self.note_flags(sender, header);
-        let may_be_old = may_be_of_an_older_epoch(&self.view, sender, header)
-            || may_be_older_than_demotion(&self.view, sender, header)
-            || self.migration.handover.may_be_older_than_grant(&self.view, sender, header);
+        self.apply_flags(sender, header);
+        let may_be_old = may_predate_promotion(&self.view, sender, header)
+            || may_predate_demotion(&self.view, sender, header)
+            || self.migration.handover.may_predate_grant(&self.view, sender, header);
         if is_fresh || !may_be_old {
-            self.note_role(sender, header);
-            self.note_slots(sender, header);
+            self.apply_role(sender, header);
+            self.apply_slots(sender, header);
             self.resolve_epoch_collision(sender, header, now);
             if is_fresh {
                 self.settle_arrivals(sender, header, now);
@@ -246,11 +243,11 @@ impl Cluster {
                 self.migration.strays.owner_replied(&self.view, &mut self.pending, sender);
             }
         } else if self.view.is_idle(sender) {
-            // Its turn to be asked could be long to come.
+            // Request a fresh reply now.
             self.ping(sender, now);
         }
-        self.learn_of_others(sender, entries, now);
-        self.note_hostname(sender, hostname);
+        self.apply_gossip(sender, entries, now);
+        self.apply_hostname(sender, hostname);
         Some(())
     }
 }

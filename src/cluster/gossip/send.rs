@@ -1,4 +1,4 @@
-//! What this node says: the header that tells how it sees itself, the gossip section, and who is told.
+//! Builds and sends packets.
 
 use crate::base::limits::MAX_SUSPECTS_TOLD;
 use crate::cluster::nodes::{Node, NodeIx};
@@ -11,24 +11,21 @@ use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::Rng;
 use std::sync::Arc;
 
-/// A gossip section tells of this part of all nodes, and of so many at least. Source: Redis 7.0 `clusterSendPing`:
-/// enough that in two node timeouts a majority's word reaches everybody.
-const TOLD_PART: usize = 10;
-const TOLD_AT_LEAST: usize = 3;
+/// Gossip covers a tenth of the nodes, so reports spread within two node timeouts. Source: Redis 7.0 `clusterSendPing`.
+const GOSSIP_DIVISOR: usize = 10;
+const MIN_GOSSIP_ENTRIES: usize = 3;
 
 impl Cluster {
-    /// A packet of this node, as it is now.
     pub(in crate::cluster) fn packet(&self, body: Body) -> Packet {
         let mut header = self.header();
         if let (Body::AuthRequest, Some(primary)) = (&body, self.myself().replicaof) {
-            // Voters judge all that the winner would take.
+            // Voters must check every slot that the winner would take, including released ones.
             *header.slots = *self.view.slots.bits(primary);
         }
         Packet { header, body }
     }
 
-    /// A replica tells its primary's slots and epoch: it is not in charge of them, but knows them. What that has let go of must not
-    /// go by its epoch.
+    /// Builds the header. A replica advertises its primary's epoch and claimed slots.
     fn header(&self) -> Header {
         let (myself, options) = (self.myself(), &self.view.options);
         let owner = myself.replicaof.unwrap_or(self.view.me);
@@ -56,14 +53,12 @@ impl Cluster {
         }
     }
 
-    /// Sends over a link.
     pub(in crate::cluster) fn send(&mut self, link: LinkId, packet: Arc<Packet>) {
         packet.body.count(|kind| self.stats.sent.count(kind));
         let packet = self.bus.links.with_tls_ports(&self.view, link, packet);
         self.pending.outgoing.push(Action::Send(link, packet));
     }
 
-    /// Sends to one node, if this node has a link to it.
     pub(in crate::cluster) fn send_to(&mut self, node: NodeIx, body: Body) {
         if let Some(link) = self.view.nodes[node].link {
             let packet = Arc::new(self.packet(body));
@@ -71,7 +66,6 @@ impl Cluster {
         }
     }
 
-    /// Sends to every node that this one has a link to.
     pub(in crate::cluster) fn broadcast(&mut self, packet: Packet) {
         let packet = Arc::new(packet);
         for link in self.links_to(|node| !node.is_in_handshake()) {
@@ -79,16 +73,16 @@ impl Cluster {
         }
     }
 
-    /// Pings a node that this one has a link to. It counts as waiting from now on.
+    /// Pings a connected node and starts its timeout.
     pub(in crate::cluster) fn ping(&mut self, node: NodeIx, now: Now) {
         if let Some(link) = self.view.nodes[node].link {
             self.view.nodes[node].ping_sent = Some(now);
-            self.send_gossip_to(link.id, GossipKind::Ping, Some(node));
+            self.send_gossip(link.id, GossipKind::Ping, Some(node));
         }
     }
 
-    /// Pings a node, which has been waited for since the first ping that it has not answered.
-    pub(in crate::cluster) fn ask_again(&mut self, node: NodeIx, now: Now) {
+    /// Pings a node without restarting a running timeout.
+    pub(in crate::cluster) fn ping_again(&mut self, node: NodeIx, now: Now) {
         self.ping(node, self.view.nodes[node].ping_sent.unwrap_or(now));
     }
 
@@ -98,8 +92,7 @@ impl Cluster {
         }
     }
 
-    /// Sends a ping or pong to the nodes for which `wanted` holds: one packet, with one gossip section, for all of them.
-    /// None counts as waiting for its answer.
+    /// Sends one shared gossip packet to all nodes that match `wanted`, without starting timeouts.
     pub(in crate::cluster) fn gossip_with(&mut self, kind: GossipKind, wanted: impl Fn(&Node) -> bool) {
         let links = self.links_to(|node| wanted(node) && !node.is_in_handshake());
         if links.is_empty() {
@@ -109,15 +102,14 @@ impl Cluster {
         self.send_over(&links, kind, entries);
     }
 
-    /// Tells `to` how this node sees `suspects`, and nothing else.
-    pub(super) fn tell_suspicion(&mut self, suspects: &[NodeIx], to: &[NodeIx]) {
+    /// Sends gossip about `suspects` only.
+    pub(super) fn send_reports(&mut self, suspects: &[NodeIx], to: &[NodeIx]) {
         let entries =
             suspects.iter().take(MAX_SUSPECTS_TOLD).map(|ix| entry_of(&self.view, &self.view.nodes[*ix])).collect();
         let links: Vec<LinkId> = to.iter().filter_map(|ix| Some(self.view.nodes[*ix].link?.id)).collect();
         self.send_over(&links, GossipKind::Pong, entries);
     }
 
-    /// Asks for a lease over these links, or answers such a question.
     pub(in crate::cluster) fn send_lease(&mut self, links: &[LinkId], kind: GossipKind, stamp: u64) {
         self.send_shared(links, kind, self.gossip(kind, Vec::new()).stamped(stamp));
     }
@@ -136,41 +128,39 @@ impl Cluster {
         }
     }
 
-    /// A host name goes to everybody, as from Redis 7.0: who tells none of its own does not say that it would understand
-    /// one, and must learn ours all the same.
+    /// Always includes the hostname, as Redis 7.0 does: peers without one do not advertise extension support.
     fn gossip(&self, kind: GossipKind, entries: Vec<GossipEntry>) -> Packet {
         let hostname = Some(self.myself().hostname.clone()).filter(|name| !name.is_empty());
         self.packet(Body::Gossip { kind, entries, hostname })
     }
 
-    pub(super) fn send_gossip_to(&mut self, link: LinkId, kind: GossipKind, to: Option<NodeIx>) {
+    pub(super) fn send_gossip(&mut self, link: LinkId, kind: GossipKind, to: Option<NodeIx>) {
         let entries = self.gossip_section(to);
         self.send_over(&[link], kind, entries);
     }
 
-    /// Some nodes, and all that are suspected or owe an answer. The some are dealt from a shuffled deck, which costs
-    /// less than to draw them out of all each time, and leaves nobody untold for long.
+    /// Selects all suspected and overdue nodes, plus a sample. A shuffled deck makes sampling cheap and fair.
     fn gossip_section(&mut self, to: Option<NodeIx>) -> Vec<GossipEntry> {
         let known = self.view.nodes.len();
-        let wanted = (known / TOLD_PART).max(TOLD_AT_LEAST).min(known.saturating_sub(2));
+        let wanted = (known / GOSSIP_DIVISOR).max(MIN_GOSSIP_ENTRIES).min(known.saturating_sub(2));
         let mut suspects = self.bus.detector.suspects(&self.view);
         suspects.extend(self.bus.inquiry.overdue(&self.view));
-        let mut told = Vec::with_capacity(wanted + suspects.len());
+        let mut entries = Vec::with_capacity(wanted + suspects.len());
         if self.bus.deck.len() < wanted {
             let all = self.view.nodes.iter().map(|(ix, _)| ix).collect();
             self.bus.deck = choose(&mut self.random, all, known);
         }
-        while told.len() < wanted
+        while entries.len() < wanted
             && let Some(ix) = self.bus.deck.pop()
         {
-            if Some(ix) != to && is_worth_telling(&self.view, ix) {
-                // That its answer is on its way is no news.
-                told.push(GossipEntry { ping_sent: 0, ..entry_of(&self.view, &self.view.nodes[ix]) });
+            if Some(ix) != to && should_gossip(&self.view, ix) {
+                // Only overdue pings are reported.
+                entries.push(GossipEntry { ping_sent: 0, ..entry_of(&self.view, &self.view.nodes[ix]) });
             }
         }
         let suspects = choose(&mut self.random, suspects, MAX_SUSPECTS_TOLD).into_iter().filter(|ix| Some(*ix) != to);
-        told.extend(suspects.map(|ix| entry_of(&self.view, &self.view.nodes[ix])));
-        told
+        entries.extend(suspects.map(|ix| entry_of(&self.view, &self.view.nodes[ix])));
+        entries
     }
 
     fn links_to(&self, wanted: impl Fn(&Node) -> bool) -> Vec<LinkId> {
@@ -178,25 +168,23 @@ impl Cluster {
     }
 }
 
-/// Returns whether a node is told of that is not suspected.
-fn is_worth_telling(view: &View, ix: NodeIx) -> bool {
+fn should_gossip(view: &View, ix: NodeIx) -> bool {
     view.nodes.get(ix).is_some_and(|node| {
         let is_other = !node.is_myself() && !node.is_in_handshake() && !node.has_no_address();
         is_other && !node.is_suspected() && (node.link.is_some() || view.slots.count(ix) > 0)
     })
 }
 
-/// At most `count` of `nodes`, each as likely as any other.
+/// Returns a uniform sample of at most `count` nodes.
 pub fn choose(random: &mut Xoshiro256PlusPlus, mut nodes: Vec<NodeIx>, count: usize) -> Vec<NodeIx> {
-    for place in 0..count.min(nodes.len()) {
-        let other = place + draw(random, nodes.len() - place);
-        nodes.swap(place, other);
+    for index in 0..count.min(nodes.len()) {
+        let other = index + draw(random, nodes.len() - index);
+        nodes.swap(index, other);
     }
     nodes.truncate(count);
     nodes
 }
 
-/// A random number below `bound`.
 pub fn draw(random: &mut Xoshiro256PlusPlus, bound: usize) -> usize {
     (random.next_u64() % bound.max(1) as u64) as usize
 }

@@ -34,18 +34,16 @@ use crate::contract::topology::{NO_NODE, NodeId};
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
 
-/// How long after it asked a target may take the slots, in ms.
+/// How long after its request the target may claim the slots.
 pub const LEASE_MS: u64 = 1500;
-/// How long a source waits until it asks what has become of them: clocks of two machines do not go equally fast.
+/// How long after a grant the source queries the outcome. Allows for clock drift.
 pub const ASK_AFTER_MS: u64 = 2 * LEASE_MS;
-/// How long writes to granted slots wait for the claim; from then on they are refused.
-/// Until the lease is over the claim may only be late, as on a slow disk: clients rather wait than see an error.
+/// How long writes to granted slots pause before they are rejected.
 const HOLD_MS: u64 = LEASE_MS;
-/// How often the target is asked.
-const ASK_EVERY_MS: u64 = 500;
+const QUERY_INTERVAL_MS: u64 = 500;
 
-/// How long the end of a hand-over may take to be noted, in ms. Where nodes.conf can't be written, what was decided is not done.
-const NOTED_WITHIN_MS: u64 = 500;
+/// The interval for repeating an unacknowledged outcome. A failed save drops the actions that follow it.
+const ACK_TIMEOUT_MS: u64 = 500;
 
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct Handover {
@@ -103,7 +101,7 @@ impl Handover {
     pub fn grant(&mut self, view: &mut View, rejects_writes: bool, now: Now) {
         let transfer = self.transfer.as_mut().expect("a grant follows an offer");
         transfer.stage = Stage::Granted { since: now.mono_ms, rejects_writes, query: Query::Unsent };
-        view.nodes[transfer.target].doubt_answers();
+        view.nodes[transfer.target].mark_pings_stale();
     }
 
     /// Applies `event`. Returns whether the offer ended or changed its target.
@@ -126,7 +124,7 @@ impl Handover {
                 if let Some(successor) = view.nodes[sender].replicaof.filter(|primary| *primary != view.me) {
                     return self.handle(view, pending, Event::Replaced { old: sender, successor });
                 }
-                log::warn!("Node {} has not taken the slots that were granted to it", view.nodes[sender]);
+                log::warn!("Node {} did not claim the granted slots", view.nodes[sender]);
                 false
             }
             _ => return false,
@@ -146,7 +144,7 @@ impl Handover {
     /// Applies the timeouts. Returns the target if it must be queried now.
     pub fn tick(&mut self, view: &mut View, pending: &mut Pending, now: Now) -> Option<NodeIx> {
         if let Some((moved, reported)) = &mut self.outcome
-            && now.mono_ms >= *reported.get_or_insert(now.mono_ms) + NOTED_WITHIN_MS
+            && now.mono_ms >= *reported.get_or_insert(now.mono_ms) + ACK_TIMEOUT_MS
         {
             *reported = Some(now.mono_ms);
             pending.slots_moved();
@@ -161,24 +159,23 @@ impl Handover {
             pending.outgoing.push(Action::HandoverIsLate);
         }
         match *query {
-            Query::Unsent if age >= ASK_AFTER_MS => node.doubt_answers(),
-            Query::SentAt(at) if now.mono_ms >= at + ASK_EVERY_MS => {}
+            Query::Unsent if age >= ASK_AFTER_MS => node.mark_pings_stale(),
+            Query::SentAt(at) if now.mono_ms >= at + QUERY_INTERVAL_MS => {}
             _ => return None,
         }
         *query = Query::SentAt(now.mono_ms);
         Some(*target)
     }
 
-    /// Takes a newer epoch than a target can have that was replaced: it may have claimed the slots with its last breath, and come
-    /// back with that. Not while this node may have been replaced itself, as it would win all its slots back.
-    pub fn outbid_old_target(&mut self, view: &mut View, pending: &mut Pending, now: Now) {
+    /// Supersedes any unannounced claim by a replaced target, unless this node may have been replaced itself.
+    pub fn supersede_old_target(&mut self, view: &mut View, pending: &mut Pending, now: Now) {
         if let Some(Transfer { stage: Stage::Granted { query: query @ Query::NeedsEpoch, .. }, .. }) =
             &mut self.transfer
-            && view.state.is_in_touch(&view.options, now)
+            && view.state.may_bump_epoch(&view.options, now)
             && view.check_next_epoch(now).is_ok()
         {
             *query = Query::Unsent;
-            view.epochs.outbid(&mut view.nodes, view.me);
+            view.epochs.bump(&mut view.nodes, view.me);
             pending.config_changed();
         }
     }
@@ -216,13 +213,13 @@ impl Handover {
     }
 
     /// Returns whether a packet claims slots that were granted to its sender, but may be older than the grant.
-    pub fn may_be_older_than_grant(&self, view: &View, sender: NodeIx, header: &Header) -> bool {
+    pub fn may_predate_grant(&self, view: &View, sender: NodeIx, header: &Header) -> bool {
         self.granted().is_some()
             && header.config_epoch <= view.myself().config_epoch
             && slots_in(&header.slots).any(|slot| self.is_granted(slot, sender))
     }
 
-    /// Slots whose writes are refused, as the topology has them: on their way to nobody.
+    /// Returns the slots that reject writes, which the topology encodes as migrating to `NO_NODE`.
     pub fn held_slots(&self) -> impl Iterator<Item = (Slot, u16)> {
         let rejects = |transfer: &&Transfer| matches!(transfer.stage, Stage::Granted { rejects_writes: true, .. });
         self.transfer.iter().filter(rejects).flat_map(|transfer| transfer.slots.iter().map(|slot| (slot, NO_NODE)))

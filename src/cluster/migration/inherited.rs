@@ -1,16 +1,13 @@
-//! Slots on their way survive a failover, on both sides of the way.
+//! A replica's copy of its primary's migration state.
 //!
-//! In Redis 7.0 that a slot is on its way is known to its source and its target only. The successor of either knows
-//! nothing of it: that of the source takes keys that have left for keys that never were, and clients write them a
-//! second time; that of the target sends away who asks for keys that have arrived. So here
+//! In Redis 7.0 a promoted replica knows nothing of open slots, so migrated keys appear to be missing. Here it:
 //!
-//! - a primary tells its replicas which of its slots are open (`successors.rs`), and the one that succeeds it opens them again;
-//! - a slot that was about to arrive is the successor's: the primary may have taken it with its last breath;
-//! - slots that were offered as a whole count as granted for the successor, which asks their target before it takes writes;
-//! - a slot that has left is not the successor's, even if it has not heard the new owner yet;
-//! - where one end of the way is succeeded, the other turns to the successor.
+//! - reopens migrating and importing slots;
+//! - takes slots that were about to arrive, because the primary may have claimed them just before failing;
+//! - treats a handover offer as granted;
+//! - skips slots that the primary has released, even if their new owner is not known yet.
 //!
-//! Redis takes part in the last, as the node that is succeeded; what its own replicas are told it drops.
+//! The other end of each migration switches to the promoted replica, even if that runs Redis.
 
 use crate::cluster::nodes::NodeIx;
 use crate::cluster::slots::{has_slot, slots_in};
@@ -23,20 +20,19 @@ use crate::slot::set::SlotSet;
 #[derive(Debug, Default)]
 pub struct Inherited {
     open: OpenSlots,
-    /// Those that were leaving, and that the primary has let go of.
+    /// Migrating slots that the primary has released.
     departed: SlotSet,
 }
 
 impl OpenSlots {
     fn leaving(&self) -> impl Iterator<Item = (Slot, NodeId)> {
-        let by_hand = self.by_hand.iter().filter(|open| open.direction == Direction::Migrating);
+        let per_key = self.per_key.iter().filter(|open| open.direction == Direction::Migrating);
         let offered = self.offer.iter().flat_map(|(target, slots)| slots_in(slots).map(|slot| (slot, *target)));
-        by_hand.map(|open| (open.slot, open.other)).chain(offered)
+        per_key.map(|open| (open.slot, open.other)).chain(offered)
     }
 }
 
 impl Inherited {
-    /// Takes note of what this replica's primary says to be open, in a packet with this header.
     pub fn update(&mut self, view: &View, open: OpenSlots, header: &Header) {
         let may_have_left = self.open.leaving().map(|(slot, _)| slot).chain(self.departed.iter());
         let is_left_behind =
@@ -51,25 +47,24 @@ impl Inherited {
         (slots_in(view.slots.bits(old)).filter(|slot| !has_left(slot)).collect(), inherited.open)
     }
 
-    /// Returns whether this node's slot, or a replica's primary's, is on its way to `target`.
-    pub fn is_on_its_way_to(&self, view: &View, slot: Slot, target: NodeIx) -> bool {
-        let (id, OpenSlots { by_hand, offer }) = (view.nodes[target].id, &self.open);
+    /// Returns whether this shard is migrating `slot` to `target`.
+    pub fn is_migrating_to(&self, view: &View, slot: Slot, target: NodeIx) -> bool {
+        let (id, OpenSlots { per_key, offer }) = (view.nodes[target].id, &self.open);
         view.slots.opened(slot, Direction::Migrating) == Some(target)
-            || by_hand.contains(&OpenSlot { slot, direction: Direction::Migrating, other: id })
+            || per_key.contains(&OpenSlot { slot, direction: Direction::Migrating, other: id })
             || offer.as_ref().is_some_and(|(other, slots)| *other == id && has_slot(slots, slot))
     }
 
-    /// Returns whether slots are on their way to this node, or to a replica's primary. Keys have come with them, which are
-    /// nowhere else: such a primary does not become a replica because its last own slot has moved away.
+    /// Returns whether this shard is importing. It then has the only copy of some keys, and must not be demoted.
     pub fn imports_slots(&self, view: &View) -> bool {
-        let is_told = |open: &OpenSlot| open.direction == Direction::Importing;
-        view.slots.all_open(Direction::Importing).next().is_some() || self.open.by_hand.iter().any(is_told)
+        let is_import = |open: &OpenSlot| open.direction == Direction::Importing;
+        view.slots.all_open(Direction::Importing).next().is_some() || self.open.per_key.iter().any(is_import)
     }
 
-    /// The primary may be gone before it can tell that.
+    /// Replaces a migration peer, in case the primary fails before reporting the change.
     pub fn redirect(&mut self, old: NodeId, successor: NodeId) {
-        let OpenSlots { by_hand, offer } = &mut self.open;
-        let others = by_hand.iter_mut().map(|open| &mut open.other).chain(offer.iter_mut().map(|(target, _)| target));
+        let OpenSlots { per_key, offer } = &mut self.open;
+        let others = per_key.iter_mut().map(|open| &mut open.other).chain(offer.iter_mut().map(|(target, _)| target));
         others.filter(|other| **other == old).for_each(|other| *other = successor);
     }
 }

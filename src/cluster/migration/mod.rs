@@ -57,25 +57,22 @@ impl Migration {
     fn incremental(&self, view: &View) -> impl Iterator<Item = (Slot, Direction, NodeIx)> {
         let both = [Direction::Migrating, Direction::Importing].into_iter();
         let open = both.flat_map(|way| view.slots.all_open(way).map(move |(slot, other)| (slot, way, other)));
-        let arrived = view.slots.arrivals_by_hand().map(|(slot, source)| (slot, Direction::Importing, source));
+        let arrived = view.slots.per_key_arrivals().map(|(slot, source)| (slot, Direction::Importing, source));
         self.sync.intents().chain(open).chain(arrived)
     }
 
-    /// Returns what this primary's replicas are told.
     fn open_slots(&self, view: &View) -> OpenSlots {
-        let told = |(slot, direction, other): (_, _, NodeIx)| OpenSlot { slot, direction, other: view.nodes[other].id };
+        let encode =
+            |(slot, direction, other): (_, _, NodeIx)| OpenSlot { slot, direction, other: view.nodes[other].id };
         OpenSlots {
-            by_hand: self.incremental(view).map(told).collect(),
+            per_key: self.incremental(view).map(encode).collect(),
             offer: self.handover.offered(view).map(|(target, slots)| (target, Box::new(bits_of(slots.iter())))),
         }
     }
 }
 
 impl Cluster {
-    /// Returns where the node is to which `slots` are to move, or why they can't. They are to be this node's, and settled.
-    ///
-    /// # Errors
-    /// Says why, for the one who wants it.
+    /// Checks that `slots` can migrate to `target`, and returns its address.
     pub fn target_of(&self, slots: &SlotSet, target: NodeId) -> Result<(String, u16), String> {
         let found = self.view.nodes.find(target).filter(|node| !self.view.nodes[*node].is_in_handshake());
         let node = found.ok_or_else(|| format!("Unknown node {target}"))?;
@@ -87,29 +84,26 @@ impl Cluster {
         }
         if let Some(slot) = slots.iter().find(|slot| self.view.slots.phase(*slot, self.view.me) != Phase::Owned) {
             return Err(match self.view.slots.owner(slot) == Some(self.view.me) {
-                true => format!("Slot {} is being moved already", slot.number()),
+                true => format!("Slot {} is already migrating", slot.number()),
                 false => "Slots are not served by this node.".to_owned(),
             });
         }
         self.address_of(target).ok_or_else(|| format!("The address of node {target} is not known"))
     }
 
-    /// Returns where slots are sent to a node, or asked for.
+    /// Returns a node's address for migration traffic.
     pub fn address_of(&self, id: NodeId) -> Option<(String, u16)> {
         let node = &self.view.nodes[self.view.nodes.find(id)?];
         self.view.replication_address(&node.ip, node)
     }
 
-    /// Returns whose `slot` is, if it is another node's.
+    /// Returns the owner of `slot`, unless it is this node.
     pub fn other_owner(&self, slot: Slot) -> Option<NodeId> {
         let owner = self.view.slots.owner(slot).filter(|owner| *owner != self.view.me)?;
         Some(self.view.nodes[owner].id)
     }
 
-    /// Checks that `source` may send this node `slots`: they are all that node's.
-    ///
-    /// # Errors
-    /// Says why not.
+    /// Checks that this node can import `slots` from `source`.
     pub fn may_come_from(&self, slots: &SlotSet, source: NodeId) -> Result<(), &'static str> {
         let source = self.view.nodes.find(source).ok_or("Unknown source node")?;
         if !self.myself().is_primary() {
@@ -122,14 +116,11 @@ impl Cluster {
         Ok(())
     }
 
-    /// Notes that `target` may be granted `slots` soon. The disk and all successors must have that before they are.
-    ///
-    /// # Errors
-    /// Says why not: then everything is as before.
+    /// Offers `slots` to `target`. The offer must be persisted and confirmed by replicas before the grant.
     pub fn offer(&mut self, slots: &SlotSet, target: NodeId, now: Now) -> Result<Vec<Action>, String> {
         self.target_of(slots, target)?;
         if !self.migration.handover.is_idle() || self.is_in_manual_failover() {
-            return Err("This node is handing over something else".to_owned());
+            return Err("Another handover or a manual failover is in progress".to_owned());
         }
         let Some(target) = self.view.nodes.find(target) else { return Err("Unknown node".to_owned()) };
         self.migration.handover.offer(target, slots.clone(), self.migration.sync.changed(&self.view));
@@ -137,25 +128,18 @@ impl Cluster {
         Ok(self.settle(now))
     }
 
-    /// Checks that all who could succeed this node know of its offer.
-    ///
-    /// # Errors
-    /// Names one that does not.
+    /// Checks that all eligible replicas have confirmed the offer.
     pub fn check_offer(&self, now: Now) -> Result<(), Error> {
         self.view.check_confirmed(self.migration.handover.sync_version(), now)
     }
 
-    /// Grants `target` the slots that it was offered, all of which it has. From now on this node takes no write to them, until
-    /// [`Action::HandedOver`].
-    ///
-    /// # Errors
-    /// Says why not: then everything is as before.
+    /// Grants the offered slots. On success, writes to them must stay paused until [`Action::HandedOver`].
     pub fn grant(&mut self, target: NodeId, now: Now) -> Result<(), String> {
         if self.saves_fail || self.is_in_manual_failover() {
             return Err("This node can't hand over slots now".to_owned());
         }
         let offered = self.migration.handover.offered(&self.view).filter(|(id, _)| *id == target && !self.hands_over());
-        let (_, slots) = offered.ok_or("The slots have moved meanwhile")?;
+        let (_, slots) = offered.ok_or("The slot offer is no longer valid")?;
         self.target_of(slots, target)?;
         self.check_offer(now).map_err(|error| error.to_string())?;
         self.migration.handover.grant(&mut self.view, false, now);
@@ -167,42 +151,36 @@ impl Cluster {
         self.handover_event(Event::Withdrawn);
     }
 
-    /// Does as if this had been granted: it may have been, before this process began, or by its former primary.
+    /// Resumes an offer after a restart or promotion, assuming that it was granted.
     pub(super) fn resume_handover(&mut self, target: NodeId, slots: SlotSet, now: Now) {
         let is_due = self.myself().is_primary() && !slots.is_empty();
         let Some(target) = self.view.nodes.find(target).filter(|target| is_due && *target != self.view.me) else {
             return;
         };
-        log::warn!(
-            "Slots {slots} may have been granted to node {}: writes to them wait for its answer",
-            self.view.nodes[target]
-        );
+        log::warn!("Slots {slots} may be granted to {}: rejecting writes until it replies", self.view.nodes[target]);
         self.migration.handover.offer(target, slots, self.migration.sync.changed(&self.view));
         self.migration.handover.grant(&mut self.view, true, now);
     }
 
-    /// Takes `slots`, which their owner `source` has granted.
-    ///
-    /// # Errors
-    /// Says why not: then everything is as before.
+    /// Claims the `slots` that `source` has granted. An error changes nothing.
     pub fn take(&mut self, slots: &SlotSet, source: NodeId, now: Now) -> Result<Vec<Action>, Error> {
         self.may_come_from(slots, source).map_err(Error::new)?;
         if self.has_failed(source) {
-            return Err(Error::new("The source node counts as failed: a replica may be taking its place"));
+            return Err(Error::new("The source node is marked as failed: a failover may be in progress"));
         }
         if self.view.may_be_replaced(now) {
-            return Err(Error::new("The target node has just started, or was cut off. Try again in a few seconds"));
+            return Err(Error::new("The target node has just started or rejoined. Try again in a few seconds"));
         }
         self.view.check_next_epoch(now)?;
         let source = self.view.nodes.find(source).ok_or(Error::new("Unknown source node"))?;
         slots.iter().for_each(|slot| self.assign(slot, self.view.me));
-        self.view.slots.arrive_whole(slots.iter(), source);
-        self.view.nodes[source].doubt_answers();
-        // Also if it has the greatest: voters deny a replica of this node that has not heard of the new one.
-        self.view.epochs.outbid(&mut self.view.nodes, self.view.me);
+        self.view.slots.arrive_atomic(slots.iter(), source);
+        self.view.nodes[source].mark_pings_stale();
+        // Always take a new epoch, so that voters deny a replica that missed this claim.
+        self.view.epochs.bump(&mut self.view.nodes, self.view.me);
         self.pending.config_changed();
         self.pending.announce_change();
-        self.ask_sources(now);
+        self.query_sources(now);
         Ok(self.settle(now))
     }
 
@@ -211,13 +189,12 @@ impl Cluster {
         self.migration.handover.granted_at().is_some()
     }
 
-    /// The owner of the data has heard that the hand-over of this number has ended. Returns whether that is news.
+    /// Acknowledges [`Action::HandedOver`]. Returns false for a duplicate.
     pub fn handover_noted(&mut self, number: u64) -> bool {
         self.migration.handover.acknowledge(number)
     }
 
-    /// Serves the granted slots here again, by an operator's word. `None`: it is too early for that, as the target may just
-    /// be taking them.
+    /// Cancels a grant. Returns `None` if there is none or the target may still claim it.
     pub fn take_back(&mut self, now: Now) -> Option<Vec<Action>> {
         self.migration.handover.granted_at().filter(|since| now.mono_ms >= since + handover::ASK_AFTER_MS)?;
         self.handover_event(Event::Cancelled);
@@ -233,7 +210,7 @@ impl Cluster {
     pub(super) fn handover_tick(&mut self, now: Now) {
         self.handover_event(Event::OwnersChanged);
         if let Some(target) = self.migration.handover.tick(&mut self.view, &mut self.pending, now) {
-            self.ask_again(target, now);
+            self.ping_again(target, now);
         }
     }
 
@@ -243,12 +220,12 @@ impl Cluster {
             return Ok(false);
         }
         self.view.check_next_epoch(now)?;
-        self.view.epochs.outbid(&mut self.view.nodes, self.view.me);
+        self.view.epochs.bump(&mut self.view.nodes, self.view.me);
         self.pending.config_changed();
         Ok(true)
     }
 
-    /// Opens a slot if all successors know that it will be. Otherwise they are told.
+    /// Opens a slot once all eligible replicas have confirmed the intent.
     pub(super) fn open_slot(&mut self, slot: Slot, direction: Direction, other: NodeIx, now: Now) -> Result<(), Error> {
         self.migration.sync.check_intent(&self.view, slot, direction, other, now)?;
         self.migration.sync.complete(slot, direction);
@@ -257,8 +234,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Gets ready to claim an imported slot, if all successors know that it arrives. Returns whether that took a new epoch:
-    /// the others would not believe the claim under an old one.
+    /// Prepares to claim an imported slot once replicas have confirmed. Returns whether the epoch was bumped.
     pub(super) fn prepare_arrival(&mut self, slot: Slot, now: Now) -> Result<bool, Error> {
         self.migration.sync.check_intent(&self.view, slot, Direction::Importing, self.view.me, now)?;
         let is_bumped = self.bump_epoch(now)?;
@@ -266,8 +242,7 @@ impl Cluster {
         Ok(is_bumped)
     }
 
-    /// Tells the replicas that have not been told yet.
-    pub(super) fn brief_replicas(&mut self) {
+    pub(super) fn sync_replicas(&mut self) {
         let links = self.migration.sync.take_unsent(&mut self.view);
         if !links.is_empty() {
             let packet = self.packet(Body::OpenSlots(self.migration.open_slots(&self.view)));
@@ -276,20 +251,18 @@ impl Cluster {
         }
     }
 
-    /// Confirms a briefing to this replica's primary.
-    pub(super) fn confirm_briefing(&mut self, link: LinkId, header: &Header) {
-        if let Some(extras) = header.extras.filter(|_| !self.failover.election.asks_for_votes()) {
+    pub(super) fn confirm_sync(&mut self, link: LinkId, header: &Header) {
+        if let Some(extras) = header.extras.filter(|_| !self.failover.election.is_requesting()) {
             let packet = self.packet(Body::OpenSlotsKnown).stamped(extras.stamp);
             self.send(link, Arc::new(packet));
         }
     }
 
-    /// Takes note of what a replica confirms.
-    pub(super) fn briefing_confirmed(&mut self, replica: NodeIx, header: &Header) {
+    pub(super) fn sync_confirmed(&mut self, replica: NodeIx, header: &Header) {
         let number = header.extras.map_or(0, |extras| extras.stamp);
         let confirmed = &mut self.view.nodes[replica].confirmed;
-        if number > confirmed.number {
-            *confirmed = Confirmed { number, epoch: header.current_epoch };
+        if number > confirmed.version {
+            *confirmed = Confirmed { version: number, epoch: header.current_epoch };
             self.pending.outgoing.push(Action::Confirmed);
         }
     }
@@ -299,7 +272,7 @@ impl Cluster {
         let (slots, inherited) = self.migration.inherited.take(&self.view, old);
         slots.into_iter().for_each(|slot| self.assign(slot, self.view.me));
         let (arriving, open): (Vec<_>, Vec<_>) =
-            inherited.by_hand.into_iter().partition(|open| open.other == self.view.nodes[old].id);
+            inherited.per_key.into_iter().partition(|open| open.other == self.view.nodes[old].id);
         for OpenSlot { slot, direction, other } in open {
             let Some(other) = self.view.nodes.find(other) else { continue };
             let other = self.view.nodes[other].replicaof.unwrap_or(other);
@@ -311,7 +284,7 @@ impl Cluster {
             if other != self.view.me && is_mine && direction == Direction::Importing {
                 slot_arrived(&mut self.view, slot, other);
             } else if other != self.view.me && is_mine == (direction == Direction::Migrating) {
-                log::warn!("Slot {} is on its way still, as it was for my primary.", slot.number());
+                log::warn!("Resuming the former primary's migration of slot {}.", slot.number());
                 self.view.slots.open(slot, direction, other);
             }
         }
@@ -321,89 +294,84 @@ impl Cluster {
         }
     }
 
-    /// `successor` has taken the place of `old`.
+    /// Redirects all migrations from `old` to the node that replaced it.
     pub(super) fn redirect_open_slots(&mut self, old: NodeIx, successor: NodeIx) {
         self.handover_event(Event::Replaced { old, successor });
         self.migration.inherited.redirect(self.view.nodes[old].id, self.view.nodes[successor].id);
         redirect_arrivals(&mut self.view, old, successor);
         if self.view.slots.redirect(old, successor) {
-            log::warn!(
-                "Slots on their way from or to {} have {} for it now.",
-                self.view.nodes[old],
-                self.view.nodes[successor]
-            );
+            log::warn!("Migration peer {} was replaced by {}.", self.view.nodes[old], self.view.nodes[successor]);
             self.pending.config_changed();
         }
     }
 
-    /// Has all nodes told of an arrival, and its source asked: at once if it `is_urgent` or the first for a while.
-    pub(super) fn spread_arrival(&mut self, is_urgent: bool, now: Now) {
+    /// Announces an arrival and queries its source. Rate-limited unless `is_urgent`.
+    pub(super) fn announce_arrival(&mut self, is_urgent: bool, now: Now) {
         // Replicas without sync support come first: if promoted, they claim only the slots that they know of.
         let me = Some(self.view.me);
         self.gossip_with(GossipKind::Pong, |node| node.replicaof == me && !replica_sync::may_confirm(node));
         self.migration.announcements.request(is_urgent);
-        self.spread_if_due(now);
+        self.announce_if_due(now);
     }
 
-    pub(super) fn spread_if_due(&mut self, now: Now) {
+    pub(super) fn announce_if_due(&mut self, now: Now) {
         if self.migration.announcements.take_due(now) {
             self.pending.announce_change();
-            self.ask_sources(now);
+            self.query_sources(now);
         }
     }
 
-    /// Asks nodes from which slots have arrived whether they have let go of them.
-    pub(super) fn ask_sources(&mut self, now: Now) {
+    /// Queries the nodes that have not released Arrived slots yet.
+    pub(super) fn query_sources(&mut self, now: Now) {
         for source in self.view.slots.sources() {
-            if self.view.nodes[source].is_replica() && !self.view.may_succeed(source, now) {
-                self.pass_on_arrivals(source, |_| true, now);
+            if self.view.nodes[source].is_replica() && !self.view.may_be_elected(source, now) {
+                self.release_arrivals(source, |_| true, now);
             } else {
-                self.ask_source(source, now);
+                self.query_source(source, now);
             }
         }
     }
 
-    fn ask_source(&mut self, source: NodeIx, now: Now) {
+    fn query_source(&mut self, source: NodeIx, now: Now) {
         if self.view.is_idle(source) {
-            // Redis answers a ping before it reads what it says. The second answer tells what has come of the first ping.
+            // Redis replies before it applies a ping, so only the second pong reflects the claim.
             self.ping(source, now);
             self.ping(source, now);
         }
     }
 
-    /// A node has answered a ping that was sent after the last slot had arrived from it. What it does not claim, it has let go
-    /// of, and this node has it under a newer epoch.
+    /// Releases the Arrived slots that a fresh reply from `source` no longer claims.
     pub(super) fn settle_arrivals(&mut self, source: NodeIx, header: &Header, now: Now) {
         let follows_me = header.replicaof == Some(self.my_id());
-        let is_let_go = |slot: Slot| follows_me || !has_slot(&header.slots, slot);
-        if !self.view.slots.arrivals().any(|(slot, its)| its == source && is_let_go(slot)) {
+        let is_released = |slot: Slot| follows_me || !has_slot(&header.slots, slot);
+        if !self.view.slots.arrivals().any(|(slot, its)| its == source && is_released(slot)) {
             return;
         }
         if header.config_epoch >= self.myself().config_epoch && !follows_me {
             self.pending.contested = true;
             return;
         }
-        self.pass_on_arrivals(source, is_let_go, now);
+        self.release_arrivals(source, is_released, now);
     }
 
-    fn pass_on_arrivals(&mut self, source: NodeIx, is_let_go: impl Fn(Slot) -> bool, now: Now) {
-        match arrivals::release(&mut self.view, source, is_let_go, now) {
-            Some(replica) => self.ask_source(replica, now),
+    fn release_arrivals(&mut self, source: NodeIx, is_released: impl Fn(Slot) -> bool, now: Now) {
+        match arrivals::release(&mut self.view, source, is_released, now) {
+            Some(replica) => self.query_source(replica, now),
             None => self.pending.outgoing.push(Action::Confirmed),
         }
         self.pending.write_later = true;
     }
 
-    /// Takes a newer epoch than all others have, for slots that have arrived here.
+    /// Takes the highest epoch to defend Arrived slots.
     pub(super) fn defend_arrivals(&mut self, now: Now) {
-        let may_claim = self.myself().is_primary() && self.view.state.is_in_touch(&self.view.options, now);
+        let may_claim = self.myself().is_primary() && self.view.state.may_bump_epoch(&self.view.options, now);
         if may_claim && self.bump_epoch(now) == Ok(true) {
-            log::warn!("A node from which a slot has arrived had a newer configEpoch.");
+            log::warn!("Bumped configEpoch to supersede a stale claim to an imported slot.");
             self.pending.announce_change();
         }
     }
 
-    /// Takes note that there are keys of the `populated` slots, and asks about them.
+    /// Schedules cleanup of the `populated` slots that other nodes own.
     pub fn find_strays(&mut self, populated: impl IntoIterator<Item = Slot>, now: Now) -> Vec<Action> {
         let is_stray = |slot: &Slot| matches!(self.view.slots.phase(*slot, self.view.me), Phase::Remote(_));
         let strays = populated.into_iter().filter(is_stray).collect();
@@ -411,7 +379,7 @@ impl Cluster {
         self.settle(now)
     }
 
-    /// The `slots` come again: what there is of them is no stray.
+    /// Cancels cleanup of `slots`, which are being imported again.
     pub fn expect_slots(&mut self, slots: &SlotSet) {
         self.migration.strays.remove(slots);
     }

@@ -1,28 +1,19 @@
-//! What a primary does only when all who could be elected in its place know of it.
+//! Synchronous replication of migration state and epochs to eligible replicas.
 //!
-//! A partition shows only after seconds. Meanwhile two primaries on the minority's side could move a slot, and take epoch after
-//! epoch, while the majority elects a replica that knows nothing of it. One side's writes would be lost. So a primary tells its
-//! replicas which slots are open or about to be, and its current epoch ([`Body::OpenSlots`]), and they confirm that.
+//! Before a partition is detected, two primaries in the minority could migrate a slot while the majority elects a replica that is
+//! unaware of it. A primary therefore sends a versioned `OpenSlots` packet, and waits for all eligible replicas to confirm it:
 //!
-//! # The rule
+//! 1. Before it opens or grants a slot, so that a successor accepts no writes that the target could miss.
+//! 2. Before it completes a key-by-key import, so that a successor also takes the slot. Otherwise the returning primary would
+//!    hide writes that the successor accepted through ASK.
+//! 3. Before it bumps its epoch without votes, so that an election at least ties, and the elected node wins ties. A replica
+//!    confirms nothing while it requests votes.
 //!
-//! 1. A slot sets out, by hand or as a whole, only after every successor has confirmed it. Whoever is elected then knows that
-//!    another node may have the slot, and takes no write that this one could lack (`open_slots.rs`).
-//! 2. A slot that was moved by hand arrives only after every successor has confirmed that it will. Whoever is elected then takes
-//!    it with the others. It would else take writes to it by ASK, which its primary, back with the slot, would hide.
-//! 3. A primary takes the next epoch without votes only if every successor has confirmed the current one. An election then has
-//!    that next epoch at least, and a tie goes to the one that was elected (`gossip/claims.rs`). A replica confirms nothing while
-//!    it asks for votes.
+//! Redis, Valkey and older releases do not confirm and are not waited for. With `cluster-replica-validity-factor 0`, neither is a
+//! replica marked FAIL.
 //!
-//! # Limits
-//!
-//! A replica is no successor if it says that it does not stand, if its process has crashed (after its next start it must
-//! reach its primary before it stands), or if it has been silent for longer than `cluster-replica-validity-factor` allows. Where
-//! that is 0, it is given up when it is marked as failed. Redis, Valkey and older releases confirm nothing, and are not waited for.
-//! They are told of each slot that has arrived at once, and before any other node.
-//!
-//! An arrival that was refused may be known to a replica whose confirmation got lost. Elected before it hears more, it takes the
-//! slot from its source: such a move is to be finished, as `redis-cli --cluster fix` does, and not turned back by hand.
+//! If a confirmation is lost, a promoted replica may complete an import that was rejected. Finish such a migration with
+//! `redis-cli --cluster fix`; do not revert it manually.
 
 use crate::cluster::LinkId;
 use crate::cluster::nodes::{Confirmed, Node, NodeIx};
@@ -33,40 +24,39 @@ use crate::resp::Error;
 use crate::slot::Slot;
 use std::collections::BTreeMap;
 
-/// How long a command or a move waits for successors before it is refused, in ms.
+/// The timeout for replica confirmation.
 pub const CONFIRMED_WITHIN_MS: u64 = 5000;
-/// How often a successor that has not confirmed is told again, in ms.
-const RETELL_MS: u64 = 500;
-/// The code of the refusal that ends when successors confirm.
+/// The retransmission interval.
+const RESEND_MS: u64 = 500;
 const UNCONFIRMED: &str = "NOREPLICAS";
 
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct ReplicaSync {
-    /// Slots that an operator wants to open. One that is to be imported from this node itself is about to arrive.
+    /// Pending SETSLOT transitions. An import from this node itself denotes SETSLOT NODE.
     intents: BTreeMap<(Slot, Direction), Intent>,
-    /// How often these, or the offer of slots as a whole, have changed.
+    /// Counts changes to the intents and the handover offer.
     changes: u64,
-    /// The number that was last told, and when successors were last reminded.
+    /// The last version sent.
     sent: u64,
-    retold_at: u64,
+    resent_at: u64,
 }
 
-/// A slot that is opened when all successors have confirmed this.
+/// A transition that awaits confirmation.
 #[derive(Clone, Copy, Debug)]
 struct Intent {
     other: NodeIx,
-    /// The first briefing that tells of it.
-    number: u64,
-    asked_at: u64,
+    /// The first version that includes it.
+    version: u64,
+    requested_at: u64,
 }
 
-/// Returns whether something was refused because a successor has not confirmed it yet.
+/// Returns whether `error` means that a replica has not confirmed yet.
 pub fn awaits_successors(error: &Error) -> bool {
     error.to_string().starts_with(UNCONFIRMED)
 }
 
 impl ReplicaSync {
-    /// Checks that all successors know of an intent. Otherwise they are told.
+    /// Checks that replicas have confirmed a transition, and otherwise records it as an intent.
     pub fn check_intent(
         &mut self,
         view: &View,
@@ -75,16 +65,16 @@ impl ReplicaSync {
         other: NodeIx,
         now: Now,
     ) -> Result<(), Error> {
-        let number = match self.intents.get(&(slot, direction)).copied() {
-            Some(intent) if intent.other == other => intent.number,
+        let version = match self.intents.get(&(slot, direction)).copied() {
+            Some(intent) if intent.other == other => intent.version,
             rival => {
-                // One after the other: two that took each other's place would never be confirmed.
-                rival.map_or(Ok(()), |rival| view.check_confirmed(rival.number, now))?;
+                // Serialize conflicting intents, which would otherwise livelock.
+                rival.map_or(Ok(()), |rival| view.check_confirmed(rival.version, now))?;
                 self.changed(view)
             }
         };
-        view.check_confirmed(number, now).inspect_err(|_| {
-            self.intents.insert((slot, direction), Intent { other, number, asked_at: now.mono_ms });
+        view.check_confirmed(version, now).inspect_err(|_| {
+            self.intents.insert((slot, direction), Intent { other, version, requested_at: now.mono_ms });
         })
     }
 
@@ -97,17 +87,17 @@ impl ReplicaSync {
     }
 
     pub fn drop_intents(&mut self, is_void: impl Fn(NodeIx, u64) -> bool) {
-        let dropped = self.intents.extract_if(.., |_, intent| is_void(intent.other, intent.asked_at)).count();
+        let dropped = self.intents.extract_if(.., |_, intent| is_void(intent.other, intent.requested_at)).count();
         self.changes += u64::from(dropped > 0);
     }
 
-    /// Notes that there is something new to tell. Returns the number of the briefing that tells it.
+    /// Records a change and returns the new version.
     pub fn changed(&mut self, view: &View) -> u64 {
         self.changes += 1;
         self.version(view)
     }
 
-    /// Grows with all that is told.
+    /// Returns a number that increases whenever the replicated state changes.
     pub fn version(&self, view: &View) -> u64 {
         (self.changes + view.slots.version()).saturating_add(view.epochs.current)
     }
@@ -120,36 +110,38 @@ impl ReplicaSync {
     pub fn take_unsent(&mut self, view: &mut View) -> Vec<LinkId> {
         self.sent = self.version(view);
         let links = view.nodes.replicas_mut(view.me).filter_map(|node| node.link.as_mut());
-        links.filter_map(|link| (link.told_open.replace(self.sent) != Some(self.sent)).then_some(link.id)).collect()
+        links
+            .filter_map(|link| (link.synced_version.replace(self.sent) != Some(self.sent)).then_some(link.id))
+            .collect()
     }
 
     /// Expires abandoned intents. Returns whether to retransmit to replicas that have not confirmed.
     pub fn tick(&mut self, view: &mut View, now: Now) -> bool {
-        self.drop_intents(|_, asked_at| now.mono_ms > asked_at + CONFIRMED_WITHIN_MS);
-        if now.mono_ms < self.retold_at + RETELL_MS {
+        self.drop_intents(|_, requested_at| now.mono_ms > requested_at + CONFIRMED_WITHIN_MS);
+        if now.mono_ms < self.resent_at + RESEND_MS {
             return false;
         }
-        self.retold_at = now.mono_ms;
-        let number = self.version(view);
-        let is_late = |node: &Node| node.confirmed.number < number && may_confirm(node) && !node.has_failed();
+        self.resent_at = now.mono_ms;
+        let version = self.version(view);
+        let is_late = |node: &Node| node.confirmed.version < version && may_confirm(node) && !node.has_failed();
         for replica in view.nodes.replicas_mut(view.me).filter(|node| is_late(node)) {
-            replica.link.iter_mut().for_each(|link| link.told_open = None);
+            replica.link.iter_mut().for_each(|link| link.synced_version = None);
         }
         true
     }
 }
 
 impl View {
-    /// Returns a successor of this node that has not confirmed what `is_enough`.
+    /// Returns an eligible replica whose confirmation does not satisfy `is_enough`.
     fn unconfirmed(&self, is_enough: impl Fn(Confirmed) -> bool, now: Now) -> Option<&Node> {
         let replicas = self.nodes.replicas_of(self.me).filter(|_| self.is_voter(self.me));
-        let successors = replicas.filter(|(ix, node)| may_confirm(node) && self.may_succeed(*ix, now));
+        let successors = replicas.filter(|(ix, node)| may_confirm(node) && self.may_be_elected(*ix, now));
         successors.map(|(_, node)| node).find(|node| !is_enough(node.confirmed))
     }
 
-    /// Checks that all successors have confirmed the briefing with this number, or a later one.
-    pub fn check_confirmed(&self, number: u64, now: Now) -> Result<(), Error> {
-        self.unconfirmed(|confirmed| confirmed.number >= number, now).map_or(Ok(()), |node| Err(refusal(node)))
+    /// Checks that all eligible replicas have confirmed at least this version.
+    pub fn check_confirmed(&self, version: u64, now: Now) -> Result<(), Error> {
+        self.unconfirmed(|confirmed| confirmed.version >= version, now).map_or(Ok(()), |node| Err(refusal(node)))
     }
 
     /// Checks that this node may take the next epoch without votes.
@@ -159,7 +151,7 @@ impl View {
     }
 }
 
-/// Returns whether a node confirms briefings, or has not been heard yet.
+/// Returns whether `node` supports confirmation, assuming so until its first packet.
 pub(super) fn may_confirm(node: &Node) -> bool {
     node.data_received.is_none() || node.terms().confirms
 }

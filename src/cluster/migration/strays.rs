@@ -1,9 +1,7 @@
-//! Keys of slots that are another node's by hearsay. They are deleted when that node, asked for it, claims the slots. Otherwise they
-//! stay for `redis-cli --cluster fix`: they may be the only copy. There are two ways to have such keys:
+//! Deferred deletion of keys in slots that another node reportedly owns.
 //!
-//! - A replica has become a primary, and its former primary was getting the slots as a whole (`handover.rs`). That one may have
-//!   taken them, and ended before anybody heard of it.
-//! - A primary has lost slots that were not on their way. The claim may be an old one, or told by a node that is out of date.
+//! They may be the only copy: a former primary may have claimed the slots just before failing, or this node may have lost them to
+//! a stale claim. They are deleted once the owner confirms its claim, and otherwise kept for `redis-cli --cluster fix`.
 
 use crate::cluster::Action;
 use crate::cluster::nodes::NodeIx;
@@ -15,8 +13,7 @@ use crate::slot::Slot;
 use crate::slot::set::SlotSet;
 use std::collections::BTreeSet;
 
-/// How often their owners are asked, in ms.
-const ASK_EVERY_MS: u64 = 500;
+const QUERY_INTERVAL_MS: u64 = 500;
 
 #[derive(Debug, Default)]
 pub struct Strays {
@@ -27,7 +24,7 @@ pub struct Strays {
 impl Strays {
     pub fn add(&mut self, view: &mut View, slots: Vec<Slot>) {
         for owner in slots.iter().filter_map(|slot| view.slots.owner(*slot)) {
-            view.nodes[owner].doubt_answers();
+            view.nodes[owner].mark_pings_stale();
         }
         self.slots.extend(slots);
         self.asked = None;
@@ -38,7 +35,7 @@ impl Strays {
     }
 
     pub fn owners_to_query(&mut self, view: &View, now: Now) -> BTreeSet<NodeIx> {
-        if self.slots.is_empty() || self.asked.is_some_and(|asked| now.mono_ms < asked + ASK_EVERY_MS) {
+        if self.slots.is_empty() || self.asked.is_some_and(|asked| now.mono_ms < asked + QUERY_INTERVAL_MS) {
             return BTreeSet::new();
         }
         self.asked = Some(now.mono_ms);
@@ -46,7 +43,7 @@ impl Strays {
         self.slots.iter().filter_map(|slot| view.slots.owner(*slot)).collect()
     }
 
-    /// A node has answered what it was asked lately, and its claims are known.
+    /// Deletes the keys of the slots that `sender` claimed in a fresh reply.
     pub fn owner_replied(&mut self, view: &View, pending: &mut Pending, sender: NodeIx) {
         let claimed = self.slots.extract_if(.., |slot| view.slots.claimed_owner(*slot) == Some(sender));
         let dropped: Vec<_> = claimed.filter(|slot| view.slots.opened(*slot, Direction::Importing).is_none()).collect();

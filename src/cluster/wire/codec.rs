@@ -8,10 +8,10 @@
 //! 2246 secondary port 2, bus port 2, flags 2, state 1, message flags 3 | 2256 body
 //! ```
 //!
-//! [`need`] finds the end of a packet in a stream, [`decode`] reads one, [`encode`] writes one. A stream without frames is
-//! of no use any more ([`NotBus`]); a frame that makes no sense is skipped ([`Malformed`]).
+//! [`need`] finds the end of a packet in a stream, [`decode`] reads one, [`encode`] writes one. A framing error
+//! closes the link ([`NotBus`]); an invalid frame is skipped ([`Malformed`]).
 //!
-//! Invariant: nothing is read or kept that was not checked: lengths, counts, names, addresses.
+//! Invariant: decoding validates every length, count, ID and address.
 
 use super::{
     Body, Contact, Extras, GossipEntry, GossipKind, Header, Ip, MessageFlags, OpenSlot, OpenSlots, Packet, SlotBits,
@@ -40,12 +40,12 @@ const EXTENSION: usize = 8;
 /// The number of the extension with the sender's host name.
 const HOSTNAME: u16 = 0;
 
-/// The module as whose packets nodes of this project say what Redis has no packets for, and the types of those packets.
+/// The module ID and packet types of coreslot's protocol extensions.
 const MODULE: &[u8; 8] = b"coreslot";
 const OPEN_SLOTS: u8 = 0;
 const TAKE_OVER: u8 = 1;
 const OPEN_SLOTS_KNOWN: u8 = 2;
-/// Open slots behind an offer: its target's name, and its slots.
+/// An offer's target ID and slot bitmap, followed by the open slots.
 const OFFER_AND_OPEN_SLOTS: u8 = 3;
 /// A node's name, followed in the reply by one byte of [`Contact`].
 const CONTACT_REQUEST: u8 = 4;
@@ -54,13 +54,13 @@ const PUBLISH_BATCH: u8 = 6;
 const STEP_DOWN: u8 = 7;
 const OFFER: usize = NodeId::LENGTH + size_of::<SlotBits>();
 
-/// What the extras of a header begin with.
+/// The magic bytes of the header extras.
 const EXTRAS: &[u8; 2] = b"cs";
 
 /// Bytes of an open slot: its number 2, its direction 1, reserved 1, the other node's name.
 const OPEN_SLOT: usize = 4 + NodeId::LENGTH;
 
-/// The flags there are; newer nodes set others, which mean nothing here.
+/// Other flags, which newer peers may set, are ignored.
 const KNOWN_FLAGS: u16 = 0x3ff;
 
 /// The bits of `mflags[0]`.
@@ -68,13 +68,13 @@ const PAUSED: u8 = 1;
 const FORCE_ACK: u8 = 2;
 const EXTENSIONS: u8 = 4;
 
-/// A stream that is not one of the bus's packets: its link is to be closed.
+/// A framing error, which closes the link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotBus {
     /// It does not begin with `RCmb`.
-    #[error("no cluster bus packet")]
+    #[error("invalid cluster bus signature")]
     Signature,
-    /// No packet is that long.
+    /// The length is out of range.
     #[error("a packet of {0} bytes")]
     Length(u32),
 }
@@ -82,37 +82,33 @@ pub enum NotBus {
 /// A packet to be dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
-    /// It is of another version of the protocol.
+    /// Unsupported protocol version.
     #[error("protocol version {0}")]
     Version(u16),
-    /// It is of a kind that this node does not understand, other modules' packets among them.
+    /// Unknown packet type or module.
     #[error("packet of type {0}")]
     Kind(u16),
-    /// Its length is not what its content adds up to.
-    #[error("a length that does not add up")]
+    /// The length does not match the content.
+    #[error("inconsistent length")]
     Length,
-    /// A name is not one.
-    #[error("a node name that is none")]
+    /// Invalid node ID.
+    #[error("invalid node ID")]
     Name,
-    /// An address is not one.
-    #[error("an address that is none")]
+    /// Invalid address.
+    #[error("invalid address")]
     Address,
     /// The sender has no bus port.
     #[error("a sender without a bus port")]
     Port,
-    /// An extension is not one.
+    /// Invalid extension.
     #[error("a malformed extension")]
     Extension,
-    /// An open slot is not one.
-    #[error("an open slot that is none")]
+    /// Invalid open slot.
+    #[error("invalid open slot")]
     OpenSlot,
 }
 
-/// Returns how many bytes the packet at the beginning of `input` takes, as far as can be told: who has fewer reads on and asks
-/// again.
-///
-/// # Errors
-/// [`NotBus`]: this is no stream of packets.
+/// Returns the length of the first packet, or the bytes needed to determine it.
 pub fn need(input: &[u8]) -> Result<usize, NotBus> {
     let Some((signature, rest)) = input.split_first_chunk::<4>() else { return Ok(8) };
     if signature != b"RCmb" {
@@ -124,16 +120,13 @@ pub fn need(input: &[u8]) -> Result<usize, NotBus> {
     if plausible.contains(&(length as usize)) { Ok(length as usize) } else { Err(NotBus::Length(length)) }
 }
 
-/// The number of the kind of packet that `frame` is, for the counters.
+/// Returns the message kind of `frame`, for statistics.
 pub fn kind(frame: &[u8]) -> Option<MessageKind> {
     let number = u16::from_be_bytes(*frame.get(12..)?.first_chunk()?);
     MessageKind::ALL.get(usize::from(number)).copied()
 }
 
-/// Reads the packet that `frame` is, from its first byte to its last ([`need`]).
-///
-/// # Errors
-/// [`Malformed`]: it makes no sense, and is to be dropped.
+/// Decodes exactly one frame, as delimited by [`need`].
 pub fn decode(frame: &[u8]) -> Result<Packet, Malformed> {
     let mut reader = Reader(frame);
     let _signature: [u8; 4] = reader.array()?;
@@ -190,7 +183,7 @@ pub fn decode(frame: &[u8]) -> Result<Packet, Malformed> {
     })
 }
 
-/// What is left to be read of a packet. Taking more than there is is an error.
+/// A bounds-checked cursor over a packet.
 struct Reader<'p>(&'p [u8]);
 
 impl<'p> Reader<'p> {
@@ -242,10 +235,19 @@ impl<'p> Reader<'p> {
         let (secondary_port, mark, zone) = (self.u16()?, self.array::<2>()?, self.u32()?);
         let (bases, [cores]) = ([self.u16()?, self.u16()?], self.array()?);
         let ([bits], lease_ms, stamp) = (self.array()?, self.u32()?, self.u64()?);
-        let [is_strict, lapses, is_heir, is_fenced, is_foremost, is_asking, has_arrivals, confirms] =
+        let [is_strict, lapses, is_eligible, is_fenced, is_freshest, is_candidate, has_arrivals, confirms] =
             std::array::from_fn(|bit| bits >> bit & 1 != 0);
-        let terms =
-            Terms { lease_ms, is_strict, lapses, is_heir, is_fenced, is_foremost, is_asking, has_arrivals, confirms };
+        let terms = Terms {
+            lease_ms,
+            is_strict,
+            lapses,
+            is_eligible,
+            is_fenced,
+            is_freshest,
+            is_candidate,
+            has_arrivals,
+            confirms,
+        };
         Ok((&mark == EXTRAS).then_some(Extras {
             secondary_port,
             core_ports: CorePorts { bases, cores },
@@ -255,7 +257,7 @@ impl<'p> Reader<'p> {
         }))
     }
 
-    /// An address, or a host name in place of one, as some announce it.
+    /// Reads an IP address, or a hostname announced in its place.
     fn ip(&mut self) -> Result<Ip, Malformed> {
         let text = text(self.take(IP)?).filter(|ip| is_ip_text(ip)).ok_or(Malformed::Address)?;
         Ip::from(text).map_err(|_| Malformed::Address)
@@ -305,7 +307,6 @@ impl<'p> Reader<'p> {
         Ok(entry)
     }
 
-    /// One extension's type and content.
     fn extension(&mut self) -> Result<(u16, &'p [u8]), Malformed> {
         let length = self.u32()? as usize;
         let (kind, _unused) = (self.u16()?, self.u16()?);
@@ -315,7 +316,6 @@ impl<'p> Reader<'p> {
         Ok((kind, self.take(length - EXTENSION)?))
     }
 
-    /// Returns what nodes of this project say.
     fn module(&mut self) -> Result<Body, Malformed> {
         let (module, length, [kind]) = (self.array::<8>()?, self.u32()? as usize, self.array()?);
         if &module != MODULE || kind > STEP_DOWN {
@@ -336,8 +336,8 @@ impl<'p> Reader<'p> {
             OPEN_SLOTS => None,
             _ => Some((self.name()?, self.slots()?)),
         };
-        let by_hand = (0..self.0.len() / OPEN_SLOT).map(|_| self.open_slot()).collect::<Result<_, _>>()?;
-        Ok(Body::OpenSlots(OpenSlots { by_hand, offer }))
+        let per_key = (0..self.0.len() / OPEN_SLOT).map(|_| self.open_slot()).collect::<Result<_, _>>()?;
+        Ok(Body::OpenSlots(OpenSlots { per_key, offer }))
     }
 
     fn contact(&mut self) -> Result<Contact, Malformed> {
@@ -363,7 +363,7 @@ impl<'p> Reader<'p> {
     }
 }
 
-/// The host name an extension holds, which ends with a zero.
+/// Parses a NUL-terminated hostname.
 fn host_name(content: &[u8]) -> Result<String, Malformed> {
     let name = text(content).filter(|_| content.ends_with(&[0])).ok_or(Malformed::Extension)?;
     if is_hostname(name) && name.len() <= MAX_HOSTNAME_LENGTH { Ok(name.into()) } else { Err(Malformed::Extension) }
@@ -382,9 +382,9 @@ pub fn encode(packet: &Packet, out: &mut Vec<u8>) {
         Body::Gossip { entries, hostname, .. } => (entries.len(), u16::from(hostname.is_some())),
         _ => (0, 0),
     };
-    let count = u16::try_from(count).expect("a packet tells of fewer nodes than a node table holds");
+    let count = u16::try_from(count).expect("the node table bounds the entry count");
     out.extend_from_slice(b"RCmb");
-    out.extend_from_slice(&[0; 4]); // The length, when it is known.
+    out.extend_from_slice(&[0; 4]); // The length is patched in below.
     put_u16s(out, [VERSION, header.port, body.kind() as u16, count]);
     for number in [header.current_epoch, header.config_epoch, header.offset] {
         out.extend_from_slice(&number.to_be_bytes());
@@ -416,9 +416,18 @@ fn put_extras(out: &mut Vec<u8>, extras: Option<Extras>) {
     out.extend_from_slice(&zone.to_be_bytes());
     put_u16s(out, core_ports.bases);
     out.push(core_ports.cores);
-    let Terms { lease_ms, is_strict, lapses, is_heir, is_fenced, is_foremost, is_asking, has_arrivals, confirms } =
-        terms;
-    let bits = [is_strict, lapses, is_heir, is_fenced, is_foremost, is_asking, has_arrivals, confirms];
+    let Terms {
+        lease_ms,
+        is_strict,
+        lapses,
+        is_eligible,
+        is_fenced,
+        is_freshest,
+        is_candidate,
+        has_arrivals,
+        confirms,
+    } = terms;
+    let bits = [is_strict, lapses, is_eligible, is_fenced, is_freshest, is_candidate, has_arrivals, confirms];
     out.push(bits.into_iter().zip(0..).map(|(is_set, bit)| u8::from(is_set) << bit).sum());
     out.extend_from_slice(&lease_ms.to_be_bytes());
     out.extend_from_slice(&stamp.to_be_bytes());
@@ -481,7 +490,7 @@ fn put_gossip_entry(out: &mut Vec<u8>, entry: &GossipEntry) {
     put_u16s(out, [entry.port, entry.bus_port, entry.flags.0, entry.secondary_port, 0]);
 }
 
-/// The beginning of what nodes of this project say, with so many bytes to follow.
+/// Writes a module header for a payload of `length` bytes.
 fn put_module(out: &mut Vec<u8>, kind: u8, length: usize) {
     let length = u32::try_from(length).expect("slots and batches are bounded");
     out.extend_from_slice(MODULE);
@@ -489,21 +498,21 @@ fn put_module(out: &mut Vec<u8>, kind: u8, length: usize) {
     out.push(kind);
 }
 
-fn put_open_slots(out: &mut Vec<u8>, OpenSlots { by_hand, offer }: &OpenSlots) {
+fn put_open_slots(out: &mut Vec<u8>, OpenSlots { per_key, offer }: &OpenSlots) {
     let (kind, length) = if offer.is_some() { (OFFER_AND_OPEN_SLOTS, OFFER) } else { (OPEN_SLOTS, 0) };
-    put_module(out, kind, length + by_hand.len() * OPEN_SLOT);
+    put_module(out, kind, length + per_key.len() * OPEN_SLOT);
     if let Some((target, slots)) = offer {
         out.extend_from_slice(target.as_bytes());
         out.extend_from_slice(&slots[..]);
     }
-    for OpenSlot { slot, direction, other } in by_hand {
+    for OpenSlot { slot, direction, other } in per_key {
         put_u16s(out, [slot.number()]);
         out.extend_from_slice(&[u8::from(*direction == Direction::Importing), 0]);
         out.extend_from_slice(other.as_bytes());
     }
 }
 
-/// The extension with the host name, which ends with a zero and is padded to 8 bytes.
+/// Writes the hostname extension, NUL-terminated and padded to 8 bytes.
 fn put_hostname(out: &mut Vec<u8>, name: &str) {
     let content = (name.len() + 1).next_multiple_of(8);
     let length = u32::try_from(EXTENSION + content).expect("a host name is short");
@@ -516,7 +525,7 @@ fn put_u16s<const N: usize>(out: &mut Vec<u8>, numbers: [u16; N]) {
     numbers.into_iter().for_each(|number| out.extend_from_slice(&number.to_be_bytes()));
 }
 
-/// `bytes`, of which those that don't fit are left out, and zeros up to `length`.
+/// Writes `bytes`, truncated or zero-padded to `length`.
 fn put_padded(out: &mut Vec<u8>, bytes: &[u8], length: usize) {
     let end = out.len() + length;
     out.extend_from_slice(&bytes[..bytes.len().min(length)]);

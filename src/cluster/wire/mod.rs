@@ -1,7 +1,4 @@
-//! The cluster bus's packets, as values. Protocol version 1 of Redis Cluster, binary-compatible with Redis 7.0
-//! (`cluster.h`, `clusterMsg`): [`Packet`] is what the control plane speaks of; `codec` turns it into bytes and back.
-//!
-//! Invariant: a value that was decoded is well-formed: every length, count, port and name was checked.
+//! Cluster bus packets: protocol version 1, binary-compatible with Redis 7.0's `clusterMsg`.
 
 pub mod codec;
 
@@ -13,22 +10,22 @@ use crate::slot::Slot;
 use crate::slot::owner::CorePorts;
 use arrayvec::ArrayString;
 
-/// A slot map as it travels: bit `n % 8` of byte `n / 8` is slot `n`.
+/// A slot bitmap: bit `n % 8` of byte `n / 8` is slot `n`.
 pub type SlotBits = [u8; 2048];
 
 /// One packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Packet {
-    /// Who sends it, and how it sees itself.
+    /// The sender's state.
     pub header: Header,
-    /// What it says.
+    /// The payload.
     pub body: Body,
 }
 
-/// What every packet says of its sender.
+/// The sender's state, included in every packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// Its name.
+    /// Its node ID.
     pub sender: NodeId,
     /// Its flags.
     pub flags: NodeFlags,
@@ -38,23 +35,23 @@ pub struct Header {
     pub secondary_port: u16,
     /// Its bus port.
     pub bus_port: u16,
-    /// Its announced address; empty: the receiver goes by the connection's.
+    /// Its announced address. If empty, the connection's remote address applies.
     pub ip: String,
     /// The greatest epoch it knows.
     pub current_epoch: u64,
-    /// Its configuration epoch; a replica's: its primary's.
+    /// Its config epoch; for a replica, that of its primary.
     pub config_epoch: u64,
     /// Its replication offset.
     pub offset: u64,
-    /// Its slots; a replica's: its primary's.
+    /// Its slots; for a replica, those of its primary.
     pub slots: Box<SlotBits>,
     /// The node it replicates.
     pub replicaof: Option<NodeId>,
-    /// Whether it takes the cluster for down.
+    /// Whether its `cluster_state` is `fail`.
     pub down: bool,
     /// `mflags[0]`.
     pub message_flags: MessageFlags,
-    /// What only nodes of this project say.
+    /// Present only from coreslot nodes.
     pub extras: Option<Extras>,
 }
 
@@ -65,7 +62,7 @@ impl Header {
     }
 }
 
-/// What a node of this project says in bytes of the header that Redis and Valkey leave unread.
+/// coreslot's header fields, stored in bytes that Redis and Valkey ignore.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Extras {
     /// Its secondary client port, even if `pport` omits it. Earlier releases send 0.
@@ -74,14 +71,13 @@ pub struct Extras {
     pub core_ports: CorePorts,
     /// A hash of its `availability-zone`; 0: none.
     pub zone: u32,
-    /// Its part in leases and elections.
+    /// Its lease and election state.
     pub terms: Terms,
-    /// What the answer is to repeat; 0: nothing. A ping asks for a lease from this time of the sender's clock, and its pong grants
-    /// that. [`Body::OpenSlots`] are numbered by it.
+    /// A value for the reply to echo: a lease timestamp, the version of [`Body::OpenSlots`], or 0.
     pub stamp: u64,
 }
 
-/// What a node says of its part in leases (`lease.rs`) and elections (`failover/eligibility.rs`).
+/// A node's state for leases (`lease.rs`) and elections (`failover/eligibility.rs`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Terms {
     /// How long its leases last.
@@ -90,17 +86,17 @@ pub struct Terms {
     pub is_strict: bool,
     /// It stops serving when its lease lapses, so it may be suspected then.
     pub lapses: bool,
-    /// It has its primary's data, and may stand for election.
-    pub is_heir: bool,
-    /// It takes its primary for failed, and acknowledges nothing more as an heir.
+    /// It has its primary's data and is eligible for election.
+    pub is_eligible: bool,
+    /// It has marked its primary FAIL, and its acknowledgements no longer count.
     pub is_fenced: bool,
-    /// It has compared its data with its fellows', and none has more.
-    pub is_foremost: bool,
+    /// No sibling has a higher offset.
+    pub is_freshest: bool,
     /// It has asked for votes, and still counts them.
-    pub is_asking: bool,
-    /// It has slots that it keeps whatever their source claims.
+    pub is_candidate: bool,
+    /// It is defending newly imported slots.
     pub has_arrivals: bool,
-    /// Whether it confirms what its primary tells of open slots. Older releases do not.
+    /// It confirms [`Body::OpenSlots`]. Older releases do not.
     pub confirms: bool,
 }
 
@@ -117,19 +113,19 @@ pub struct MessageFlags {
     pub batches: bool,
 }
 
-/// What a packet says.
+/// The payload of a packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
     /// PING, PONG and MEET.
     Gossip {
-        /// Which of the three.
+        /// The packet type.
         kind: GossipKind,
-        /// What the sender knows of others.
+        /// The sender's view of other nodes.
         entries: Vec<GossipEntry>,
         /// The sender's announced host name, if it sent that extension.
         hostname: Option<String>,
     },
-    /// This node has failed.
+    /// The given node has failed.
     Fail(NodeId),
     /// PUBLISH or, `sharded`, SPUBLISH.
     Publish {
@@ -140,30 +136,28 @@ pub enum Body {
         /// The message.
         message: Vec<u8>,
     },
-    /// Several of those, for a peer with [`MessageFlags::batches`]. Travels as a module packet.
+    /// A batch of messages, for a peer with [`MessageFlags::batches`]. A module packet.
     PublishBatch(Publications),
     /// A replica asks for votes.
     AuthRequest,
     /// A vote.
     AuthAck,
-    /// The slots of a node of which the receiver's view is old.
+    /// Corrects the receiver's stale view of a node's slots.
     Update {
         /// The configuration epoch of the claim.
         config_epoch: u64,
-        /// Whose slots.
+        /// The owner.
         node: NodeId,
         /// The slots.
         slots: Box<SlotBits>,
     },
     /// A replica asks its primary to pause for a manual failover.
     ManualFailoverStart,
-    /// A primary tells its replicas all of its slots that are on their way. Travels as a module's packet, which Redis
-    /// drops without a word.
+    /// A primary's migration state, for its replicas. A module packet, which Redis ignores.
     OpenSlots(OpenSlots),
-    /// A replica confirms that. Travels in the same way.
+    /// A replica's confirmation of that state. A module packet.
     OpenSlotsKnown,
-    /// A primary asks its replica to take its place: the replica has more of the data. Travels as
-    /// [`OpenSlots`](Self::OpenSlots) does.
+    /// A restarted primary asks a replica with more data to take over. A module packet.
     TakeOver,
     /// A primary that is shutting down asks its replica to start a manual failover. Also a module packet.
     StepDown,
@@ -184,27 +178,27 @@ pub enum Contact {
     Lost = 2,
 }
 
-/// The slots that are on their way from or to a primary, or about to be.
+/// A primary's current and intended migrations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OpenSlots {
-    /// Those that move key by key.
-    pub by_hand: Vec<OpenSlot>,
-    /// Those that another node may take as a whole, and that node.
+    /// Key-by-key migrations.
+    pub per_key: Vec<OpenSlot>,
+    /// The target and slots of the handover offer.
     pub offer: Option<(NodeId, Box<SlotBits>)>,
 }
 
-/// A slot that is on its way from or to a primary.
+/// A migrating or importing slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpenSlot {
     /// The slot.
     pub slot: Slot,
-    /// Which way it goes.
+    /// The direction of the migration.
     pub direction: Direction,
-    /// The node at the other end of its way.
+    /// The migration peer.
     pub other: NodeId,
 }
 
-/// An address in a gossip section, where there are hundreds of them: no allocation of its own.
+/// An address stored inline, because a gossip section can hold hundreds.
 pub type Ip = ArrayString<MAX_IP_LENGTH>;
 
 /// The three packets that carry gossip.
@@ -212,20 +206,20 @@ pub type Ip = ArrayString<MAX_IP_LENGTH>;
 pub enum GossipKind {
     /// Asks for a pong.
     Ping,
-    /// Answers, or tells of a change.
+    /// Replies, or announces a change.
     Pong,
-    /// Asks for a pong, and to be taken in.
+    /// A ping that adds the sender to the cluster.
     Meet,
 }
 
-/// What a packet tells of a third node.
+/// The sender's view of another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GossipEntry {
-    /// Its name.
+    /// Its node ID.
     pub id: NodeId,
-    /// When the sender last pinged it in vain, Unix seconds; 0: not waiting.
+    /// The time of the outstanding ping in Unix seconds, or 0.
     pub ping_sent: u32,
-    /// When the sender last had a pong of it, Unix seconds.
+    /// The time of the last pong in Unix seconds.
     pub pong_received: u32,
     /// Its address.
     pub ip: Ip,
@@ -255,7 +249,7 @@ impl Body {
         batch.iter().for_each(|one| count(if one.sharded { MessageKind::PublishShard } else { MessageKind::Publish }));
     }
 
-    /// Its kind on the wire.
+    /// Returns the message kind on the wire.
     pub fn kind(&self) -> MessageKind {
         match self {
             Body::Gossip { kind: GossipKind::Ping, .. } => MessageKind::Ping,

@@ -1,4 +1,4 @@
-//! Whose the slots are.
+//! Slot ownership.
 
 use super::{line, quick};
 use crate::cluster::options::Options;
@@ -24,7 +24,7 @@ fn take_over(network: &mut Network, member: usize, from: usize) {
     let owned: Vec<Slot> = Slot::all().filter(|slot| cluster.view.slots.owner(*slot) == Some(old)).collect();
     cluster.set_primary(cluster.view.me);
     owned.into_iter().for_each(|slot| cluster.assign(slot, cluster.view.me));
-    cluster.view.epochs.outbid(&mut cluster.view.nodes, cluster.view.me);
+    cluster.view.epochs.bump(&mut cluster.view.nodes, cluster.view.me);
     cluster.pending.config_changed();
     cluster.pending.announce_change();
     let actions = cluster.settle(now);
@@ -90,7 +90,7 @@ fn a_primary_that_keeps_some_slots_drops_the_keys_of_those_it_lost() {
     let mut network = Network::cluster(2, 0, quick());
     let cluster = &mut network.members[1].cluster;
     cluster.assign(slot(7), cluster.view.me);
-    cluster.view.epochs.outbid(&mut cluster.view.nodes, cluster.view.me);
+    cluster.view.epochs.bump(&mut cluster.view.nodes, cluster.view.me);
     network.run(3000);
     assert_eq!(owner(&network, 0, 7), Some(network.id(1).to_string()));
     assert_eq!(dropped(&network, 0), [7]);
@@ -106,7 +106,7 @@ fn a_claim_of_a_smaller_epoch_is_answered_with_the_newer_one() {
     take_over(&mut network, 3, 0);
     network.run(1000);
     // The winner is away when the old primary returns: the others have to tell it.
-    network.set(3, Machine::Deaf);
+    network.set(3, Machine::Isolated);
     network.set(0, Machine::Up);
     network.run(1000);
     let winner = network.id(3).to_string();
@@ -121,7 +121,7 @@ fn a_primary_without_the_slots_it_left_stays_alone_if_replicas_do_not_migrate() 
     let cluster = &mut network.members[1].cluster;
     let all: Vec<Slot> = Slot::all().collect();
     all.into_iter().for_each(|slot| cluster.assign(slot, cluster.view.me));
-    cluster.view.epochs.outbid(&mut cluster.view.nodes, cluster.view.me);
+    cluster.view.epochs.bump(&mut cluster.view.nodes, cluster.view.me);
     network.run(3000);
     assert!(line(&mut network, 0, 0).contains(" myself,master - "));
     assert_eq!(dropped(&network, 0).len(), 8192);
@@ -135,7 +135,7 @@ fn a_slot_on_its_way_here_is_left_to_the_administrator() {
     network.set(1, Machine::Stopped);
     let cluster = &mut network.members[2].cluster;
     cluster.assign(slot(6000), cluster.view.me);
-    cluster.view.epochs.outbid(&mut cluster.view.nodes, cluster.view.me);
+    cluster.view.epochs.bump(&mut cluster.view.nodes, cluster.view.me);
     cluster.pending.config_changed();
     cluster.pending.announce_change();
     network.run(200);
@@ -150,7 +150,7 @@ fn who_imports_a_slot_learns_its_owner_when_the_source_has_let_go_of_it() {
     network.says(0, &format!("CLUSTER SETSLOT 6000 IMPORTING {source}"));
     let cluster = &mut network.members[2].cluster;
     cluster.assign(slot(6000), cluster.view.me);
-    cluster.view.epochs.outbid(&mut cluster.view.nodes, cluster.view.me);
+    cluster.view.epochs.bump(&mut cluster.view.nodes, cluster.view.me);
     cluster.pending.config_changed();
     network.run(5000);
     for member in 0..3 {
@@ -236,7 +236,7 @@ fn it_is_believed_too_if_answers_were_lost() {
 fn a_replica_of_a_replica_follows_the_primary_at_the_top() {
     let mut network = Network::cluster(2, 1, quick());
     let top = network.id(1);
-    // Member 0 gives its slots away without a word to its replica.
+    // Member 0 gives up its slots without notifying its replica.
     network.says(0, "CLUSTER FLUSHSLOTS");
     assert_eq!(network.says(0, &format!("CLUSTER REPLICATE {top}")), "+OK|");
     network.says(1, "CLUSTER DELSLOTS 16383");
@@ -323,7 +323,7 @@ fn a_slot_sets_out_again_only_when_its_source_has_let_go_of_it() {
 
 #[test]
 fn a_primary_whose_last_slot_leaves_stays_one_while_others_are_on_their_way_to_it() {
-    for by_hand in [true, false] {
+    for per_key in [true, false] {
         let mut network = Network::cluster(3, 0, quick());
         let [other, emptied, target] = [0, 1, 2].map(|member| network.id(member));
         assert_eq!(network.says(1, "CLUSTER DELSLOTSRANGE 5461 10921"), "+OK|");
@@ -332,7 +332,7 @@ fn a_primary_whose_last_slot_leaves_stays_one_while_others_are_on_their_way_to_i
         assert_eq!(network.says(2, &format!("CLUSTER SETSLOT 7000 IMPORTING {emptied}")), "+OK|");
         assert_eq!(network.says(1, &format!("CLUSTER SETSLOT 7000 MIGRATING {target}")), "+OK|");
         assert_eq!(network.says(2, &format!("CLUSTER SETSLOT 7000 NODE {target}")), "+OK|");
-        if by_hand {
+        if per_key {
             assert_eq!(network.says(1, &format!("CLUSTER SETSLOT 7000 NODE {target}")), "+OK|");
         }
         network.run(5000);

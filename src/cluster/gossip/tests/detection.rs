@@ -1,4 +1,4 @@
-//! From silence to failure, and back.
+//! Failure detection and recovery.
 
 use super::{line, patient, quick};
 use crate::cluster::failover::tests::settle;
@@ -20,7 +20,7 @@ fn all_say(network: &Network, of: usize, flag: NodeFlags) -> bool {
 #[test]
 fn a_silent_node_is_suspected_then_failed_by_a_majority() {
     let mut network = Network::cluster(3, 1, patient());
-    network.set(0, Machine::Deaf);
+    network.set(0, Machine::Isolated);
     let down = NodeFlags::PFAIL.with(NodeFlags::FAIL);
     let suspected = network.run_until(5000, |network| has(network, 1, 0, down));
     assert!((1000..4000).contains(&suspected), "{suspected} ms");
@@ -62,7 +62,7 @@ fn a_lost_machine_is_found_out_by_all_soon_after_the_node_timeout_and_finds_itse
     for lost in 0..3 {
         let mut network = Network::cluster(12, 1, Options { lease_time_ms: 15_000, ..Options::default() });
         network.run(2500 * lost as u64);
-        network.set(lost, Machine::Deaf);
+        network.set(lost, Machine::Isolated);
         let took = network.run_until(19_500, |network| all_say(network, lost, NodeFlags::FAIL));
         assert!(took > 15_000, "{took} ms");
         network.run(19_500 - took);
@@ -72,11 +72,11 @@ fn a_lost_machine_is_found_out_by_all_soon_after_the_node_timeout_and_finds_itse
 
 #[test]
 fn an_interruption_that_ends_before_the_node_timeout_is_no_failure() {
-    // A link is made anew after half a node timeout. Where that attempt is lost too, another one has to come in time.
+    // The link reconnects after half a node timeout. If that attempt is lost, a retry must precede PFAIL.
     for interruption in (2500..=4000).step_by(250) {
         let mut network = Network::cluster(5, 0, Options { node_timeout_ms: 5000, ..Options::default() });
         network.run(interruption);
-        network.set(0, Machine::Deaf);
+        network.set(0, Machine::Isolated);
         network.run(interruption);
         network.set(0, Machine::Up);
         for _ in 0..50 {
@@ -127,7 +127,7 @@ fn of_several_failures_at_once_each_is_told_to_all_by_a_few() {
     (0..6).for_each(|member| network.set(member, Machine::Dead));
     network.run_until(600, |network| (0..6).all(|member| all_say(network, member, NodeFlags::FAIL)));
     let (broadcasts, links) = ((told(&network) - before) as f64, 25.0);
-    // Four counters and a replica for each of six; were all ten to count them all, it would be sixty.
+    // Four aggregators and one replica for each of six failures, instead of ten each.
     assert!((6.0..40.0).contains(&(broadcasts / links)), "{}", broadcasts / links);
 }
 
@@ -176,8 +176,8 @@ fn crashes_stop_other_shards_only_after_the_node_timeout() {
 #[test]
 fn a_minority_fails_nobody() {
     let mut network = Network::cluster(3, 0, quick());
-    network.set(0, Machine::Deaf);
-    network.set(1, Machine::Deaf);
+    network.set(0, Machine::Isolated);
+    network.set(1, Machine::Isolated);
     network.run(10_000);
     assert!(has(&network, 2, 0, NodeFlags::PFAIL) && !has(&network, 2, 0, NodeFlags::FAIL));
     assert_eq!(network.members[2].topology.as_ref().unwrap().down, Some(DownReason::Minority));
@@ -189,8 +189,8 @@ fn a_primary_without_slots_has_no_say() {
     (0..4).for_each(|_| network.add());
     (3..7).for_each(|member| network.meet(0, member));
     network.run(3000);
-    network.set(0, Machine::Deaf);
-    network.set(1, Machine::Deaf);
+    network.set(0, Machine::Isolated);
+    network.set(1, Machine::Isolated);
     network.run(10_000);
     assert!((2..7).all(|member| !has(&network, member, 0, NodeFlags::FAIL)));
 }
@@ -206,7 +206,7 @@ fn a_failed_replica_is_back_with_its_first_pong() {
     assert!(took < 700, "{took} ms");
 }
 
-/// Has all replicas linked to their primaries, and all know that.
+/// Connects all replicas to their primaries and waits for convergence.
 fn with_data(mut network: Network) -> Network {
     settle(&mut network);
     network.run(10_000);
@@ -216,7 +216,7 @@ fn with_data(mut network: Network) -> Network {
 #[test]
 fn by_redis_rules_a_failed_primary_that_nobody_replaced_is_back_after_two_timeouts() {
     let mut network = with_data(Network::cluster(3, 1, patient()));
-    // Its replica could take over, but nobody hears it ask.
+    // Its replica is eligible, but the vote requests are dropped.
     (1..3).for_each(|voter| network.members[voter].cluster.drop_kind(Some(MessageKind::FailoverAuthRequest)));
     network.set(0, Machine::Dead);
     network.run_until(6000, |network| all_say(network, 0, NodeFlags::FAIL));
@@ -270,7 +270,7 @@ fn a_process_that_was_stopped_blames_nobody_else() {
 #[test]
 fn one_node_of_many_that_is_gone_is_noticed_by_all() {
     let mut network = Network::cluster(11, 0, patient());
-    network.set(3, Machine::Deaf);
+    network.set(3, Machine::Isolated);
     let took = network.run_until(8000, |network| all_say(network, 3, NodeFlags::FAIL));
     assert!(took < 6000, "{took} ms");
 }

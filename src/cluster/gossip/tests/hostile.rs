@@ -1,4 +1,4 @@
-//! Packets that no honest node sends, or not any more.
+//! Invalid and stale packets.
 
 use super::quick;
 use crate::cluster::now::Now;
@@ -43,7 +43,7 @@ fn stranger() -> NodeId {
 
 fn open_slots() -> Body {
     let open = OpenSlot { slot: Slot::new(1).unwrap(), direction: Direction::Importing, other: stranger() };
-    Body::OpenSlots(OpenSlots { by_hand: vec![open], offer: Some((stranger(), Box::new([1; 2048]))) })
+    Body::OpenSlots(OpenSlots { per_key: vec![open], offer: Some((stranger(), Box::new([1; 2048]))) })
 }
 
 fn conf(network: &Network) -> String {

@@ -1,4 +1,4 @@
-//! Who belongs to the cluster, and where.
+//! Membership and addresses.
 
 use super::{line, quick};
 use crate::cluster::options::Options;

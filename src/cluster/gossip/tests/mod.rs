@@ -1,4 +1,4 @@
-//! The conversation of several control planes, and of one with whoever can reach its bus port.
+//! Tests of the bus protocol.
 
 mod claims;
 mod detection;
@@ -12,7 +12,7 @@ fn quick() -> Options {
     Options { node_timeout_ms: 2000, ..Options::default() }
 }
 
-/// Without the quick way to suspicion: what is timed is Redis's way.
+/// Disables fast failure detection, so that Redis's timing applies.
 fn patient() -> Options {
     Options { fast_failure_detection: false, ..quick() }
 }

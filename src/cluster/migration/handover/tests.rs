@@ -1,4 +1,4 @@
-//! Slots that change hands as a whole, one fault at a time. `tests/sim/whole.rs` has them all at once.
+//! Atomic migration under single faults. `tests/sim/whole.rs` combines them.
 
 use super::*;
 use crate::cluster::Action;
@@ -63,8 +63,8 @@ fn a_source_that_starts_again_asks_before_it_takes_writes() {
         let mut network = granted(&[7, 9]);
         assert!(network.members[0].saved.ends_with(&format!(" handover {}:7-7,9-9\n", network.id(1))));
         network.set(0, Machine::Dead);
-        // The target is cut off, so that nobody can tell.
-        network.set(1, Machine::Deaf);
+        // The target is partitioned, so the outcome is unknown.
+        network.set(1, Machine::Isolated);
         if is_taken {
             take(&mut network, &[7, 9]);
         }

@@ -1,4 +1,4 @@
-//! What becomes of slots on their way when either end of the way fails. Slot 0 goes from member 0 to member 1, whose
+//! Failover of either end of a migration. Slot 0 moves from member 0 to member 1, whose
 //! replicas are 3 and 4.
 
 use crate::cluster::failover::tests::{all_agree, is_primary, owner_of_slot_0, three_shards};
@@ -25,15 +25,15 @@ fn ok(network: &mut Network, member: usize, line: &str) {
     assert_eq!(network.says(member, line), "+OK|", "{line}");
 }
 
-/// Returns which slots are open for a member, as CLUSTER NODES tells.
+/// Returns a member's open slots from CLUSTER NODES.
 fn open(network: &mut Network, member: usize) -> String {
     let nodes = network.says(member, "CLUSTER NODES");
     nodes.split_once('[').map_or(String::new(), |(_, rest)| rest[..rest.find(']').unwrap()].to_owned())
 }
 
-fn kill(network: &mut Network, member: usize, heir: usize) {
+fn kill(network: &mut Network, member: usize, candidate: usize) {
     network.set(member, Machine::Dead);
-    network.run_until(1000, |network| is_primary(network, heir));
+    network.run_until(1000, |network| is_primary(network, candidate));
     network.run(100);
 }
 
@@ -81,13 +81,13 @@ fn both_ends_may_fail() {
 
 #[test]
 fn who_takes_over_by_hand_inherits_as_well() {
-    for how in ["FORCE", "TAKEOVER"] {
+    for mode in ["FORCE", "TAKEOVER"] {
         let mut network = on_its_way();
-        ok(&mut network, 3, &format!("CLUSTER FAILOVER {how}"));
+        ok(&mut network, 3, &format!("CLUSTER FAILOVER {mode}"));
         network.run_until(1000, |network| !is_primary(network, 0) && all_agree(network, 3));
         let seen = [3, 1, 0].map(|member| open(&mut network, member));
         let expected = [format!("0->-{}", network.id(1)), format!("0-<-{}", network.id(3)), String::new()];
-        assert_eq!(seen, expected, "{how}");
+        assert_eq!(seen, expected, "{mode}");
     }
 }
 
@@ -133,8 +133,8 @@ fn a_new_replica_is_told_and_forgets_what_its_former_primary_had() {
     assert_eq!(owner_of_slot_0(&network, 3), Some(0));
 }
 
-/// A target that took a slot with its last breath, and so under the epoch of its successor's election. The source asked that
-/// one, and has served since.
+/// The target claimed a slot just before crashing, under the epoch of its successor's election. The source queried
+/// the successor and resumed serving.
 #[test]
 fn a_replaced_target_does_not_come_back_with_a_slot_that_nobody_heard_of() {
     for options in [Options::default(), Options { node_timeout_ms: 2000, ..Options::default() }] {
@@ -145,7 +145,7 @@ fn a_replaced_target_does_not_come_back_with_a_slot_that_nobody_heard_of() {
         network.act(0, actions);
         network.run(2);
         network.members[0].cluster.grant(target, now).unwrap();
-        network.set(1, Machine::Deaf);
+        network.set(1, Machine::Isolated);
         let actions = network.members[1].cluster.take(&slots, source, now).unwrap();
         network.act(1, actions);
         network.set(1, Machine::Dead);
@@ -158,13 +158,13 @@ fn a_replaced_target_does_not_come_back_with_a_slot_that_nobody_heard_of() {
     }
 }
 
-/// Has member 1 take slot 0 and end before anybody hears of it. Its replica is elected.
+/// Makes member 1 claim slot 0 and crash before announcing it. Its replica is elected.
 fn taken_with_the_last_breath(options: Options) -> Network {
     let mut network = on_its_way_with(options);
     let line = format!("CLUSTER SETSLOT 0 NODE {}", network.id(1));
     assert!(network.says_within(1, &line, 1).starts_with("-NOREPLICAS"));
     network.run(2);
-    network.set(1, Machine::Deaf);
+    network.set(1, Machine::Isolated);
     ok(&mut network, 1, &line);
     kill(&mut network, 1, 4);
     network
@@ -187,7 +187,7 @@ fn the_successor_of_a_target_has_the_slot_that_was_about_to_arrive() {
 #[test]
 fn no_slot_arrives_while_a_silent_replica_could_be_elected() {
     let mut network = on_its_way();
-    network.set(4, Machine::Deaf);
+    network.set(4, Machine::Isolated);
     let line = format!("CLUSTER SETSLOT 0 NODE {}", network.id(1));
     assert!(network.says(1, &line).starts_with("-NOREPLICAS Replica "));
     assert_eq!(owner_of_slot_0(&network, 1), Some(0));
@@ -211,7 +211,7 @@ fn a_target_that_took_the_epoch_of_its_successor_learns_of_that_one_though_it_is
 fn a_replaced_source_follows_its_successor_whoever_takes_its_last_slot() {
     for allow_replica_migration in [true, false] {
         let mut network = on_its_way_with(Options { allow_replica_migration, ..Options::default() });
-        network.set(0, Machine::Deaf);
+        network.set(0, Machine::Isolated);
         let line = format!("CLUSTER SETSLOT 0 NODE {}", network.id(1));
         ok(&mut network, 1, &line);
         network.run(100);

@@ -11,7 +11,7 @@ use crate::slot::set::SlotSet;
 
 const SOURCE: usize = 0;
 const TARGET: usize = 1;
-const HEIR: usize = 5;
+const CANDIDATE: usize = 5;
 
 fn five_shards() -> Network {
     let mut network = Network::cluster(5, 1, Options { node_timeout_ms: 2000, ..Options::default() });
@@ -48,7 +48,7 @@ fn has_dropped(network: &Network, member: usize) -> bool {
 #[test]
 fn no_slot_sets_out_while_a_silent_replica_could_be_elected() {
     let mut network = five_shards();
-    network.set(HEIR, Machine::Deaf);
+    network.set(CANDIDATE, Machine::Isolated);
     assert!(set_slot(&mut network, SOURCE, "MIGRATING", TARGET).starts_with("-NOREPLICAS Replica "));
     assert!(!network.says(SOURCE, "CLUSTER NODES").contains('['), "a refusal changes nothing");
     offer(&mut network);
@@ -60,20 +60,20 @@ fn no_slot_sets_out_while_a_silent_replica_could_be_elected() {
 #[test]
 fn a_replica_whose_process_is_gone_is_not_waited_for() {
     let mut network = five_shards();
-    network.set(HEIR, Machine::Dead);
+    network.set(CANDIDATE, Machine::Dead);
     assert_eq!(set_slot(&mut network, SOURCE, "MIGRATING", TARGET), "+OK|");
 }
 
 #[test]
 fn a_primary_takes_one_epoch_at_most_that_its_replica_does_not_know() {
     let mut network = five_shards();
-    network.set(HEIR, Machine::Deaf);
+    network.set(CANDIDATE, Machine::Isolated);
     for member in [SOURCE, TARGET] {
         assert!(network.says(member, "CLUSTER BUMPEPOCH").starts_with("+BUMPED"));
         network.run(2000);
     }
     assert!(network.says(SOURCE, "CLUSTER BUMPEPOCH").starts_with("-NOREPLICAS"));
-    network.set(HEIR, Machine::Up);
+    network.set(CANDIDATE, Machine::Up);
     assert!(network.says(SOURCE, "CLUSTER BUMPEPOCH").starts_with("+BUMPED"));
 }
 
@@ -82,16 +82,16 @@ fn the_successor_of_a_source_takes_no_write_to_granted_slots_until_their_target_
     let mut network = five_shards();
     let slots = offer(&mut network);
     grant(&mut network).unwrap();
-    network.set(TARGET, Machine::Deaf);
+    network.set(TARGET, Machine::Isolated);
     network.set(TARGET + 5, Machine::Dead);
     let (source, now) = (network.id(SOURCE), network.now);
     let actions = network.members[TARGET].cluster.take(&slots, source, now).unwrap();
     network.act(TARGET, actions);
     network.set(SOURCE, Machine::Dead);
-    network.run_until(2000, |network| is_primary(network, HEIR));
+    network.run_until(2000, |network| is_primary(network, CANDIDATE));
     network.run(2 * ASK_AFTER_MS);
-    assert!(network.members[HEIR].topology.as_ref().unwrap().is_held(slot_0()));
-    assert!(network.view(HEIR, TARGET).unwrap().has_failed());
+    assert!(network.members[CANDIDATE].topology.as_ref().unwrap().is_held(slot_0()));
+    assert!(network.view(CANDIDATE, TARGET).unwrap().has_failed());
     network.set(TARGET, Machine::Up);
     network.run_until(20_000, |network| all_agree(network, TARGET));
     assert!(!has_dropped(&network, TARGET));
@@ -102,7 +102,7 @@ fn a_source_suspects_a_silent_target_however_often_it_asks() {
     let mut network = Network::cluster(3, 0, Options::default());
     offer(&mut network);
     grant(&mut network).unwrap();
-    network.set(TARGET, Machine::Deaf);
+    network.set(TARGET, Machine::Isolated);
     network.run_until(30_000, |network| network.view(SOURCE, TARGET).unwrap().has_failed());
 }
 
@@ -111,14 +111,14 @@ fn a_target_guards_a_slot_until_the_replicas_of_its_source_have_let_go_of_it() {
     let mut network = five_shards();
     set_slot(&mut network, TARGET, "IMPORTING", SOURCE);
     set_slot(&mut network, SOURCE, "MIGRATING", TARGET);
-    network.set(HEIR, Machine::Deaf);
+    network.set(CANDIDATE, Machine::Isolated);
     set_slot(&mut network, TARGET, "NODE", TARGET);
     network.run(500);
     assert_eq!(owner_of_slot_0(&network, SOURCE), Some(TARGET));
-    // The one that has heard nothing takes the source's place, with all its slots and the newest epoch.
-    network.members[HEIR].cluster.view.epochs.current += 5;
-    assert_eq!(network.says(HEIR, "CLUSTER FAILOVER TAKEOVER"), "+OK|");
-    network.set(HEIR, Machine::Up);
+    // The uninformed replica replaces the source, with all its slots and the highest epoch.
+    network.members[CANDIDATE].cluster.view.epochs.current += 5;
+    assert_eq!(network.says(CANDIDATE, "CLUSTER FAILOVER TAKEOVER"), "+OK|");
+    network.set(CANDIDATE, Machine::Up);
     network.run(10_000);
     assert!(all_agree(&network, TARGET) && !has_dropped(&network, TARGET));
 }
@@ -167,9 +167,9 @@ fn two_operators_who_open_one_slot_take_turns() {
 #[test]
 fn a_replica_of_an_older_release_is_not_waited_for() {
     let mut network = five_shards();
-    let (heir, words) = (network.id(HEIR), format!("CLUSTER SETSLOT 0 MIGRATING {}", network.id(TARGET)));
+    let (candidate, words) = (network.id(CANDIDATE), format!("CLUSTER SETSLOT 0 MIGRATING {}", network.id(TARGET)));
     let nodes = &mut network.members[SOURCE].cluster.view.nodes;
-    let heir = nodes.find(heir).unwrap();
-    nodes[heir].lease.terms.as_mut().unwrap().confirms = false;
+    let candidate = nodes.find(candidate).unwrap();
+    nodes[candidate].lease.terms.as_mut().unwrap().confirms = false;
     assert_eq!(network.says_within(SOURCE, &words, 0), "+OK|");
 }

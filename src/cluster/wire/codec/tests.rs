@@ -1,4 +1,4 @@
-//! The codec against itself, against bytes laid out by hand, and against bytes that make no sense.
+//! Round trips, fixed byte layouts and malformed input.
 
 use super::*;
 use proptest::collection::vec;
@@ -81,7 +81,7 @@ fn packets_have_the_lengths_of_redis() {
     assert_eq!(length(Body::AuthRequest), 2256);
     assert_eq!(length(Body::Publish { sharded: false, channel: b"ab".into(), message: b"cde".into() }), 2256 + 8 + 5);
     let open = OpenSlot { slot: Slot::new(258).unwrap(), direction: Direction::Importing, other: id(b'a') };
-    let told = |count, offer| Body::OpenSlots(OpenSlots { by_hand: vec![open; count], offer });
+    let told = |count, offer| Body::OpenSlots(OpenSlots { per_key: vec![open; count], offer });
     assert_eq!(length(told(3, None)), 2256 + 13 + 3 * 44, "as a module's");
     assert_eq!(length(told(1, Some((id(b'a'), Box::new([0; 2048]))))), 2256 + 13 + 40 + 2048 + 44);
     assert_eq!(length(Body::TakeOver), 2256 + 13);
@@ -208,7 +208,7 @@ fn any_body() -> impl Strategy<Value = Body> {
             }),
         Just(Body::OpenSlotsKnown),
         (vec(any_open_slot(), 0..5), proptest::option::of((any_id(), any_slots())))
-            .prop_map(|(by_hand, offer)| Body::OpenSlots(OpenSlots { by_hand, offer })),
+            .prop_map(|(per_key, offer)| Body::OpenSlots(OpenSlots { per_key, offer })),
         (any::<u64>(), any_id(), any_slots()).prop_map(|(config_epoch, node, slots)| Body::Update {
             config_epoch,
             node,
