@@ -30,7 +30,7 @@ use crate::node::config::cluster::cluster_options;
 use crate::node::controller;
 use crate::node::controller::data_cores::DataCores;
 use crate::node::controller::data_cores::starter::{Blueprint, CoreThread, Starter};
-use crate::node::controller::{AofState, ClusterDriver, Controller, LoadState, Parts, RdbState, ReplicationDriver};
+use crate::node::controller::{ClusterDriver, Controller, Parts};
 use crate::node::http::HttpServer;
 use crate::node::resolver::Resolver;
 use crate::node::start_error::StartError;
@@ -73,9 +73,9 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
     let _pid_file = PidFile::write(&mut config);
     let (bus_waker, bus_wake_socket) = wake::waker()?;
     let mut http = HttpServer::open(&config, bus_waker.try_clone()?)?;
-    let (part, topology) = control_plane(&config, owners.clone(), &mut random, &bus_waker)?;
+    let (cluster, topology) = control_plane(&config, owners.clone(), &mut random, &bus_waker)?;
     let bind_bus = |_| listeners::bind_bus(&config, cluster_options(&config, owners.clone()).own_bus_port());
-    let bus_doors = part.as_ref().map_or(Ok(Vec::new()), bind_bus)?;
+    let bus_doors = cluster.as_ref().map_or(Ok(Vec::new()), bind_bus)?;
     let users = Arc::new(config.initial_users()?);
     greeting::log(&config, &users, cores, cpus.len().max(1));
     let pinning = Pinning::choose(&config, &cpus, cores);
@@ -104,18 +104,16 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
     let briefing = || Briefing::of_start(settings.clone(), topology.clone(), users.clone());
     let (starter, bus_port, wakers) = Starter::begin(blueprint, shares, briefing)?;
     let (backend, data_cores) = (starter.backend(), DataCores::new(starter, usable));
-    let seed = Xoshiro256PlusPlus::seed_from_u64(random.next_u64());
-    let replication = ReplicationDriver::new(&config, owners.clone(), registry, hasher, seed, bus_waker.try_clone()?);
+    let (random, waker) = (Xoshiro256PlusPlus::seed_from_u64(random.next_u64()), bus_waker.try_clone()?);
     node_log::wake_by(bus_waker.try_clone()?);
-    let rdb = RdbState::new(hasher, bus_waker.try_clone()?);
+
     let links = controller::link_settings(&config, &identity);
     let resolver = Resolver::new(bus_waker.try_clone()?);
-    let aof = AofState::new(LogWriter::start(log, bus_waker.try_clone()?)?, cores);
-    let loading = LoadState::new(has_data(&config));
+    let aof_writer = LogWriter::start(log, bus_waker.try_clone()?)?;
     let gives_back = config.flag("jemalloc-bg-thread");
     bus_cpu.into_iter().for_each(pin_bus_core);
     http.serve()?;
-    let parts = Parts { cluster: part, replication, rdb, aof, loading, resolver, http, identity, data_cores };
+    let parts = Parts { cluster, registry, hasher, random, waker, aof_writer, resolver, http, identity, data_cores };
     title.show(&config);
     let controller = Controller::new(config, users, parts, listeners, owners, drain, title);
     let parts = driver::Parts {
@@ -194,13 +192,6 @@ fn preferred_backend(config: &Config) -> Backend {
         (_, "auto") => Backend::IoUring { multishot: ring::has_reliable_multishot() },
         (_, choice) => Backend::IoUring { multishot: choice == "yes" },
     }
-}
-
-/// Returns whether there is something on the disk that the node has to load.
-fn has_data(config: &Config) -> bool {
-    let path = config.dir().join(String::from_utf8_lossy(config.text("dbfilename")).into_owned());
-    // A log that is not there yet has to be made.
-    config.flag("appendonly") || path.exists()
 }
 
 /// The control plane of a cluster node, with its file; a lonely node's topology otherwise.

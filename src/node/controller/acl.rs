@@ -1,15 +1,15 @@
 //! ACL: the commands that change users, and their file. A change is answered when every data core goes by it.
 
 use crate::base::escape;
-use crate::base::ids::QueryId;
 use crate::base::number::parse_i64;
 use crate::cores::bus::driver::Outgoing;
 use crate::data::acl::{DEFAULT, Users};
 use crate::data::command::help;
-use crate::data::plane::message::ThreadId;
 use crate::data::plane::message::query::{BusCommand, Query};
-use crate::node::controller::{Controller, Then, answer};
-use crate::resp::{Error, Proto, Reply};
+use crate::node::config::Config;
+use crate::node::controller::requester::Requester;
+use crate::node::controller::{Controller, Handled, Then};
+use crate::resp::{Error, Proto};
 use std::io::Read;
 use std::sync::Arc;
 
@@ -22,29 +22,25 @@ const NO_FILE: &str = "ERR This Redis instance is not configured to use an ACL f
 
 impl Controller {
     /// ACL in those forms that change something, or need the node.
-    pub(crate) fn acl(&mut self, from: ThreadId, number: QueryId, command: &BusCommand, outgoing: &mut Outgoing) {
+    pub(crate) fn acl(&mut self, requester: Requester, command: &BusCommand, outgoing: &mut Outgoing) -> Handled {
         let args: Vec<&[u8]> = command.args.iter().map(Vec::as_slice).collect();
-        let done = match args[1].to_ascii_lowercase().as_slice() {
-            b"setuser" => self.set_user(args[2], &args[3..]).map(|users| (Some(users), ok())),
-            b"deluser" => self.delete_users(&args[2..]).map(|(users, count)| (Some(users), integer(count))),
-            b"load" => self.load_users().map(|users| (Some(users), ok())),
-            b"save" => self.save_users().map(|()| (None, ok())),
-            b"genpass" => generate(&args).map(|password| (None, bulk(&password))),
-            _ => Err(help::syntax_error(&args)),
-        };
-        match done {
-            Err(error) => answer(from, number, command, outgoing, |_| Err(error)),
-            Ok((None, reply)) => answer(from, number, command, outgoing, |to| {
-                to.raw(&reply);
-                Ok(())
-            }),
-            Ok((Some(users), reply)) => {
-                self.users = Arc::new(users);
-                self.close_lost_users(outgoing);
-                let query = Query::AdoptUsers(self.users.clone(), Some(command.client));
-                self.ask_all(&query, Then::Reply(from, number, reply), outgoing);
+        let (users, reply) = match args[1].to_ascii_lowercase().as_slice() {
+            b"setuser" => (set_user(&self.users, &self.config, args[2], &args[3..])?, "+OK\r\n".into()),
+            b"deluser" => {
+                delete_users(&self.users, &args[2..]).map(|(users, count)| (users, format!(":{count}\r\n")))?
             }
-        }
+            b"load" => (load_users(&self.users, &self.config)?, "+OK\r\n".into()),
+            b"save" => return save_users(&self.users, &self.config).map(|()| requester.ok(outgoing)),
+            b"genpass" => {
+                return generate(&args).map(|text| requester.reply_with(Proto::Resp2, outgoing, |to| to.bulk(&text)));
+            }
+            _ => return Err(help::syntax_error(&args)),
+        };
+        self.users = Arc::new(users);
+        self.close_lost_users(outgoing);
+        let query = Query::AdoptUsers(self.users.clone(), Some(command.client));
+        self.cores.ask_all(&query, Then::Reply(requester, reply.into()), outgoing);
+        Ok(())
     }
 
     /// Has all cores go by what the file of users says now.
@@ -52,16 +48,16 @@ impl Controller {
     /// # Errors
     /// When it can't be read, or says nothing sensible.
     pub(crate) fn reload_users(&mut self, outgoing: &mut Outgoing) -> Result<(), Error> {
-        self.users = Arc::new(self.load_users()?);
+        self.users = Arc::new(load_users(&self.users, &self.config)?);
         self.close_lost_users(outgoing);
-        self.ask_all(&Query::AdoptUsers(self.users.clone(), None), Then::Nothing, outgoing);
+        self.cores.ask_all(&Query::AdoptUsers(self.users.clone(), None), Then::Nothing, outgoing);
         Ok(())
     }
 
     /// `requirepass` was set: it is the default user's password.
     pub(crate) fn password_set(&mut self, outgoing: &mut Outgoing) {
         Arc::make_mut(&mut self.users).set_default_password(self.config.text("requirepass"));
-        self.ask_all(&Query::AdoptUsers(self.users.clone(), None), Then::Nothing, outgoing);
+        self.cores.ask_all(&Query::AdoptUsers(self.users.clone(), None), Then::Nothing, outgoing);
     }
 
     /// The lines that define the users in redis.conf; none if they have a file of their own.
@@ -71,52 +67,50 @@ impl Controller {
             None => self.users.iter().map(|user| user.config_line()).collect(),
         }
     }
+}
 
-    fn set_user(&self, name: &[u8], rules: &[&[u8]]) -> Result<Users, Error> {
-        if name.iter().any(|byte| byte.is_ascii_whitespace() || *byte == 0x0b || *byte == 0) {
-            return Err(Error::new("ERR Usernames can't contain spaces or null characters"));
-        }
-        let mut users = Users::clone(&self.users);
-        users.set(name, rules, self.config.new_users_hear_all()).map_err(|error| Error::new(format!("ERR {error}")))?;
-        Ok(users)
+fn set_user(users: &Users, config: &Config, name: &[u8], rules: &[&[u8]]) -> Result<Users, Error> {
+    if name.iter().any(|byte| byte.is_ascii_whitespace() || *byte == 0x0b || *byte == 0) {
+        return Err(Error::new("ERR Usernames can't contain spaces or null characters"));
     }
+    let mut users = users.clone();
+    users.set(name, rules, config.new_users_hear_all()).map_err(|error| Error::new(format!("ERR {error}")))?;
+    Ok(users)
+}
 
-    fn delete_users(&self, names: &[&[u8]]) -> Result<(Users, usize), Error> {
-        if names.contains(&DEFAULT) {
-            return Err(Error::new("ERR The 'default' user cannot be removed"));
-        }
-        let mut users = Users::clone(&self.users);
-        let count = names.iter().filter(|name| users.remove(name)).count();
-        Ok((users, count))
+fn delete_users(users: &Users, names: &[&[u8]]) -> Result<(Users, usize), Error> {
+    if names.contains(&DEFAULT) {
+        return Err(Error::new("ERR The 'default' user cannot be removed"));
     }
+    let mut users = users.clone();
+    let count = names.iter().filter(|name| users.remove(name)).count();
+    Ok((users, count))
+}
 
-    fn load_users(&self) -> Result<Users, Error> {
-        if self.config.path("aclfile").is_none() {
-            return Err(Error::new(NO_FILE));
-        }
-        self.config.users_of_file(&self.users).map_err(|errors| Error::new(format!("ERR {errors}")))
+fn load_users(users: &Users, config: &Config) -> Result<Users, Error> {
+    if config.path("aclfile").is_none() {
+        return Err(Error::new(NO_FILE));
     }
+    config.users_of_file(users).map_err(|errors| Error::new(format!("ERR {errors}")))
+}
 
-    fn save_users(&self) -> Result<(), Error> {
-        let path = self.config.path("aclfile").ok_or(Error::new(NO_FILE))?;
-        let mut text = Vec::new();
-        for user in self.users.iter() {
-            text.extend(user.acl_file_line().map_err(|rule| {
-                let (rule, name) = (escape::line(&rule), escape::line(&user.name));
-                Error::new(format!(
-                    "ERR Rule '{rule}' of user '{name}' contains whitespace, which an ACL file cannot store. Remove the \
+fn save_users(users: &Users, config: &Config) -> Result<(), Error> {
+    let path = config.path("aclfile").ok_or(Error::new(NO_FILE))?;
+    let mut text = Vec::new();
+    for user in users.iter() {
+        text.extend(user.acl_file_line().map_err(|rule| {
+            let (rule, name) = (escape::line(&rule), escape::line(&user.name));
+            Error::new(format!(
+                "ERR Rule '{rule}' of user '{name}' contains whitespace, which an ACL file cannot store. Remove the \
                      rule, or put it in double quotes inside a selector"
-                ))
-            })?);
-            text.push(b'\n');
-        }
-        crate::node::config::replace_file(&path, &text).map_err(|error| {
-            log::warn!("Writing ACL file for ACL SAVE: {error}");
-            Error::new(
-                "ERR There was an error trying to save the ACLs. Please check the server logs for more information",
-            )
-        })
+            ))
+        })?);
+        text.push(b'\n');
     }
+    crate::node::config::replace_file(&path, &text).map_err(|error| {
+        log::warn!("Writing ACL file for ACL SAVE: {error}");
+        Error::new("ERR There was an error trying to save the ACLs. Please check the server logs for more information")
+    })
 }
 
 /// ACL GENPASS: random digits of the system, which is the one place that nobody can foresee them from.
@@ -137,18 +131,4 @@ fn generate(args: &[&[u8]]) -> Result<Vec<u8>, Error> {
     let read = std::fs::File::open("/dev/urandom").and_then(|mut source| source.read_exact(&mut random));
     read.map_err(|error| Error::new(format!("ERR {error}")))?;
     Ok(random.iter().map(|byte| b"0123456789abcdef"[usize::from(byte & 15)]).collect())
-}
-
-fn ok() -> Vec<u8> {
-    b"+OK\r\n".to_vec()
-}
-
-fn integer(number: usize) -> Vec<u8> {
-    format!(":{number}\r\n").into_bytes()
-}
-
-fn bulk(text: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    Reply::new(&mut bytes, Proto::Resp2).bulk(text);
-    bytes
 }

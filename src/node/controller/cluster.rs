@@ -10,7 +10,8 @@
 //! the control plane is told, so that it tries again, and refuses commands that would change something until it has
 //! succeeded. (redis-server ends when it can't write the file.)
 
-use crate::base::ids::QueryId;
+pub(super) mod driver;
+
 use crate::cluster::command::{Facts, awaits_confirmation};
 use crate::cluster::failover::successors::CONFIRMED_WITHIN_MS;
 use crate::cluster::gossip::LinkStats;
@@ -21,149 +22,14 @@ use crate::cores::bus::links::LinkCommand;
 use crate::data::plane::message::query::{Answer, BusCommand, Query, Scope, StoreQuery};
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::subscribers::cores_in;
+use crate::node::controller::fan_out::Answers;
 use crate::node::controller::pause::Holder;
-use crate::node::controller::{Controller, Then, answer, now};
-use crate::node::saver::{Outlives, Saver};
+use crate::node::controller::requester::Requester;
+use crate::node::controller::{ClusterDriver, Controller, Then, now};
+use crate::replication::divergence::Cause;
 use crate::resp::{Error, Reply};
-use std::collections::VecDeque;
-use std::io;
-use std::path::PathBuf;
+use driver::{ClusterStep, Postponed};
 use std::sync::Arc;
-
-/// The control plane with its file.
-pub struct ClusterDriver {
-    /// The state machine.
-    pub cluster: Cluster,
-    /// Writes nodes.conf.
-    saver: Saver,
-    /// What was decided and is not done yet.
-    lists: VecDeque<List>,
-    last: u64,
-    /// What a text has to outlive that is not being written yet, if one is wanted.
-    unsaved: Option<Outlives>,
-    /// The last list whose text is being written.
-    rdb: Option<(u64, Outlives)>,
-    /// The last list whose text outlives the process.
-    written: u64,
-    /// The last list whose text is on the disk.
-    saved: u64,
-    /// When it was last said that texts can't be written, ms, if they can't.
-    complained: Option<u64>,
-    /// Commands that wait for other nodes: one of a client at most.
-    postponed: Vec<Postponed>,
-}
-
-struct Postponed {
-    asker: (ThreadId, QueryId),
-    command: BusCommand,
-    keys: u64,
-    until: u64,
-}
-
-/// What one call of the control plane decided.
-struct List {
-    number: u64,
-    actions: VecDeque<Action>,
-    then: Then,
-}
-
-impl ClusterDriver {
-    /// A state for `cluster`, whose configuration `saver` writes.
-    pub fn new(cluster: Cluster, saver: Saver) -> ClusterDriver {
-        let lists = VecDeque::new();
-        ClusterDriver {
-            cluster,
-            saver,
-            lists,
-            last: 0,
-            unsaved: None,
-            rdb: None,
-            written: 0,
-            saved: 0,
-            complained: None,
-            postponed: Vec::new(),
-        }
-    }
-
-    /// Gets ready for a save that clients will wait for.
-    pub(super) fn prepare_save(&mut self) {
-        self.saver.prepare();
-    }
-
-    /// Returns whether that is under way.
-    pub(super) fn prepares_save(&self) -> bool {
-        self.saver.is_preparing()
-    }
-
-    /// Has the configuration kept at `path` from now on.
-    pub(super) fn move_file(&self, path: PathBuf) {
-        self.saver.move_to(path);
-    }
-
-    /// Adds a list.
-    fn add(&mut self, actions: Vec<Action>, then: Then) {
-        self.last += 1;
-        let wanted = actions.iter().filter_map(|action| match action {
-            Action::SaveConfig => Some(Outlives::Machine),
-            Action::WriteConfig => Some(Outlives::Process),
-            _ => None,
-        });
-        self.unsaved = self.unsaved.max(wanted.max());
-        self.lists.push_back(List { number: self.last, actions: actions.into(), then });
-    }
-
-    /// Takes the result of a write, and has the next one made. Returns the last list whose text could not be written.
-    fn save(&mut self) -> Option<u64> {
-        let mut failed = None;
-        if let Some(result) = self.saver.result() {
-            match (result, self.rdb.take()) {
-                (Ok(()), Some((through, outlives))) => {
-                    self.cluster.saved();
-                    if self.complained.take().is_some() {
-                        log::info!("The cluster configuration file is written again");
-                    }
-                    self.written = through;
-                    if outlives == Outlives::Machine {
-                        self.saved = through;
-                    }
-                }
-                (Err(error), rdb) => {
-                    self.complain(&error);
-                    failed = rdb.map(|(through, _)| through);
-                }
-                (Ok(()), None) => {}
-            }
-        }
-        if self.rdb.is_none() {
-            self.save_rest();
-        }
-        failed
-    }
-
-    /// Says that a text could not be written, once a minute: it is tried again all the time.
-    fn complain(&mut self, error: &io::Error) {
-        const MINUTE: u64 = 60_000;
-        let now = now().mono_ms;
-        if self.complained.is_none_or(|last| now >= last + MINUTE) {
-            self.complained = Some(now);
-            log::error!("The cluster configuration file can't be written: {error}. It is tried again.");
-        }
-    }
-
-    /// Has a text written, if one is wanted. It holds what all lists up to now have decided.
-    pub(crate) fn save_rest(&mut self) {
-        if let Some(outlives) = self.unsaved.take() {
-            let text = self.cluster.nodes_conf();
-            if outlives == Outlives::Process && self.rdb.is_none() && self.saver.overwrite(&text) {
-                self.cluster.saved();
-                self.written = self.last;
-            } else {
-                self.saver.save(text, outlives);
-                self.rdb = Some((self.last, outlives));
-            }
-        }
-    }
-}
 
 /// What is told to the one whose change met a disk that takes nothing: later ones are refused before they change anything.
 const NOT_SAVED: &str =
@@ -177,15 +43,34 @@ fn report(bytes: u64) -> LinkStats {
     LinkStats { writing: bytes > 0, send_buffer_allocated: bytes, send_buffer_used: bytes }
 }
 
+/// The data's state, for the control plane.
+fn state_for_cluster(
+    replication: &crate::replication::Replication,
+    writes_paused: bool,
+    manual_failover: bool,
+) -> Replication {
+    let upstream = replication.upstream();
+    // An operator who chose to skip keys and then runs CLUSTER FAILOVER accepts losing them.
+    let accepts_loss =
+        manual_failover && replication.has_data() && replication.divergence_cause() == Some(Cause::Skipped);
+    Replication {
+        offset: if accepts_loss { replication.offset() } else { replication.offset_of_data() },
+        data_missing: !replication.has_data(),
+        primary_silent_ms: upstream.and_then(|upstream| upstream.silent_for(now().mono_ms)),
+        link_up: upstream.map_or_else(|| replication.online_replicas() > 0, |upstream| upstream.is_up()),
+        writes_paused,
+    }
+}
+
 impl Controller {
     /// Feeds the control plane something and does what it decides.
     pub(crate) fn with_cluster(&mut self, outgoing: &mut Outgoing, feed: impl FnOnce(&mut Cluster) -> Vec<Action>) {
-        let replication = self.replication();
+        let replication = self.replication_status();
         if let Some(part) = &mut self.part {
             // In one step, so that the offset that a fenced replica tells is behind all that it has acknowledged as an heir.
             part.cluster.replication(replication);
             let actions = feed(&mut part.cluster);
-            self.replication_driver.replication.is_heir = part.cluster.acknowledges_as_heir();
+            self.replication.is_heir = part.cluster.acknowledges_as_heir();
             self.act(actions, Then::Nothing, outgoing);
             self.look_after_start(outgoing);
         }
@@ -201,8 +86,7 @@ impl Controller {
         });
         self.retry_unconfirmed(outgoing);
         if let Some(time) = self.part.as_mut().and_then(|part| part.cluster.take_level_time()) {
-            (0..self.cores as u16)
-                .for_each(|core| outgoing.push((ThreadId(core), Message::Tell(Notice::LevelAt(time)))));
+            self.cores.notify(|| Notice::LevelAt(time), outgoing);
         }
     }
 
@@ -215,16 +99,16 @@ impl Controller {
     }
 
     /// The data's state, for the control plane.
-    fn replication(&self) -> Replication {
+    fn replication_status(&self) -> Replication {
         let manual_failover = self.part.as_ref().is_some_and(|part| part.cluster.is_in_manual_failover());
-        let state = self.replication_driver.state_for_cluster(self.pause.holds(), manual_failover);
+        let state = state_for_cluster(&self.replication, self.pause.holds(), manual_failover);
         let wanted = self.part.as_ref().and_then(|part| part.cluster.primary_address());
         if wanted.is_none() || wanted == self.copied() { state } else { state.without_link() }
     }
 
     /// Returns the address of the node that the data replicates.
     fn copied(&self) -> Option<(String, u16)> {
-        let upstream = self.replication_driver.replication.upstream();
+        let upstream = self.replication.upstream();
         upstream.map(|upstream| (upstream.host().to_owned(), upstream.port()))
     }
 
@@ -239,21 +123,20 @@ impl Controller {
     /// A whole CLUSTER command; `keys`: how many keys it depends on.
     pub(crate) fn cluster_command(
         &mut self,
-        from: ThreadId,
-        number: QueryId,
+        requester: Requester,
         command: &BusCommand,
         keys: u64,
         outgoing: &mut Outgoing,
     ) {
-        if !self.slot_migration_command(from, number, command, outgoing) {
-            self.try_cluster_command((from, number), command, keys, now().mono_ms + CONFIRMED_WITHIN_MS, outgoing);
+        if !self.slot_migration_command(requester, command, outgoing) {
+            self.try_cluster_command(requester, command, keys, now().mono_ms + CONFIRMED_WITHIN_MS, outgoing);
         }
     }
 
     /// Executes a command, or keeps it `until` some time if it waits for other nodes to confirm something.
     fn try_cluster_command(
         &mut self,
-        (from, number): (ThreadId, QueryId),
+        requester: Requester,
         command: &BusCommand,
         keys: u64,
         until: u64,
@@ -264,11 +147,10 @@ impl Controller {
         let all: Vec<Vec<&[u8]>> = std::iter::once(words_of(&command.args)).chain(followers).collect();
         let may_wait = now().mono_ms < until;
         let reached = command.reached.clone();
-        let replication_offset = self.replication().offset;
+        let replication_offset = self.replication_status().offset;
         let facts = Facts { reached, tls: command.tls, keys, keys_in_slot: keys, replication_offset };
         let Some(part) = &mut self.part else {
-            let error = Error::new("ERR This instance has cluster support disabled");
-            return answer(from, number, command, outgoing, |_| Err(error));
+            return requester.fail(Error::new("ERR This instance has cluster support disabled"), outgoing);
         };
         let mut bytes = Vec::new();
         let mut reply = Reply::new(&mut bytes, command.proto);
@@ -277,20 +159,20 @@ impl Controller {
             all => part.cluster.commands(all, now(), may_wait, &mut reply),
         };
         match done {
-            Ok(actions) => self.act(actions, Then::Reply(from, number, bytes), outgoing),
+            Ok(actions) => self.act(actions, Then::Reply(requester, bytes), outgoing),
             Err(error) if awaits_confirmation(&error) && may_wait => {
-                part.postponed.push(Postponed { asker: (from, number), command: command.clone(), keys, until });
+                part.postpone(Postponed { requester, command: command.clone(), keys, until });
                 self.with_cluster(outgoing, |cluster| cluster.wake(now()));
             }
-            Err(error) => answer(from, number, command, outgoing, |_| Err(error)),
+            Err(error) => requester.fail(error, outgoing),
         }
     }
 
     /// Tries again what waits for that.
     fn retry_unconfirmed(&mut self, outgoing: &mut Outgoing) {
-        let postponed = self.part.as_mut().map(|part| std::mem::take(&mut part.postponed));
-        for Postponed { asker, command, keys, until } in postponed.unwrap_or_default() {
-            self.try_cluster_command(asker, &command, keys, until, outgoing);
+        let postponed = self.part.as_mut().map(ClusterDriver::take_postponed);
+        for Postponed { requester, command, keys, until } in postponed.unwrap_or_default() {
+            self.try_cluster_command(requester, &command, keys, until, outgoing);
         }
         self.advance_exports(outgoing);
         self.take_granted_slots(outgoing);
@@ -306,46 +188,23 @@ impl Controller {
         self.proceed(outgoing);
     }
 
-    /// Goes on with what was decided, as far as it may be done by now.
+    /// Performs the queued actions that do not have to wait for nodes.conf.
     pub(crate) fn proceed(&mut self, outgoing: &mut Outgoing) {
-        let Some(part) = &mut self.part else { return };
-        if let Some(failed) = part.save() {
-            self.give_up_list(failed, outgoing);
-        }
-        while let Some(part) = &mut self.part {
-            let Some(list) = part.lists.front_mut() else { return };
-            match list.actions.pop_front() {
-                Some(Action::SaveConfig) if list.number <= part.saved => {}
-                Some(Action::WriteConfig) if list.number <= part.written => {}
-                Some(save @ (Action::SaveConfig | Action::WriteConfig)) => return list.actions.push_front(save),
-                Some(action) => self.perform(action, outgoing),
-                None => {
-                    let Some(List { then, .. }) = part.lists.pop_front() else { return };
-                    match then {
-                        // Behind whatever was sent above: the queues keep their order.
-                        Then::Reply(to, number, bytes) => {
-                            let then = Then::ReplyAfterChanges(to, number, bytes);
-                            self.ask_all_but(Some(to), &Query::Barrier, then, outgoing);
-                        }
-                        then => self.go_on(then, 0, outgoing),
-                    }
-                }
-            }
-        }
-    }
-
-    /// The first list is not to be done if it waited for the write that failed.
-    fn give_up_list(&mut self, failed: u64, outgoing: &mut Outgoing) {
-        let Some(part) = &mut self.part else { return };
-        part.cluster.save_failed();
-        let waited = part.lists.pop_front_if(|list| list.number <= failed);
-        match waited.map(|list| list.then) {
-            Some(Then::Reply(to, number, _)) => {
-                let error = Error::new(NOT_SAVED);
-                outgoing.push((to, Message::Answer(number, Answer::Reply(Err(error)))));
-            }
-            Some(then) => self.go_on(then, 0, outgoing),
+        match self.part.as_mut().and_then(ClusterDriver::poll_failed_save) {
+            Some(Then::Reply(requester, _)) => requester.fail(Error::new(NOT_SAVED), outgoing),
+            Some(then) => self.go_on(then, Answers::new(), outgoing),
             None => {}
+        }
+        while let Some(step) = self.part.as_mut().and_then(ClusterDriver::next_step) {
+            match step {
+                ClusterStep::Perform(action) => self.perform(action, outgoing),
+                // The queues are FIFO, so the requester's own core sees the changes before the reply.
+                ClusterStep::Complete(Then::Reply(requester, bytes)) => match self.cores.count() {
+                    1 => requester.answer(Answer::ReplyAfterChanges(bytes), outgoing),
+                    _ => self.cores.sync_others(requester.core, Then::ReplyAfterChanges(requester, bytes), outgoing),
+                },
+                ClusterStep::Complete(then) => self.go_on(then, Answers::new(), outgoing),
+            }
         }
     }
 
@@ -364,13 +223,13 @@ impl Controller {
             Action::PublishTopology(topology) => {
                 let is_needed = |slot| topology.is_mine(slot) || topology.importing_from(slot).is_some();
                 self.finish_lost_slots(is_needed, outgoing);
-                self.tell_all(&Query::Adopt(None, Some(topology)), outgoing);
+                self.cores.broadcast(&Query::Adopt(None, Some(topology)), outgoing);
             }
             Action::Connect { link, ip, port } => outgoing.push_link(LinkCommand::Connect { link, ip, port }),
             Action::Send(link, packet) => outgoing.push_link(LinkCommand::Send(link, packet)),
             Action::Close(link) => outgoing.push_link(LinkCommand::Close(link)),
             Action::DropSlots(slots) => self.drop_lost_slots(slots, outgoing),
-            Action::PauseWrites(until) => self.pause_writes(Holder::Failover, until, outgoing),
+            Action::PauseWrites(until) => self.pause.set(Holder::Failover, until, &mut self.cores, outgoing),
             Action::HandedOver(number, moved) => self.handed_over(number, moved, outgoing),
             Action::HandoverIsLate => self.handover_is_late(outgoing),
             Action::Confirmed => self.retry_unconfirmed(outgoing),
@@ -381,7 +240,7 @@ impl Controller {
     /// Deletes the keys of a replica that is reset.
     fn discard_data(&mut self, outgoing: &mut Outgoing) {
         // This comes before the reply. The FLUSHALL for the disk needs all stores, which a transaction can't wait for.
-        self.empty(&Query::Store(StoreQuery::Flush(Scope::All)), outgoing);
+        self.full_sync.delete(StoreQuery::Flush(Scope::All), Then::Emptied, &mut self.cores, outgoing);
         self.with_replication(outgoing, |replication| replication.discard_data());
     }
 

@@ -1,14 +1,14 @@
 //! CONFIG: reads and changes directives, and puts the changes into effect.
 
 use crate::base::heap;
-use crate::base::ids::QueryId;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::links::{LinkCommand, LinkSettings};
+use crate::data::plane::message::Message;
 use crate::data::plane::message::query::{BusCommand, Query};
-use crate::data::plane::message::{Message, ThreadId};
 use crate::node::config::cluster::cluster_options;
 use crate::node::config::{Caller, Changes, Config, reply_help, set_failed};
-use crate::node::controller::{Controller, Then, answer, log_names, now};
+use crate::node::controller::requester::Requester;
+use crate::node::controller::{Controller, Handled, Then, log_names, now};
 use crate::node::start_error::StartError;
 use crate::resp::Error;
 use crate::slot::owner::OwnerMap;
@@ -16,55 +16,40 @@ use crate::tls::Identity;
 use std::sync::Arc;
 
 impl Controller {
-    /// CONFIG in all its forms.
-    pub(crate) fn config(&mut self, from: ThreadId, number: QueryId, command: &BusCommand, outgoing: &mut Outgoing) {
+    /// Executes CONFIG.
+    pub(crate) fn config(&mut self, requester: Requester, command: &BusCommand, outgoing: &mut Outgoing) -> Handled {
         self.follow_renamed_dir();
         let args: Vec<&[u8]> = command.args.iter().map(Vec::as_slice).collect();
-        let subcommand = args[1].to_ascii_lowercase();
-        match subcommand.as_slice() {
-            b"get" => answer(from, number, command, outgoing, |reply| {
-                self.config.reply_get(&args[2..], reply);
-                Ok(())
-            }),
-            b"help" => answer(from, number, command, outgoing, |reply| {
-                reply_help(reply);
-                Ok(())
-            }),
-            b"rewrite" => answer(from, number, command, outgoing, |reply| {
-                self.config.rewrite(false, self.user_lines())?;
-                reply.ok();
-                Ok(())
-            }),
+        match args[1].to_ascii_lowercase().as_slice() {
+            b"get" => requester.reply_with(command.proto, outgoing, |reply| self.config.reply_get(&args[2..], reply)),
+            b"help" => requester.reply_with(command.proto, outgoing, reply_help),
+            b"rewrite" => self.config.rewrite(false, self.user_lines()).map(|()| requester.ok(outgoing))?,
             _ => {
-                let loading = self.is_loading() || self.replication_driver.replication.is_loading();
-                let caller = Caller { local: command.local, loading };
-                let changed = self.config.set(&args[2..], caller);
-                let password = changed.as_ref().is_ok_and(|changes| changes.contains("requirepass"));
-                let changed = changed.and_then(|changes| self.follow(changes, outgoing));
-                match changed {
-                    Err(error) => answer(from, number, command, outgoing, |_| Err(error)),
-                    Ok(()) => {
-                        self.reconfigured(outgoing);
-                        if password {
-                            self.password_set(outgoing);
-                        }
-                        let settings = Arc::new(self.config.settings());
-                        let then = match settings.maxmemory_clients {
-                            0 => Then::Reply(from, number, b"+OK\r\n".to_vec()),
-                            _ => Then::Evicted(from, number, None),
-                        };
-                        self.ask_all(&Query::Adopt(Some(settings), None), then, outgoing);
-                    }
+                let loading = self.loading.is_loading() || self.replication.is_loading();
+                let changes = self.config.set(&args[2..], Caller { local: command.local, loading })?;
+                let sets_password = changes.contains("requirepass");
+                self.follow(changes, outgoing)?;
+                self.reconfigured(outgoing);
+                if sets_password {
+                    self.password_set(outgoing);
                 }
+                let settings = Arc::new(self.config.settings());
+                let then = match settings.maxmemory_clients {
+                    0 => Then::Reply(requester, b"+OK\r\n".to_vec()),
+                    _ => Then::Evicted(requester, None),
+                };
+                self.cores.ask_all(&Query::Adopt(Some(settings), None), then, outgoing);
             }
         }
+        Ok(())
     }
 
     /// Puts into effect what can fail, or undoes all changes.
     fn follow(&mut self, changes: Changes, outgoing: &mut Outgoing) -> Result<(), Error> {
         log::debug!("CONFIG SET {:?}", changes.names().collect::<Vec<_>>());
         let score = ["oom-score-adj", "oom-score-adj-values"].into_iter().find(|name| changes.contains(name));
-        if let (Some(name), Err(error)) = (score, self.adjust_oom_score()) {
+        if let (Some(name), Err(error)) = (score, self.oom_score.try_apply(&self.config, self.replication.is_replica()))
+        {
             log::warn!("Unable to write oom_score_adj: {error}");
             self.config.undo(changes);
             return Err(set_failed(name.as_bytes(), "Failed to set the out-of-memory score."));
@@ -89,7 +74,7 @@ impl Controller {
             return Err(self.take_back(changes, name, "Unable to turn on AOF. Check server logs."));
         }
         if changes.contains("data-cores")
-            && let Err(error) = self.prepare_cores()
+            && let Err(error) = self.data_cores.prepare_cores(&self.config, &mut self.listeners)
         {
             return Err(self.take_back(changes, "data-cores", &error.to_string()));
         }
@@ -115,7 +100,7 @@ impl Controller {
             return Err(self.take_back(changes, "dir", &error.to_string()));
         }
         if changes.contains("data-cores") {
-            self.resize_cores();
+            self.data_cores.resize_cores(&self.config, &self.owners);
         }
         if tls.is_some() {
             self.identity.become_like(&identity);
@@ -146,9 +131,7 @@ impl Controller {
     /// Undoes changes of which that of `name` can't be put into effect.
     fn take_back(&mut self, changes: Changes, name: &str, refusal: &str) -> Error {
         self.config.undo(changes);
-        if let Err(error) = self.adjust_oom_score() {
-            log::warn!("Unable to write oom_score_adj: {error}");
-        }
+        self.oom_score.apply(&self.config, self.replication.is_replica());
         set_failed(name.as_bytes(), refusal)
     }
 
@@ -156,7 +139,7 @@ impl Controller {
     fn listen_anew(&mut self, outgoing: &mut Outgoing) -> Result<(), StartError> {
         let result = self.listeners.reopen(&self.config);
         let shares = self.listeners.shares()?;
-        outgoing.messages.extend((0..self.cores as u16).map(ThreadId).zip(shares.into_iter().map(Message::Listen)));
+        outgoing.messages.extend(self.cores.ids().zip(shares.into_iter().map(Message::Listen)));
         result
     }
 
@@ -165,8 +148,8 @@ impl Controller {
         self.drain.configure(&self.config);
         self.title.show(&self.config);
         heap::give_back_in_background(self.config.flag("jemalloc-bg-thread"));
-        let replication = crate::node::controller::replication::options(&self.config);
-        self.with_replication(outgoing, |part| part.configure(replication));
+        let options = super::replication::options(&self.config);
+        self.with_replication(outgoing, |replication| replication.configure(options));
         self.reconfigure_log(outgoing);
         let links = link_settings(&self.config, &self.identity);
         if self.part.is_some() {

@@ -6,7 +6,9 @@ use crate::cores::bus::driver::Outgoing;
 use crate::data::acl::User;
 use crate::data::command::spec;
 use crate::data::plane::message::query::{Answer, Query, StatsQuery};
+use crate::data::plane::message::stats::{NodeReport, SaveFacts};
 use crate::data::plane::message::{Message, ThreadId};
+use crate::node::controller::memory::process_facts;
 use crate::node::http::{Figures, Scrape, Wish};
 use crate::resp::{Proto, Reply};
 use std::sync::Arc;
@@ -28,10 +30,10 @@ impl Controller {
 
     /// A ready replica can take over, so a rolling restart that waits for readiness never leaves a shard without its data.
     fn readiness(&self) -> Result<(), &'static str> {
-        let upstream = self.replication_driver.replication.upstream();
+        let upstream = self.replication.upstream();
         let obstacles = [
-            (self.ending.is_some(), "The node is shutting down."),
-            (self.is_loading(), "The node is loading its data."),
+            (self.shutdown.is_active(), "The node is shutting down."),
+            (self.loading.is_loading(), "The node is loading its data."),
             (
                 upstream.is_some_and(|upstream| !upstream.is_up()),
                 "The replica is not in sync with its primary: see INFO replication.",
@@ -48,6 +50,53 @@ impl Controller {
     pub(super) fn report(&mut self) -> Answer {
         self.note_buffers();
         Answer::Replication(Box::new((self.node_report(), self.save_facts())))
+    }
+
+    /// Notes how much the buffers have now.
+    pub(crate) fn note_buffers(&mut self) {
+        let stream = self.replication.memory()[0];
+        let links = self.part.as_ref().map_or(0, |part| part.cluster.link_bytes());
+        self.memory.record_buffers(stream + links + self.aof.facts().buffer);
+    }
+
+    /// Returns what INFO tells of it.
+    pub(crate) fn node_report(&self) -> NodeReport {
+        let replication = &self.replication;
+        let [stream_bytes, backlog_bytes, replica_bytes] = replication.memory();
+        let waiting = replication.waiting_clients() + self.shutdown.clients();
+        let (slots_to_move, slots_moved, longest_halt_ns) = self.data_cores.stats();
+        let (own_memory, peak_buffers) = self.memory.stats();
+        NodeReport {
+            io_backend: self.data_cores.backend().name(),
+            slots_to_move,
+            slots_moved,
+            longest_halt_ns,
+            replication: replication.info(),
+            syncs: replication.counters.all(),
+            stream_bytes,
+            backlog_bytes,
+            replica_bytes,
+            link_bytes: self.part.as_ref().map_or(0, |part| part.cluster.link_bytes()),
+            waiting: waiting as u64,
+            unexpected_errors: self.obeying.unexpected_errors,
+            ends_in: self.shutdown.remaining_ms(now().mono_ms),
+            own_memory,
+            peak_buffers,
+            process: process_facts(),
+        }
+    }
+
+    /// Returns what INFO tells of this node's disk.
+    fn save_facts(&self) -> SaveFacts {
+        let facts = self.rdb.facts();
+        // One for replicas is one that is being made.
+        let under_way = facts.under_way || self.replication.has_snapshot();
+        let mut log = self.aof.facts();
+        // A rewrite that nothing stands against is one that was begun, though the cores have not come to it yet.
+        let begins =
+            log.scheduled && !self.snapshot_is_made() && !self.loading.is_loading() && !self.aof.is_held_back();
+        (log.placing, log.scheduled) = (log.placing || begins, log.scheduled && !begins);
+        SaveFacts { log, loading: self.loading.facts(), under_way, ..facts }
     }
 
     /// Gathers the figures that the user could have by commands. Who may not ask for INFO gets nothing.
@@ -70,7 +119,7 @@ impl Controller {
             cluster,
             with_slow_log: may(&[b"slowlog", b"get"]),
         };
-        self.ask_all(&Query::Stats(StatsQuery::Scrape), Then::Scraped(scrape.to, figures), outgoing);
+        self.cores.ask_all(&Query::Stats(StatsQuery::Scrape), Then::Scraped(scrape.to, figures), outgoing);
     }
 
     fn authenticate(&self, scrape: &Scrape) -> Option<Arc<User>> {

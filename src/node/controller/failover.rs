@@ -2,7 +2,7 @@
 
 use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::query::BusCommand;
-use crate::node::controller::Controller;
+use crate::node::controller::{Controller, parse_number};
 use crate::resp::Error;
 
 /// What the words ask for.
@@ -30,7 +30,6 @@ impl Controller {
 }
 
 fn read(words: &[Vec<u8>]) -> Result<Wanted, Error> {
-    let number = |word: &[u8]| std::str::from_utf8(word).ok().and_then(|text| text.parse::<i64>().ok());
     let mut wanted = Wanted::default();
     let mut rest = words;
     while let [word, after @ ..] = rest {
@@ -40,7 +39,7 @@ fn read(words: &[Vec<u8>]) -> Result<Wanted, Error> {
                 after
             }
             (b"timeout", [time, after @ ..]) if wanted.timeout.is_none() => {
-                let time = number(time).ok_or(Error::NotAnInteger)?;
+                let time = parse_number::<i64>(time)?;
                 if time <= 0 {
                     return Err(Error::new("ERR FAILOVER timeout must be greater than 0"));
                 }
@@ -48,7 +47,7 @@ fn read(words: &[Vec<u8>]) -> Result<Wanted, Error> {
                 after
             }
             (b"to", [host, port, after @ ..]) if wanted.target.is_none() => {
-                let port = number(port).ok_or(Error::NotAnInteger)?;
+                let port = parse_number::<i64>(port)?;
                 // No replica has a port that is none.
                 let port = u16::try_from(port).unwrap_or(0);
                 wanted.target = Some((String::from_utf8_lossy(host).into_owned(), port));

@@ -1,30 +1,31 @@
 //! What the bus core knows of the process and its memory, for INFO.
 
 use crate::data::plane::message::stats::ProcessFacts;
-use crate::node::controller::Controller;
 
 /// Memory of the process that is no data.
 #[derive(Default)]
 pub struct ProcessMemory {
     /// Resident bytes of the process before it had data.
-    pub(crate) own: u64,
+    own: u64,
     /// The most bytes that the buffers of replication, the append-only file and the cluster's links have had together.
-    pub(crate) peak: u64,
+    peak: u64,
 }
 
-impl Controller {
-    /// Notes how much memory the process takes without data. Later calls change nothing.
-    pub(crate) fn note_own_memory(&mut self) {
-        if self.memory.own == 0 {
-            self.memory.own = resident();
+impl ProcessMemory {
+    /// Records the resident size before any data is loaded. Only the first call has an effect.
+    pub fn record_baseline(&mut self) {
+        if self.own == 0 {
+            self.own = resident();
         }
     }
 
-    /// Notes how much the buffers have now.
-    pub(crate) fn note_buffers(&mut self) {
-        let stream = self.replication_driver.replication.memory()[0];
-        let links = self.part.as_ref().map_or(0, |part| part.cluster.link_bytes());
-        self.memory.peak = self.memory.peak.max(stream + links + self.aof.facts().buffer);
+    pub fn record_buffers(&mut self, bytes: u64) {
+        self.peak = self.peak.max(bytes);
+    }
+
+    /// Returns the baseline and the peak buffer size, in bytes.
+    pub fn stats(&self) -> (u64, u64) {
+        (self.own, self.peak)
     }
 }
 

@@ -18,21 +18,23 @@ mod connections;
 pub mod data_cores;
 mod endpoint;
 mod failover;
+mod fan_out;
+mod in_flight;
 mod loading;
 mod memory;
 mod obeying;
 mod oom_score;
-pub mod parts;
+mod parts;
 mod pause;
 mod rdb;
 mod replication;
+mod requester;
 mod shutdown;
 mod slot_migration;
 mod steps;
 mod working_dir;
 mod write_path;
 
-use crate::base::ids::QueryId;
 use crate::cluster::command::Query as Wanted;
 use crate::cluster::now::Now;
 use crate::cluster::stats::MessageKind;
@@ -42,53 +44,61 @@ use crate::cores::bus::driver::{ControlPlane, Outgoing, Signal, SocketOf};
 use crate::cores::bus::replica_links::StreamCommand;
 use crate::cores::clock;
 use crate::cores::commit::WritePath;
+use crate::cores::wake::Waker;
 use crate::data::acl::Users;
+use crate::data::key::KeyHasher;
 use crate::data::plane::message::query::{Answer, BusCommand, DebugAction, Query, Scope, StatsQuery, StoreQuery};
-use crate::data::plane::message::stats::SaveFacts;
 use crate::data::plane::message::{Message, Notice, ThreadId};
+use crate::data::plane::registry::Registry;
+use crate::node::aof::writer::LogWriter;
 use crate::node::config::Config;
+use crate::node::controller::aof::state::AofState;
+use crate::node::controller::connections::Connections;
+use crate::node::controller::fan_out::FanOut;
+use crate::node::controller::in_flight::InFlightWindows;
+use crate::node::controller::loading::state::{LoadState, Reload};
+use crate::node::controller::rdb::state::{RdbState, snapshot_path};
+use crate::node::controller::replication::full_sync::FullSync;
+use crate::node::controller::requester::Requester;
+use crate::node::controller::shutdown::state::Shutdown;
+use crate::node::controller::slot_migration::{LinkOwner, auth_for_slots};
 use crate::node::http::HttpServer;
-
-pub use crate::node::controller::aof::{AofState, names as log_names};
-pub use crate::node::controller::cluster::ClusterDriver;
-use crate::node::controller::rdb::After;
-
-pub use crate::node::controller::rdb::RdbState;
 use crate::node::listeners::Listeners;
 use crate::node::log::LogDrain;
 use crate::node::resolver::Resolver;
 use crate::node::title::Title;
-use crate::replication::LinkId as StreamId;
-use crate::resp::{Error, Reply};
+use crate::replication::{LinkId as StreamId, Replication};
+use crate::resp::Error;
 use crate::slot::owner::OwnerMap;
 use crate::tls::Identity;
-
-pub use config::link_settings;
 use data_cores::DataCores;
-pub use loading::LoadState;
 use parts::HeldParts;
 use pause::Pause;
-
-pub use replication::ReplicationDriver;
+use rand_xoshiro::Xoshiro256PlusPlus;
+use replication::ReplicationDriver;
 use replication::confirming::Confirmer;
-use shutdown::{Ending, Signals};
 use slot_migration::{FOR_SLOTS, SlotMigrations};
-use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
-use steps::{Pending, Then};
+use steps::Then;
+
+pub use aof::state::names as log_names;
+pub use cluster::driver::ClusterDriver;
+pub use config::link_settings;
 
 /// What the controller has for each of its tasks.
 pub struct Parts {
     /// For the control plane, in a cluster.
     pub cluster: Option<ClusterDriver>,
-    /// For replication.
-    pub replication: ReplicationDriver,
-    /// For files of the whole data.
-    pub rdb: RdbState,
-    /// For the append-only log.
-    pub aof: AofState,
-    /// For loading from disk.
-    pub loading: LoadState,
+    /// The command table.
+    pub registry: &'static Registry,
+    /// The key hasher of all shards.
+    pub hasher: KeyHasher,
+    /// The source of replication ids.
+    pub random: Xoshiro256PlusPlus,
+    /// Wakes the bus core.
+    pub waker: Waker,
+    /// The AOF writer thread.
+    pub aof_writer: LogWriter,
     /// For the host names of MIGRATE.
     pub resolver: Resolver,
     /// For the status page and metrics.
@@ -99,12 +109,22 @@ pub struct Parts {
     pub data_cores: DataCores,
 }
 
+/// The result of a command handler. On `Ok` the handler has replied or will reply; on `Err` the caller sends the error.
+type Handled = Result<(), Error>;
+
 /// See the module's header.
 pub struct Controller {
     config: Config,
     users: Arc<Users>,
     part: Option<ClusterDriver>,
+    registry: &'static Registry,
+    hasher: KeyHasher,
+    waker: Waker,
+    replication: Replication,
     replication_driver: ReplicationDriver,
+    windows: InFlightWindows,
+    full_sync: FullSync,
+    connections: Connections,
     rdb: RdbState,
     aof: AofState,
     loading: LoadState,
@@ -115,25 +135,21 @@ pub struct Controller {
     listeners: Listeners,
     /// Which data core owns which slots.
     owners: OwnerMap,
-    cores: usize,
+    cores: FanOut<Then>,
     data_cores: DataCores,
     /// Whether writes are held back for a failover or the end.
     pause: Pause,
-    client_pause: pause::client::ClientPause,
+    /// The end of CLIENT PAUSE, in Unix ms.
+    stream_paused_until: Option<u64>,
     held_parts: HeldParts,
     confirmer: Confirmer,
-    /// The end that waits for replicas.
-    ending: Option<Ending>,
-    signals: Signals,
+    shutdown: Shutdown,
     drain: LogDrain,
     title: Title,
     oom_score: oom_score::OomScore,
     memory: memory::ProcessMemory,
     obeying: obeying::Obeying,
-    pending: HashMap<QueryId, Pending>,
-    /// What goes on when so many batches have left the sequencer.
-    behind_log: VecDeque<(u64, Then)>,
-    last: QueryId,
+
     over: bool,
 }
 
@@ -148,148 +164,125 @@ impl Controller {
         drain: LogDrain,
         title: Title,
     ) -> Self {
-        let Parts {
-            cluster: part,
-            replication: replication_driver,
-            rdb,
-            aof,
-            loading,
-            resolver,
-            http,
-            identity,
-            data_cores,
-        } = parts;
+        let cores = owners.cores().count();
         Controller {
+            replication: replication::create(&config, owners.clone(), parts.registry, parts.random),
+            // A missing AOF is created by the same path that loads one.
+            loading: LoadState::new(config.flag("appendonly") || snapshot_path(&config).exists()),
             config,
             users,
-            part,
-            replication_driver,
-            rdb,
-            aof,
-            loading,
-            resolver,
-            http,
+            part: parts.cluster,
+            registry: parts.registry,
+            hasher: parts.hasher,
+            waker: parts.waker,
+            replication_driver: ReplicationDriver::default(),
+            windows: InFlightWindows::default(),
+            full_sync: FullSync::default(),
+            connections: Connections::default(),
+            rdb: RdbState::new(),
+            aof: AofState::new(parts.aof_writer, cores),
+            resolver: parts.resolver,
+            http: parts.http,
             slot_migrations: SlotMigrations::default(),
-            identity,
+            identity: parts.identity,
             listeners,
-            cores: owners.cores().count(),
+            cores: FanOut::new(cores),
             owners,
-            data_cores,
+            data_cores: parts.data_cores,
             pause: Pause::default(),
-            client_pause: pause::client::ClientPause::default(),
+            stream_paused_until: None,
             held_parts: HeldParts::default(),
             confirmer: Confirmer::default(),
-            ending: None,
-            signals: Signals::default(),
+            shutdown: Shutdown::default(),
             drain,
             title,
             oom_score: oom_score::OomScore::default(),
             memory: memory::ProcessMemory::default(),
             obeying: obeying::Obeying::default(),
-            pending: HashMap::new(),
-            behind_log: VecDeque::new(),
-            last: QueryId::default(),
+
             over: false,
         }
     }
 
-    fn execute(&mut self, from: ThreadId, number: QueryId, command: Box<BusCommand>, outgoing: &mut Outgoing) {
+    fn execute(&mut self, requester: Requester, command: Box<BusCommand>, outgoing: &mut Outgoing) -> Handled {
         let name = command.args.first().map(|name| name.to_ascii_lowercase()).unwrap_or_default();
         match name.as_slice() {
-            b"acl" => self.acl(from, number, &command, outgoing),
-            b"config" => self.config(from, number, &command, outgoing),
-            b"cluster" => {
-                let args: Vec<&[u8]> = command.args.iter().map(Vec::as_slice).collect();
-                if let Some(keys) = command.keys {
-                    return self.cluster_command(from, number, &command, keys, outgoing);
-                }
-                let query = match Wanted::of(&args) {
-                    Wanted::Nothing => return self.cluster_command(from, number, &command, 0, outgoing),
-                    Wanted::Keys => Query::Store(StoreQuery::Size(Scope::All)),
-                    Wanted::KeysInSlot(slot) => {
-                        Query::Store(StoreQuery::SlotKeys { slot: slot.number(), scope: Scope::All, limit: 0 })
-                    }
-                };
-                self.ask_all(&query, Then::Cluster(from, number, command), outgoing);
+            b"acl" => self.acl(requester, &command, outgoing)?,
+            b"config" => self.config(requester, &command, outgoing)?,
+            b"cluster" => match key_count_query(&command) {
+                Some(query) => self.cores.ask_all(&Query::Store(query), Then::Cluster(requester, command), outgoing),
+                None => self.cluster_command(requester, &command, command.keys.unwrap_or(0), outgoing),
+            },
+            b"save" | b"bgsave" => self.save_command(requester, &command, outgoing)?,
+            b"lastsave" => requester.reply(format!(":{}\r\n", self.rdb.facts().last), outgoing),
+            b"bgrewriteaof" => self.rewrite_command(requester, &command, outgoing),
+            b"debug" => self.debug(requester, &command.args[1..], outgoing)?,
+            b"replicaof" | b"slaveof" => self.replicaof(requester, &command, outgoing)?,
+            b"psync" => return Err(Error::NotAnInteger),
+            b"role" => requester.reply_with(command.proto, outgoing, |reply| self.replication.role(reply)),
+            b"failover" => self.fail_over(&command, outgoing).map(|()| requester.ok(outgoing))?,
+            b"wait" => self.wait(requester, &command, outgoing),
+            b"waitaof" => self.wait_for_disks(requester, &command, outgoing),
+            b"shutdown" => self.shutdown(requester, &command, outgoing)?,
+            _ => return Err(Error::new("ERR unknown command")),
+        }
+        Ok(())
+    }
+
+    fn handle_query(&mut self, requester: Requester, query: Query, outgoing: &mut Outgoing) {
+        match query {
+            Query::Command(command) => {
+                self.execute(requester, command, outgoing).unwrap_or_else(|error| requester.fail(error, outgoing))
             }
-            b"save" | b"bgsave" | b"lastsave" => self.save_command(from, number, &command, outgoing),
-            b"debug" if command.args[1].eq_ignore_ascii_case(b"reload") => {
-                self.reload(from, number, &command, outgoing);
+            Query::Ping => requester.answer(Answer::Done, outgoing),
+            Query::Stats(StatsQuery::Report { .. }) => requester.answer(self.report(), outgoing),
+            Query::Barrier => self.cores.ask_all(&query, Then::Reply(requester, Vec::new()), outgoing),
+            Query::Pause(pause) => {
+                self.pause_stream(pause.map(|pause| pause.until), outgoing);
+                requester.answer(Answer::Done, outgoing);
             }
-            b"debug" if command.args[1].eq_ignore_ascii_case(b"loadaof") => {
-                self.load_log_command(from, number, &command, outgoing);
+            Query::Quiet => {
+                self.cores.drain_stream(Then::StreamDrained(requester));
+                self.advance_client_pause(outgoing);
             }
-            b"bgrewriteaof" => self.rewrite_command(from, number, &command, outgoing),
-            b"debug" => {
-                let done = self.debug(&command.args[1..], outgoing);
-                answer(from, number, &command, outgoing, |reply| {
-                    done?;
-                    reply.ok();
-                    Ok(())
-                });
+            Query::ClientList(filter) => requester.answer(Answer::Clients(self.connections.lines(&filter)), outgoing),
+            Query::ClientKill(filter) => {
+                requester.answer(Answer::Counts(self.kill_clients(&filter, outgoing)), outgoing)
             }
-            b"replicaof" | b"slaveof" => self.replicaof(from, number, &command, outgoing),
-            b"psync" => answer(from, number, &command, outgoing, |_| Err(Error::NotAnInteger)),
-            b"role" => answer(from, number, &command, outgoing, |reply| {
-                self.replication_driver.replication.role(reply);
-                Ok(())
-            }),
-            b"failover" => {
-                let done = self.fail_over(&command, outgoing);
-                answer(from, number, &command, outgoing, |reply| {
-                    done?;
-                    reply.ok();
-                    Ok(())
-                });
+            Query::Stats(StatsQuery::ResetStats) => {
+                self.replication.counters = Default::default();
+                self.data_cores.reset_stats();
+                requester.answer(Answer::Done, outgoing);
             }
-            b"wait" => self.wait(from, number, &command, outgoing),
-            b"waitaof" => self.wait_for_disks(from, number, &command, outgoing),
-            b"shutdown" => self.shutdown(from, number, &command, outgoing),
-            _ => answer(from, number, &command, outgoing, |_| Err(Error::new("ERR unknown command"))),
+            Query::Debug(DebugAction::Sleep(time)) => {
+                // As in single-threaded Redis, the rest of a sleeping transaction precedes all input that arrives meanwhile.
+                outgoing.streams.push(StreamCommand::HoldAll(true));
+                self.cores.ask_all(&query, Then::Slept(requester), outgoing);
+                outgoing.sleep = Some(time);
+            }
+            _ => {}
         }
     }
 
-    /// Returns what INFO tells of this node's disk.
-    fn save_facts(&self) -> SaveFacts {
-        let facts = self.rdb.facts();
-        // One for replicas is one that is being made.
-        let under_way = facts.under_way || self.replication_driver.replication.has_snapshot();
-        let mut log = self.aof.facts();
-        // A rewrite that nothing stands against is one that was begun, though the cores have not come to it yet.
-        let begins = log.scheduled && !self.snapshot_is_made() && !self.is_loading() && !self.aof.is_held_back();
-        (log.placing, log.scheduled) = (log.placing || begins, log.scheduled && !begins);
-        SaveFacts { log, loading: self.loading.facts(), under_way, ..facts }
-    }
-
-    /// Those DEBUG subcommands that are about what the bus core has.
-    fn debug(&mut self, args: &[Vec<u8>], outgoing: &mut Outgoing) -> Result<(), Error> {
+    /// Executes the DEBUG subcommands that concern the bus core.
+    fn debug(&mut self, requester: Requester, args: &[Vec<u8>], outgoing: &mut Outgoing) -> Handled {
         let [name, args @ ..] = args else { return Err(Error::Syntax) };
         match (name.to_ascii_lowercase().as_slice(), args) {
-            (b"segfault", []) => Self::crash(libc::SIGSEGV),
-            (b"panic", []) => Self::crash(libc::SIGABRT),
-            (b"config-rewrite-force-all", []) => self.config.rewrite(true, self.user_lines()),
-            (b"change-repl-id", []) => {
-                self.replication_driver.replication.change_id();
-                Ok(())
+            (b"reload", _) => return self.begin_reload(Reload::parse(args)?, requester, outgoing),
+            (b"loadaof", _) => return self.begin_reload(Reload::Aof, requester, outgoing),
+            (b"segfault", []) => crash(libc::SIGSEGV),
+            (b"panic", []) => crash(libc::SIGABRT),
+            (b"config-rewrite-force-all", []) => self.config.rewrite(true, self.user_lines())?,
+            (b"change-repl-id", []) => self.replication.change_id(),
+            (b"aof-flush-sleep", [time]) => self.aof.sleep_before_writes(parse_number(time)?),
+            (b"drop-cluster-packet-filter", [kind]) => {
+                let kind = usize::try_from(parse_number::<i64>(kind)?).ok().and_then(|at| MessageKind::ALL.get(at));
+                self.part.iter_mut().for_each(|part| part.cluster.drop_kind(kind.copied()));
             }
-            (b"aof-flush-sleep", [time]) => {
-                let time = std::str::from_utf8(time).ok().and_then(|time| time.parse().ok());
-                self.sleep_before_writes(time.ok_or(Error::NotAnInteger)?);
-                Ok(())
-            }
-            (b"drop-cluster-packet-filter", [kind]) => self.drop_packets(kind),
-            (b"clusterlink", [_, direction, node]) => self.kill_links(node, direction, outgoing),
-            _ => Err(Error::Syntax),
+            (b"clusterlink", [_, direction, node]) => self.kill_links(node, direction, outgoing)?,
+            _ => return Err(Error::Syntax),
         }
-    }
-
-    fn drop_packets(&mut self, kind: &[u8]) -> Result<(), Error> {
-        let number: i64 =
-            std::str::from_utf8(kind).ok().and_then(|kind| kind.parse().ok()).ok_or(Error::NotAnInteger)?;
-        if let Some(part) = &mut self.part {
-            let kind = usize::try_from(number).ok().and_then(|number| MessageKind::ALL.get(number));
-            part.cluster.drop_kind(kind.copied());
-        }
+        requester.ok(outgoing);
         Ok(())
     }
 }
@@ -297,42 +290,12 @@ impl Controller {
 impl ControlPlane for Controller {
     fn message(&mut self, from: ThreadId, message: Message, outgoing: &mut Outgoing) {
         match message {
-            Message::Ask(number, Query::Command(command)) => self.execute(from, number, command, outgoing),
-            Message::Ask(number, Query::Stats(StatsQuery::Report { .. })) => {
-                outgoing.push((from, Message::Answer(number, self.report())));
-            }
-            Message::Ask(number, Query::Barrier) => {
-                self.ask_all(&Query::Barrier, Then::Reply(from, number, Vec::new()), outgoing);
-            }
-            Message::Ask(number, Query::Pause(pause)) => {
-                self.pause_stream(pause.map(|pause| pause.until), outgoing);
-                outgoing.push((from, Message::Answer(number, Answer::Done)));
-            }
-            Message::Ask(number, Query::Quiet) => self.answer_when_stream_rests(from, number, outgoing),
-            Message::Ask(number, Query::ClientList(filter)) => {
-                let lines = self.client_lines(&filter);
-                outgoing.push((from, Message::Answer(number, Answer::Clients(lines))));
-            }
-            Message::Ask(number, Query::ClientKill(filter)) => {
-                let killed = self.kill_clients(&filter, outgoing);
-                outgoing.push((from, Message::Answer(number, Answer::Counts(killed))));
-            }
-            Message::Ask(number, Query::Stats(StatsQuery::ResetStats)) => {
-                self.replication_driver.replication.counters = Default::default();
-                (self.data_cores.moved, self.data_cores.longest_halt_ns) = (0, 0);
-                outgoing.push((from, Message::Answer(number, Answer::Done)));
-            }
-            Message::Ask(number, Query::Debug(DebugAction::Sleep(time))) => {
-                // In Redis's one thread, what a transaction does after its sleep comes before all that arrived meanwhile.
-                outgoing.streams.push(StreamCommand::HoldAll(true));
-                self.ask_all(&Query::Debug(DebugAction::Sleep(time)), Then::Slept(from, number), outgoing);
-                outgoing.sleep = Some(time);
-            }
+            Message::Ask(id, query) => self.handle_query(Requester { core: from, id }, query, outgoing),
             Message::Log(batch) => self.with_replication(outgoing, |replication| replication.logged(batch)),
             Message::Tell(Notice::Confirm(ticket, policy)) => self.confirm(from, ticket, policy, outgoing),
             Message::Resolve(number, target) => self.resolver.resolve(from, number, *target),
             Message::Reassign(step) => self.halt_answered(from, step, outgoing),
-            Message::Tell(Notice::Load(samples)) => self.data_cores.balancer.add(&samples),
+            Message::Tell(Notice::Load(samples)) => self.data_cores.balancer().add(&samples),
             Message::Applied(batch) => {
                 self.applied(&batch, outgoing);
                 self.advance_client_pause(outgoing);
@@ -340,12 +303,12 @@ impl ControlPlane for Controller {
             Message::Snapshot(part) => self.part_made(part, outgoing),
             Message::Depart(handoff) => self.arrived(*handoff, outgoing),
             Message::Tell(Notice::FlushedAll) => self.save_flushed(outgoing),
-            Message::Tell(Notice::CountAnew(owed)) => self.count_anew(from, owed, outgoing),
+            Message::Tell(Notice::CountAnew(owed)) => self.rdb.count_anew(from, owed, outgoing),
             Message::Tell(Notice::WaitNoMore(client)) => self.wait_no_more(client),
             // The log is written before this leaves.
             Message::Tell(Notice::Said(number)) => outgoing.push((from, Message::Tell(Notice::Written(number)))),
             Message::Tell(Notice::WasStopped(number)) => self.was_stopped(from, number, outgoing),
-            Message::Tell(Notice::PauseCron(on)) => self.signals.paused = on,
+            Message::Tell(Notice::PauseCron(on)) => self.shutdown.defer_signals(on),
             Message::Tell(Notice::CannotApply(window, name, error)) => {
                 self.cannot_apply(window, &name, &error, outgoing)
             }
@@ -359,7 +322,7 @@ impl ControlPlane for Controller {
                 self.refused(number, &error, outgoing);
                 self.placed(number, Err(&error), outgoing);
             }
-            Message::Ask(number, Query::Ping) => outgoing.push((from, Message::Answer(number, Answer::Done))),
+
             Message::Tell(Notice::Broadcast(batch)) => {
                 self.with_cluster(outgoing, |cluster| cluster.publish(&batch, now()))
             }
@@ -379,13 +342,15 @@ impl ControlPlane for Controller {
         self.tick_appending(outgoing);
         self.tick_cluster(loads, outgoing);
         self.tick_slot_migrations(outgoing);
-        self.tick_shutdown(outgoing);
-        self.tick_cores(outgoing);
+        self.heed_signal(outgoing);
+        self.advance_shutdown(outgoing);
+        self.data_cores.rebalance(&self.owners, self.config.balances_cores() && self.may_halt(), now().mono_ms);
+        self.halt_if_due(outgoing);
         self.note_buffers();
     }
 
     fn alarm_at(&self) -> Option<u64> {
-        self.part.as_ref().and_then(|part| part.cluster.wake_at()).into_iter().chain(self.data_cores.next_at).min()
+        self.part.as_ref().and_then(|part| part.cluster.wake_at()).into_iter().chain(self.data_cores.next_at()).min()
     }
 
     fn alarm(&mut self, outgoing: &mut Outgoing) {
@@ -396,7 +361,9 @@ impl ControlPlane for Controller {
     fn woken(&mut self, outgoing: &mut Outgoing) {
         self.go_on_after_log(outgoing);
         self.look_after_loader(outgoing);
-        self.look_after_files(outgoing);
+        while let Some(result) = self.rdb.poll(outgoing) {
+            self.end_save(result, outgoing);
+        }
         self.look_after_loading(outgoing);
         self.ask_replicas_and_disk(outgoing);
         self.look_after_log(outgoing);
@@ -422,32 +389,53 @@ impl ControlPlane for Controller {
     }
 
     fn stream_opened(&mut self, link: StreamId, outgoing: &mut Outgoing) {
-        if !self.export_opened(link, outgoing) && !self.request_opened(link, outgoing) {
-            self.with_replication(outgoing, |replication| replication.opened(link));
+        match self.slot_migrations.owner_of(link) {
+            Some(LinkOwner::Export(export)) => export.establish(auth_for_slots(&self.config), outgoing),
+            Some(LinkOwner::Request(request)) => request.send(auth_for_slots(&self.config), outgoing),
+            _ => self.with_replication(outgoing, |replication| replication.opened(link)),
         }
     }
 
     fn stream_received(&mut self, link: StreamId, bytes: &[u8], outgoing: &mut Outgoing) {
-        let is_of_slots = self.export_received(link, bytes, outgoing)
-            || self.import_received(link, bytes, outgoing)
-            || self.request_answered(link, bytes, outgoing);
-        if !is_of_slots {
-            self.with_replication(outgoing, |replication| replication.received(link, bytes));
+        match self.slot_migrations.owner_of(link) {
+            Some(LinkOwner::Export(_)) => self.export_received(link, bytes, outgoing),
+            Some(LinkOwner::Import(import)) => {
+                import.receive(bytes);
+                let number = import.number();
+                self.dispatch_import(number, outgoing);
+            }
+            Some(LinkOwner::Request(request)) => {
+                if let Err(reason) = request.receive(bytes, outgoing) {
+                    self.end_request(link, "failed", &reason, outgoing);
+                }
+            }
+            None => self.with_replication(outgoing, |replication| replication.received(link, bytes)),
         }
     }
 
     fn stream_sent(&mut self, link: StreamId, count: usize, outgoing: &mut Outgoing) {
-        if !self.export_sent(link, count, outgoing) {
-            self.with_replication(outgoing, |replication| replication.sent(link, count));
-        }
+        let Some(LinkOwner::Export(export)) = self.slot_migrations.owner_of(link) else {
+            return self.with_replication(outgoing, |replication| replication.sent(link, count));
+        };
+        export.on_sent(count);
+        self.feed_export(outgoing);
+        self.advance_exports(outgoing);
     }
 
     fn stream_ended(&mut self, link: StreamId, reason: &str, outgoing: &mut Outgoing) {
-        let is_of_slots = self.export_ended(link, reason, outgoing)
-            || self.import_ended(link, reason, outgoing)
-            || self.request_ended(link, reason, outgoing);
-        if !is_of_slots {
-            self.stream_lost(link, reason, outgoing);
+        match self.slot_migrations.owner_of(link) {
+            Some(LinkOwner::Export(export)) => {
+                if let Err(reason) = export.on_disconnect(reason) {
+                    self.end_export("failed", &reason, outgoing);
+                }
+            }
+            Some(LinkOwner::Import(import)) => {
+                import.take_link();
+                let number = import.number();
+                self.fail_import(number, &format!("the connection to the source was lost: {reason}"), outgoing);
+            }
+            Some(LinkOwner::Request(_)) => self.end_request(link, "failed", reason, outgoing),
+            None => self.stream_lost(link, reason, outgoing),
         }
     }
 
@@ -471,8 +459,8 @@ impl ControlPlane for Controller {
     }
 
     fn received(&mut self, link: LinkId, packet: Packet, ip: &str, outgoing: &mut Outgoing) {
-        let is_diverged = self.replication_driver.replication.divergence_cause().is_some();
-        if matches!(packet.body, Body::StepDown) && (self.ending.is_some() || is_diverged) {
+        let is_diverged = self.replication.divergence_cause().is_some();
+        if matches!(packet.body, Body::StepDown) && (self.shutdown.is_active() || is_diverged) {
             return;
         }
         self.with_cluster(outgoing, |cluster| cluster.received(link, packet, ip, now()));
@@ -488,7 +476,7 @@ impl ControlPlane for Controller {
     fn signalled(&mut self, signal: Signal, outgoing: &mut Outgoing) {
         match signal {
             Signal::Reload => self.reload_files(outgoing),
-            signal => self.hear_signal(signal == Signal::Interrupt, outgoing),
+            signal => self.hear_signal(signal, outgoing),
         }
     }
 
@@ -502,22 +490,26 @@ pub fn now() -> Now {
     Now { unix_ms: clock::unix_us() / 1000, mono_ms: clock::monotonic_ns() / 1_000_000 }
 }
 
-/// Returns where a command is answered, when something is done that needs the cores' stores: a transaction that asked for
-/// it lets its own go. Every command that waits for such a thing comes through here, or tells so itself as REPLICAOF does.
-fn answer_later(from: ThreadId, number: QueryId, outgoing: &mut Outgoing) -> (ThreadId, QueryId) {
-    outgoing.push((from, Message::Tell(Notice::LetGo(number))));
-    (from, number)
+fn seconds() -> u64 {
+    now().unix_ms / 1000
 }
 
-/// Answers a command.
-fn answer(
-    to: ThreadId,
-    number: QueryId,
-    command: &BusCommand,
-    outgoing: &mut Outgoing,
-    write: impl FnOnce(&mut Reply<'_>) -> Result<(), Error>,
-) {
-    let mut bytes = Vec::new();
-    let written = write(&mut Reply::new(&mut bytes, command.proto));
-    outgoing.push((to, Message::Answer(number, Answer::Reply(written.map(|()| bytes)))));
+fn parse_number<N: std::str::FromStr>(arg: &[u8]) -> Result<N, Error> {
+    std::str::from_utf8(arg).ok().and_then(|text| text.parse().ok()).ok_or(Error::NotAnInteger)
+}
+
+/// Returns the query for the key count that a CLUSTER command needs, unless its transaction has supplied the count.
+fn key_count_query(command: &BusCommand) -> Option<StoreQuery> {
+    let args: Vec<&[u8]> = command.args.iter().map(Vec::as_slice).collect();
+    match command.keys.is_none().then(|| Wanted::of(&args))? {
+        Wanted::Nothing => None,
+        Wanted::Keys => Some(StoreQuery::Size(Scope::All)),
+        Wanted::KeysInSlot(slot) => Some(StoreQuery::SlotKeys { slot: slot.number(), scope: Scope::All, limit: 0 }),
+    }
+}
+
+/// Raises a fatal signal, whose handler logs it and terminates the process.
+pub(crate) fn crash(signal: i32) -> ! {
+    let _ = signal_hook::low_level::raise(signal);
+    std::process::abort()
 }

@@ -3,7 +3,7 @@
 
 use crate::cores::bus::driver::Outgoing;
 use crate::data::command::foreign::Foreign;
-use crate::node::controller::loading::FROM_DISK;
+use crate::node::controller::loading::state::FROM_DISK;
 use crate::node::controller::{Controller, FOR_SLOTS, now};
 use crate::replication::divergence::Cause;
 use crate::resp::Error;
@@ -50,12 +50,12 @@ impl Controller {
                 "This {this} panicked sending an error to its {from} after processing the command '{name}'"
             ));
         }
-        self.replication_driver.replication.write_lost(cause_of(name, error));
+        self.replication.write_lost(cause_of(name, error));
     }
 
     /// A data core dropped a command because of `rdb-skip-unsupported-keys`. Only the first is logged: there may be millions.
     pub(crate) fn write_skipped(&mut self, name: &str) {
-        let replication = &mut self.replication_driver.replication;
+        let replication = &mut self.replication;
         if replication.is_replica() && replication.divergence_cause().is_none() {
             log::warn!("Skipped the primary's command '{name}' because of rdb-skip-unsupported-keys");
         }
@@ -64,7 +64,7 @@ impl Controller {
 
     /// Commands of the primary are to be executed: what then if they can't be kept on this node's disk?
     pub(crate) fn check_disk_for_primary(&mut self) {
-        if !self.snapshots_fail() && !self.log_fails() {
+        if !self.rdb.snapshots_fail(&self.config) && self.aof.error().is_none() {
             return;
         }
         if !self.config.flag("replica-ignore-disk-write-errors") {

@@ -4,7 +4,6 @@
 
 use crate::node::config::Config;
 use crate::node::config::value::Value;
-use crate::node::controller::Controller;
 use std::io;
 
 const FILE: &str = "/proc/self/oom_score_adj";
@@ -20,7 +19,7 @@ pub struct OomScore {
 
 impl OomScore {
     /// Sets the score as the configuration wants it for a replica or a primary; puts it back where it wants none.
-    fn follow(&mut self, config: &Config, replica: bool) -> io::Result<()> {
+    pub fn try_apply(&mut self, config: &Config, replica: bool) -> io::Result<()> {
         let mode = config.choice("oom-score-adj");
         let Value::OomScores(scores) = config.value("oom-score-adj-values") else { return Ok(()) };
         let wanted = scores[usize::from(replica)];
@@ -41,18 +40,17 @@ impl OomScore {
         Ok(())
     }
 
+    /// Sets the score, and logs a failure.
+    pub fn apply(&mut self, config: &Config, replica: bool) {
+        if let Err(error) = self.try_apply(config, replica) {
+            log::warn!("Unable to write oom_score_adj: {error}");
+        }
+    }
+
     fn base(&mut self) -> io::Result<i64> {
         if self.base.is_none() {
             self.base = Some(std::fs::read_to_string(FILE)?.trim().parse().map_err(io::Error::other)?);
         }
         Ok(self.base.unwrap_or(0))
-    }
-}
-
-impl Controller {
-    /// Gives this process the score that belongs to its configuration and role.
-    pub(crate) fn adjust_oom_score(&mut self) -> io::Result<()> {
-        let replica = self.replication_driver.replication.is_replica();
-        self.oom_score.follow(&self.config, replica)
     }
 }

@@ -5,11 +5,10 @@
 //! every data core is told -> when all are, each says when what was under way is done -> all that this changed has come here
 //! ```
 
-pub mod client;
-
 use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::query::Query;
-use crate::node::controller::{Controller, Then, now};
+use crate::node::controller::fan_out::FanOut;
+use crate::node::controller::{Then, now};
 
 /// The end of a pause that lasts until its holder ends it.
 pub const FOR_GOOD: Option<u64> = Some(u64::MAX);
@@ -25,24 +24,12 @@ pub enum Holder {
     Shutdown,
 }
 
-/// What all data cores have answered.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
-    /// Writes are held back.
-    Paused,
-    /// Those are done that were under way.
-    Quiet,
-    /// What they changed has come here.
-    Drained,
-}
-
 /// See the module's header.
 #[derive(Default)]
 pub struct Pause {
     /// Until when each holder wants it, Unix ms.
     wanted: [Option<u64>; 3],
-    /// How often the data cores were told: answers to an earlier time prove nothing.
-    round: u64,
+
     is_drained: bool,
 }
 
@@ -60,32 +47,19 @@ impl Pause {
     pub fn holds(&self) -> bool {
         self.is_drained && self.is_wanted()
     }
-}
 
-impl Controller {
-    /// Has clients' writes wait until this time, or go on as far as `holder` is concerned.
-    pub(crate) fn pause_writes(&mut self, holder: Holder, until: Option<u64>, outgoing: &mut Outgoing) {
-        let pause = &mut self.pause;
-        pause.wanted[holder as usize] = until;
-        (pause.round, pause.is_drained) = (pause.round + 1, false);
-        let until = pause.until().filter(|_| pause.is_wanted());
-        let then = if until.is_some() { Then::Pause(pause.round, Step::Paused) } else { Then::Nothing };
-        self.ask_all(&Query::PauseWrites(until), then, outgoing);
+    /// Sets or clears `holder`'s deadline. Any change restarts the drain, which ends in [`Then::WritesDrained`].
+    pub fn set(&mut self, holder: Holder, until: Option<u64>, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
+        self.wanted[holder as usize] = until;
+        self.is_drained = false;
+        cores.cancel(|then| matches!(then, Then::WritesDrained));
+        match self.is_wanted() {
+            true => cores.drain(&[Query::PauseWrites(self.until()), Query::Quiet], Then::WritesDrained, outgoing),
+            false => cores.ask_all(&Query::PauseWrites(None), Then::Nothing, outgoing),
+        }
     }
 
-    /// Takes the next step on the way to data that stands still.
-    pub(crate) fn advance_pause(&mut self, round: u64, step: Step, outgoing: &mut Outgoing) {
-        if round != self.pause.round {
-            return;
-        }
-        match step {
-            Step::Paused => self.ask_all(&Query::Quiet, Then::Pause(round, Step::Quiet), outgoing),
-            Step::Quiet => self.after_log(Then::Pause(round, Step::Drained), outgoing),
-            Step::Drained => {
-                self.pause.is_drained = true;
-                self.writes_stand_still(outgoing);
-                self.advance_shutdown(outgoing);
-            }
-        }
+    pub fn mark_drained(&mut self) {
+        self.is_drained = true;
     }
 }

@@ -3,38 +3,34 @@
 //! A step towards the data cores is one message to each, or an order to core 0, which borrows the stores of the others.
 
 pub(super) mod confirming;
+pub(super) mod full_sync;
 mod replicaof;
 mod transfer;
 mod waiting;
 pub(crate) mod windows;
 
-use crate::base::ids::{ClientId, CoreId, Db, QueryId};
-use crate::cluster;
+use crate::base::ids::{CoreId, Db, QueryId};
 use crate::contract::node_state::NodeState;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::replica_links::StreamCommand;
-use crate::cores::wake::Waker;
 use crate::data::command::spec::flag;
-use crate::data::key::KeyHasher;
-use crate::data::load::{Facts, Loaded};
+use crate::data::load::Facts;
 use crate::data::plane::message::client_filter::ClientFilter;
-use crate::data::plane::message::query::{Answer, Query, Scope, StoreQuery};
+use crate::data::plane::message::query::{Query, Scope, StoreQuery};
 use crate::data::plane::message::replication::{ReplicaHandoff, SnapshotPart};
-use crate::data::plane::message::stats::NodeReport;
 use crate::data::plane::message::{GlobalOp, Message, Notice, ThreadId};
 use crate::data::plane::registry::Registry;
 use crate::data::plane::request::Run;
 use crate::data::store::Progress;
 use crate::node::config::Config;
-use crate::node::controller::connections::Connections;
-use crate::node::controller::memory::process_facts;
 use crate::node::controller::pause::Holder;
-use crate::node::controller::shutdown::Ending;
+use crate::node::controller::rdb::header::header_for_replicas;
+use crate::node::controller::requester::Requester;
 use crate::node::controller::{Controller, FOR_SLOTS, Then, now};
 use crate::node::loader::SnapshotLoader;
 use crate::replication::divergence::Cause;
 use crate::replication::options::{Load, Options};
-use crate::replication::primary::ReplicaCommandError;
+use crate::replication::primary::{DiskWait, ReplicaCommandError};
 use crate::replication::stream_splitter::Target;
 use crate::replication::{Action, LinkId, Replication, SnapshotFacts, TargetOf};
 use crate::slot::Slot;
@@ -53,78 +49,42 @@ use std::sync::Arc;
 pub type Resumption = (Facts, Vec<(Db, Vec<u8>)>);
 
 /// What the controller has for replication.
+#[derive(Default)]
 pub struct ReplicationDriver {
-    /// The state machine.
-    pub replication: Replication,
-    loader: Option<SnapshotLoader>,
-    /// The snapshot that is being put in place.
-    replacing: Option<transfer::Replacing>,
-    /// How many times the data cores were told to delete keys and have not all done so, and the snapshot that waits for
-    /// them (true: the node's own file is the same): a late one would empty the new stores.
-    emptying: usize,
-    loaded: Option<(Box<Loaded>, bool)>,
     /// A snapshot for replicas that must be told its length first.
     kept: Option<File>,
-    /// For each window that the cores execute, how many have not answered.
-    windows: HashMap<u64, usize>,
+
     /// Commands that are answered when the node stands as they want it to.
-    pub(crate) pending: Vec<(ThreadId, QueryId)>,
+    pub(crate) pending: Vec<Requester>,
     /// Connections of replicas that came while this node is about to become a primary.
     arriving: Vec<ReplicaHandoff>,
     /// Who waits for replicas.
-    waiting: HashMap<u64, (ThreadId, QueryId)>,
-    /// The connection to the primary, if it is to be read.
-    upstream: Option<LinkId>,
-    hasher: KeyHasher,
-    /// The commands there are.
-    pub(crate) registry: &'static Registry,
-    waker: Waker,
-    /// The connections there are, as clients are told of them.
-    connections: Connections,
+    waiting: HashMap<u64, Requester>,
+    /// Waits for the local disk whose writes are logged, until the AOF writer has answered.
+    disk_waits: HashMap<u64, DiskWait>,
     /// Whether the node has taken the role that it starts with.
     begun: bool,
     /// What the snapshot that was loaded at the start tells of the stream, and the keys that died before.
     pub resumption: Option<Resumption>,
 }
 
-impl ReplicationDriver {
-    /// The driver of a node whose data cores own these slots.
-    pub fn new(
-        config: &Config,
-        owners: OwnerMap,
-        registry: &'static Registry,
-        hasher: KeyHasher,
-        random: Xoshiro256PlusPlus,
-        waker: Waker,
-    ) -> ReplicationDriver {
-        let cores = owners.cores().count();
-        ReplicationDriver {
-            replication: Replication::new(
-                options(config),
-                cores,
-                random,
-                super::rdb::header_for_replicas(config.rdb_version()),
-                target_by(registry, owners),
-                Box::new(|args| replica_command_error(registry, args)),
-            ),
-            loader: None,
-            replacing: None,
-            emptying: 0,
-            loaded: None,
-            kept: None,
-            windows: HashMap::new(),
-            pending: Vec::new(),
-            arriving: Vec::new(),
-            waiting: HashMap::new(),
-            upstream: None,
-            hasher,
-            registry,
-            waker,
-            connections: Connections::default(),
-            begun: false,
-            resumption: None,
-        }
-    }
+/// Creates the replication state machine.
+pub fn create(
+    config: &Config,
+    owners: OwnerMap,
+    registry: &'static Registry,
+    random: Xoshiro256PlusPlus,
+) -> Replication {
+    let (cores, header) = (owners.cores().count(), header_for_replicas(config.rdb_version()));
+    let target = target_by(registry, owners);
+    Replication::new(
+        options(config),
+        cores,
+        random,
+        header,
+        target,
+        Box::new(|args| replica_command_error(registry, args)),
+    )
 }
 
 /// Returns what tells the [`target`] of commands while slots have these owners.
@@ -229,14 +189,14 @@ impl Controller {
         });
         if !self.replication_driver.begun {
             let primary = self.first_primary();
-            self.replication_driver.replication.foretell(primary);
+            self.replication.foretell(primary);
         }
         self.show_role();
     }
 
     /// Has the log's lines tell the node's role.
     fn show_role(&self) {
-        self.drain.set_role(if self.replication_driver.replication.is_replica() { 'S' } else { 'M' });
+        self.drain.set_role(if self.replication.is_replica() { 'S' } else { 'M' });
     }
 
     /// Takes the node's role and its place in the stream, when its data is there and before any client is served.
@@ -278,44 +238,20 @@ impl Controller {
         self.config.replica_of().is_some() || self.part.as_ref().is_some_and(|part| part.cluster.is_replica())
     }
 
-    /// Returns what INFO tells of it.
-    pub(crate) fn node_report(&self) -> NodeReport {
-        let replication = &self.replication_driver.replication;
-        let [stream_bytes, backlog_bytes, replica_bytes] = replication.memory();
-        let ending = self.ending.as_ref();
-        let waiting = replication.waiting_clients() + ending.map_or(0, Ending::clients);
-        NodeReport {
-            io_backend: self.data_cores.backend().name(),
-            slots_to_move: self.data_cores.moves.len(),
-            slots_moved: self.data_cores.moved,
-            longest_halt_ns: self.data_cores.longest_halt_ns,
-            replication: replication.info(),
-            syncs: replication.counters.all(),
-            stream_bytes,
-            backlog_bytes,
-            replica_bytes,
-            link_bytes: self.part.as_ref().map_or(0, |part| part.cluster.link_bytes()),
-            waiting: waiting as u64,
-            unexpected_errors: self.obeying.unexpected_errors,
-            ends_in: ending.map(Ending::left),
-            own_memory: self.memory.own,
-            peak_buffers: self.memory.peak,
-            process: process_facts(),
-        }
-    }
-
     /// Feeds replication something and does what it wants done.
     pub(crate) fn with_replication(&mut self, outgoing: &mut Outgoing, feed: impl FnOnce(&mut Replication)) {
-        feed(&mut self.replication_driver.replication);
+        feed(&mut self.replication);
         loop {
-            let actions = self.replication_driver.replication.take_actions();
+            let actions = self.replication.take_actions();
             if actions.is_empty() {
                 break;
             }
             actions.into_iter().for_each(|action| self.carry_out(action, outgoing));
         }
-        self.answer_pending(outgoing);
-        if !self.replication_driver.replication.is_leaving() {
+        if !self.replication_driver.pending.is_empty() && self.replication.is_calm() {
+            self.replication_driver.pending.drain(..).for_each(|requester| requester.ok(outgoing));
+        }
+        if !self.replication.is_leaving() {
             for handoff in std::mem::take(&mut self.replication_driver.arriving) {
                 self.arrived(handoff, outgoing);
             }
@@ -323,38 +259,24 @@ impl Controller {
         self.begin_loading(outgoing);
     }
 
-    /// Answers commands that wanted the node to stand as it does now.
-    fn answer_pending(&mut self, outgoing: &mut Outgoing) {
-        let part = &mut self.replication_driver;
-        if !part.pending.is_empty() && part.replication.is_calm() {
-            for (to, number) in part.pending.drain(..) {
-                outgoing.push((to, Message::Answer(number, Answer::Reply(Ok(b"+OK\r\n".to_vec())))));
-            }
-        }
-    }
-
     fn carry_out(&mut self, action: Action, outgoing: &mut Outgoing) {
         let part = &mut self.replication_driver;
         match action {
             Action::Stand(node_state) => self.change_state(node_state, outgoing),
             Action::Cut(number) => {
-                let order = match self.slots_of_snapshot(number) {
+                let order = match self.slot_migrations.slots_of_snapshot(number) {
                     Some(slots) => GlobalOp::CutSlots(number, slots),
                     None => GlobalOp::Cut(number),
                 };
                 outgoing.push((ThreadId(0), Message::GlobalOp(QueryId(0), Box::new(order))));
             }
-            Action::FileCut(number, facts) => self.place_told(number, facts),
-            Action::Abandon(number) => self.abandon_snapshot(number, outgoing),
-            Action::Proceed(core, number) => {
-                outgoing.push((core.into(), Message::Tell(Notice::MakePart(number))));
-            }
+            Action::FileCut(number, facts) => self.rdb.place_told(number, facts),
+            Action::Abandon(number) => self.cores.notify(|| Notice::EndSnapshot(number), outgoing),
+            Action::Proceed(core, number) => outgoing.push((core.into(), Message::Tell(Notice::MakePart(number)))),
             Action::Connect(link, host, port) => {
-                part.upstream = Some(link);
-                part.connections.add(link, None, format!("{host}:{port}"), String::new());
-                let source = String::from_utf8_lossy(self.config.text("bind-source-addr")).parse().ok();
-                let tls = self.config.flag("tls-replication").then(|| self.identity.clone());
-                outgoing.streams.push(StreamCommand::Connect(link, host, port, source, tls));
+                self.full_sync.set_upstream(link);
+                self.connections.add(link, None, format!("{host}:{port}"), String::new());
+                self.connect_for_slots(link, host, port, outgoing);
             }
             Action::Send(link, bytes) => outgoing.send_stream(link, bytes),
             Action::SendKept(link, from, count) => match part.read_kept(from, count) {
@@ -369,7 +291,7 @@ impl Controller {
             }
             Action::ForgetKept => part.kept = None,
             Action::Close(link) => {
-                part.connections.remove(link);
+                self.connections.remove(link);
                 outgoing.streams.push(StreamCommand::Close(link));
             }
             Action::HearOut(link) => outgoing.streams.push(StreamCommand::HearOut(link)),
@@ -377,24 +299,17 @@ impl Controller {
             Action::SetStallTimeout(link, ms) => outgoing.streams.push(StreamCommand::SetStallTimeout(link, ms)),
             Action::Empty => self.make_room(outgoing),
             Action::BeginLoad { spooled } => self.begin_load(spooled, outgoing),
-            Action::CountKeys => self.ask_all(&Query::Store(StoreQuery::Size(Scope::All)), Then::Counted, outgoing),
-            Action::HoldWrites(hold) => self.pause_writes(Holder::Failover, hold.then_some(u64::MAX), outgoing),
+            Action::CountKeys => {
+                self.cores.ask_all(&Query::Store(StoreQuery::Size(Scope::All)), Then::Counted, outgoing)
+            }
+            Action::HoldWrites(hold) => {
+                self.pause.set(Holder::Failover, hold.then_some(u64::MAX), &mut self.cores, outgoing)
+            }
             Action::Copy(primary) => self.copy(primary, None, outgoing),
-            Action::Load(bytes) => self.load(bytes, outgoing),
-            Action::EndLoad => {
-                if let Some(loader) = &mut part.loader {
-                    loader.end();
-                }
-            }
-            Action::AbortLoad => {
-                part.loader = None;
-                part.replacing.iter_mut().for_each(|replacing| replacing.is_wanted = false);
-                part.loaded = None;
-            }
-            Action::FlushAll => {
-                self.last.0 += 1;
-                outgoing.push((ThreadId(0), Message::GlobalOp(self.last, Box::new(GlobalOp::FlushAll))));
-            }
+            Action::Load(bytes) => self.full_sync.push(bytes, outgoing),
+            Action::EndLoad => self.full_sync.loader().into_iter().for_each(SnapshotLoader::end),
+            Action::AbortLoad => self.full_sync.abort(),
+            Action::FlushAll => _ = self.cores.run_global(GlobalOp::FlushAll, outgoing),
             Action::RestartLog => self.restart_log(outgoing),
             Action::Apply(number, window) => {
                 self.check_disk_for_primary();
@@ -402,24 +317,31 @@ impl Controller {
             }
             Action::Record(batch) => self.record(&batch, outgoing),
             Action::Waited(ticket, count) if ticket & FOR_SLOTS != 0 => self.replicas_levelled(ticket, count, outgoing),
-            Action::WaitedForDisks(ticket, ..) if ticket & FOR_SLOTS != 0 => self.disk_levelled(ticket, outgoing),
+            Action::WaitedForDisks(ticket, ..) if ticket & FOR_SLOTS != 0 => {
+                self.import_is_level(ticket & !FOR_SLOTS, outgoing)
+            }
             Action::Waited(ticket, count) => self.waited(ticket, &format!(":{count}\r\n"), outgoing),
             Action::WaitedForDisks(ticket, own, count) => {
                 self.waited(ticket, &format!("*2\r\n:{}\r\n:{count}\r\n", u8::from(own)), outgoing);
             }
-            Action::SyncLog(offset) => self.after_log(Then::SyncLog(offset), outgoing),
+            Action::SyncLog(offset) => self.cores.drain(&[], Then::SyncLog(offset), outgoing),
         }
+    }
+
+    /// Connects to another node, as a replica does to its primary.
+    pub(super) fn connect_for_slots(&self, link: LinkId, host: String, port: u16, outgoing: &mut Outgoing) {
+        let source = String::from_utf8_lossy(self.config.text("bind-source-addr")).parse().ok();
+        let tls = self.config.flag("tls-replication").then(|| self.identity.clone());
+        outgoing.streams.push(StreamCommand::Connect(link, host, port, source, tls));
     }
 
     /// Has all data cores go by a new state of the node.
     fn change_state(&mut self, node_state: NodeState, outgoing: &mut Outgoing) {
-        if let Err(error) = self.adjust_oom_score() {
-            log::warn!("Unable to write oom_score_adj: {error}");
-        }
+        self.oom_score.apply(&self.config, self.replication.is_replica());
         if node_state.followed && self.aof.is_off() {
-            self.acknowledge_all(outgoing);
+            self.aof.acknowledge_all(outgoing);
         }
-        self.ask_all(&Query::Stand(Arc::new(node_state)), Then::Stood, outgoing);
+        self.cores.ask_all(&Query::Stand(Arc::new(node_state)), Then::Stood, outgoing);
     }
 
     pub(crate) fn snapshot_part(&mut self, part: SnapshotPart, outgoing: &mut Outgoing) {
@@ -433,27 +355,22 @@ impl Controller {
 
     /// A connection has ended by itself.
     pub(crate) fn stream_lost(&mut self, link: LinkId, reason: &str, outgoing: &mut Outgoing) {
-        self.replication_driver.connections.remove(link);
+        self.connections.remove(link);
         self.with_replication(outgoing, |replication| replication.closed(link, reason));
-    }
-
-    /// CLIENT LIST: the lines of connections of replication.
-    pub(crate) fn client_lines(&self, filter: &ClientFilter) -> Vec<(ClientId, String)> {
-        self.replication_driver.connections.lines(filter)
     }
 
     /// CLIENT KILL: closes connections of replication; returns their ids.
     pub(crate) fn kill_clients(&mut self, filter: &ClientFilter, outgoing: &mut Outgoing) -> Vec<u64> {
-        let ids = self.client_lines(filter).into_iter().map(|(id, _)| id.0).collect();
-        let links = self.replication_driver.connections.matching(filter);
-        links.iter().for_each(|link| self.replication_driver.replication.resync_if_diverged(*link));
+        let ids = self.connections.lines(filter).into_iter().map(|(id, _)| id.0).collect();
+        let links = self.connections.matching(filter);
+        links.iter().for_each(|link| self.replication.resync_if_diverged(*link));
         self.close_streams(&links, outgoing);
         ids
     }
 
     /// Closes the connections of replicas whose user is no more.
     pub(crate) fn close_lost_users(&mut self, outgoing: &mut Outgoing) {
-        let links = self.replication_driver.connections.of_lost_users(&self.users);
+        let links = self.connections.of_lost_users(&self.users);
         self.close_streams(&links, outgoing);
     }
 
@@ -476,7 +393,7 @@ impl Controller {
             && word.eq_ignore_ascii_case(b"failover")
         {
             log::warn!("Failover request received for replid {}.", String::from_utf8_lossy(id));
-            let replication = &self.replication_driver.replication;
+            let replication = &self.replication;
             if !replication.is_replica() {
                 return refuse(fd, session, "ERR PSYNC FAILOVER can't be sent to a master.");
             }
@@ -489,7 +406,7 @@ impl Controller {
             command.truncate(3);
         }
         let nodelay = !self.config.flag("repl-disable-tcp-nodelay");
-        let replication = &mut self.replication_driver.replication;
+        let replication = &mut self.replication;
         if replication.is_leaving() {
             // What its primary has sent is still being executed.
             let tls = session.map(|session| session as Box<dyn Any + Send>);
@@ -502,44 +419,13 @@ impl Controller {
         if let Some(refusal) = replication.refusal() {
             return refuse(fd, session, refusal);
         }
-        self.replication_driver.connections.add(link, Some((id, user)), addr, laddr);
+        self.connections.add(link, Some((id, user)), addr, laddr);
         outgoing.streams.push(StreamCommand::Adopt(link, fd, nodelay, session));
         self.with_replication(outgoing, |replication| replication.synchronise(link, replica_info, from, &said));
     }
 }
 
 impl ReplicationDriver {
-    /// Notes that the data cores were told to delete keys: [`Controller::emptied`] is to follow.
-    pub(crate) fn begin_emptying(&mut self) {
-        self.emptying += 1;
-    }
-
-    /// Returns whether stores are being made of a primary's snapshot.
-    pub(crate) fn makes_stores(&self) -> bool {
-        self.loader.is_some() || self.loaded.is_some() || self.replacing.is_some()
-    }
-
-    /// Wakes the bus core.
-    pub(crate) fn wake(&self) {
-        self.waker.ring();
-    }
-
-    /// The data's state, for the control plane.
-    pub(crate) fn state_for_cluster(&self, writes_paused: bool, manual_failover: bool) -> cluster::Replication {
-        let upstream = self.replication.upstream();
-        // An operator who chose to skip keys and then runs CLUSTER FAILOVER accepts losing them.
-        let accepts_loss = manual_failover
-            && self.replication.has_data()
-            && self.replication.divergence_cause() == Some(Cause::Skipped);
-        cluster::Replication {
-            offset: if accepts_loss { self.replication.offset() } else { self.replication.offset_of_data() },
-            data_missing: !self.replication.has_data(),
-            primary_silent_ms: upstream.and_then(|upstream| upstream.silent_for(now().mono_ms)),
-            link_up: upstream.map_or_else(|| self.replication.online_replicas() > 0, |upstream| upstream.is_up()),
-            writes_paused,
-        }
-    }
-
     fn keep(&mut self, bytes: &[u8], open: impl FnOnce() -> io::Result<File>) -> io::Result<()> {
         let file = match &mut self.kept {
             Some(file) => file,

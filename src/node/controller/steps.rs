@@ -1,6 +1,5 @@
 //! Steps that the controller takes with all data cores: it asks each, and goes on when the last has answered.
 
-use super::pause;
 use super::slot_migration::{ExportStep, ImportStep};
 use super::{Controller, now};
 use crate::base::ids::{ClientId, QueryId};
@@ -8,34 +7,34 @@ use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::replica_links::StreamCommand;
 use crate::data::plane::message::query::{Answer, BusCommand, Query};
 use crate::data::plane::message::{Message, Notice, ThreadId};
+use crate::node::controller::fan_out::{Answers, BarrierStatus};
+use crate::node::controller::requester::Requester;
 use crate::node::http::Figures;
 use crate::replication::LinkId;
 use crate::replication::primary::DiskWait;
+use crate::slot::Slot;
 use std::sync::mpsc::Sender;
 
-/// Something that goes on when all data cores have answered.
-pub(crate) struct Pending {
-    missing: usize,
-    sum: u64,
-    then: Then,
-}
-
+/// A continuation. "The sum" is the total of the counts in the cores' answers.
+#[derive(Default)]
 pub(crate) enum Then {
     /// Give this reply to the core that asked.
-    Reply(ThreadId, QueryId, Vec<u8>),
+    Reply(Requester, Vec<u8>),
     /// The same for a CLUSTER command, whose core may not have heard yet what it has changed.
-    ReplyAfterChanges(ThreadId, QueryId, Vec<u8>),
+    ReplyAfterChanges(Requester, Vec<u8>),
     /// The data cores go by a new limit for clients: the largest are closed until the rest are within it; then the core
     /// that asked is told that all is done. So many were closed when last asked; the sum is how many are now.
-    Evicted(ThreadId, QueryId, Option<u64>),
+    Evicted(Requester, Option<u64>),
     /// Everybody has slept: the core that asked for it may go on.
-    Slept(ThreadId, QueryId),
+    Slept(Requester),
     /// What it did at once has come here.
     Awake,
     /// Execute this CLUSTER command; the sum is the number of keys it depends on.
-    Cluster(ThreadId, QueryId, Box<BusCommand>),
-    /// A step of this round on the way to data that stands still.
-    Pause(u64, pause::Step),
+    Cluster(Requester, Box<BusCommand>),
+    /// Writes are paused and drained.
+    WritesDrained,
+    /// Answer CLIENT PAUSE: the primary's stream is drained.
+    StreamDrained(Requester),
     /// That core may write again, which was stopped: what follows from the stop has been told.
     StopNoticed(ThreadId, u64),
     /// The data cores go by the node's state that they were told.
@@ -74,60 +73,38 @@ pub(crate) enum Then {
     Strays,
     /// The append-only log has all that it is to have.
     CloseLog,
-    /// The data cores have sent what they have logged: this goes on when that has left the sequencer.
-    Logged(Box<Then>),
+
     /// The data cores' figures are for the HTTP endpoint.
     Scraped(Sender<Figures>, Figures),
-    /// Nothing.
+    #[default]
     Nothing,
 }
 
 impl Controller {
-    /// Asks all data cores.
-    pub(super) fn ask_all(&mut self, query: &Query, then: Then, outgoing: &mut Outgoing) {
-        self.ask_all_but(None, query, then, outgoing);
-    }
-
-    /// Asks all data cores but one.
-    pub(super) fn ask_all_but(&mut self, spared: Option<ThreadId>, query: &Query, then: Then, outgoing: &mut Outgoing) {
-        let cores = (0..self.cores as u16).map(ThreadId).filter(|core| Some(*core) != spared);
-        let missing = cores.clone().count();
-        if missing == 0 {
-            return self.go_on(then, 0, outgoing);
-        }
-        self.last.0 += 1;
-        self.pending.insert(self.last, Pending { missing, sum: 0, then });
-        outgoing.messages.extend(cores.map(|core| (core, Message::Ask(self.last, query.clone()))));
-    }
-
-    /// Has all data cores do something, and wakes the bus core for no answer.
-    pub(super) fn tell_all(&self, query: &Query, outgoing: &mut Outgoing) {
-        let cores = (0..self.cores as u16).map(ThreadId);
-        outgoing.messages.extend(cores.map(|core| (core, Message::Ask(QueryId::UNANSWERED, query.clone()))));
-    }
-
     /// All data cores have answered.
-    pub(super) fn go_on(&mut self, then: Then, sum: u64, outgoing: &mut Outgoing) {
+    pub(super) fn go_on(&mut self, then: Then, answers: Answers, outgoing: &mut Outgoing) {
+        let sum = sum(&answers);
         match then {
-            Then::Reply(to, number, bytes) => outgoing.push((to, Message::Answer(number, Answer::Reply(Ok(bytes))))),
-            Then::ReplyAfterChanges(to, number, bytes) => {
-                outgoing.push((to, Message::Answer(number, Answer::ReplyAfterChanges(bytes))));
-            }
-            Then::Evicted(to, number, Some(before)) if sum == before => {
-                self.go_on(Then::Reply(to, number, b"+OK\r\n".to_vec()), 0, outgoing);
-            }
+            Then::Reply(requester, bytes) => requester.reply(bytes, outgoing),
+            Then::ReplyAfterChanges(requester, bytes) => requester.answer(Answer::ReplyAfterChanges(bytes), outgoing),
+            Then::Evicted(requester, Some(before)) if sum == before => requester.ok(outgoing),
             // A core closes what is the largest of the node: when it has, another's may be.
-            Then::Evicted(to, number, _) => {
-                self.ask_all(&Query::EvictClients, Then::Evicted(to, number, Some(sum)), outgoing);
+            Then::Evicted(requester, _) => {
+                self.cores.ask_all(&Query::EvictClients, Then::Evicted(requester, Some(sum)), outgoing);
             }
-            Then::Slept(to, number) => {
-                outgoing.push((to, Message::Answer(number, Answer::Done)));
-                self.ask_all(&Query::Barrier, Then::Awake, outgoing);
+            Then::Slept(requester) => {
+                requester.answer(Answer::Done, outgoing);
+                self.cores.ask_all(&Query::Barrier, Then::Awake, outgoing);
             }
             Then::Awake => outgoing.streams.push(StreamCommand::HoldAll(false)),
-            Then::Cluster(from, number, command) => self.cluster_command(from, number, &command, sum, outgoing),
-            Then::StopNoticed(to, number) => outgoing.push((to, Message::Tell(Notice::WasStopped(number)))),
-            Then::Pause(round, step) => self.advance_pause(round, step, outgoing),
+            Then::Cluster(requester, command) => self.cluster_command(requester, &command, sum, outgoing),
+            Then::StopNoticed(core, number) => outgoing.push((core, Message::Tell(Notice::WasStopped(number)))),
+            Then::WritesDrained => {
+                self.pause.mark_drained();
+                self.writes_stand_still(outgoing);
+                self.advance_shutdown(outgoing);
+            }
+            Then::StreamDrained(requester) => requester.answer(Answer::Done, outgoing),
             Then::Emptied => self.emptied(outgoing),
             Then::Stood => {
                 self.with_replication(outgoing, |replication| replication.stood());
@@ -137,12 +114,12 @@ impl Controller {
                 self.wait_for_replicas(client, wanted, timeout, answered, outgoing);
             }
             Then::WaitForDisks(client, wait) => self.ask_own_disk(client, wait, outgoing),
-            Then::SyncLog(offset) => self.sync_stream(offset),
+            Then::SyncLog(offset) => self.aof.sync_stream(offset),
             Then::SavePoint => self.check_save_points(sum, outgoing),
             Then::Save(number) => self.cut_for_file(number, sum, outgoing),
             Then::Counted => self.with_replication(outgoing, |replication| replication.counted(sum)),
-            Then::Keys(number) => self.keys_counted(number, sum),
-            Then::Populated => self.slots_told(outgoing),
+            Then::Keys(number) => self.rdb.keys_counted(number, sum),
+            Then::Populated => self.slots_told(slots(&answers), outgoing),
             Then::KeysAreThere => self.keys_are_there(sum, outgoing),
             Then::Loaded => self.nothing_has_changed(sum),
             Then::Import(number, step) => self.import_step(number, step, sum, outgoing),
@@ -152,48 +129,64 @@ impl Controller {
                 self.slots_arrived();
             }
             Then::LostSlotsDropped => self.lost_slots_dropped(outgoing),
-            Then::Strays => {
-                let slots = self.loading.take_populated();
-                self.with_cluster(outgoing, |cluster| cluster.find_strays(slots, now()));
+            Then::Strays => self.with_cluster(outgoing, |cluster| cluster.find_strays(slots(&answers), now())),
+            Then::CloseLog => {
+                self.with_replication(outgoing, |replication| replication.drain_log());
+                self.aof.close_log();
             }
-            Then::CloseLog => self.close_log(outgoing),
-            Then::Logged(then) => {
-                self.behind_log.push_back((self.replication_driver.replication.sequencer().taken(), *then));
-                self.go_on_after_log(outgoing);
+            Then::Scraped(to, mut figures) => {
+                figures.answers.extend(answers);
+                _ = to.send(figures);
             }
-            Then::Scraped(to, figures) => _ = to.send(figures),
             Then::Nothing => {}
         }
     }
 
-    /// Takes a data core's answer.
-    pub(super) fn core_answered(&mut self, from: ThreadId, number: QueryId, answer: Answer, outgoing: &mut Outgoing) {
-        let Some(pending) = self.pending.get_mut(&number) else { return };
-        pending.missing -= 1;
-        match (answer, &mut pending.then) {
-            (answer, Then::Scraped(_, figures)) => _ = figures.answers.insert(from, answer),
-            (Answer::Count(count) | Answer::Scan(count, _), _) => pending.sum += count,
-            (Answer::Counts(slots), _) => self.loading.populated.extend(slots),
-            _ => {}
+    pub(super) fn core_answered(&mut self, core: ThreadId, id: QueryId, answer: Answer, outgoing: &mut Outgoing) {
+        match self.cores.record(id, (core, answer), self.replication.sequencer().taken(), outgoing) {
+            BarrierStatus::Waiting => {}
+            BarrierStatus::Flushed => self.go_on_after_log(outgoing),
+            BarrierStatus::Complete(then, answers) => self.go_on(then, answers, outgoing),
         }
-        if pending.missing > 0 {
-            return;
-        }
-        let Some(Pending { sum, then, .. }) = self.pending.remove(&number) else { return };
-        self.go_on(then, sum, outgoing);
-    }
-
-    /// Goes on when all that the data cores have logged by now is in the stream and with the append-only log. Not for a
-    /// transaction: the log may be waiting for its stores.
-    pub(super) fn after_log(&mut self, then: Then, outgoing: &mut Outgoing) {
-        self.ask_all(&Query::Barrier, Then::Logged(Box::new(then)), outgoing);
     }
 
     /// Goes on with what has waited for the sequencer.
     pub(super) fn go_on_after_log(&mut self, outgoing: &mut Outgoing) {
-        let released = self.replication_driver.replication.sequencer().released();
-        while let Some((_, then)) = self.behind_log.pop_front_if(|(batches, _)| *batches <= released) {
-            self.go_on(then, 0, outgoing);
+        let released = self.replication.sequencer().released();
+        while let Some(then) = self.cores.pop_sequenced(released) {
+            self.go_on(then, Answers::new(), outgoing);
         }
     }
+
+    /// Applies CLIENT PAUSE to the primary's stream, as Redis does. The stream is held here, not on the data cores, because
+    /// snapshots, role changes and shutdown wait for whatever those have received.
+    pub(super) fn pause_stream(&mut self, until: Option<u64>, outgoing: &mut Outgoing) {
+        self.stream_paused_until = until;
+        self.with_replication(outgoing, |replication| replication.set_clients_paused(until.is_some()));
+    }
+
+    /// Expires CLIENT PAUSE, and runs the continuations that no longer need to wait for the stream.
+    pub(super) fn advance_client_pause(&mut self, outgoing: &mut Outgoing) {
+        if self.stream_paused_until.is_some_and(|until| until <= now().unix_ms) {
+            self.pause_stream(None, outgoing);
+        }
+        if self.stream_paused_until.is_none() || !self.replication.is_executing() {
+            while let Some(then) = self.cores.pop_stream_waiter() {
+                self.go_on(then, Answers::new(), outgoing);
+            }
+        }
+    }
+}
+
+fn sum(answers: &Answers) -> u64 {
+    let counts = answers.iter().map(|(_, answer)| match answer {
+        Answer::Count(count) | Answer::Scan(count, _) => *count,
+        _ => 0,
+    });
+    counts.sum()
+}
+
+fn slots(answers: &Answers) -> Vec<Slot> {
+    let numbers = answers.iter().flat_map(|(_, answer)| if let Answer::Counts(all) = answer { &all[..] } else { &[] });
+    numbers.filter_map(|slot| Slot::new(u16::try_from(*slot).ok()?)).collect()
 }

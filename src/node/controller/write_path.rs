@@ -7,23 +7,21 @@ use crate::cores::commit::WritePath;
 impl Controller {
     /// Detaches the write path, unless something here has to see each batch.
     pub(super) fn detach_write_path(&mut self, socket_of: SocketOf<'_>) -> Option<WritePath> {
-        let is_busy =
-            !self.pending.is_empty() || !self.behind_log.is_empty() || self.ending.is_some() || self.is_loading();
+        let is_busy = self.cores.needs_log() || self.shutdown.is_active() || self.loading.is_loading();
         if is_busy
-            || !self.data_cores.moves.is_empty()
+            || self.data_cores.has_moves()
             || !self.confirmer.is_idle()
             || !self.aof.may_be_delegated(&self.config)
         {
             return None;
         }
-        let log = self.replication_driver.replication.detach_log(socket_of)?;
-        let (aof, aof_db) = self.aof.delegate();
-        Some(WritePath { log, aof, aof_db, ordered: std::mem::take(&mut self.aof.recorded) })
+        let log = self.replication.detach_log(socket_of)?;
+        let (aof, aof_db, ordered) = self.aof.delegate();
+        Some(WritePath { log, aof, aof_db, ordered })
     }
 
     pub(super) fn attach_write_path(&mut self, path: WritePath, outgoing: &mut Outgoing) {
-        self.aof.recorded = path.ordered;
-        self.aof.reclaim(path.aof_db);
+        self.aof.reclaim(path.aof_db, path.ordered);
         self.with_replication(outgoing, |replication| replication.attach_log(path.log));
     }
 }

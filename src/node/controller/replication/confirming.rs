@@ -8,7 +8,7 @@ use crate::cluster::lease::Tenure;
 use crate::contract::ack_policy::{AckPolicy, Shortfall};
 use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::{Message, Notice, ThreadId};
-use crate::node::controller::{Controller, now};
+use crate::node::controller::now;
 use std::collections::VecDeque;
 
 /// The mark of the numbers under which the log's writer is asked for these; no client has it.
@@ -27,7 +27,7 @@ pub struct Confirmer {
     placed: Vec<VecDeque<Question>>,
     /// The last sync that was asked for, and the last that is done.
     syncs: u64,
-    pub(super) synced: u64,
+    synced: u64,
 }
 
 struct Question {
@@ -45,81 +45,71 @@ impl Confirmer {
     pub fn is_idle(&self) -> bool {
         self.unplaced.is_empty() && now().mono_ms >= self.active_until
     }
-}
 
-impl Controller {
-    /// Takes a data core's question.
-    pub(crate) fn confirm(&mut self, core: ThreadId, ticket: u64, policy: AckPolicy, outgoing: &mut Outgoing) {
-        let now = now();
-        if self.part.as_mut().is_some_and(|part| part.cluster.want_lease(now)) {
-            self.with_cluster(outgoing, |cluster| cluster.renew_lease_now(now));
-        }
-        let deadline = now.mono_ms + self.config.number::<u64>("ack-timeout");
-        let question = Question { core, ticket, policy, deadline, offset: 0, sync: 0 };
-        self.confirmer.unplaced.push_back((self.replication_driver.replication.received_batches(), question));
-        self.confirmer.active_until = now.mono_ms + ACTIVE_MS;
+    /// Queues a request that covers each core's log up to its entry in `batches`.
+    pub fn push(&mut self, core: ThreadId, ticket: u64, policy: AckPolicy, batches: Vec<u64>, timeout: u64, now: u64) {
+        let request = Question { core, ticket, policy, deadline: now + timeout, offset: 0, sync: 0 };
+        self.unplaced.push_back((batches, request));
+        self.active_until = now + ACTIVE_MS;
     }
 
-    /// Answers the questions that are met, or have waited long enough.
-    pub(crate) fn answer_confirmations(&mut self, outgoing: &mut Outgoing) {
-        self.ask_replicas_and_disk(outgoing);
-        if self.confirmer.placed.is_empty() {
-            return;
+    /// Returns the policy of the oldest request if `sequenced` covers its batches.
+    pub fn next_sequenced(&self, sequenced: &[u64]) -> Option<AckPolicy> {
+        let (batches, request) = self.unplaced.front()?;
+        batches.iter().zip(sequenced).all(|(batch, last)| batch <= last).then_some(request.policy)
+    }
+
+    /// Makes the oldest request wait for acknowledgements of `offset` and for the next fsync.
+    pub fn await_acks(&mut self, offset: u64) {
+        let Some((_, request)) = self.unplaced.pop_front() else { return };
+        let request = Question { offset, sync: self.syncs + 1, ..request };
+        match self.placed.iter_mut().find(|queue| queue[0].policy == request.policy) {
+            Some(queue) => queue.push_back(request),
+            None => self.placed.push([request].into()),
         }
-        let (now, mut placed) = (now(), std::mem::take(&mut self.confirmer.placed));
-        let tenure = self.part.as_mut().map_or(Tenure::Unleased, |part| part.cluster.tenure(now));
-        for questions in &mut placed {
-            while let Some(question) = questions.front() {
-                let verdict = self.judge(question, tenure);
-                if verdict.is_err_and(|shortfall| shortfall != Shortfall::Deposed) && now.mono_ms < question.deadline {
+    }
+
+    pub fn awaits_acks(&self) -> bool {
+        !self.placed.is_empty()
+    }
+
+    pub fn next_sync_ticket(&mut self) -> u64 {
+        self.syncs += 1;
+        self.syncs | FOR_POLICY
+    }
+
+    pub fn on_synced(&mut self, sync: u64) {
+        self.synced = self.synced.max(sync);
+    }
+
+    /// Answers the requests that are decided. `acks` counts the replicas that have an offset in memory and on disk.
+    pub fn answer(&mut self, lease: Tenure, acks: impl Fn(u64) -> (usize, usize), now: u64, outgoing: &mut Outgoing) {
+        for queue in &mut self.placed {
+            while let Some(request) = queue.front() {
+                let verdict = check(request.policy, acks(request.offset), self.synced >= request.sync, lease);
+                if verdict.is_err_and(|shortfall| shortfall != Shortfall::Deposed) && now < request.deadline {
                     break;
                 }
-                outgoing.push((question.core, Message::Tell(Notice::Confirmed(question.ticket, verdict))));
-                questions.pop_front();
+                outgoing.push((request.core, Message::Tell(Notice::Confirmed(request.ticket, verdict))));
+                queue.pop_front();
             }
         }
-        placed.retain(|questions| !questions.is_empty());
-        self.confirmer.placed = placed;
+        self.placed.retain(|queue| !queue.is_empty());
     }
+}
 
-    /// Asks about the batches that have their places by now.
-    pub(crate) fn ask_replicas_and_disk(&mut self, outgoing: &mut Outgoing) {
-        let mut wants_sync = false;
-        let is_placed =
-            |came: &[u64], recorded: &[u64]| came.iter().zip(recorded).all(|(came, recorded)| came <= recorded);
-        while let Some((_, mut question)) =
-            self.confirmer.unplaced.pop_front_if(|(came, _)| is_placed(came, &self.aof.recorded))
-        {
-            if question.policy.needs_replicas() {
-                self.with_replication(outgoing, |replication| question.offset = replication.offset_to_confirm());
-            }
-            (question.sync, wants_sync) = (self.confirmer.syncs + 1, wants_sync || question.policy.disk);
-            match self.confirmer.placed.iter_mut().find(|questions| questions[0].policy == question.policy) {
-                Some(questions) => questions.push_back(question),
-                None => self.confirmer.placed.push([question].into()),
-            }
-        }
-        if wants_sync {
-            self.confirmer.syncs += 1;
-            self.aof.ask_synced(self.confirmer.syncs | FOR_POLICY);
-        }
-    }
-
-    fn judge(&self, question: &Question, tenure: Tenure) -> Result<(), Shortfall> {
-        let (replication, policy) = (&self.replication_driver.replication, question.policy);
-        let (replicas, disks) = replication.count_acks(question.offset, tenure != Tenure::Unleased);
-        if replication.is_replica() || tenure == Tenure::Lost {
-            Err(Shortfall::Deposed)
-        } else if replicas < policy.replicas.into() {
-            Err(Shortfall::Replicas(replicas, policy.replicas))
-        } else if disks < policy.replica_disks.into() {
-            Err(Shortfall::ReplicaDisks(disks, policy.replica_disks))
-        } else if policy.disk && self.confirmer.synced < question.sync {
-            Err(Shortfall::Disk)
-        } else if tenure == Tenure::InDoubt {
-            Err(Shortfall::Lease)
-        } else {
-            Ok(())
-        }
+fn check(policy: AckPolicy, (replicas, disks): (usize, usize), synced: bool, lease: Tenure) -> Result<(), Shortfall> {
+    if lease == Tenure::Lost {
+        Err(Shortfall::Deposed)
+    } else if replicas < policy.replicas.into() {
+        Err(Shortfall::Replicas(replicas, policy.replicas))
+    } else if disks < policy.replica_disks.into() {
+        Err(Shortfall::ReplicaDisks(disks, policy.replica_disks))
+    } else if policy.disk && !synced {
+        Err(Shortfall::Disk)
+    } else if lease == Tenure::InDoubt {
+        Err(Shortfall::Lease)
+    } else {
+        Ok(())
     }
 }

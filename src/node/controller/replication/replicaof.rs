@@ -1,60 +1,47 @@
 //! REPLICAOF, and what else makes this node a replica or a primary.
 
-use crate::base::ids::QueryId;
 use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::query::BusCommand;
-use crate::data::plane::message::{Message, Notice, ThreadId};
-use crate::node::controller::{Controller, answer};
+use crate::data::plane::message::{Message, Notice};
+use crate::node::controller::requester::Requester;
+use crate::node::controller::{Controller, Handled, parse_number};
 use crate::resp::Error;
 
 impl Controller {
-    /// REPLICAOF.
-    pub(crate) fn replicaof(&mut self, from: ThreadId, number: QueryId, command: &BusCommand, outgoing: &mut Outgoing) {
-        let refused = |error: &str| Err(Error::new(error.to_owned()));
+    /// Executes REPLICAOF.
+    pub(crate) fn replicaof(&mut self, requester: Requester, command: &BusCommand, outgoing: &mut Outgoing) -> Handled {
         if self.config.flag("cluster-enabled") {
-            return answer(from, number, command, outgoing, |_| refused("ERR REPLICAOF not allowed in cluster mode."));
+            return Err(Error::new("ERR REPLICAOF not allowed in cluster mode."));
         }
         let (host, port) = (&command.args[1], &command.args[2]);
         if host.eq_ignore_ascii_case(b"no") && port.eq_ignore_ascii_case(b"one") {
-            return self.copy(None, Some((from, number)), outgoing);
+            self.copy(None, Some(requester), outgoing);
+            return Ok(());
         }
-        if self.replication_driver.replication.is_failing_over() {
-            return answer(from, number, command, outgoing, |_| {
-                refused("ERR REPLICAOF not allowed while failing over.")
-            });
+        if self.replication.is_failing_over() {
+            return Err(Error::new("ERR REPLICAOF not allowed while failing over."));
         }
         let host = String::from_utf8_lossy(host).into_owned();
-        let port = std::str::from_utf8(port).ok().and_then(|text| text.parse::<i64>().ok());
-        let port = match port {
-            None => return answer(from, number, command, outgoing, |_| Err(Error::NotAnInteger)),
-            Some(port) => u16::try_from(port),
-        };
-        let Ok(port) = port else {
-            return answer(from, number, command, outgoing, |_| refused("ERR Invalid master port"));
-        };
-        let upstream = self.replication_driver.replication.upstream();
-        if upstream.is_some_and(|upstream| upstream.host().eq_ignore_ascii_case(&host) && upstream.port() == port) {
-            return answer(from, number, command, outgoing, |reply| {
-                reply.simple("OK Already connected to specified master");
-                Ok(())
-            });
+        let port = u16::try_from(parse_number::<i64>(port)?).map_err(|_| Error::new("ERR Invalid master port"))?;
+        match self
+            .replication
+            .upstream()
+            .is_some_and(|old| old.host().eq_ignore_ascii_case(&host) && old.port() == port)
+        {
+            true => requester.reply("+OK Already connected to specified master\r\n", outgoing),
+            false => self.copy(Some((host, port)), Some(requester), outgoing),
         }
-        self.copy(Some((host, port)), Some((from, number)), outgoing);
+        Ok(())
     }
 
     /// Copies that node from now on, or nobody; answers the command when it is so.
-    pub(crate) fn copy(
-        &mut self,
-        primary: Option<(String, u16)>,
-        command: Option<(ThreadId, QueryId)>,
-        outgoing: &mut Outgoing,
-    ) {
+    pub(crate) fn copy(&mut self, primary: Option<(String, u16)>, command: Option<Requester>, outgoing: &mut Outgoing) {
         self.config.set_primary(primary.clone());
-        if let Some((from, number)) = command {
+        if let Some(Requester { core, id }) = command {
             // To hear its primary out, a node needs its stores; to become a replica, only that a transaction lets it.
-            let leaves = primary.is_none() && self.replication_driver.replication.is_replica();
-            let notice = if leaves { Notice::LetGo(number) } else { Notice::ChangesRole(number) };
-            outgoing.push((from, Message::Tell(notice)));
+            let leaves = primary.is_none() && self.replication.is_replica();
+            let notice = if leaves { Notice::LetGo(id) } else { Notice::ChangesRole(id) };
+            outgoing.push((core, Message::Tell(notice)));
         }
         self.replication_driver.pending.extend(command);
         // What the node has itself is loaded first; then it asks to go on from there.

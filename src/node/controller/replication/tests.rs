@@ -12,7 +12,7 @@ use crate::data::plane::message::{GlobalOp, Message, Notice, ThreadId};
 use crate::data::plane::registry::Registry;
 use crate::data::plane::testing::{Node, encode, encode_words, next_moment};
 use crate::data::store::Progress;
-use crate::node::controller::rdb::header;
+use crate::node::controller::rdb::header::header;
 use crate::node::controller::replication::target;
 use crate::node::controller::replication::windows::{make_round, spread};
 use crate::replication::SnapshotFacts;

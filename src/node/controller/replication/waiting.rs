@@ -2,104 +2,78 @@
 //! what this node's disk has to the writer of its append-only log.
 
 use super::confirming::FOR_POLICY;
-use crate::base::ids::{ClientId, QueryId};
+use crate::base::ids::ClientId;
+use crate::cluster::lease::Tenure;
+use crate::contract::ack_policy::AckPolicy;
 use crate::cores::bus::driver::Outgoing;
-use crate::data::plane::message::query::{Answer, BusCommand, Query};
-use crate::data::plane::message::{Message, ThreadId};
-use crate::node::controller::{Controller, Then};
+use crate::data::plane::message::ThreadId;
+use crate::data::plane::message::query::{BusCommand, Query};
+use crate::node::controller::aof::state::OWN_STREAM;
+use crate::node::controller::requester::Requester;
+use crate::node::controller::{Controller, Then, now, parse_number};
 use crate::replication::primary::{DiskWait, OwnDisk};
 use crate::resp::Error;
 
 const NO_LOG: &str = "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.";
 
-/// The number by which a replica asks for itself; no client has it.
-const OWN_STREAM: u64 = u64::MAX;
-
 impl Controller {
     /// WAIT: what its client has written so far has come here before all data cores have answered.
-    pub(in crate::node::controller) fn wait(
-        &mut self,
-        from: ThreadId,
-        number: QueryId,
-        command: &BusCommand,
-        outgoing: &mut Outgoing,
-    ) {
-        let integer = |place: usize| std::str::from_utf8(&command.args[place]).ok().and_then(|text| text.parse().ok());
+    pub(crate) fn wait(&mut self, requester: Requester, command: &BusCommand, outgoing: &mut Outgoing) {
+        let integer = |index: usize| parse_number::<i64>(&command.args[index]);
         let (wanted, timeout): (i64, u64) = (integer(1).unwrap_or(0), integer(2).unwrap_or(0) as u64);
         let wanted = usize::try_from(wanted).unwrap_or(0);
-        self.replication_driver.waiting.insert(command.client.0, (from, number));
+        self.replication_driver.waiting.insert(command.client.0, requester);
         self.after_writes_of(command, Then::Wait(command.client, wanted, timeout, command.answered_ns), outgoing);
     }
 
     /// `WAITAOF own replicas timeout`
-    pub(in crate::node::controller) fn wait_for_disks(
-        &mut self,
-        from: ThreadId,
-        number: QueryId,
-        command: &BusCommand,
-        outgoing: &mut Outgoing,
-    ) {
-        let integer = |place: usize| {
-            std::str::from_utf8(&command.args[place]).ok().and_then(|text| text.parse::<u64>().ok()).unwrap_or(0)
-        };
-        let wait = DiskWait {
-            own: integer(1) > 0,
-            replicas: integer(2) as usize,
-            timeout: integer(3),
-            answered: command.answered_ns,
-        };
+    pub(crate) fn wait_for_disks(&mut self, requester: Requester, command: &BusCommand, outgoing: &mut Outgoing) {
+        let [own, replicas, timeout] = [1, 2, 3].map(|index| parse_number::<u64>(&command.args[index]).unwrap_or(0));
+        let wait = DiskWait { own: own > 0, replicas: replicas as usize, timeout, answered: command.answered_ns };
         if wait.own && self.aof.is_off() {
-            return outgoing.push((from, Message::Answer(number, Answer::Reply(Err(Error::new(NO_LOG))))));
+            return requester.fail(Error::new(NO_LOG), outgoing);
         }
-        self.replication_driver.waiting.insert(command.client.0, (from, number));
+        self.replication_driver.waiting.insert(command.client.0, requester);
         self.after_writes_of(command, Then::WaitForDisks(command.client, wait), outgoing);
     }
 
     /// Goes on when all is logged that the client of a command has written. A transaction waits for nothing.
     fn after_writes_of(&mut self, command: &BusCommand, then: Then, outgoing: &mut Outgoing) {
         match command.keys {
-            Some(_) => self.ask_all(&Query::Barrier, then, outgoing),
-            None => self.after_log(then, outgoing),
+            Some(_) => self.cores.ask_all(&Query::Barrier, then, outgoing),
+            None => self.cores.drain(&[], then, outgoing),
         }
     }
 
     /// All that the client wrote has been logged: the log's writer is asked first, so that its answer can be told.
-    pub(in crate::node::controller) fn ask_own_disk(
-        &mut self,
-        client: ClientId,
-        wait: DiskWait,
-        outgoing: &mut Outgoing,
-    ) {
-        if !self.replication_driver.waiting.contains_key(&client.0) {
-            return;
+    pub(crate) fn ask_own_disk(&mut self, client: ClientId, wait: DiskWait, outgoing: &mut Outgoing) {
+        if self.replication_driver.waiting.contains_key(&client.0) {
+            self.await_local_sync(client.0, wait, outgoing);
         }
-        self.aof.waits.insert(client.0, wait);
-        if self.aof.is_off() {
-            self.log_synced(&[client.0], false, outgoing);
-        } else {
-            self.aof.ask_synced(client.0);
+    }
+
+    pub(crate) fn await_local_sync(&mut self, ticket: u64, wait: DiskWait, outgoing: &mut Outgoing) {
+        self.replication_driver.disk_waits.insert(ticket, wait);
+        match self.aof.is_off() {
+            true => self.log_synced(&[ticket], false, outgoing),
+            false => self.aof.ask_synced(ticket),
         }
     }
 
     /// The log's writer tells whether all is on the disk that came before these clients asked.
-    pub(in crate::node::controller) fn log_synced(
-        &mut self,
-        tickets: &[u64],
-        is_synced: bool,
-        outgoing: &mut Outgoing,
-    ) {
+    pub(crate) fn log_synced(&mut self, tickets: &[u64], is_synced: bool, outgoing: &mut Outgoing) {
         for ticket in tickets {
             if *ticket == OWN_STREAM {
-                if let Some(offset) = self.aof.stream_offset.take_if(|_| is_synced) {
+                if is_synced && let Some(offset) = self.aof.take_stream_offset() {
                     self.with_replication(outgoing, |replication| replication.stream_on_disk(offset));
                 }
                 continue;
             }
             if ticket & FOR_POLICY != 0 {
-                self.confirmer.synced = self.confirmer.synced.max(if is_synced { ticket & !FOR_POLICY } else { 0 });
+                self.confirmer.on_synced(if is_synced { ticket & !FOR_POLICY } else { 0 });
                 continue;
             }
-            let asked = self.aof.waits.remove(ticket);
+            let asked = self.replication_driver.disk_waits.remove(ticket);
             self.with_replication(outgoing, |replication| match asked {
                 Some(DiskWait { own, replicas, timeout, answered }) => {
                     let own = OwnDisk { wanted: own, has_it: is_synced };
@@ -111,33 +85,24 @@ impl Controller {
         }
     }
 
-    /// A replica's log has what its primary sent up to this offset: its disk is to have it, too. With `appendfsync no` the
-    /// writer answers when that has changed.
-    pub(in crate::node::controller) fn sync_stream(&mut self, offset: u64) {
-        if !self.aof.is_off() {
-            self.aof.stream_offset = Some(offset);
-            self.aof.ask_synced(OWN_STREAM);
-        }
-    }
-
     /// There is no log any more that clients could wait for.
-    pub(in crate::node::controller) fn end_waits_for_log(&mut self, outgoing: &mut Outgoing) {
-        let asked = std::mem::take(&mut self.aof.waits).into_iter().filter(|(_, wait)| wait.own);
-        let waiting = self.replication_driver.replication.waits_for_own_disk();
+    pub(crate) fn end_waits_for_log(&mut self, outgoing: &mut Outgoing) {
+        let asked = std::mem::take(&mut self.replication_driver.disk_waits).into_iter().filter(|(_, wait)| wait.own);
+        let waiting = self.replication.waits_for_own_disk();
         for client in asked.map(|(client, _)| client).chain(waiting) {
             self.end_wait(ClientId(client), Some(Error::new(NO_LOG)), outgoing);
         }
     }
 
     /// Answers a client that has waited.
-    pub(in crate::node::controller) fn waited(&mut self, ticket: u64, reply: &str, outgoing: &mut Outgoing) {
-        if let Some((to, number)) = self.replication_driver.waiting.remove(&ticket) {
-            outgoing.push((to, Message::Answer(number, Answer::Reply(Ok(reply.as_bytes().to_vec())))));
+    pub(crate) fn waited(&mut self, ticket: u64, reply: &str, outgoing: &mut Outgoing) {
+        if let Some(requester) = self.replication_driver.waiting.remove(&ticket) {
+            requester.reply(reply, outgoing);
         }
     }
 
     /// All that the client wrote has been logged.
-    pub(in crate::node::controller) fn wait_for_replicas(
+    pub(crate) fn wait_for_replicas(
         &mut self,
         client: ClientId,
         wanted: usize,
@@ -151,28 +116,61 @@ impl Controller {
     }
 
     /// Answers a client that is not to wait for replicas any more: with this error, or with how many have what it wrote.
-    pub(in crate::node::controller) fn end_wait(
-        &mut self,
-        client: ClientId,
-        error: Option<Error>,
-        outgoing: &mut Outgoing,
-    ) {
-        if let Some(wait) = self.aof.waits.get_mut(&client.0) {
+    pub(crate) fn end_wait(&mut self, client: ClientId, error: Option<Error>, outgoing: &mut Outgoing) {
+        if let Some(wait) = self.replication_driver.disk_waits.get_mut(&client.0) {
             (wait.own, wait.replicas) = (false, 0);
         }
         let Some(error) = error else {
             return self.with_replication(outgoing, |replication| replication.end_wait(client.0));
         };
-        if let Some((to, number)) = self.replication_driver.waiting.remove(&client.0) {
-            self.replication_driver.replication.wait_no_more(client.0);
-            outgoing.push((to, Message::Answer(number, Answer::Reply(Err(error)))));
+        if let Some(requester) = self.replication_driver.waiting.remove(&client.0) {
+            self.replication.wait_no_more(client.0);
+            requester.fail(error, outgoing);
         }
     }
 
     /// The client is gone that waited.
-    pub(in crate::node::controller) fn wait_no_more(&mut self, client: ClientId) {
-        self.aof.waits.remove(&client.0);
+    pub(crate) fn wait_no_more(&mut self, client: ClientId) {
+        self.replication_driver.disk_waits.remove(&client.0);
         self.replication_driver.waiting.remove(&client.0);
-        self.replication_driver.replication.wait_no_more(client.0);
+        self.replication.wait_no_more(client.0);
+    }
+
+    /// Queues a data core's request to confirm replies under `policy`.
+    pub(crate) fn confirm(&mut self, core: ThreadId, ticket: u64, policy: AckPolicy, outgoing: &mut Outgoing) {
+        let now = now();
+        if self.part.as_mut().is_some_and(|part| part.cluster.want_lease(now)) {
+            self.with_cluster(outgoing, |cluster| cluster.renew_lease_now(now));
+        }
+        let (batches, timeout) = (self.replication.received_batches(), self.config.number("ack-timeout"));
+        self.confirmer.push(core, ticket, policy, batches, timeout, now.mono_ms);
+    }
+
+    /// Answers the confirmation requests that are satisfied or have timed out.
+    pub(crate) fn answer_confirmations(&mut self, outgoing: &mut Outgoing) {
+        self.ask_replicas_and_disk(outgoing);
+        if self.confirmer.awaits_acks() {
+            let now = now();
+            let lease = self.part.as_mut().map_or(Tenure::Unleased, |part| part.cluster.tenure(now));
+            let lease = if self.replication.is_replica() { Tenure::Lost } else { lease };
+            let acks = |offset| self.replication.count_acks(offset, lease != Tenure::Unleased);
+            self.confirmer.answer(lease, acks, now.mono_ms, outgoing);
+        }
+    }
+
+    /// Requests acknowledgements and an fsync for the confirmation requests whose batches are now sequenced.
+    pub(crate) fn ask_replicas_and_disk(&mut self, outgoing: &mut Outgoing) {
+        let mut needs_sync = false;
+        while let Some(policy) = self.confirmer.next_sequenced(self.aof.recorded()) {
+            let mut offset = 0;
+            if policy.needs_replicas() {
+                self.with_replication(outgoing, |replication| offset = replication.offset_to_confirm());
+            }
+            self.confirmer.await_acks(offset);
+            needs_sync |= policy.disk;
+        }
+        if needs_sync {
+            self.aof.ask_synced(self.confirmer.next_sync_ticket());
+        }
     }
 }

@@ -6,21 +6,21 @@ use crate::cores::bus::driver::Outgoing;
 use crate::cores::clock;
 use crate::data::plane::message::replication::ApplyBatch;
 use crate::data::plane::message::{GlobalOp, Message, ThreadId};
+use crate::node::controller::loading::state::FROM_DISK;
 use crate::node::controller::{Controller, FOR_SLOTS};
 use crate::replication::stream_splitter::{Target, Window};
 
 impl Controller {
     /// Spreads a window over the cores it concerns.
     pub(crate) fn apply(&mut self, number: u64, window: Window, outgoing: &mut Outgoing) {
-        let mut messages = spread(number, window, self.cores);
-        let replication = &mut self.replication_driver.replication;
+        let mut messages = spread(number, window, self.cores.count());
+        let replication = &mut self.replication;
         if replication.logs_stream()
             && let Some(share) = make_round(number, &mut messages)
         {
             replication.expect_window(share, clock::monotonic_ns());
         }
-        self.replication_driver.windows.insert(number, messages.len());
-        outgoing.messages.extend(messages);
+        self.windows.send(number, messages, outgoing);
     }
 
     /// A core has executed its part of a window.
@@ -28,13 +28,10 @@ impl Controller {
         if batch.window & FOR_SLOTS != 0 {
             return self.import_applied(batch.window, outgoing);
         }
-        let windows = &mut self.replication_driver.windows;
-        let Some(missing) = windows.get_mut(&batch.window) else { return };
-        *missing -= 1;
-        if *missing == 0 {
-            windows.remove(&batch.window);
-            if self.window_loaded(batch.window, outgoing) {
-                return;
+        if self.windows.complete(batch.window) {
+            if batch.window & FROM_DISK != 0 {
+                self.loading.window_applied(batch.window);
+                return self.look_after_loading(outgoing);
             }
             self.with_replication(outgoing, |replication| replication.applied(batch.window));
         }

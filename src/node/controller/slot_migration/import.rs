@@ -4,55 +4,27 @@
 //! replicas and disk as they log everything. Invariant: while an import is in the list, its slots are hidden on every core and
 //! named in the file of imports; it leaves the list when its slots are this node's, or nothing of them is here.
 
-use super::{ACK_EVERY, FOR_SLOTS, Job, read_ranges, say, seconds};
-use crate::base::ids::Db;
-use crate::base::limits;
-use crate::cluster::failover::successors::awaits_successors;
-use crate::cluster::handover::LEASE_MS;
+pub(super) mod state;
+
+use super::{FOR_SLOTS, Job, read_ranges, say, seconds};
 use crate::contract::topology::NodeId;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::replica_links::StreamCommand;
 use crate::data::plane::message::query::{Query, StoreQuery};
 use crate::data::plane::message::replication::ReplicaHandoff;
-use crate::data::plane::registry::Registry;
-use crate::data::plane::request::Run;
 use crate::data::rdb::shown;
 use crate::node::controller::replication::refuse;
 use crate::node::controller::replication::windows::spread;
+use crate::node::controller::slot_migration::SlotMigrations;
 use crate::node::controller::{ClusterDriver, Controller, Then, now};
 use crate::replication::LinkId;
-use crate::replication::stream_splitter::{self, StreamSplitter, Target, Window};
+use crate::replication::stream_splitter::Window;
 use crate::resp::Error;
 use crate::slot::Slot;
-use crate::slot::owner::OwnerMap;
 use crate::slot::set::SlotSet;
 use crate::tls::Session;
+use state::{Import, Stage};
 use std::sync::Arc;
-
-/// How far it is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Stage {
-    /// What was decided before it came is being done.
-    Arriving,
-    /// What is here of the slots is deleted: there should be nothing.
-    Preparing,
-    WaitingForAck,
-    ReceivingSnapshot,
-    /// It is here; replicas and the disk are to have it, too.
-    Levelling,
-    /// The disk gets ready for the claim, so that the pause is short.
-    PreparingClaim,
-    WaitingForPaused,
-    /// The cores let the keys be seen.
-    Revealing,
-    Requested,
-    /// They are taken as soon as this node's replicas know its epoch.
-    Granted,
-    /// This node ended while they came, and has loaded what was there by then.
-    Interrupted,
-    /// It has come to nothing: what came is deleted.
-    CleaningUp,
-}
 
 /// Something that all data cores have done for an import.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,49 +35,6 @@ pub(crate) enum ImportStep {
     Logged,
     /// The keys can be seen.
     Revealed,
-}
-
-/// Slots on their way here.
-pub(crate) struct Import {
-    pub(super) job: Job,
-    number: u64,
-    stage: Stage,
-    link: Option<LinkId>,
-    splitter: StreamSplitter,
-    /// A window that waits until all before it is done.
-    next: Option<Window>,
-    /// Windows that the cores execute, and how many cores have not answered.
-    under_way: Vec<(u64, usize)>,
-    /// Whether what came is being deleted.
-    is_dropped: bool,
-    is_paused: bool,
-    /// Whether the last changes have come.
-    has_all: bool,
-    heard_at: u64,
-    said_at: u64,
-    /// When the slots were asked for.
-    requested_at: u64,
-}
-
-impl Import {
-    fn enter(&mut self, stage: Stage) {
-        self.stage = stage;
-        self.job.enter(match stage {
-            Stage::Arriving | Stage::Preparing | Stage::WaitingForAck => "waiting-for-ack",
-            Stage::ReceivingSnapshot | Stage::Levelling | Stage::PreparingClaim => "receiving-snapshot",
-            Stage::WaitingForPaused | Stage::Revealing => "waiting-for-paused",
-            Stage::Requested | Stage::Granted => "failover-requested",
-            Stage::Interrupted | Stage::CleaningUp => "cleaning-up",
-        });
-    }
-
-    fn is_revealed(&self) -> bool {
-        (Stage::Revealing..=Stage::Granted).contains(&self.stage)
-    }
-
-    fn send(&self, bytes: Vec<u8>, outgoing: &mut Outgoing) {
-        outgoing.streams.extend(self.link.map(|link| StreamCommand::Send(link, bytes)));
-    }
 }
 
 /// What ESTABLISH says.
@@ -129,11 +58,34 @@ fn read_wanted(args: &[&[u8]]) -> Result<Wanted, Error> {
     Ok(Wanted { source, name, slots })
 }
 
-impl Controller {
-    fn import(&mut self, number: u64) -> Option<&mut Import> {
-        self.slot_migrations.imports.iter_mut().find(|import| import.number == number)
+impl SlotMigrations {
+    pub(super) fn add_import(&mut self, job: Job, link: Option<LinkId>, input: &[u8]) -> u64 {
+        self.last += 1;
+        let mut import = Import::new(job, self.last, link);
+        import.receive(input);
+        self.imports.push(import);
+        self.last
     }
 
+    fn import(&mut self, number: u64) -> Option<&mut Import> {
+        self.imports.iter_mut().find(|import| import.number() == number)
+    }
+
+    fn remove_import(&mut self, number: u64) -> Option<Import> {
+        self.imports.extract_if(.., |import| import.number() == number).next()
+    }
+
+    fn import_of_window(&mut self, window: u64) -> Option<&mut Import> {
+        self.imports.iter_mut().find_map(|import| import.windows().contains(window).then_some(import))
+    }
+
+    /// Returns the numbers of the matching imports.
+    pub(super) fn imports_where(&self, matches: impl Fn(&Import) -> bool) -> Vec<u64> {
+        self.imports.iter().filter(|import| matches(import)).map(Import::number).collect()
+    }
+}
+
+impl Controller {
     /// A connection wants to send slots.
     pub(crate) fn import_arrived(&mut self, handoff: ReplicaHandoff, outgoing: &mut Outgoing) {
         let ReplicaHandoff { addr, command, said, fd, tls, .. } = handoff;
@@ -147,15 +99,14 @@ impl Controller {
                 return refuse(fd, session, &error.to_string());
             }
         };
-        let link = self.replication_driver.replication.new_link();
+        let link = self.replication.new_link();
         let Some(part) = &mut self.part else { return };
         part.cluster.expect_slots(&slots);
         let target = part.cluster.my_id();
-        let mut splitter = StreamSplitter::new(Db(0));
-        splitter.push(&said);
+
         let task = self.slot_migrations.requested(&slots, source);
         let job = Job { task, ..Job::new(name, false, slots, source, target) };
-        let number = self.add_import(job, Stage::Arriving, Some(link), splitter);
+        let number = self.slot_migrations.add_import(job, Some(link), &said);
         outgoing.streams.push(StreamCommand::Adopt(link, fd, true, session));
         // Slots that were lost just now may be among those whose keys are yet to be deleted for that.
         self.act(Vec::new(), Then::Import(number, ImportStep::Begun), outgoing);
@@ -165,32 +116,9 @@ impl Controller {
         if let Err(error) = self.write_imports() {
             return self.fail_import(number, &format!("the file of imports can't be written: {error}"), outgoing);
         }
-        let Some(import) = self.import(number) else { return };
-        import.stage = Stage::Preparing;
-        let slots = import.job.slots.clone();
+        let Some(slots) = self.slot_migrations.import(number).map(Import::prepare) else { return };
         self.hide_imports(Then::Nothing, outgoing);
         self.drop_lost_slots(slots.iter(), outgoing);
-    }
-
-    pub(super) fn add_import(&mut self, job: Job, stage: Stage, link: Option<LinkId>, splitter: StreamSplitter) -> u64 {
-        self.slot_migrations.last += 1;
-        let number = self.slot_migrations.last;
-        self.slot_migrations.imports.push(Import {
-            job,
-            number,
-            stage,
-            link,
-            splitter,
-            next: None,
-            under_way: Vec::new(),
-            is_dropped: false,
-            is_paused: false,
-            has_all: false,
-            heard_at: now().mono_ms,
-            said_at: 0,
-            requested_at: 0,
-        });
-        number
     }
 
     fn check_import(&self, args: &[&[u8]]) -> Result<Wanted, Error> {
@@ -201,8 +129,8 @@ impl Controller {
         if self.slot_migrations.has_job(&wanted.slots) {
             return Err(refuse("a slot is being moved already"));
         }
-        let has_trouble = self.snapshots_fail() || self.log_fails();
-        if self.is_loading() || self.loading.reloads || self.ending.is_some() || has_trouble {
+        let has_trouble = self.rdb.snapshots_fail(&self.config) || self.aof.error().is_some();
+        if self.loading.is_loading() || self.loading.is_reloading() || self.shutdown.is_active() || has_trouble {
             return Err(refuse("this node is not ready for slots"));
         }
         Ok(wanted)
@@ -214,23 +142,18 @@ impl Controller {
         let imports = self.slot_migrations.imports.iter().filter(hidden);
         let slots: SlotSet = imports.flat_map(|import| import.job.slots.iter()).collect();
         let slots = (!slots.is_empty()).then(|| Arc::new(slots));
-        self.ask_all(&Query::Store(StoreQuery::HideSlots(slots)), then, outgoing);
+        self.cores.ask_all(&Query::Store(StoreQuery::HideSlots(slots)), then, outgoing);
     }
 
     /// Goes on with imports of whose slots nothing is here any more.
     pub(super) fn look_after_imports(&mut self, outgoing: &mut Outgoing) {
         // Clients that were sent here with the slots would hear CLUSTERDOWN.
         let may_begin = !self.part.as_ref().is_some_and(|part| part.cluster.is_joining());
-        let is_clean = |import: &&Import| {
-            let is_waiting =
-                import.stage == Stage::Preparing && may_begin || import.stage == Stage::CleaningUp && import.is_dropped;
-            is_waiting && !self.slot_migrations.has_lost(&import.job.slots)
-        };
-        let clean: Vec<u64> =
-            self.slot_migrations.imports.iter().filter(is_clean).map(|import| import.number).collect();
-        for number in clean {
-            match self.import(number) {
-                Some(import) if import.stage == Stage::Preparing => {
+        let lost = &self.slot_migrations.lost;
+        let is_clean = |import: &Import| import.awaits_deletion(may_begin) && !lost.overlaps(&import.job.slots);
+        for number in self.slot_migrations.imports_where(is_clean) {
+            match self.slot_migrations.import(number) {
+                Some(import) if import.stage() == Stage::Preparing => {
                     import.enter(Stage::WaitingForAck);
                     import.send(b"+OK\r\n".to_vec(), outgoing);
                     self.dispatch_import(number, outgoing);
@@ -242,95 +165,42 @@ impl Controller {
 
     /// All data cores have done something for an import; `sum`: how many of them may have lost keys that were hidden.
     pub(crate) fn import_step(&mut self, number: u64, step: ImportStep, sum: u64, outgoing: &mut Outgoing) {
-        let Some(import) = self.import(number) else { return };
-        match (import.stage, step) {
+        let Some(import) = self.slot_migrations.import(number) else { return };
+        match (import.stage(), step) {
             (Stage::Arriving, ImportStep::Begun) => self.prepare_import(number, outgoing),
             (Stage::Levelling, ImportStep::Logged) => self.level_replicas(number, outgoing),
             (Stage::Revealing, ImportStep::Revealed) if sum > 0 => {
                 self.give_up_imports("all keys of this node were deleted", outgoing);
             }
-            (Stage::Revealing, ImportStep::Revealed) => {
-                import.requested_at = now().mono_ms;
-                import.enter(Stage::Requested);
-                import.send(say(&[b"REQUEST-FAILOVER"]), outgoing);
-            }
+            (Stage::Revealing, ImportStep::Revealed) => import.request_failover(outgoing),
             _ => {}
         }
     }
 
-    /// Bytes came over a connection. Returns whether it is a source's.
-    pub(crate) fn import_received(&mut self, link: LinkId, bytes: &[u8], outgoing: &mut Outgoing) -> bool {
-        let found = self.slot_migrations.imports.iter_mut().find(|import| import.link == Some(link));
-        let Some(import) = found else { return false };
-        import.heard_at = now().mono_ms;
-        import.splitter.push(bytes);
-        let number = import.number;
-        self.dispatch_import(number, outgoing);
-        true
-    }
-
-    /// Hands the cores what can be executed now.
-    fn dispatch_import(&mut self, number: u64, outgoing: &mut Outgoing) {
-        loop {
-            let (registry, owners) = (self.replication_driver.registry, &self.owners);
-            let imports = &mut self.slot_migrations.imports;
-            let Some(import) = imports.iter_mut().find(|import| import.number == number) else { return };
-            let is_open = (Stage::WaitingForAck..Stage::Interrupted).contains(&import.stage);
-            if !is_open || import.under_way.len() >= limits::PIECES_UNDER_WAY {
-                break;
-            }
-            let slots = import.job.slots.clone();
-            let next = import.next.take().map_or_else(
-                || import.splitter.next(|args| target(registry, owners, &slots, args)),
-                |window| Ok(Some(window)),
-            );
-            match next {
-                Ok(None) => break,
-                Ok(Some(window)) if window.together && !import.under_way.is_empty() => {
-                    import.next = Some(window);
-                    break;
-                }
+    /// Sends the data cores the windows that can run now.
+    pub(crate) fn dispatch_import(&mut self, number: u64, outgoing: &mut Outgoing) {
+        while let Some(import) = self.slot_migrations.imports.iter_mut().find(|import| import.number() == number) {
+            match import.next_window(self.registry, &self.owners) {
+                Ok(None) => return import.apply_backpressure(outgoing),
                 Ok(Some(window)) if window.together => self.source_said(number, &window, outgoing),
-                Ok(Some(window)) => self.execute_import(number, window, outgoing),
-                Err(error) => {
-                    return self.fail_import(number, &format!("the source talks nonsense: {error}"), outgoing);
+                Ok(Some(window)) => {
+                    self.slot_migrations.last += 1;
+                    let id = self.slot_migrations.last | FOR_SLOTS;
+                    import.windows().send(id, spread(id, window, self.cores.count()), outgoing);
                 }
+                Err(reason) => return self.fail_import(number, &reason, outgoing),
             }
-        }
-        self.limit_import(number, outgoing);
-    }
-
-    /// Stops reading while whole commands wait: in the socket they cost no copy.
-    fn limit_import(&mut self, number: u64, outgoing: &mut Outgoing) {
-        let Some(import) = self.import(number) else { return };
-        let is_full = !import.splitter.is_exhausted() && import.splitter.waiting() > stream_splitter::WINDOW_BYTES;
-        if std::mem::replace(&mut import.is_paused, is_full) != is_full {
-            outgoing.streams.extend(import.link.map(|link| StreamCommand::Pause(link, is_full)));
-        }
-    }
-
-    fn execute_import(&mut self, number: u64, window: Window, outgoing: &mut Outgoing) {
-        self.slot_migrations.last += 1;
-        let name = self.slot_migrations.last | FOR_SLOTS;
-        let messages = spread(name, window, self.cores);
-        if let Some(import) = self.import(number).filter(|_| !messages.is_empty()) {
-            import.under_way.push((name, messages.len()));
-            outgoing.messages.extend(messages);
         }
     }
 
     /// A core has executed its part of a window.
     pub(crate) fn import_applied(&mut self, window: u64, outgoing: &mut Outgoing) {
-        let has = |import: &Import| import.under_way.iter().position(|(name, _)| *name == window);
-        let mut found = self.slot_migrations.imports.iter_mut().filter_map(|import| Some((has(import)?, import)));
-        let Some((place, import)) = found.next() else { return };
-        import.under_way[place].1 -= 1;
-        if import.under_way[place].1 > 0 {
+        let Some(import) = self.slot_migrations.import_of_window(window) else { return };
+        if !import.windows().complete(window) {
             return;
         }
-        import.under_way.remove(place);
-        let number = import.number;
-        if import.stage == Stage::CleaningUp {
+        let number = import.number();
+        if import.stage() == Stage::CleaningUp {
             self.clean_up_import(number, outgoing);
         } else {
             self.dispatch_import(number, outgoing);
@@ -339,8 +209,7 @@ impl Controller {
 
     /// A core could not execute a command of this window.
     pub(crate) fn import_refused(&mut self, window: u64, name: &str, error: &Error, outgoing: &mut Outgoing) {
-        let has = |import: &&Import| import.under_way.iter().any(|(name, _)| *name == window);
-        if let Some(number) = self.slot_migrations.imports.iter().find(has).map(|import| import.number) {
+        if let Some(number) = self.slot_migrations.import_of_window(window).map(|import| import.number()) {
             let reason = match error {
                 Error::OutOfMemory => "the target is out of memory: raise its maxmemory".to_owned(),
                 Error::NoSuchDatabase => "the target has too few databases: raise its cluster-databases".to_owned(),
@@ -353,7 +222,7 @@ impl Controller {
     /// Something that is not for the cores: all that came before is done.
     fn source_said(&mut self, number: u64, window: &Window, outgoing: &mut Outgoing) {
         let words: Vec<&[u8]> = window.spans.iter().map(|span| span.of(&window.stream)).collect();
-        let Some(import) = self.import(number) else { return };
+        let Some(import) = self.slot_migrations.import(number) else { return };
         let word = match words.as_slice() {
             [cluster, syncslots, word] if is_syncslots(&[cluster, syncslots]) => word.to_ascii_uppercase(),
             _ => {
@@ -362,7 +231,7 @@ impl Controller {
                 return self.fail_import(number, &reason, outgoing);
             }
         };
-        match (import.stage, word.as_slice()) {
+        match (import.stage(), word.as_slice()) {
             (stage, b"ACK") => {
                 import.job.acked = seconds();
                 if stage == Stage::WaitingForAck {
@@ -371,7 +240,7 @@ impl Controller {
             }
             (Stage::ReceivingSnapshot, b"SNAPSHOT-EOF") => {
                 import.enter(Stage::Levelling);
-                self.after_log(Then::Import(number, ImportStep::Logged), outgoing);
+                self.cores.drain(&[], Then::Import(number, ImportStep::Logged), outgoing);
             }
             (Stage::WaitingForPaused, b"PAUSED") => self.source_paused(number, outgoing),
             (Stage::Requested, b"FAILOVER-GRANTED") => self.take_slots(number, outgoing),
@@ -381,31 +250,26 @@ impl Controller {
 
     /// Goes on when all has come. What the source has confirmed under an `ack-policy` must be as safe here as it was there.
     fn source_paused(&mut self, number: u64, outgoing: &mut Outgoing) {
-        let source = self.import(number).map(|import| import.job.source);
-        let is_strict = self.part.as_ref().zip(source).is_some_and(|(part, source)| part.cluster.is_strict(source));
-        let Some(import) = self.import(number) else { return };
-        (import.stage, import.has_all) = (Stage::Levelling, true);
-        match is_strict {
-            true => self.after_log(Then::Import(number, ImportStep::Logged), outgoing),
+        let Some(import) = self.slot_migrations.import(number) else { return };
+        import.on_source_paused();
+        match self.part.as_ref().is_some_and(|part| part.cluster.is_strict(import.job.source)) {
+            true => self.cores.drain(&[], Then::Import(number, ImportStep::Logged), outgoing),
             false => self.import_is_level(number, outgoing),
         }
     }
 
     /// What came is as safe as can be: the source may stop writes when it likes, or grant the slots if it has.
-    pub(super) fn import_is_level(&mut self, number: u64, outgoing: &mut Outgoing) {
-        if let Some(import) = self.import(number).filter(|import| import.stage == Stage::Levelling) {
-            if import.has_all {
-                import.enter(Stage::Revealing);
-                return self.hide_imports(Then::Import(number, ImportStep::Revealed), outgoing);
-            }
-            import.enter(Stage::PreparingClaim);
-            self.part.iter_mut().for_each(ClusterDriver::prepare_save);
+    pub(crate) fn import_is_level(&mut self, number: u64, outgoing: &mut Outgoing) {
+        match self.slot_migrations.import(number).and_then(Import::on_durable) {
+            Some(Stage::Revealing) => self.hide_imports(Then::Import(number, ImportStep::Revealed), outgoing),
+            Some(_) => self.part.iter_mut().for_each(ClusterDriver::prepare_save),
+            None => {}
         }
     }
 
     /// Has the sources stop writes for whose slots the disk is ready.
     pub(crate) fn request_pauses(&mut self, outgoing: &mut Outgoing) {
-        let ready = self.slot_migrations.imports.iter_mut().filter(|import| import.stage == Stage::PreparingClaim);
+        let ready = self.slot_migrations.imports.iter_mut().filter(|import| import.stage() == Stage::PreparingClaim);
         for import in ready.filter(|_| !self.part.as_ref().is_some_and(ClusterDriver::prepares_save)) {
             import.enter(Stage::WaitingForPaused);
             import.send(say(&[b"REQUEST-PAUSE"]), outgoing);
@@ -414,29 +278,21 @@ impl Controller {
 
     /// The source has granted the slots: they are this node's from now on.
     fn take_slots(&mut self, number: u64, outgoing: &mut Outgoing) {
-        let (Some(part), now) = (&mut self.part, now()) else { return };
-        let imports = &mut self.slot_migrations.imports;
-        let Some(place) = imports.iter().position(|import| import.number == number) else { return };
-        let import = &mut imports[place];
-        import.stage = Stage::Granted;
-        if now.mono_ms > import.requested_at + LEASE_MS {
-            return self.fail_import(number, "the grant came too late", outgoing);
-        }
-        let actions = match part.cluster.take(&import.job.slots, import.job.source, now) {
-            Ok(actions) => actions,
-            Err(error) if awaits_successors(&error) && now.mono_ms < import.requested_at + LEASE_MS / 2 => return,
-            Err(error) => return self.fail_import(number, &error.to_string(), outgoing),
+        let (Some(part), Some(import)) = (&mut self.part, self.slot_migrations.import(number)) else { return };
+        let actions = match import.claim(&mut part.cluster, now()) {
+            Ok(Some(actions)) => actions,
+            Ok(None) => return,
+            Err(reason) => return self.fail_import(number, &reason, outgoing),
         };
-        let import = imports.remove(place);
-        self.slot_migrations.arrived.push_back(import.job);
+        let Some(import) = self.slot_migrations.remove_import(number) else { return };
+        self.slot_migrations.arrived.push_back(import.job.clone());
         // The link is closed afterwards: that takes a while, and the source's clients wait.
-        self.act(actions, Then::Arrived(import.link), outgoing);
+        self.act(actions, Then::Arrived(import.link()), outgoing);
     }
 
     /// Tries again to take the slots that were granted.
     pub(crate) fn take_granted_slots(&mut self, outgoing: &mut Outgoing) {
-        let granted = self.slot_migrations.imports.iter().filter(|import| import.stage == Stage::Granted);
-        for number in granted.map(|import| import.number).collect::<Vec<_>>() {
+        for number in self.slot_migrations.imports_where(|import| import.stage() == Stage::Granted) {
             self.take_slots(number, outgoing);
         }
     }
@@ -449,20 +305,43 @@ impl Controller {
         self.imports_changed();
     }
 
-    /// The connection to a source has ended. Returns whether it was one.
-    pub(crate) fn import_ended(&mut self, link: LinkId, reason: &str, outgoing: &mut Outgoing) -> bool {
-        let found = self.slot_migrations.imports.iter_mut().find(|import| import.link == Some(link));
-        let Some(import) = found else { return false };
-        import.link = None;
-        let number = import.number;
-        self.fail_import(number, &format!("the connection to the source was lost: {reason}"), outgoing);
-        true
+    /// Deletes the keys of `slots`, in batches.
+    pub(crate) fn drop_lost_slots(&mut self, slots: impl IntoIterator<Item = Slot>, outgoing: &mut Outgoing) {
+        let limit = self.slot_migrations.lost.add(slots);
+        self.drop_some_lost(limit, outgoing);
+    }
+
+    pub(crate) fn lost_slots_dropped(&mut self, outgoing: &mut Outgoing) {
+        self.emptied(outgoing);
+        self.slot_migrations.lost.batch_done();
+        self.drop_lost_slots([], outgoing);
+        self.look_after_imports(outgoing);
+    }
+
+    /// Sends all queued deletions at once if one of their slots is needed again, so that they precede the next message.
+    pub(crate) fn finish_lost_slots(&mut self, is_needed: impl Fn(Slot) -> bool, outgoing: &mut Outgoing) {
+        self.drop_some_lost(self.slot_migrations.lost.has_queued(is_needed).then_some(usize::MAX), outgoing);
+    }
+
+    fn drop_some_lost(&mut self, limit: Option<usize>, outgoing: &mut Outgoing) {
+        let is_replica = self.part.as_ref().is_some_and(|part| part.cluster.is_replica());
+        if let Some(slots) = limit.and_then(|limit| self.slot_migrations.lost.next_batch(limit, is_replica)) {
+            self.full_sync.delete(
+                StoreQuery::DropSlots(slots.into()),
+                Then::LostSlotsDropped,
+                &mut self.cores,
+                outgoing,
+            );
+        }
     }
 
     /// Gives an import up, and deletes what came of it.
-    fn fail_import(&mut self, number: u64, reason: &str, outgoing: &mut Outgoing) {
-        let Some(import) = self.import(number).filter(|import| import.stage != Stage::CleaningUp) else { return };
-        let (link, stage) = (import.link.take(), import.stage);
+    pub(crate) fn fail_import(&mut self, number: u64, reason: &str, outgoing: &mut Outgoing) {
+        let Some(import) = self.slot_migrations.import(number).filter(|import| import.stage() != Stage::CleaningUp)
+        else {
+            return;
+        };
+        let (link, stage) = (import.take_link(), import.stage());
         let was_seen = import.is_revealed();
         import.enter(Stage::CleaningUp);
         import.job.message = reason.to_owned();
@@ -483,9 +362,7 @@ impl Controller {
 
     /// Begins to delete when the cores have nothing of it to execute any more.
     fn clean_up_import(&mut self, number: u64, outgoing: &mut Outgoing) {
-        if let Some(import) = self.import(number).filter(|import| import.under_way.is_empty()) {
-            import.is_dropped = true;
-            let slots = import.job.slots.clone();
+        if let Some(slots) = self.slot_migrations.import(number).and_then(Import::clean_up) {
             self.drop_lost_slots(slots.iter(), outgoing);
             self.look_after_imports(outgoing);
         }
@@ -493,9 +370,7 @@ impl Controller {
 
     /// Nothing of a failed import is here any more.
     fn forget_import(&mut self, number: u64, outgoing: &mut Outgoing) {
-        let imports = &mut self.slot_migrations.imports;
-        let Some(place) = imports.iter().position(|import| import.number == number) else { return };
-        let import = imports.remove(place);
+        let Some(import) = self.slot_migrations.remove_import(number) else { return };
         let message = import.job.message.clone();
         self.remember_migration(import.job, "failed", &message);
         // The file goes when the deletion has had time to get into the append-only log.
@@ -503,17 +378,9 @@ impl Controller {
         self.hide_imports(Then::Nothing, outgoing);
     }
 
-    /// Gives up the import of this name.
-    pub(super) fn cancel_import(&mut self, name: &str, outgoing: &mut Outgoing) {
-        let found = self.slot_migrations.imports.iter().find(|import| import.job.name == name);
-        if let Some(number) = found.map(|import| import.number) {
-            self.fail_import(number, "cancelled by an operator", outgoing);
-        }
-    }
-
     /// Gives up all imports.
     pub(crate) fn give_up_imports(&mut self, reason: &str, outgoing: &mut Outgoing) {
-        let numbers: Vec<u64> = self.slot_migrations.imports.iter().map(|import| import.number).collect();
+        let numbers = self.slot_migrations.imports_where(|_| true);
         numbers.into_iter().for_each(|number| self.fail_import(number, reason, outgoing));
     }
 
@@ -530,21 +397,9 @@ impl Controller {
         }
         self.look_after_imports(outgoing);
         let mut late = Vec::new();
-        let is_loading = self.is_loading();
+        let is_loading = self.loading.is_loading();
         for import in &mut self.slot_migrations.imports {
-            if import.stage >= Stage::Interrupted {
-                if import.stage == Stage::Interrupted && !is_loading {
-                    late.push(import.number);
-                }
-                continue;
-            }
-            let lease_is_over = import.stage == Stage::Requested && now > import.requested_at + LEASE_MS;
-            if lease_is_over || now > import.heard_at + timeout && !import.is_paused {
-                late.push(import.number);
-            } else if import.stage > Stage::WaitingForAck && now >= import.said_at + ACK_EVERY {
-                import.said_at = now;
-                import.send(say(&[b"ACK"]), outgoing);
-            }
+            late.extend(import.tick(now, timeout, is_loading, outgoing).then_some(import.number()));
         }
         late.into_iter().for_each(|number| self.fail_import(number, "the source does not answer in time", outgoing));
     }
@@ -552,24 +407,4 @@ impl Controller {
 
 fn is_syncslots(words: &[&[u8]]) -> bool {
     matches!(words, [cluster, syncslots, ..] if cluster.eq_ignore_ascii_case(b"CLUSTER") && syncslots.eq_ignore_ascii_case(b"SYNCSLOTS"))
-}
-
-/// Returns who executes a command of a source. What is not of its slots, and what it says to the bus core, stands alone.
-fn target(registry: &Registry, owners: &OwnerMap, slots: &SlotSet, args: &[&[u8]]) -> Target {
-    let Some(command) = registry.find_logged(args) else { return Target::Several };
-    if !matches!(command.run, Run::Keyed(_))
-        || !command.spec.arity_fits(args.len())
-        || command.spec.reaches_any_key(args)
-    {
-        return Target::Several;
-    }
-    if command.single_key > 0 {
-        let slot = Slot::of_key(args[usize::from(command.single_key)]);
-        return if slots.has(slot) { Target::Core(owners.of(slot)) } else { Target::Several };
-    }
-    let mut keys = command.spec.key_indexes(args).into_iter().map(|position| Slot::of_key(args[position]));
-    match keys.next() {
-        Some(slot) if slots.has(slot) && keys.all(|other| other == slot) => Target::Core(owners.of(slot)),
-        _ => Target::Several,
-    }
 }

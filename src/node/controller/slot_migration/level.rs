@@ -15,7 +15,7 @@ const LOOK_EVERY: u64 = 1000;
 impl Controller {
     /// Goes on with the import when all replicas have what is logged by now.
     pub(super) fn level_replicas(&mut self, import: u64, outgoing: &mut Outgoing) {
-        let replicas = self.replication_driver.replication.online_replicas();
+        let replicas = self.replication.online_replicas();
         if replicas == 0 {
             return self.level_disk(import, outgoing);
         }
@@ -25,7 +25,7 @@ impl Controller {
 
     /// So many replicas have it.
     pub(crate) fn replicas_levelled(&mut self, ticket: u64, count: usize, outgoing: &mut Outgoing) {
-        match count >= self.replication_driver.replication.online_replicas() {
+        match count >= self.replication.online_replicas() {
             true => self.level_disk(ticket & !FOR_SLOTS, outgoing),
             false => self.level_replicas(ticket & !FOR_SLOTS, outgoing),
         }
@@ -36,13 +36,7 @@ impl Controller {
         if self.aof.is_off() || self.config.choice("appendfsync") == "no" {
             return self.import_is_level(import, outgoing);
         }
-        let ticket = import | FOR_SLOTS;
-        self.aof.waits.insert(ticket, DiskWait { own: true, replicas: 0, timeout: 0, answered: u64::MAX });
-        self.aof.ask_synced(ticket);
-    }
-
-    /// It is.
-    pub(crate) fn disk_levelled(&mut self, ticket: u64, outgoing: &mut Outgoing) {
-        self.import_is_level(ticket & !FOR_SLOTS, outgoing);
+        let wait = DiskWait { own: true, replicas: 0, timeout: 0, answered: u64::MAX };
+        self.await_local_sync(import | FOR_SLOTS, wait, outgoing);
     }
 }

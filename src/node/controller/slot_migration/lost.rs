@@ -3,10 +3,6 @@
 //!
 //! Invariant: when the cores hear that a slot is this node's, or that its keys come one by one, nothing is left to delete of it.
 
-use super::SlotMigrations;
-use crate::cores::bus::driver::Outgoing;
-use crate::data::plane::message::query::{Query, StoreQuery};
-use crate::node::controller::{Controller, Then};
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
 use std::collections::VecDeque;
@@ -22,51 +18,33 @@ pub(super) struct LostSlots {
     under_way: VecDeque<Vec<Slot>>,
 }
 
-impl SlotMigrations {
-    /// Returns whether something is still to be deleted of these slots.
-    pub(super) fn has_lost(&self, slots: &SlotSet) -> bool {
-        let mut all = self.lost.waiting.iter().chain(self.lost.under_way.iter().flatten());
-        all.any(|slot| slots.has(*slot))
-    }
-}
-
-impl Controller {
-    /// Has the keys of these slots deleted.
-    pub(crate) fn drop_lost_slots(&mut self, slots: impl IntoIterator<Item = Slot>, outgoing: &mut Outgoing) {
-        self.slot_migrations.lost.waiting.extend(slots);
-        if self.slot_migrations.lost.under_way.is_empty() {
-            self.drop_some_lost(AT_ONCE, outgoing);
-        }
+impl LostSlots {
+    /// Queues `slots`. Returns the size of the batch that may start now, if any.
+    pub fn add(&mut self, slots: impl IntoIterator<Item = Slot>) -> Option<usize> {
+        self.waiting.extend(slots);
+        self.under_way.is_empty().then_some(AT_ONCE)
     }
 
-    /// The cores have deleted some: the next follow.
-    pub(crate) fn lost_slots_dropped(&mut self, outgoing: &mut Outgoing) {
-        self.emptied(outgoing);
-        self.slot_migrations.lost.under_way.pop_front();
-        if self.slot_migrations.lost.under_way.is_empty() {
-            self.drop_some_lost(AT_ONCE, outgoing);
-        }
-        self.look_after_imports(outgoing);
+    pub fn has_queued(&self, matches: impl Fn(Slot) -> bool) -> bool {
+        self.waiting.iter().copied().any(matches)
     }
 
-    fn drop_some_lost(&mut self, most: usize, outgoing: &mut Outgoing) {
-        if self.part.as_ref().is_some_and(|part| part.cluster.is_replica()) {
-            // Its data is another node's, or will be.
-            return self.slot_migrations.lost.waiting.clear();
-        }
-        let lost = &mut self.slot_migrations.lost;
-        let slots: Vec<Slot> = lost.waiting.drain(..most.min(lost.waiting.len())).collect();
-        if !slots.is_empty() {
-            lost.under_way.push_back(slots.clone());
-            self.replication_driver.begin_emptying();
-            self.ask_all(&Query::Store(StoreQuery::DropSlots(slots.into())), Then::LostSlotsDropped, outgoing);
-        }
+    /// Returns whether a deletion of one of `slots` is queued or in flight.
+    pub fn overlaps(&self, slots: &SlotSet) -> bool {
+        self.waiting.iter().chain(self.under_way.iter().flatten()).any(|slot| slots.has(*slot))
     }
 
-    /// Has all deleted at once if one of the slots is needed again: what the cores hear next comes after that.
-    pub(crate) fn finish_lost_slots(&mut self, is_needed: impl Fn(Slot) -> bool, outgoing: &mut Outgoing) {
-        if self.slot_migrations.lost.waiting.iter().any(|slot| is_needed(*slot)) {
-            self.drop_some_lost(usize::MAX, outgoing);
+    /// Starts a batch of at most `limit` slots. A replica deletes nothing: its primary decides its data.
+    pub fn next_batch(&mut self, limit: usize, is_replica: bool) -> Option<Vec<Slot>> {
+        if is_replica || self.waiting.is_empty() {
+            self.waiting.clear();
+            return None;
         }
+        self.under_way.push_back(self.waiting.drain(..limit.min(self.waiting.len())).collect());
+        self.under_way.back().cloned()
+    }
+
+    pub fn batch_done(&mut self) {
+        self.under_way.pop_front();
     }
 }

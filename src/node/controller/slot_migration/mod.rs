@@ -27,27 +27,28 @@ mod rejection;
 mod remains;
 mod request;
 
-use crate::base::ids::QueryId;
 use crate::cluster::handover::ASK_AFTER_MS;
 use crate::contract::topology::NodeId;
 use crate::cores::bus::driver::Outgoing;
-use crate::data::plane::message::ThreadId;
-use crate::data::plane::message::query::{BusCommand, Query, StoreQuery};
-use crate::node::controller::{Controller, Then, answer, now};
+use crate::data::plane::message::query::{Answer, BusCommand, Query, StoreQuery};
+use crate::node::config::Config;
+use crate::node::controller::requester::Requester;
+use crate::node::controller::{Controller, Then, now, seconds};
+use crate::replication::LinkId;
 use crate::resp::{Error, Proto, Reply};
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
+use export::state::Export;
+use import::state::Import;
+use lost::LostSlots;
+use request::Request;
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 pub(crate) use crate::contract::replica_info::FOR_SLOTS;
-use export::Export;
 pub(crate) use export::ExportStep;
-use import::Import;
 pub(crate) use import::ImportStep;
-use lost::LostSlots;
-use request::Request;
 
 /// Bytes of a command between the two ends.
 const LONGEST_WORD: u64 = 1024;
@@ -77,6 +78,13 @@ pub struct SlotMigrations {
     is_file_old: bool,
 }
 
+/// The migration that a connection belongs to.
+pub enum LinkOwner<'a> {
+    Export(&'a mut Export),
+    Import(&'a mut Import),
+    Request(&'a mut Request),
+}
+
 impl SlotMigrations {
     /// Returns whether slots come.
     pub(crate) fn has_imports(&self) -> bool {
@@ -87,11 +95,29 @@ impl SlotMigrations {
     pub(crate) fn is_idle(&self) -> bool {
         self.exports.is_empty() && self.imports.is_empty()
     }
+
+    pub fn owner_of(&mut self, link: LinkId) -> Option<LinkOwner<'_>> {
+        let export = self.exports.front_mut().filter(|export| export.link() == Some(link)).map(LinkOwner::Export);
+        let import = self.imports.iter_mut().find(|import| import.link() == Some(link)).map(LinkOwner::Import);
+        export.or(import).or(self.requests.iter_mut().find(|request| request.link() == link).map(LinkOwner::Request))
+    }
+
+    /// Returns whether one of `slots` leaves or comes.
+    fn has_job(&self, slots: &SlotSet) -> bool {
+        let exports = self.exports.iter().map(|export| &export.job);
+        exports.chain(self.imports.iter().map(|import| &import.job)).any(|job| job.slots.overlaps(slots))
+    }
+
+    /// The slots that are coming, if any are.
+    pub(crate) fn slots_coming(&self) -> Option<SlotSet> {
+        let slots: SlotSet = self.imports.iter().flat_map(|import| import.job.slots.iter()).collect();
+        (!slots.is_empty()).then_some(slots)
+    }
 }
 
 /// What is told of a move.
 #[derive(Clone, Debug)]
-struct Job {
+pub struct Job {
     name: String,
     is_export: bool,
     slots: Arc<SlotSet>,
@@ -139,6 +165,12 @@ impl Job {
         (self.state, self.updated) = (state, seconds());
     }
 
+    /// Returns the slots as `first last ...` arguments.
+    fn range_args(&self) -> Vec<String> {
+        let bounds = self.slots.ranges().into_iter().flat_map(|(first, last)| [first, last]);
+        bounds.map(|slot| slot.number().to_string()).collect()
+    }
+
     fn write(&self, reply: &mut Reply<'_>, waiting: usize) {
         let operation = if self.is_export { "EXPORT" } else { "IMPORT" };
         reply.map(12);
@@ -171,19 +203,25 @@ impl Job {
     }
 }
 
-fn seconds() -> u64 {
-    now().unix_ms / 1000
-}
-
-/// A command of one end to the other.
-fn say(words: &[&[u8]]) -> Vec<u8> {
+fn encode(args: &[&[u8]]) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut command = Reply::new(&mut bytes, Proto::Resp2);
-    command.array(words.len() + 2);
-    command.bulk(b"CLUSTER");
-    command.bulk(b"SYNCSLOTS");
-    words.iter().for_each(|word| command.bulk(word));
+    command.array(args.len());
+    args.iter().for_each(|arg| command.bulk(arg));
     bytes
+}
+
+/// Encodes a CLUSTER SYNCSLOTS command.
+fn say(args: &[&[u8]]) -> Vec<u8> {
+    encode(&[&[&b"CLUSTER"[..], b"SYNCSLOTS"], args].concat())
+}
+
+/// The command by which this node shows who it is, if it has a password.
+pub(super) fn auth_for_slots(config: &Config) -> Option<Vec<u8>> {
+    let (user, password) = (config.text("masteruser"), config.text("masterauth"));
+    let user = Some(user).filter(|user| !user.is_empty());
+    let words: Vec<&[u8]> = [&b"AUTH"[..]].into_iter().chain(user).chain([password]).collect();
+    (!password.is_empty()).then(|| encode(&words))
 }
 
 /// Returns whether an argument is `word`. valkey-cli 9.1 sends the zero byte behind it, too, where C ends a text.
@@ -220,8 +258,7 @@ impl Controller {
     /// Executes a CLUSTER command about slots that move as a whole. Returns whether it is one.
     pub(crate) fn slot_migration_command(
         &mut self,
-        from: ThreadId,
-        number: QueryId,
+        requester: Requester,
         command: &BusCommand,
         outgoing: &mut Outgoing,
     ) -> bool {
@@ -230,30 +267,19 @@ impl Controller {
             Some(b"migrateslots") => self.migrate_slots(&args[2..]),
             Some(b"cancelslotmigrations") => self.cancel_exports(outgoing),
             Some(b"getslotmigrations") => {
-                answer(from, number, command, outgoing, |reply| {
-                    self.slot_migrations.write(reply);
-                    Ok(())
-                });
+                requester.reply_with(command.proto, outgoing, |reply| self.slot_migrations.write(reply));
                 return true;
             }
             Some(b"migration") => {
                 let mut bytes = Vec::new();
                 let done = self.migration_command(&args[2..], &mut Reply::new(&mut bytes, command.proto), outgoing);
-                answer(from, number, command, outgoing, |reply| {
-                    done?;
-                    reply.raw(&bytes);
-                    Ok(())
-                });
+                requester.answer(Answer::Reply(done.map(|()| bytes)), outgoing);
                 return true;
             }
             _ if self.sets_moving_slot(&args) => Err(Error::new("ERR the slot is being moved as a whole")),
             _ => return false,
         };
-        answer(from, number, command, outgoing, |reply| {
-            done?;
-            reply.ok();
-            Ok(())
-        });
+        requester.answer(Answer::Reply(done.map(|()| b"+OK\r\n".to_vec())), outgoing);
         self.advance_exports(outgoing);
         true
     }
@@ -290,7 +316,7 @@ impl Controller {
         }
         let source = cluster.my_id();
         for (slots, target) in wanted {
-            let name = self.replication_driver.replication.new_name();
+            let name = self.replication.new_name();
             self.slot_migrations.exports.push_back(Export::new(Job::new(name, true, slots, source, target)));
         }
         Ok(())
@@ -324,12 +350,13 @@ impl Controller {
         if is_replica {
             self.give_up_exports("this node is a replica now", outgoing);
         }
-        if !is_replica && self.slot_migrations.was_replica && !self.replication_driver.replication.is_replica() {
+        if !is_replica && self.slot_migrations.was_replica && !self.replication.is_replica() {
             // Its primary may have been getting slots.
-            self.ask_all(&Query::Store(StoreQuery::PopulatedSlots), Then::Strays, outgoing);
+            self.cores.ask_all(&Query::Store(StoreQuery::PopulatedSlots), Then::Strays, outgoing);
         }
-        self.slot_migrations.was_replica = is_replica || self.replication_driver.replication.is_replica();
-        self.tick_export(outgoing);
+        self.slot_migrations.was_replica = is_replica || self.replication.is_replica();
+        let timeout = self.config.number::<u64>("repl-timeout") * 1000;
+        self.try_export(outgoing, |export, outgoing| export.tick(now().mono_ms, timeout, outgoing));
         self.tick_requests(outgoing);
         self.advance_exports(outgoing);
     }
@@ -357,18 +384,6 @@ impl Controller {
 }
 
 impl SlotMigrations {
-    /// Returns whether one of `slots` leaves or comes.
-    fn has_job(&self, slots: &SlotSet) -> bool {
-        let exports = self.exports.iter().map(|export| &export.job);
-        exports.chain(self.imports.iter().map(|import| &import.job)).any(|job| job.slots.overlaps(slots))
-    }
-
-    /// The slots that are coming, if any are.
-    pub(crate) fn slots_coming(&self) -> Option<SlotSet> {
-        let slots: SlotSet = self.imports.iter().flat_map(|import| import.job.slots.iter()).collect();
-        (!slots.is_empty()).then_some(slots)
-    }
-
     fn write(&self, reply: &mut Reply<'_>) {
         reply.array(self.exports.len() + self.imports.len() + self.arrived.len() + self.past.len());
         // The latest first.

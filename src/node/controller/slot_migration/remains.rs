@@ -4,11 +4,8 @@
 //! are not all, and are deleted, unless the slots are this node's by then.
 
 use super::Job;
-use super::import::Stage;
-use crate::base::ids::Db;
 use crate::cores::bus::driver::Outgoing;
 use crate::node::controller::{Controller, Then};
-use crate::replication::stream_splitter::StreamSplitter;
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
 use std::{fs, io};
@@ -51,9 +48,9 @@ impl Controller {
         let target = part.cluster.my_id();
         self.slot_migrations.is_file_old = true;
         if let Some(owner) = owner {
-            let name = self.replication_driver.replication.new_name();
+            let name = self.replication.new_name();
             let job = Job::new(name, false, parts.into_iter().collect(), owner, target);
-            self.add_import(job, Stage::Interrupted, None, StreamSplitter::new(Db(0)));
+            self.slot_migrations.add_import(job, None, &[]);
             self.hide_imports(Then::Nothing, outgoing);
         }
         whole

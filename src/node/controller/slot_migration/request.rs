@@ -8,22 +8,58 @@ use crate::cluster::handover::LEASE_MS;
 use crate::contract::topology::NodeId;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::replica_links::StreamCommand;
+use crate::node::controller::slot_migration::encode;
 use crate::node::controller::{Controller, now};
 use crate::replication::LinkId;
-use crate::resp::{Error, Proto, Reply};
+use crate::resp::{Error, Reply};
 use crate::slot::set::SlotSet;
 
 /// The longest answer that is read.
 const LONGEST_ANSWER: usize = 1024;
 
 /// Slots that were asked for and have not begun to come.
-pub(super) struct Request {
+pub struct Request {
     job: Job,
     link: LinkId,
     input: Vec<u8>,
     /// Replies that are missing; none: the source has agreed.
     missing: usize,
     since: u64,
+}
+
+impl Request {
+    pub fn link(&self) -> LinkId {
+        self.link
+    }
+
+    /// Sends MIGRATESLOTS to the source.
+    pub fn send(&mut self, auth: Option<Vec<u8>>, outgoing: &mut Outgoing) {
+        self.missing += usize::from(auth.is_some());
+        let ranges = self.job.range_args();
+        let mut args: Vec<&[u8]> = vec![b"CLUSTER", b"MIGRATESLOTS", b"SLOTSRANGE"];
+        args.extend(ranges.iter().map(String::as_bytes).chain([&b"NODE"[..], self.job.target.as_bytes()]));
+        outgoing.streams.push(StreamCommand::Send(self.link, [auth.unwrap_or_default(), encode(&args)].concat()));
+    }
+
+    /// Reads the source's replies, and closes the connection after the last.
+    pub fn receive(&mut self, bytes: &[u8], outgoing: &mut Outgoing) -> Result<(), String> {
+        self.input.extend_from_slice(bytes);
+        while let Some(end) = memchr::memchr(b'\n', &self.input) {
+            let line: Vec<u8> = self.input.drain(..=end).collect();
+            if line != b"+OK\r\n" {
+                return Err(format!("the source refuses: {}", String::from_utf8_lossy(&line).trim_end()));
+            }
+            self.missing = self.missing.saturating_sub(1);
+        }
+        if self.input.len() > LONGEST_ANSWER {
+            return Err("the source talks nonsense".into());
+        }
+        if self.missing == 0 {
+            self.since = now().mono_ms;
+            outgoing.streams.push(StreamCommand::Close(self.link));
+        }
+        Ok(())
+    }
 }
 
 impl SlotMigrations {
@@ -113,25 +149,15 @@ impl Controller {
             }
             b"cancel" if !rest.is_empty() => {
                 let migrations = &self.slot_migrations;
-                let imports: Vec<String> = migrations
-                    .imports
-                    .iter()
-                    .map(|import| &import.job)
-                    .filter(|job| is_wanted(job))
-                    .map(|job| job.name.clone())
-                    .collect();
-                let requests: Vec<LinkId> = migrations
-                    .requests
-                    .iter()
-                    .filter(|request| is_wanted(&request.job))
-                    .map(|request| request.link)
-                    .collect();
+                let imports = migrations.imports_where(|import| is_wanted(&import.job));
+                let requests = migrations.requests.iter().filter(|request| is_wanted(&request.job));
+                let requests: Vec<LinkId> = requests.map(Request::link).collect();
                 let leaves = migrations.exports.iter().any(|export| is_wanted(&export.job));
                 let exports = if leaves { migrations.exports.len() } else { 0 };
                 if leaves {
                     self.cancel_exports(outgoing)?;
                 }
-                imports.iter().for_each(|name| self.cancel_import(name, outgoing));
+                imports.iter().for_each(|number| self.fail_import(*number, "cancelled by an operator", outgoing));
                 requests.iter().for_each(|link| self.end_request(*link, "cancelled", "", outgoing));
                 reply.int((imports.len() + requests.len() + exports) as i64);
             }
@@ -155,8 +181,8 @@ impl Controller {
             return Err(refuse("a slot is being moved already"));
         }
         let target = part.cluster.my_id();
-        let name = self.replication_driver.replication.new_name();
-        let link = self.replication_driver.replication.new_link();
+        let name = self.replication.new_name();
+        let link = self.replication.new_link();
         let job = Job::new(name.clone(), false, slots, source, target);
         let since = now().mono_ms;
         self.slot_migrations.requests.push(Request { job, link, input: Vec::new(), missing: 1, since });
@@ -164,56 +190,7 @@ impl Controller {
         Ok(name)
     }
 
-    /// The connection to a source is there. Returns whether it is one that is asked for slots.
-    pub(crate) fn request_opened(&mut self, link: LinkId, outgoing: &mut Outgoing) -> bool {
-        let auth = self.auth_for_slots();
-        let requests = &mut self.slot_migrations.requests;
-        let Some(request) = requests.iter_mut().find(|request| request.link == link) else { return false };
-        request.missing += usize::from(auth.is_some());
-        let numbers = request.job.slots.ranges().into_iter().flat_map(|(first, last)| [first, last]);
-        let numbers: Vec<String> = numbers.map(|slot| slot.number().to_string()).collect();
-        let mut bytes = auth.unwrap_or_default();
-        let mut command = Reply::new(&mut bytes, Proto::Resp2);
-        command.array(numbers.len() + 5);
-        [&b"CLUSTER"[..], b"MIGRATESLOTS", b"SLOTSRANGE"].iter().for_each(|word| command.bulk(word));
-        numbers.iter().for_each(|number| command.bulk(number.as_bytes()));
-        command.bulk(b"NODE");
-        command.bulk(request.job.target.as_bytes());
-        outgoing.streams.push(StreamCommand::Send(link, bytes));
-        true
-    }
-
-    /// A source answers. Returns whether it is one.
-    pub(crate) fn request_answered(&mut self, link: LinkId, bytes: &[u8], outgoing: &mut Outgoing) -> bool {
-        let requests = &mut self.slot_migrations.requests;
-        let Some(request) = requests.iter_mut().find(|request| request.link == link) else { return false };
-        request.input.extend_from_slice(bytes);
-        while let Some(end) = memchr::memchr(b'\n', &request.input) {
-            let line: Vec<u8> = request.input.drain(..=end).collect();
-            if line != b"+OK\r\n" {
-                let text = String::from_utf8_lossy(&line).trim_end().to_owned();
-                self.end_request(link, "failed", &format!("the source refuses: {text}"), outgoing);
-                return true;
-            }
-            request.missing = request.missing.saturating_sub(1);
-        }
-        if request.input.len() > LONGEST_ANSWER {
-            self.end_request(link, "failed", "the source talks nonsense", outgoing);
-        } else if request.missing == 0 {
-            request.since = now().mono_ms;
-            outgoing.streams.push(StreamCommand::Close(link));
-        }
-        true
-    }
-
-    /// A connection has ended. Returns whether it was to a source that was asked.
-    pub(crate) fn request_ended(&mut self, link: LinkId, reason: &str, outgoing: &mut Outgoing) -> bool {
-        let is_known = self.slot_migrations.requests.iter().any(|request| request.link == link);
-        self.end_request(link, "failed", reason, outgoing);
-        is_known
-    }
-
-    fn end_request(&mut self, link: LinkId, state: &'static str, message: &str, outgoing: &mut Outgoing) {
+    pub(crate) fn end_request(&mut self, link: LinkId, state: &'static str, message: &str, outgoing: &mut Outgoing) {
         let requests = &mut self.slot_migrations.requests;
         let Some(place) = requests.iter().position(|request| request.link == link) else { return };
         let job = requests.remove(place).job;

@@ -1,0 +1,214 @@
+//! Plans and performs the moves of slots between data cores.
+
+use super::starter::Starter;
+use crate::base::ids::CoreId;
+use crate::base::limits;
+
+use crate::cores::bus::driver::Outgoing;
+use crate::cores::clock;
+use crate::data::plane::message::reassign::{Briefing, Step};
+use crate::data::plane::message::{Message, ThreadId};
+use crate::data::plane::reassign::balancer::Balancer;
+use crate::data::plane::reassign::halt::{Halt, Halted, Progress};
+use crate::data::subscribers::Subscribers;
+use crate::node::config::Config;
+use crate::node::controller::now;
+use crate::node::listeners::{Listeners, Share};
+use crate::node::start_error::StartError;
+use crate::slot::Slot;
+use crate::slot::owner::OwnerMap;
+use crate::slot::set::SlotSet;
+use std::collections::VecDeque;
+
+/// Milliseconds between two halts, about, and after one that was given up.
+const REST_MS: u64 = 2;
+
+const RETRY_MS: u64 = 20;
+
+/// See the module's header.
+pub struct DataCores {
+    starter: Starter,
+    /// How many CPUs the process has.
+    cpus: usize,
+    /// The number of cores that CONFIG SET has asked for, until all have their slots.
+    resizing: Option<usize>,
+    /// Slots that are to go to other cores.
+    moves: VecDeque<(Slot, CoreId)>,
+    /// The halt that is under way, and when it began.
+    halt: Option<(Halt, u64)>,
+    /// When the next one is due, in ms, if that is before the next tick.
+    next_at: Option<u64>,
+    /// How many in a row were given up.
+    failures: u64,
+    balancer: Balancer,
+    /// When it was last asked, in ms.
+    judged_at: u64,
+    /// Slots that it has wanted to move, and that had too many keys.
+    too_large: SlotSet,
+    moved: u64,
+    longest_halt_ns: u64,
+}
+
+impl DataCores {
+    pub(crate) fn backend(&self) -> crate::ring::Backend {
+        self.starter.backend()
+    }
+
+    pub(crate) fn subscribers(&self) -> &Subscribers {
+        &self.starter.shared_state().subscribers
+    }
+
+    /// The state of a node that has just started its cores, on a machine with so many CPUs.
+    pub fn new(starter: Starter, cpus: usize) -> DataCores {
+        DataCores {
+            starter,
+            cpus,
+            resizing: None,
+            moves: VecDeque::new(),
+            halt: None,
+            next_at: None,
+            failures: 0,
+            balancer: Balancer::default(),
+            judged_at: 0,
+            too_large: SlotSet::default(),
+            moved: 0,
+            longest_halt_ns: 0,
+        }
+    }
+
+    /// Takes note of what the bus core is about to send.
+    pub(crate) fn note_sent(&mut self, outgoing: &Outgoing) {
+        self.halt.iter_mut().for_each(|(halt, _)| halt.note_sent(&outgoing.messages));
+    }
+
+    pub(crate) fn has_moves(&self) -> bool {
+        !self.moves.is_empty()
+    }
+
+    pub(crate) fn next_at(&self) -> Option<u64> {
+        self.next_at
+    }
+
+    pub(crate) fn balancer(&mut self) -> &mut Balancer {
+        &mut self.balancer
+    }
+
+    /// Returns the slots still to move, the slots moved, and the longest halt in ns.
+    pub(crate) fn stats(&self) -> (usize, u64, u64) {
+        (self.moves.len(), self.moved, self.longest_halt_ns)
+    }
+
+    pub(crate) fn reset_stats(&mut self) {
+        (self.moved, self.longest_halt_ns) = (0, 0);
+    }
+
+    /// Consults the balancer once per second. Its moves are dropped unless `may_move`.
+    pub(crate) fn rebalance(&mut self, owners: &OwnerMap, may_move: bool, now: u64) {
+        if now >= self.judged_at + 1000 {
+            self.judged_at = now;
+            let moves = self.balancer.judge(owners, |slot| !self.too_large.has(slot));
+            if self.resizing.is_none() {
+                self.moves = moves.into_iter().filter(|_| may_move).collect();
+            }
+        }
+    }
+
+    /// Starts the next halt if one is due. Returns whether it did.
+    pub(crate) fn try_halt(&mut self, may_halt: bool, cores: usize, outgoing: &mut Outgoing) -> bool {
+        self.next_at.take_if(|at| *at <= now().mono_ms);
+        let has_work = self.resizing.is_some() || self.has_moves();
+        let is_due = has_work && self.halt.is_none() && self.next_at.is_none() && may_halt;
+        if is_due {
+            let halt = Halt::begin(cores, self.lacks_cores(cores), &mut outgoing.messages);
+            self.halt = Some((halt, clock::monotonic_ns()));
+        }
+        is_due
+    }
+
+    pub(crate) fn lacks_cores(&self, cores: usize) -> bool {
+        self.resizing.is_some_and(|wanted| wanted > cores)
+    }
+
+    /// Records a data core's answer during a halt.
+    pub(crate) fn record(
+        &mut self,
+        from: ThreadId,
+        step: Step,
+        owners: &OwnerMap,
+        outgoing: &mut Outgoing,
+    ) -> Progress {
+        let Some((ref mut halt, began)) = self.halt else { return Progress::Waiting };
+        let is_in_time = clock::monotonic_ns() - began < limits::HALT_PATIENCE_NS * (1 + self.failures);
+        let progress = halt.answered(from, step, owners, is_in_time, &mut outgoing.messages);
+        match progress {
+            Progress::Waiting => {}
+            Progress::GivenUp => self.failures = (self.failures + 1).min(20),
+            Progress::Halted(_) => self.failures = 0,
+        }
+        progress
+    }
+
+    /// Ends the halt. Returns the new core count if that completes a resize.
+    pub(crate) fn end_halt(&mut self, owners: &OwnerMap) -> Option<usize> {
+        let (_, began) = self.halt.take()?;
+        self.longest_halt_ns = self.longest_halt_ns.max(clock::monotonic_ns() - began);
+        self.next_at = Some(now().mono_ms + REST_MS + RETRY_MS * self.failures);
+        self.resizing.take_if(|cores| self.moves.is_empty() && *cores == owners.active())
+    }
+
+    /// Gets threads and ports for as many data cores as the configuration says.
+    pub(crate) fn prepare_cores(&mut self, config: &Config, listeners: &mut Listeners) -> Result<(), StartError> {
+        let wanted = config.data_cores(self.cpus);
+        self.starter.prepare(wanted)?;
+        listeners.add_cores(config, wanted)
+    }
+
+    /// Begins to deal the slots out to these.
+    pub(crate) fn resize_cores(&mut self, config: &Config, owners: &OwnerMap) {
+        let wanted = config.data_cores(self.cpus);
+        let goal = OwnerMap::new(wanted, config.has_core_ports());
+        let moves = Slot::all().map(|slot| (slot, goal.of(slot))).filter(|(slot, core)| owners.of(*slot) != *core);
+        (self.resizing, self.moves, self.next_at) = (Some(wanted), moves.collect(), Some(now().mono_ms));
+        log::info!("Changing to {wanted} data cores: {} slots are to move between them", self.moves.len());
+    }
+
+    /// Adds a core without slots.
+    pub(crate) fn add_core(
+        &mut self,
+        cores: usize,
+        owners: &mut OwnerMap,
+        briefing: Briefing,
+        share: Share,
+        outgoing: &mut Outgoing,
+    ) {
+        let starter = &mut self.starter;
+        let ((port, mut links), ring) = (starter.mesh.add_node(), starter.rings[cores]);
+        owners.set_cores(cores + 1, owners.active());
+        outgoing.new_cores.extend(starter.launch(owners, briefing, port, share).map(|waker| (links.remove(0), waker)));
+        let attach = links.into_iter().map(|link| Message::Attach(Box::new(link), ring));
+        outgoing.messages.extend((0..).map(ThreadId).zip(attach));
+    }
+
+    /// Moves as many slots as one halt has time for.
+    pub(crate) fn move_slots(&mut self, cores: usize, halted: &mut Halted) {
+        let until = clock::monotonic_ns() + limits::HALT_WORK_NS;
+        halted.owners.set_cores(cores, self.resizing.unwrap_or(halted.owners.active()));
+        while let Some((slot, core)) = self.moves.pop_front_if(|_| clock::monotonic_ns() < until) {
+            if halted.store(core).is_nearly_full() {
+                log::warn!(
+                    "Data core {} is full: the remaining slots stay where they are. Cure: more data-cores.",
+                    core.0
+                );
+                self.moves.clear();
+            } else if self.resizing.is_none()
+                && halted.store(halted.owners.of(slot)).slot_size(slot) > limits::BALANCED_SLOT_KEYS
+            {
+                self.too_large.insert(slot);
+            } else {
+                halted.give(slot, core);
+                self.moved += 1;
+            }
+        }
+        halted.show_usage(self.starter.shared_state());
+    }
+}

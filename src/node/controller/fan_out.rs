@@ -1,0 +1,179 @@
+//! Broadcasts to the data cores, and barriers: the one way in which the bus core waits for in-flight work.
+//!
+//! A barrier holds a continuation until its conditions have been met, in this order:
+//!
+//! ```text
+//! ask_all:       every core answers the query
+//! drain:         every core answers each query in turn -> every core flushes its log -> the sequencer releases those batches
+//! drain_stream:  the cores have applied what they received of the primary's stream
+//! ```
+//!
+//! Continuations are returned to the caller, never run here. Those that wait for the sequencer or the stream are returned FIFO.
+
+use crate::base::ids::QueryId;
+use crate::cores::bus::driver::Outgoing;
+use crate::data::plane::message::query::{Answer, Query};
+use crate::data::plane::message::{GlobalOp, Message, Notice, ThreadId};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
+
+/// The data cores' answers to one query.
+pub type Answers = Vec<(ThreadId, Answer)>;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Condition {
+    /// The sequencer has released this many batches.
+    Sequenced(u64),
+    Answered,
+    StreamIdle,
+}
+
+struct Barrier<T> {
+    missing: usize,
+    answers: Answers,
+    /// Queries that follow the current one.
+    queries: VecDeque<Query>,
+    drains_log: bool,
+    then: T,
+}
+
+/// The result of recording an answer.
+pub enum BarrierStatus<T> {
+    Waiting,
+    /// Only the sequencer remains, and it may have caught up already: poll [`FanOut::pop_sequenced`].
+    Flushed,
+    Complete(T, Answers),
+}
+
+/// The data cores and the open barriers, with continuations of type `T`.
+pub struct FanOut<T> {
+    count: usize,
+    last_id: QueryId,
+    barriers: BTreeMap<(Condition, QueryId), Barrier<T>>,
+}
+
+impl<T> Barrier<T> {
+    fn new(then: T) -> Self {
+        Barrier { missing: 0, answers: Vec::new(), queries: VecDeque::new(), drains_log: false, then }
+    }
+}
+
+impl<T: Default> FanOut<T> {
+    pub fn new(count: usize) -> Self {
+        FanOut { count, last_id: QueryId::default(), barriers: BTreeMap::new() }
+    }
+
+    pub fn count(&self) -> usize {
+        self.count
+    }
+
+    pub fn add_core(&mut self) {
+        self.count += 1;
+    }
+
+    pub fn ids(&self) -> impl Iterator<Item = ThreadId> + use<T> {
+        (0..self.count as u16).map(ThreadId)
+    }
+
+    /// Returns whether a barrier depends on the bus core seeing every log batch.
+    pub fn needs_log(&self) -> bool {
+        self.barriers.keys().any(|(condition, _)| *condition != Condition::StreamIdle)
+    }
+
+    pub fn notify(&self, notice: impl Fn() -> Notice, outgoing: &mut Outgoing) {
+        outgoing.messages.extend(self.ids().map(|core| (core, Message::Tell(notice()))));
+    }
+
+    /// Sends a query that the cores execute without answering.
+    pub fn broadcast(&self, query: &Query, outgoing: &mut Outgoing) {
+        outgoing.messages.extend(self.ids().map(|core| (core, Message::Ask(QueryId::UNANSWERED, query.clone()))));
+    }
+
+    /// Sends `op` to core 0, which locks all shards for it. Returns the id that its answer will carry.
+    pub fn run_global(&mut self, op: GlobalOp, outgoing: &mut Outgoing) -> QueryId {
+        self.last_id.0 += 1;
+        outgoing.push((ThreadId(0), Message::GlobalOp(self.last_id, Box::new(op))));
+        self.last_id
+    }
+
+    pub fn ask_all(&mut self, query: &Query, then: T, outgoing: &mut Outgoing) {
+        self.ask(None, query, Barrier::new(then), outgoing);
+    }
+
+    /// Waits until all cores but `except` have processed every earlier message. There must be such a core.
+    pub fn sync_others(&mut self, except: ThreadId, then: T, outgoing: &mut Outgoing) {
+        self.ask(Some(except), &Query::Barrier, Barrier::new(then), outgoing);
+    }
+
+    /// Runs `queries` in turn, then waits until all writes so far have reached the replication stream and the AOF buffer.
+    ///
+    /// A transaction must not wait for this: the sequencer may be waiting for its shards.
+    pub fn drain(&mut self, queries: &[Query], then: T, outgoing: &mut Outgoing) {
+        let first = queries.first().unwrap_or(&Query::Barrier);
+        let queries = queries.iter().cloned().chain([Query::Barrier]).skip(1).collect();
+        self.ask(None, first, Barrier { queries, drains_log: true, ..Barrier::new(then) }, outgoing);
+    }
+
+    /// Holds `then` for [`Self::pop_stream_waiter`].
+    pub fn drain_stream(&mut self, then: T) {
+        self.insert(Condition::StreamIdle, Barrier::new(then));
+    }
+
+    /// Drops the remaining steps of the matching barriers, and resets their continuations to the default.
+    pub fn cancel(&mut self, matches: impl Fn(&T) -> bool) {
+        for barrier in self.barriers.values_mut().filter(|barrier| matches(&barrier.then)) {
+            *barrier = Barrier { missing: barrier.missing, ..Barrier::new(T::default()) };
+        }
+    }
+
+    /// Records a core's answer. `logged` is the number of batches that the sequencer has received.
+    pub fn record(
+        &mut self,
+        id: QueryId,
+        answer: (ThreadId, Answer),
+        logged: u64,
+        outgoing: &mut Outgoing,
+    ) -> BarrierStatus<T> {
+        let Entry::Occupied(mut entry) = self.barriers.entry((Condition::Answered, id)) else {
+            return BarrierStatus::Waiting; // Global operations have no barrier.
+        };
+        entry.get_mut().answers.push(answer);
+        entry.get_mut().missing -= 1;
+        if entry.get().missing > 0 {
+            return BarrierStatus::Waiting;
+        }
+        let mut barrier = entry.remove();
+        if let Some(query) = barrier.queries.pop_front() {
+            self.ask(None, &query, barrier, outgoing);
+            BarrierStatus::Waiting
+        } else if barrier.drains_log {
+            self.insert(Condition::Sequenced(logged), barrier);
+            BarrierStatus::Flushed
+        } else {
+            BarrierStatus::Complete(barrier.then, barrier.answers)
+        }
+    }
+
+    /// Returns the next continuation that is due once the sequencer has released `released` batches.
+    pub fn pop_sequenced(&mut self, released: u64) -> Option<T> {
+        let first = self.barriers.first_entry()?;
+        (first.key().0 <= Condition::Sequenced(released)).then(|| first.remove().then)
+    }
+
+    /// Returns the next continuation that waits for the primary's stream. Call it when the stream is idle.
+    pub fn pop_stream_waiter(&mut self) -> Option<T> {
+        let key = *self.barriers.range((Condition::StreamIdle, QueryId(0))..).next()?.0;
+        self.barriers.remove(&key).map(|barrier| barrier.then)
+    }
+
+    fn ask(&mut self, except: Option<ThreadId>, query: &Query, barrier: Barrier<T>, outgoing: &mut Outgoing) {
+        self.insert(Condition::Answered, Barrier { missing: self.count - usize::from(except.is_some()), ..barrier });
+        let cores = self.ids().filter(|core| Some(*core) != except);
+        outgoing.messages.extend(cores.map(|core| (core, Message::Ask(self.last_id, query.clone()))));
+    }
+
+    fn insert(&mut self, condition: Condition, barrier: Barrier<T>) {
+        self.last_id.0 += 1;
+        self.barriers.insert((condition, self.last_id), barrier);
+    }
+}

@@ -1,0 +1,50 @@
+//! The header and auxiliary fields of the RDB files that this node writes.
+
+use crate::base::limits;
+use crate::data::rdb::write;
+use crate::node::config::Config;
+use crate::node::controller::seconds;
+use crate::replication::SnapshotFacts;
+
+/// The beginning of a file for this version (`rdb-version`); `facts`: where the data is in the stream of replication.
+pub(crate) fn header(version: u16, facts: Option<&SnapshotFacts>, base: bool) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    write::header(&mut bytes, version);
+    let mut aux = |name: &str, value: &str| write::aux(&mut bytes, name, value.as_bytes());
+    aux("redis-ver", limits::REDIS_FILE_VERSION);
+    aux("redis-bits", "64");
+    aux("ctime", &(seconds()).to_string());
+    if let Some(SnapshotFacts { db, id, offset, diverged }) = facts {
+        aux("repl-stream-db", &db.to_string());
+        if *diverged {
+            // Without an id and an offset, no server attempts a partial resynchronization from this data.
+            aux("repl-diverged", "1");
+        } else {
+            aux("repl-id", id);
+            aux("repl-offset", &offset.to_string());
+        }
+    }
+    aux("aof-base", if base { "1" } else { "0" });
+    bytes
+}
+
+/// Returns what makes the beginning of a snapshot for replicas, in this version. If there is none, it is the replica's that
+/// counts, which may be Valkey.
+pub(crate) fn header_for_replicas(version: u16) -> fn(&SnapshotFacts, bool) -> Vec<u8> {
+    match version {
+        11 => |facts, _| header(11, Some(facts), false),
+        12 => |facts, _| header(12, Some(facts), false),
+        80 => |facts, _| header(80, Some(facts), false),
+        _ => |facts, for_valkey| header(if for_valkey { 80 } else { 0 }, Some(facts), false),
+    }
+}
+
+/// A file of no data, for the base of a log that begins with nothing.
+pub(crate) fn empty_snapshot(config: &Config) -> Vec<u8> {
+    let mut bytes = header(config.rdb_version(), None, true);
+    write::end(&mut bytes);
+    let mut sum = crate::data::rdb::checksum::Checksum::default();
+    sum.update(&bytes);
+    bytes.extend(if config.flag("rdbchecksum") { sum.value() } else { 0 }.to_le_bytes());
+    bytes
+}

@@ -1,0 +1,116 @@
+//! A replica's side of a full sync: loads the primary's snapshot on a thread, then installs the new stores.
+
+use crate::base::ids::{Db, QueryId};
+use crate::cores::bus::driver::Outgoing;
+use crate::cores::bus::replica_links::StreamCommand;
+use crate::data::load::Loaded;
+use crate::data::plane::message::GlobalOp;
+use crate::data::plane::message::query::{Query, StoreQuery};
+use crate::node::controller::Then;
+use crate::node::controller::fan_out::FanOut;
+use crate::node::controller::rdb::state::RdbState;
+use crate::node::loader::{Event, SnapshotLoader};
+use crate::replication::LinkId;
+use crate::replication::upstream::LoadedSnapshot;
+
+/// A snapshot that is being put in the place of the data.
+pub(crate) struct Replacing {
+    /// The number of the order.
+    number: QueryId,
+    pub snapshot: LoadedSnapshot,
+    /// Whether the node's own snapshot file is the same.
+    pub saved: bool,
+    /// Whether replication still waits for it. The order can't be taken back.
+    pub(super) is_wanted: bool,
+}
+
+/// The snapshot that is being loaded or installed.
+#[derive(Default)]
+pub struct FullSync {
+    upstream: Option<LinkId>,
+    loader: Option<SnapshotLoader>,
+    /// Deletions in flight. New stores wait for them: they take another route to the cores, so a late deletion would empty them.
+    deletions: usize,
+    /// The loaded snapshot, and whether it was also saved as this node's RDB file.
+    loaded: Option<(Box<Loaded>, bool)>,
+    replacing: Option<Replacing>,
+}
+
+impl FullSync {
+    /// Returns whether stores are being made of a primary's snapshot.
+    pub(crate) fn makes_stores(&self) -> bool {
+        self.loader.is_some() || self.loaded.is_some() || self.replacing.is_some()
+    }
+
+    pub fn set_upstream(&mut self, link: LinkId) {
+        self.upstream = Some(link);
+    }
+
+    pub fn begin(&mut self, loader: SnapshotLoader) {
+        self.loader = Some(loader);
+    }
+
+    /// Passes bytes to the loader, and stops reading from the primary when its queue fills up.
+    pub fn push(&mut self, bytes: Vec<u8>, outgoing: &mut Outgoing) {
+        let Some(loader) = &mut self.loader else { return };
+        let was_full = loader.is_full();
+        loader.push(bytes);
+        if !was_full && loader.is_full() {
+            outgoing.streams.extend(self.upstream.map(|link| StreamCommand::Pause(link, true)));
+        }
+    }
+
+    /// Resumes reading if the queue has capacity again, and returns the loader's next event.
+    pub fn poll(&mut self, outgoing: &mut Outgoing) -> Option<Event> {
+        let loader = self.loader.as_mut()?;
+        let was_full = loader.is_full();
+        loader.hand_over();
+        if was_full && !loader.is_full() {
+            outgoing.streams.extend(self.upstream.map(|link| StreamCommand::Pause(link, false)));
+        }
+        loader.event()
+    }
+
+    pub fn loader(&mut self) -> Option<&mut SnapshotLoader> {
+        self.loader.as_mut()
+    }
+
+    pub fn end_load(&mut self, loaded: Option<(Box<Loaded>, bool)>) {
+        (self.loader, self.loaded) = (None, loaded.or(self.loaded.take()));
+    }
+
+    pub fn abort(&mut self) {
+        (self.loader, self.loaded) = (None, None);
+        self.replacing.iter_mut().for_each(|replacing| replacing.is_wanted = false);
+    }
+
+    /// Broadcasts a deletion. `then` must lead to [`Self::deletion_done`].
+    pub fn delete(&mut self, query: StoreQuery, then: Then, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
+        self.deletions += 1;
+        cores.ask_all(&Query::Store(query), then, outgoing);
+    }
+
+    pub fn deletion_done(&mut self) {
+        self.deletions -= 1;
+    }
+
+    /// Sends the loaded stores to the data cores, unless a deletion is in flight.
+    pub fn install(&mut self, rdb: &mut RdbState, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
+        let Some((loaded, saved)) = self.loaded.take_if(|_| self.deletions == 0) else { return };
+        rdb.record_load(&loaded);
+        let db = loaded.facts.replication_db.and_then(|db| u32::try_from(db).ok()).map_or(Db::default(), Db);
+        let snapshot = LoadedSnapshot { db, skipped: loaded.skipped, diverged: loaded.facts.diverged };
+        let op = GlobalOp::Replace(loaded.stores.into_iter().map(Box::new).collect(), loaded.functions);
+        self.replacing = Some(Replacing { number: cores.run_global(op, outgoing), snapshot, saved, is_wanted: true });
+    }
+
+    /// Returns the installation that global operation `id` performed, if any.
+    pub fn installed(&mut self, id: QueryId) -> Option<Replacing> {
+        self.replacing.take_if(|replacing| replacing.number == id)
+    }
+
+    /// Deletes the file of a snapshot that will not come any more.
+    pub(crate) fn remove_spool(&mut self) {
+        self.loader.take().iter().for_each(SnapshotLoader::remove_file);
+    }
+}

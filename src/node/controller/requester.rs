@@ -1,0 +1,39 @@
+//! The return address of a request that a data core sent to the bus core.
+
+use crate::base::ids::QueryId;
+use crate::cores::bus::driver::Outgoing;
+use crate::data::plane::message::query::Answer;
+use crate::data::plane::message::{Message, ThreadId};
+use crate::resp::{Error, Proto, Reply};
+
+/// Identifies a request. Its client is suspended until the request is answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Requester {
+    pub core: ThreadId,
+    pub id: QueryId,
+}
+
+impl Requester {
+    pub fn answer(self, answer: Answer, outgoing: &mut Outgoing) {
+        outgoing.push((self.core, Message::Answer(self.id, answer)));
+    }
+
+    /// Sends a reply that is already encoded as RESP.
+    pub fn reply(self, bytes: impl Into<Vec<u8>>, outgoing: &mut Outgoing) {
+        self.answer(Answer::Reply(Ok(bytes.into())), outgoing);
+    }
+
+    pub fn reply_with(self, proto: Proto, outgoing: &mut Outgoing, write: impl FnOnce(&mut Reply<'_>)) {
+        let mut bytes = Vec::new();
+        write(&mut Reply::new(&mut bytes, proto));
+        self.reply(bytes, outgoing);
+    }
+
+    pub fn ok(self, outgoing: &mut Outgoing) {
+        self.reply("+OK\r\n", outgoing);
+    }
+
+    pub fn fail(self, error: Error, outgoing: &mut Outgoing) {
+        self.answer(Answer::Reply(Err(error)), outgoing);
+    }
+}

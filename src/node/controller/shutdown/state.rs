@@ -1,0 +1,178 @@
+//! The shutdown state machine. It decides the next step; the controller performs it.
+
+use crate::cluster::failover::step_down::StepDown;
+use crate::cluster::now::Now;
+use crate::cluster::{Action, Cluster};
+use crate::cores::bus::driver::Signal;
+use crate::node::controller::requester::Requester;
+use crate::resp::Error;
+
+/// Milliseconds for which a node that saves nothing waits for writes that are under way: a script may never end.
+pub const WRITES_PATIENCE_MS: u64 = 500;
+
+/// How it is to end.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ShutdownOptions {
+    /// With a snapshot.
+    pub save: bool,
+    /// Without one, whatever was asked for before.
+    pub nosave: bool,
+    /// Without waiting for replicas.
+    pub now: bool,
+    /// Even if the snapshot can't be saved.
+    pub force: bool,
+    /// Only if this node owns no slots.
+    pub safe: bool,
+    /// After handing the slots over to a replica.
+    pub failover: bool,
+}
+
+/// What an end waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Stage {
+    /// A replica that takes over.
+    Failover,
+    /// Replicas that lack something.
+    Replicas,
+    /// Writes that are under way, until this time if nothing is saved.
+    Writes(u64),
+    /// The last snapshot.
+    Snapshot,
+    /// The log. There is no way back from here.
+    Log,
+}
+
+/// An end that was asked for and has not come yet.
+struct Ending {
+    options: ShutdownOptions,
+    /// When replicas have had their time.
+    deadline: u64,
+    stage: Stage,
+    step_down: StepDown,
+    /// The commands that asked for it.
+    commands: Vec<Requester>,
+}
+
+/// What the controller does next.
+#[derive(Debug, PartialEq, Eq)]
+pub enum ShutdownStep {
+    Wait,
+    StepDown,
+    StopWaitingForReplicas,
+    SaveAndExit,
+    ExitWithoutSnapshot,
+}
+
+/// The shutdown in progress, if any, and a signal that has not started one yet.
+#[derive(Default)]
+pub struct Shutdown {
+    attempt: Option<Ending>,
+    signal: Option<Signal>,
+    defers_signals: bool,
+}
+
+impl ShutdownOptions {
+    pub fn new(has_save_points: bool, has: impl Fn(&'static str) -> bool) -> Self {
+        let [save, nosave, now, force, safe, failover] =
+            ["save", "nosave", "now", "force", "safe", "failover"].map(has);
+        ShutdownOptions { save: save || has_save_points && !nosave, nosave, now, force, safe, failover }
+    }
+}
+
+impl Shutdown {
+    pub fn is_active(&self) -> bool {
+        self.attempt.is_some()
+    }
+
+    pub fn options(&self) -> ShutdownOptions {
+        self.attempt.as_ref().map(|attempt| attempt.options).unwrap_or_default()
+    }
+
+    /// Returns how much longer replicas have to catch up.
+    pub fn remaining_ms(&self, now: u64) -> Option<u64> {
+        self.attempt.as_ref().map(|attempt| attempt.deadline.saturating_sub(now))
+    }
+
+    pub fn clients(&self) -> usize {
+        self.attempt.as_ref().map_or(0, |attempt| attempt.commands.len())
+    }
+
+    /// Implements DEBUG PAUSE-CRON.
+    pub fn defer_signals(&mut self, defers: bool) {
+        self.defers_signals = defers;
+    }
+
+    /// Records a signal. Returns false for a repeated SIGINT, which demands an immediate exit.
+    pub fn schedule(&mut self, signal: Signal) -> bool {
+        let is_saving = self.attempt.as_ref().is_some_and(|attempt| attempt.stage > Stage::Replicas);
+        if signal == Signal::Interrupt && (self.signal.is_some() || is_saving) {
+            return false;
+        }
+        self.signal = Some(signal);
+        true
+    }
+
+    pub fn take_signal(&mut self) -> Option<Signal> {
+        self.signal.take_if(|_| !self.defers_signals)
+    }
+
+    /// Starts a shutdown. A second request can only speed up the first.
+    pub fn request(&mut self, options: ShutdownOptions, requester: Option<Requester>, now: u64) -> ShutdownStep {
+        let Some(attempt) = &mut self.attempt else {
+            let (step_down, commands) = (StepDown::default(), requester.into_iter().collect());
+            self.attempt = Some(Ending { options, deadline: now, stage: Stage::Failover, step_down, commands });
+            return ShutdownStep::StepDown;
+        };
+        attempt.commands.extend(requester);
+        attempt.options.save &= !options.nosave;
+        attempt.options.force |= options.force;
+        attempt.options.save |= options.save && options.now && attempt.stage <= Stage::Replicas;
+        match attempt.stage {
+            Stage::Failover if options.now => {
+                (attempt.options.now, attempt.options.failover) = (true, options.failover);
+                ShutdownStep::StepDown
+            }
+            Stage::Replicas if options.now => ShutdownStep::StopWaitingForReplicas,
+            Stage::Snapshot if options.nosave => ShutdownStep::ExitWithoutSnapshot,
+            _ => ShutdownStep::Wait,
+        }
+    }
+
+    /// Returns the next step, given whether writes are `drained` and all replicas are `synced`.
+    pub fn poll(&self, drained: bool, synced: bool, now: u64) -> ShutdownStep {
+        let Some(attempt) = &self.attempt else { return ShutdownStep::Wait };
+        match attempt.stage {
+            Stage::Failover => ShutdownStep::StepDown,
+            Stage::Replicas if drained && synced || now >= attempt.deadline => ShutdownStep::StopWaitingForReplicas,
+            Stage::Writes(until) if drained || !attempt.options.save && now >= until => ShutdownStep::SaveAndExit,
+            _ => ShutdownStep::Wait,
+        }
+    }
+
+    /// Restarts the replicas' timeout and advances SHUTDOWN FAILOVER. Returns actions while the failover is in progress.
+    pub fn step_down(&mut self, cluster: Option<&mut Cluster>, timeout: u64, now: Now) -> Option<Vec<Action>> {
+        let attempt = self.attempt.as_mut()?;
+        attempt.deadline = now.mono_ms + timeout;
+        attempt.step_down.advance(cluster.filter(|_| attempt.options.failover)?, now)
+    }
+
+    pub fn enter(&mut self, stage: Stage) {
+        self.attempt.iter_mut().for_each(|attempt| attempt.stage = stage);
+    }
+
+    /// Discards a pending signal, and checks that SHUTDOWN ABORT is possible.
+    pub fn prepare_abort(&mut self) -> Result<(), Error> {
+        match (self.signal.take(), self.attempt.as_ref().map(|attempt| attempt.stage)) {
+            (None, None) => Err(Error::new("ERR No shutdown in progress.")),
+            (_, Some(Stage::Log)) => {
+                Err(Error::new("ERR It is too late to abort the shutdown: the files are being closed."))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Cancels the shutdown in progress, and returns the commands that wait for it.
+    pub fn cancel(&mut self) -> Option<Vec<Requester>> {
+        self.attempt.take().map(|attempt| attempt.commands)
+    }
+}

@@ -1,0 +1,234 @@
+//! The state machine of one import.
+
+use crate::base::ids::Db;
+use crate::base::limits;
+use crate::cluster::failover::successors::awaits_successors;
+use crate::cluster::handover::LEASE_MS;
+use crate::cluster::now::Now;
+use crate::cluster::{Action, Cluster};
+use crate::cores::bus::driver::Outgoing;
+use crate::cores::bus::replica_links::StreamCommand;
+use crate::data::plane::registry::Registry;
+use crate::data::plane::request::Run;
+use crate::node::controller::in_flight::InFlightWindows;
+use crate::node::controller::now;
+use crate::node::controller::slot_migration::{ACK_EVERY, Job, say};
+use crate::replication::stream_splitter::{StreamSplitter, Target, Window};
+use crate::replication::{LinkId, stream_splitter};
+use crate::slot::Slot;
+use crate::slot::owner::OwnerMap;
+use crate::slot::set::SlotSet;
+use std::sync::Arc;
+
+/// How far it is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Stage {
+    /// What was decided before it came is being done.
+    Arriving,
+    /// What is here of the slots is deleted: there should be nothing.
+    Preparing,
+    WaitingForAck,
+    ReceivingSnapshot,
+    /// It is here; replicas and the disk are to have it, too.
+    Levelling,
+    /// The disk gets ready for the claim, so that the pause is short.
+    PreparingClaim,
+    WaitingForPaused,
+    /// The cores let the keys be seen.
+    Revealing,
+    Requested,
+    /// They are taken as soon as this node's replicas know its epoch.
+    Granted,
+    /// This node ended while they came, and has loaded what was there by then.
+    Interrupted,
+    /// It has come to nothing: what came is deleted.
+    CleaningUp,
+}
+
+/// Slots on their way here.
+pub(crate) struct Import {
+    pub job: Job,
+    number: u64,
+    stage: Stage,
+    link: Option<LinkId>,
+    splitter: StreamSplitter,
+    /// A window that waits until all before it is done.
+    next: Option<Window>,
+    /// Windows that the cores execute, and how many cores have not answered.
+    under_way: InFlightWindows,
+    /// Whether what came is being deleted.
+    is_dropped: bool,
+    is_paused: bool,
+    /// Whether the last changes have come.
+    has_all: bool,
+    heard_at: u64,
+    said_at: u64,
+    /// When the slots were asked for.
+    requested_at: u64,
+}
+
+impl Import {
+    /// Creates an import. Without a `link` it stands for one that a restart interrupted.
+    pub fn new(job: Job, number: u64, link: Option<LinkId>) -> Import {
+        Import {
+            job,
+            number,
+            stage: if link.is_some() { Stage::Arriving } else { Stage::Interrupted },
+            link,
+            splitter: StreamSplitter::new(Db(0)),
+            next: None,
+            under_way: InFlightWindows::default(),
+            is_dropped: false,
+            is_paused: false,
+            has_all: false,
+            heard_at: now().mono_ms,
+            said_at: 0,
+            requested_at: 0,
+        }
+    }
+
+    /// Changes the stage, and the state that clients see.
+    pub fn enter(&mut self, stage: Stage) {
+        self.stage = stage;
+        self.job.enter(match stage {
+            Stage::Arriving | Stage::Preparing | Stage::WaitingForAck => "waiting-for-ack",
+            Stage::ReceivingSnapshot | Stage::Levelling | Stage::PreparingClaim => "receiving-snapshot",
+            Stage::WaitingForPaused | Stage::Revealing => "waiting-for-paused",
+            Stage::Requested | Stage::Granted => "failover-requested",
+            Stage::Interrupted | Stage::CleaningUp => "cleaning-up",
+        });
+    }
+
+    pub fn is_revealed(&self) -> bool {
+        (Stage::Revealing..=Stage::Granted).contains(&self.stage)
+    }
+
+    pub fn send(&self, bytes: Vec<u8>, outgoing: &mut Outgoing) {
+        outgoing.streams.extend(self.link.map(|link| StreamCommand::Send(link, bytes)));
+    }
+
+    pub fn number(&self) -> u64 {
+        self.number
+    }
+
+    pub fn stage(&self) -> Stage {
+        self.stage
+    }
+
+    pub fn link(&self) -> Option<LinkId> {
+        self.link
+    }
+
+    pub fn take_link(&mut self) -> Option<LinkId> {
+        self.link.take()
+    }
+
+    pub fn windows(&mut self) -> &mut InFlightWindows {
+        &mut self.under_way
+    }
+
+    pub fn receive(&mut self, bytes: &[u8]) {
+        self.heard_at = now().mono_ms;
+        self.splitter.push(bytes);
+    }
+
+    /// Returns the slots to empty before the import starts.
+    pub fn prepare(&mut self) -> Arc<SlotSet> {
+        self.stage = Stage::Preparing;
+        self.job.slots.clone()
+    }
+
+    /// Returns the slots to empty after a failure, once no window is in flight.
+    pub fn clean_up(&mut self) -> Option<Arc<SlotSet>> {
+        self.is_dropped = self.under_way.count() == 0;
+        self.is_dropped.then(|| self.job.slots.clone())
+    }
+
+    /// Returns whether the import only waits for its slots to be emptied.
+    pub fn awaits_deletion(&self, may_begin: bool) -> bool {
+        self.stage == Stage::Preparing && may_begin || self.stage == Stage::CleaningUp && self.is_dropped
+    }
+
+    /// Returns the next window that can run. A control message waits until all earlier windows are done.
+    pub fn next_window(&mut self, registry: &Registry, owners: &OwnerMap) -> Result<Option<Window>, String> {
+        let is_open = (Stage::WaitingForAck..Stage::Interrupted).contains(&self.stage);
+        if !is_open || self.under_way.count() >= limits::PIECES_UNDER_WAY {
+            return Ok(None);
+        }
+        if self.next.is_none() {
+            let next = self.splitter.next(|args| target(registry, owners, &self.job.slots, args));
+            self.next = next.map_err(|error| format!("the source talks nonsense: {error}"))?;
+        }
+        Ok(self.next.take_if(|window| !window.together || self.under_way.count() == 0))
+    }
+
+    /// Stops reading while whole commands wait: in the socket they cost no copy.
+    pub fn apply_backpressure(&mut self, outgoing: &mut Outgoing) {
+        let is_full = !self.splitter.is_exhausted() && self.splitter.waiting() > stream_splitter::WINDOW_BYTES;
+        if std::mem::replace(&mut self.is_paused, is_full) != is_full {
+            outgoing.streams.extend(self.link.map(|link| StreamCommand::Pause(link, is_full)));
+        }
+    }
+
+    pub fn on_source_paused(&mut self) {
+        (self.stage, self.has_all) = (Stage::Levelling, true);
+    }
+
+    /// Advances once the replicas and the disk have the imported data. Returns the new stage.
+    pub fn on_durable(&mut self) -> Option<Stage> {
+        let next = if self.has_all { Stage::Revealing } else { Stage::PreparingClaim };
+        (self.stage == Stage::Levelling).then(|| self.enter(next)).map(|()| next)
+    }
+
+    pub fn request_failover(&mut self, outgoing: &mut Outgoing) {
+        self.requested_at = now().mono_ms;
+        self.enter(Stage::Requested);
+        self.send(say(&[b"REQUEST-FAILOVER"]), outgoing);
+    }
+
+    /// Claims the granted slots. Returns `None` if the claim should be retried when this node's replicas have confirmed.
+    pub fn claim(&mut self, cluster: &mut Cluster, now: Now) -> Result<Option<Vec<Action>>, String> {
+        self.stage = Stage::Granted;
+        if now.mono_ms > self.requested_at + LEASE_MS {
+            return Err("the grant came too late".into());
+        }
+        match cluster.take(&self.job.slots, self.job.source, now) {
+            Err(error) if awaits_successors(&error) && now.mono_ms < self.requested_at + LEASE_MS / 2 => Ok(None),
+            result => result.map(Some).map_err(|error| error.to_string()),
+        }
+    }
+
+    /// Sends a heartbeat if one is due. Returns whether the import has timed out.
+    pub fn tick(&mut self, now: u64, timeout: u64, is_loading: bool, outgoing: &mut Outgoing) -> bool {
+        if self.stage >= Stage::Interrupted {
+            return self.stage == Stage::Interrupted && !is_loading;
+        }
+        let lease_expired = self.stage == Stage::Requested && now > self.requested_at + LEASE_MS;
+        let timed_out = lease_expired || now > self.heard_at + timeout && !self.is_paused;
+        if !timed_out && self.stage > Stage::WaitingForAck && now >= self.said_at + ACK_EVERY {
+            self.said_at = now;
+            self.send(say(&[b"ACK"]), outgoing);
+        }
+        timed_out
+    }
+}
+
+/// Returns who executes a command of a source. What is not of its slots, and what it says to the bus core, stands alone.
+fn target(registry: &Registry, owners: &OwnerMap, slots: &SlotSet, args: &[&[u8]]) -> Target {
+    let Some(command) = registry.find_logged(args) else { return Target::Several };
+    if !matches!(command.run, Run::Keyed(_))
+        || !command.spec.arity_fits(args.len())
+        || command.spec.reaches_any_key(args)
+    {
+        return Target::Several;
+    }
+    if command.single_key > 0 {
+        let slot = Slot::of_key(args[usize::from(command.single_key)]);
+        return if slots.has(slot) { Target::Core(owners.of(slot)) } else { Target::Several };
+    }
+    let mut keys = command.spec.key_indexes(args).into_iter().map(|position| Slot::of_key(args[position]));
+    match keys.next() {
+        Some(slot) if slots.has(slot) && keys.all(|other| other == slot) => Target::Core(owners.of(slot)),
+        _ => Target::Several,
+    }
+}
