@@ -216,7 +216,7 @@ impl Controller {
 
     fn perform(&mut self, action: Action, outgoing: &mut Outgoing) {
         match action {
-            Action::SaveConfig | Action::WriteConfig => {}
+            Action::SaveConfig | Action::WriteConfig => debug_assert!(false, "the driver consumes these"),
             Action::StopReplication => self.replicate(None, outgoing),
             Action::Replicate { ip, port } => self.replicate(Some((ip, port)), outgoing),
             Action::FlushAll => self.discard_data(outgoing),

@@ -166,6 +166,12 @@ impl<T: Default> FanOut<T> {
         self.barriers.remove(&key).map(|barrier| barrier.then)
     }
 
+    pub fn check_invariants(&self) {
+        for ((condition, _), barrier) in &self.barriers {
+            assert_eq!(*condition == Condition::Answered, barrier.missing > 0);
+        }
+    }
+
     fn ask(&mut self, except: Option<ThreadId>, query: &Query, barrier: Barrier<T>, outgoing: &mut Outgoing) {
         self.insert(Condition::Answered, Barrier { missing: self.count - usize::from(except.is_some()), ..barrier });
         let cores = self.ids().filter(|core| Some(*core) != except);

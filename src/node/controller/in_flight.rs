@@ -24,6 +24,7 @@ impl InFlightWindows {
 
     /// Records that one core has finished `window`. Returns whether it was the last.
     pub fn complete(&mut self, window: u64) -> bool {
+        debug_assert!(self.contains(window));
         let Some(missing) = self.0.get_mut(&window) else { return false };
         *missing -= 1;
         *missing == 0 && self.0.remove(&window).is_some()

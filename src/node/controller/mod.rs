@@ -35,6 +35,7 @@ mod steps;
 mod working_dir;
 mod write_path;
 
+use crate::base::ids::QueryId;
 use crate::cluster::command::Query as Wanted;
 use crate::cluster::now::Now;
 use crate::cluster::stats::MessageKind;
@@ -73,7 +74,7 @@ use crate::slot::owner::OwnerMap;
 use crate::tls::Identity;
 use data_cores::DataCores;
 use parts::HeldParts;
-use pause::Pause;
+use pause::{Holder, Pause};
 use rand_xoshiro::Xoshiro256PlusPlus;
 use replication::ReplicationDriver;
 use replication::confirming::Confirmer;
@@ -260,8 +261,20 @@ impl Controller {
                 self.cores.ask_all(&query, Then::Slept(requester), outgoing);
                 outgoing.sleep = Some(time);
             }
-            _ => {}
+            _ => debug_assert_eq!(requester.id, QueryId::UNANSWERED, "a request would never be answered"),
         }
+    }
+
+    /// Panics if the subsystems disagree. Debug builds call it on every tick.
+    fn check_invariants(&self) {
+        assert_eq!(self.cores.count(), self.owners.cores().count());
+        assert_eq!(self.cores.count(), self.aof.recorded().len());
+        assert_eq!(self.pause.is_held_by(Holder::Reload), self.loading.is_reloading());
+        assert!(self.shutdown.is_active() || !self.pause.is_held_by(Holder::Shutdown));
+        assert!(self.loading.requested().is_none() || self.loading.running().is_none());
+        assert!(self.rdb.current().is_none() || !self.slot_migrations.is_exporting_snapshot());
+        self.cores.check_invariants();
+        self.slot_migrations.check_invariants();
     }
 
     /// Executes the DEBUG subcommands that concern the bus core.
@@ -347,6 +360,9 @@ impl ControlPlane for Controller {
         self.data_cores.rebalance(&self.owners, self.config.balances_cores() && self.may_halt(), now().mono_ms);
         self.halt_if_due(outgoing);
         self.note_buffers();
+        if cfg!(debug_assertions) {
+            self.check_invariants();
+        }
     }
 
     fn alarm_at(&self) -> Option<u64> {
@@ -513,3 +529,6 @@ pub(crate) fn crash(signal: i32) -> ! {
     let _ = signal_hook::low_level::raise(signal);
     std::process::abort()
 }
+
+#[cfg(test)]
+mod tests;

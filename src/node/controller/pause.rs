@@ -48,6 +48,10 @@ impl Pause {
         self.is_drained && self.is_wanted()
     }
 
+    pub fn is_held_by(&self, holder: Holder) -> bool {
+        self.wanted[holder as usize].is_some()
+    }
+
     /// Sets or clears `holder`'s deadline. Any change restarts the drain, which ends in [`Then::WritesDrained`].
     pub fn set(&mut self, holder: Holder, until: Option<u64>, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
         self.wanted[holder as usize] = until;

@@ -182,6 +182,7 @@ impl AofState {
         if !self.accepts {
             return;
         }
+        debug_assert!(!self.is_off());
         if stamps {
             let now = seconds();
             if now > self.stamp {

@@ -128,6 +128,7 @@ impl ClusterDriver {
 
     /// Takes the result of a write, and has the next one made. Returns the last list whose text could not be written.
     fn save(&mut self) -> Option<u64> {
+        debug_assert!(self.saved <= self.written);
         let mut failed = None;
         if let Some(result) = self.saver.result() {
             match (result, self.saving.take()) {

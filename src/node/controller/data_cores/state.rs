@@ -150,6 +150,7 @@ impl DataCores {
 
     /// Ends the halt. Returns the new core count if that completes a resize.
     pub(crate) fn end_halt(&mut self, owners: &OwnerMap) -> Option<usize> {
+        debug_assert!(self.halt.is_some());
         let (_, began) = self.halt.take()?;
         self.longest_halt_ns = self.longest_halt_ns.max(clock::monotonic_ns() - began);
         self.next_at = Some(now().mono_ms + REST_MS + RETRY_MS * self.failures);

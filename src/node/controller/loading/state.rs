@@ -256,6 +256,7 @@ impl LoadState {
 
     /// Starts the requested load.
     pub fn begin(&mut self, source: Source) {
+        debug_assert!(self.wanted.is_some());
         self.load = self.wanted.take().map(|wanted| Load {
             wanted,
             source,

@@ -172,6 +172,7 @@ impl RdbState {
 
     /// Starts a save by requesting the change and key counts.
     pub fn begin(&mut self, purpose: Purpose, then: After, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
+        debug_assert!(self.save.is_none());
         self.last += 1;
         self.tried = seconds();
         self.facts.begun += 1;
@@ -194,6 +195,7 @@ impl RdbState {
         waker: &Waker,
         imports: Option<SlotSet>,
     ) -> io::Result<()> {
+        debug_assert!(self.save.as_ref().is_some_and(|save| save.writer.is_none()));
         let base = self.is_rewriting();
         let destination = self.destination(config, hasher, base);
         let Some(save) = &mut self.save else { return Ok(()) };

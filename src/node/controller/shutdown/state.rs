@@ -157,6 +157,7 @@ impl Shutdown {
     }
 
     pub fn enter(&mut self, stage: Stage) {
+        debug_assert!(self.attempt.as_ref().is_some_and(|attempt| attempt.stage < stage));
         self.attempt.iter_mut().for_each(|attempt| attempt.stage = stage);
     }
 

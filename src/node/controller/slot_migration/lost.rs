@@ -45,6 +45,7 @@ impl LostSlots {
     }
 
     pub fn batch_done(&mut self) {
+        debug_assert!(!self.under_way.is_empty());
         self.under_way.pop_front();
     }
 }

@@ -113,6 +113,13 @@ impl SlotMigrations {
         let slots: SlotSet = self.imports.iter().flat_map(|import| import.job.slots.iter()).collect();
         (!slots.is_empty()).then_some(slots)
     }
+
+    pub fn check_invariants(&self) {
+        self.exports.iter().enumerate().for_each(|(index, export)| export.check_invariants(index == 0));
+        for (index, import) in self.imports.iter().enumerate() {
+            assert!(!self.imports[..index].iter().any(|other| other.job.slots.overlaps(&import.job.slots)));
+        }
+    }
 }
 
 /// What is told of a move.
@@ -392,3 +399,6 @@ impl SlotMigrations {
         self.past.iter().chain(&self.arrived).rev().for_each(|job| job.write(reply, 0));
     }
 }
+
+#[cfg(test)]
+mod tests;

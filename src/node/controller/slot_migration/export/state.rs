@@ -315,6 +315,7 @@ impl Export {
     }
 
     pub fn on_drained(&mut self, outgoing: &mut Outgoing) {
+        debug_assert_eq!(self.stage, Stage::Pausing);
         self.feed(usize::MAX, outgoing);
         self.send(say(&[b"PAUSED"]), outgoing);
         self.enter(Stage::Paused);
@@ -354,6 +355,13 @@ impl Export {
             self.send(say(&[b"ACK"]), outgoing);
         }
         Ok(())
+    }
+
+    pub fn check_invariants(&self, is_current: bool) {
+        assert!(is_current || self.stage == Stage::Queued);
+        assert_eq!(self.bytes, self.snapshot.iter().chain(&self.changes).map(Vec::len).sum::<usize>());
+        assert_eq!(self.rewriter.is_some(), self.stage == Stage::Snapshotting);
+        assert_eq!(self.paused_ns.is_some(), self.stage >= Stage::Pausing);
     }
 
     fn enter(&mut self, stage: Stage) {
