@@ -1,5 +1,5 @@
-//! From a configuration to a running node: sockets are bound, files are opened and checked, threads are
-//! started and pinned. Whatever can't be had is said before the first client is served.
+//! Node startup: binds sockets, opens and checks files, and starts and pins threads. Any failure is reported before the
+//! first client is served.
 
 use super::aof::directory::Directory;
 use super::aof::writer::LogWriter;
@@ -28,9 +28,9 @@ use crate::data::plane::registry::Registry;
 use crate::data::plane::{NodeFacts, PlaneOptions};
 use crate::node::config::cluster::cluster_options;
 use crate::node::controller;
-use crate::node::controller::data_cores::DataCores;
-use crate::node::controller::data_cores::starter::{Blueprint, CoreThread, Starter};
-use crate::node::controller::{ClusterDriver, Controller, Parts};
+use crate::node::controller::data_cores::CoreResizer;
+use crate::node::controller::data_cores::starter::{CoreTemplate, CoreThread, Starter};
+use crate::node::controller::{ClusterDriver, Controller, Resources};
 use crate::node::http::HttpServer;
 use crate::node::resolver::Resolver;
 use crate::node::start_error::StartError;
@@ -43,10 +43,10 @@ use std::num::NonZero;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, mpsc};
 
-/// Starts a node and returns when it has ended.
+/// Runs a node until it shuts down.
 ///
 /// # Errors
-/// Says what could not be had, and the cure where there is one.
+/// Names the resource that is unavailable, with a remedy if there is one.
 pub fn run(config: Config) -> Result<(), StartError> {
     let title = Title::claim();
     std::env::set_current_dir(config.dir())?;
@@ -75,7 +75,7 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
     let mut http = HttpServer::open(&config, bus_waker.try_clone()?)?;
     let (cluster, topology) = control_plane(&config, owners.clone(), &mut random, &bus_waker)?;
     let bind_bus = |_| listeners::bind_bus(&config, cluster_options(&config, owners.clone()).own_bus_port());
-    let bus_doors = cluster.as_ref().map_or(Ok(Vec::new()), bind_bus)?;
+    let bus_listeners = cluster.as_ref().map_or(Ok(Vec::new()), bind_bus)?;
     let users = Arc::new(config.initial_users()?);
     greeting::log(&config, &users, cores, cpus.len().max(1));
     let pinning = Pinning::choose(&config, &cpus, cores);
@@ -88,7 +88,7 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
     let signals = signals()?;
     let (bus_cpu, (threads, started)) = (pinning.bus, mpsc::channel());
     let (group_commit, may_fall_back) = (Arc::default(), config.choice("io-backend") == "auto");
-    let blueprint = Blueprint {
+    let template = CoreTemplate {
         group_commit: Arc::clone(&group_commit),
         options,
         registry,
@@ -102,8 +102,8 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
         threads,
     };
     let briefing = || Briefing::of_start(settings.clone(), topology.clone(), users.clone());
-    let (starter, bus_port, wakers) = Starter::begin(blueprint, shares, briefing)?;
-    let (backend, data_cores) = (starter.backend(), DataCores::new(starter, usable));
+    let (starter, bus_port, wakers) = Starter::begin(template, shares, briefing)?;
+    let (backend, resizer) = (starter.backend(), CoreResizer::new(starter, usable));
     let (random, waker) = (Xoshiro256PlusPlus::seed_from_u64(random.next_u64()), bus_waker.try_clone()?);
     node_log::wake_by(bus_waker.try_clone()?);
 
@@ -113,24 +113,25 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
     let gives_back = config.flag("jemalloc-bg-thread");
     bus_cpu.into_iter().for_each(pin_bus_core);
     http.serve()?;
-    let parts = Parts { cluster, registry, hasher, random, waker, aof_writer, resolver, http, identity, data_cores };
+    let resources =
+        Resources { cluster, registry, hasher, random, waker, aof_writer, resolver, http, identity, resizer };
     title.show(&config);
-    let controller = Controller::new(config, users, parts, listeners, owners, drain, title);
-    let parts = driver::Parts {
+    let controller = Controller::new(config, users, resources, listeners, owners, drain, title);
+    let resources = driver::BusResources {
         controller: Box::new(controller),
         group_commit,
         port: bus_port,
         wakers,
         waker: bus_waker,
         wake_socket: bus_wake_socket,
-        doors: bus_doors,
+        listeners: bus_listeners,
         links,
         signals,
         backend,
         may_fall_back,
     };
-    // The allocator's thread is made where the bus core runs, so that it runs there, too.
-    driver::run(parts, || heap::give_back_in_background(gives_back))?;
+    // The allocator's background thread inherits the bus core's CPU affinity.
+    driver::run(resources, || heap::give_back_in_background(gives_back))?;
     join(started.try_iter().collect())
 }
 
@@ -155,7 +156,6 @@ fn plane_options(
     }
 }
 
-/// Waits until all data cores have ended.
 fn join(threads: Vec<CoreThread>) -> Result<(), StartError> {
     for thread in threads {
         thread.join().map_err(|_| "a data core died")??;
@@ -163,7 +163,6 @@ fn join(threads: Vec<CoreThread>) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Loads the certificates, if any port speaks TLS.
 fn identity(config: &Config) -> Result<Identity, StartError> {
     let identity = Identity::default();
     if config.uses_tls() {
@@ -172,14 +171,13 @@ fn identity(config: &Config) -> Result<Identity, StartError> {
     Ok(identity)
 }
 
-/// Returns the commands under the names that the configuration gives them.
+/// Returns the command table with `rename-command` applied.
 fn registry(config: &Config) -> &'static Registry {
     let mut registry = Registry::new();
     registry.rename(config.renames());
     Box::leak(Box::new(registry))
 }
 
-/// Pins this thread, which becomes the bus core.
 fn pin_bus_core(cpu: usize) {
     if !core_affinity::set_for_current(core_affinity::CoreId { id: cpu }) {
         log::warn!("The bus core can't be pinned to CPU {cpu}: this process may not do that. It runs unpinned.");
@@ -194,7 +192,7 @@ fn preferred_backend(config: &Config) -> Backend {
     }
 }
 
-/// The control plane of a cluster node, with its file; a lonely node's topology otherwise.
+/// Returns the initial topology and, in cluster mode, the cluster driver.
 fn control_plane(
     config: &Config,
     owners: OwnerMap,
@@ -204,7 +202,7 @@ fn control_plane(
     let options = cluster_options(config, owners);
     let seeded = Xoshiro256PlusPlus::seed_from_u64(random.next_u64());
     if !config.flag("cluster-enabled") {
-        // Nobody is told where it is.
+        // A standalone node never announces its address.
         return Ok((None, Cluster::new(Options::default(), seeded)?.topology().into()));
     }
     let path = config.path("cluster-config-file").ok_or("cluster-config-file is empty")?;
@@ -244,7 +242,7 @@ fn facts(config: &Config, random: &mut Xoshiro256PlusPlus) -> NodeFacts {
     }
 }
 
-/// For each signal that has a meaning a stream that gets a byte each time.
+/// Registers a self-pipe for each handled signal.
 fn signals() -> Result<Vec<(Signal, UnixStream)>, StartError> {
     let mut streams = Vec::new();
     let all = [(Signal::Terminate, libc::SIGTERM), (Signal::Interrupt, libc::SIGINT), (Signal::Reload, libc::SIGUSR1)];

@@ -1,7 +1,7 @@
 //! Clients with `ack-policy replicas N` and `read-policy lease`, and the history that they are held to: a confirmed read has every
 //! write that was confirmed before it began, on whichever node.
 //!
-//! The control plane is the real one. Replies are confirmed as in `node/controller/replication/confirming.rs`.
+//! The control plane is the real one. Replies are confirmed as in `node/controller/replication/confirmations.rs`.
 
 use crate::net::HostIx;
 use crate::world::World;

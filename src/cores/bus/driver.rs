@@ -1,9 +1,8 @@
-//! The bus core: the thread that does everything that is not a client's command.
+//! The event loop of the bus core.
 //!
-//! It runs on an async runtime, whose timers and tasks keep control-plane code short. This file is its frame: it
-//! takes messages from the mesh, owns the links of the cluster bus (`bus_links`), keeps time and
-//! hears signals; what they mean is for its [`ControlPlane`] to say.
-//! Client load can't starve it: it has its own thread and, where there are enough, its own CPU.
+//! It receives mesh messages, owns the cluster bus and replication connections, runs timers and handles signals. It passes
+//! each event to the [`ControlPlane`] and sends the resulting [`Outgoing`]. Client load cannot starve it: it has its own
+//! thread and, if there are enough CPUs, its own CPU.
 
 use crate::base::limits;
 use crate::cluster::stats::MessageKind;
@@ -12,7 +11,7 @@ use crate::cluster::{LinkEnd, LinkId};
 use crate::cores::bus::links::{self, Link, LinkCommand, LinkSettings, Links};
 use crate::cores::bus::replica_links::{StreamCommand, Streams};
 use crate::cores::bus::runtime::{self, Connection, ListenSocket, Runtime, sleep};
-use crate::cores::bus::{nap, replica_links};
+use crate::cores::bus::{replica_links, short_wait};
 use crate::cores::clock;
 use crate::cores::commit::{GroupCommit, WritePath};
 use crate::cores::wake::{WakeSocket, Waker};
@@ -29,18 +28,18 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// What the controller wants done, in order.
+/// The output of the controller, in order.
 #[derive(Default)]
 pub struct Outgoing {
     /// Messages to other threads.
     pub messages: Vec<(ThreadId, Message)>,
-    /// What is to be done with links of the cluster bus, each with the number of messages that come before it.
+    /// Cluster bus commands, each with the number of messages that precede it.
     links: Vec<(usize, LinkCommand)>,
-    /// What is to be done with connections of replication.
+    /// Commands for replication connections.
     pub streams: Vec<StreamCommand>,
-    /// The links to data cores that are new, and what wakes them.
+    /// The mesh links and wakers of newly started data cores.
     pub new_cores: Vec<(mesh::Link<Message>, Waker)>,
-    /// Sleep so long when all that is done: DEBUG SLEEP.
+    /// How long to block after sending, for DEBUG SLEEP.
     pub sleep: Option<Duration>,
 }
 
@@ -50,16 +49,16 @@ impl Outgoing {
         self.messages.push(message);
     }
 
-    /// Adds something to do with a link, behind the messages so far.
+    /// Queues a cluster bus command after the messages so far.
     pub fn push_link(&mut self, command: LinkCommand) {
         self.links.push((self.messages.len(), command));
     }
 
-    /// Adds bytes for a connection of replication. A few leave by the same system call as those before them.
+    /// Queues bytes for a replication connection. Small writes are coalesced with the previous one.
     pub fn send_stream(&mut self, link: replication::LinkId, bytes: Vec<u8>) {
-        const FEW: usize = 4096;
+        const MAX_COALESCED: usize = 4096;
         let mut sends = self.streams.iter_mut().rev().map_while(|command| match command {
-            StreamCommand::Send(to, earlier) if bytes.len() <= FEW => Some((*to, earlier)),
+            StreamCommand::Send(to, earlier) if bytes.len() <= MAX_COALESCED => Some((*to, earlier)),
             _ => None,
         });
         match sends.find(|(to, _)| *to == link) {
@@ -69,65 +68,65 @@ impl Outgoing {
     }
 }
 
-/// A signal that has a meaning.
+/// A signal that the node handles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Signal {
     /// SIGTERM.
     Terminate,
     /// SIGINT.
     Interrupt,
-    /// SIGUSR1: certificates and users are to be read again.
+    /// SIGUSR1: reload the certificates and the ACL file.
     Reload,
 }
 
 /// Returns the socket of a replica, if a data core may send on it.
 pub type SocketOf<'a> = &'a dyn Fn(replication::LinkId) -> Option<Arc<socket2::Socket>>;
 
-/// What the bus core works for.
+/// The event handler of the bus core.
 pub trait ControlPlane {
-    /// A message from a data core.
+    /// Handles a message from a data core.
     fn message(&mut self, from: ThreadId, message: Message, outgoing: &mut Outgoing);
-    /// The regular work, ten times a second. `loads`: bytes that wait to be sent over each link.
+    /// Runs periodic work at 10 Hz. `loads` has the queued output bytes of each link.
     fn tick(&mut self, loads: &[(LinkId, usize)], outgoing: &mut Outgoing);
-    /// When, by the monotonic clock in ms, there is something to do that should not wait for the next regular work.
+    /// Returns the next deadline that cannot wait for a tick, in monotonic ms.
     fn alarm_at(&self) -> Option<u64>;
-    /// That time has come, or is past.
+    /// Handles the expiry of that deadline.
     fn alarm(&mut self, outgoing: &mut Outgoing);
-    /// The thread was woken: perhaps by one of the controller's own helpers.
+    /// Polls the helper threads after a wakeup.
     fn woken(&mut self, outgoing: &mut Outgoing);
-    /// Does what follows from any event. Writes the log before anything leaves: whoever sees that may look there for the reason.
+    /// Runs after every event. Flushes the server log, so that a log line precedes the effect that it explains.
     fn before_sending(&mut self, outgoing: &mut Outgoing);
-    /// After an event: gives up the write path, if the data cores may run it.
+    /// Releases the write path after an event, if the data cores may run it.
     fn delegate(&mut self, socket_of: SocketOf<'_>) -> Option<WritePath>;
-    /// Before the next event: takes it back.
+    /// Takes the write path back before the next event.
     fn reclaimed(&mut self, path: WritePath, outgoing: &mut Outgoing);
-    /// A link of the bus is open between the node at `ip` and our address `local`.
+    /// Handles a new cluster bus link between `ip` and our address `local`.
     fn opened(&mut self, link: LinkId, ip: &str, local: &str, outgoing: &mut Outgoing);
-    /// A link has ended, or could not be made.
+    /// Handles a link that closed or failed to connect.
     fn closed(&mut self, link: LinkId, end: LinkEnd, outgoing: &mut Outgoing);
-    /// A link was closed because it had too much to send.
+    /// Handles a link that was closed for exceeding its output limit.
     fn overfull(&mut self, link: LinkId, outgoing: &mut Outgoing);
-    /// A packet came from the node at `ip`.
+    /// Handles a packet from the node at `ip`.
     fn received(&mut self, link: LinkId, packet: Packet, ip: &str, outgoing: &mut Outgoing);
-    /// A packet came from the node at `ip` that makes no sense.
+    /// Handles a packet that could not be decoded.
     fn malformed(&mut self, kind: Option<MessageKind>, ip: &str, error: codec::Malformed);
-    /// A connection of replication that was asked for is there.
+    /// Handles an established outgoing replication connection.
     fn stream_opened(&mut self, link: replication::LinkId, outgoing: &mut Outgoing);
-    /// Bytes came over a connection of replication.
+    /// Handles input on a replication connection.
     fn stream_received(&mut self, link: replication::LinkId, bytes: &[u8], outgoing: &mut Outgoing);
-    /// So many bytes have left over a connection of replication.
+    /// Handles the completed write of `count` bytes to a replication connection.
     fn stream_sent(&mut self, link: replication::LinkId, count: usize, outgoing: &mut Outgoing);
-    /// A connection of replication has ended.
+    /// Handles a closed replication connection.
     fn stream_ended(&mut self, link: replication::LinkId, reason: &str, outgoing: &mut Outgoing);
-    /// A signal came.
+    /// Handles a signal.
     fn signalled(&mut self, signal: Signal, outgoing: &mut Outgoing);
-    /// Returns whether the node is to end now.
+    /// Returns whether the event loop should exit.
     fn is_over(&self) -> bool;
 }
 
-/// The parts the start of the node provides.
-pub struct Parts {
-    /// What to work for.
+/// The resources of the bus core, acquired at startup.
+pub struct BusResources {
+    /// The event handler.
     pub controller: Box<dyn ControlPlane>,
     /// Shared with the data cores.
     pub group_commit: Arc<GroupCommit>,
@@ -137,11 +136,11 @@ pub struct Parts {
     pub wakers: Vec<Waker>,
     /// Wakes this thread.
     pub waker: Waker,
-    /// Hears the data cores.
+    /// Receives wakeups.
     pub wake_socket: WakeSocket,
-    /// Where other nodes connect to the cluster bus.
-    pub doors: Vec<std::net::TcpListener>,
-    /// What links go by from the start.
+    /// The listening sockets of the cluster bus.
+    pub listeners: Vec<std::net::TcpListener>,
+    /// The initial link settings.
     pub links: LinkSettings,
     /// Each gets a byte for every signal of its kind.
     pub signals: Vec<(Signal, std::os::unix::net::UnixStream)>,
@@ -162,75 +161,73 @@ struct Bus {
     backlog: VecDeque<(ThreadId, Message)>,
     links: Links,
     streams: Streams,
-    /// The alarm that is set.
     alarm: Option<u64>,
-    /// Itself, for the tasks of links to come.
     me: Handle,
 }
 
-/// What the tasks have of the bus.
+/// A task's reference to the event loop.
 #[derive(Clone)]
 struct Handle(Weak<RefCell<Bus>>);
 
-/// Runs the bus core on this thread until the node is over.
+/// Runs the bus core on this thread until shutdown.
 ///
 /// # Errors
-/// When the runtime cannot be set up.
-pub fn run(parts: Parts, started: impl FnOnce()) -> io::Result<()> {
-    let runtime = create_runtime(&parts)?;
+/// Fails if the runtime cannot be set up.
+pub fn run(resources: BusResources, started: impl FnOnce()) -> io::Result<()> {
+    let runtime = create_runtime(&resources)?;
     started();
     runtime.run(async move {
-        let waker = Rc::new(parts.waker);
+        let waker = Rc::new(resources.waker);
         let bus = Rc::new_cyclic(|me| {
             RefCell::new(Bus {
-                controller: parts.controller,
-                group_commit: parts.group_commit,
-                port: parts.port,
-                wakers: parts.wakers,
+                controller: resources.controller,
+                group_commit: resources.group_commit,
+                port: resources.port,
+                wakers: resources.wakers,
                 own_waker: waker.clone(),
                 outgoing: Outgoing::default(),
                 backlog: VecDeque::new(),
-                links: Links::new(parts.links),
+                links: Links::new(resources.links),
                 streams: Streams::default(),
                 alarm: None,
                 me: Handle(me.clone()),
             })
         });
-        for door in parts.doors {
+        for socket in resources.listeners {
             let listener = bus.borrow().me.clone();
-            runtime::spawn(links::accept(ListenSocket::new(door)?, listener));
+            runtime::spawn(links::accept(ListenSocket::new(socket)?, listener));
         }
         bus.borrow_mut().tick();
-        let (ticking, heard) = (bus.clone(), bus.clone());
+        let (ticking, signalled) = (bus.clone(), bus.clone());
         runtime::spawn(async move {
             loop {
                 sleep(Duration::from_millis(100)).await;
                 ticking.borrow_mut().tick();
             }
         });
-        for (signal, stream) in parts.signals {
-            let (mut stream, heard, waker) = (Connection::new(stream)?, Rc::clone(&heard), Rc::clone(&waker));
+        for (signal, stream) in resources.signals {
+            let (mut stream, signalled, waker) = (Connection::new(stream)?, Rc::clone(&signalled), Rc::clone(&waker));
             runtime::spawn(async move {
                 let mut byte = [0; 1];
                 while stream.read_exact(&mut byte).await.is_ok() {
-                    heard.borrow_mut().signalled(signal);
+                    signalled.borrow_mut().signalled(signal);
                     waker.ring();
                 }
             });
         }
-        serve_mesh(&bus, &parts.wake_socket, Connection::new(parts.wake_socket.to_stream()?)?).await;
-        bus.borrow_mut().stop_everybody();
+        serve_mesh(&bus, &resources.wake_socket, Connection::new(resources.wake_socket.to_stream()?)?).await;
+        bus.borrow_mut().stop_all();
         Ok(())
     })
 }
 
-fn create_runtime(parts: &Parts) -> io::Result<Runtime> {
-    if parts.backend == ring::Backend::Epoll {
+fn create_runtime(resources: &BusResources) -> io::Result<Runtime> {
+    if resources.backend == ring::Backend::Epoll {
         return Runtime::on_epoll();
     }
     Runtime::on_uring().or_else(|error| {
-        let cause = ring::Unavailable::LockedMemory { error, kib: ring::locked_kib(parts.wakers.len()) };
-        if !parts.may_fall_back {
+        let cause = ring::Unavailable::LockedMemory { error, kib: ring::locked_kib(resources.wakers.len()) };
+        if !resources.may_fall_back {
             return Err(io::Error::other(cause));
         }
         log::warn!("Using epoll for the bus core: {cause}.");
@@ -238,7 +235,7 @@ fn create_runtime(parts: &Parts) -> io::Result<Runtime> {
     })
 }
 
-/// Takes messages of the other threads until the node is over. `stream` is the `wake_socket` registered with the runtime.
+/// Processes mesh messages until shutdown. `stream` is the `wake_socket` registered with the runtime.
 async fn serve_mesh(bus: &RefCell<Bus>, wake_socket: &WakeSocket, mut stream: Connection) {
     let descriptor = stream.as_fd().as_raw_fd();
     let (mut rings, mut polled) = ([0; 64], Instant::now());
@@ -251,11 +248,11 @@ async fn serve_mesh(bus: &RefCell<Bus>, wake_socket: &WakeSocket, mut stream: Co
             runtime::yield_if_needed().await;
             continue;
         }
-        if runtime::prefers_naps() {
-            // Tasks that were given something to send do not wait for a nap.
+        if runtime::prefers_short_waits() {
+            // Let tasks with pending output run before blocking.
             yield_now().await;
         }
-        if runtime::prefers_naps() && nap::wait_for(descriptor, polled) {
+        if runtime::prefers_short_waits() && short_wait::wait_for(descriptor, polled) {
             wake_socket.hush();
         } else if stream.read(&mut rings).await.is_ok() {
             polled = Instant::now();
@@ -267,8 +264,8 @@ async fn serve_mesh(bus: &RefCell<Bus>, wake_socket: &WakeSocket, mut stream: Co
 }
 
 impl Handle {
-    /// Has `work` done, and sends what follows from it.
-    fn tell(&self, work: impl FnOnce(&mut Bus)) {
+    /// Runs an event handler and sends its output.
+    fn dispatch(&self, work: impl FnOnce(&mut Bus)) {
         if let Some(bus) = self.0.upgrade() {
             let mut bus = bus.borrow_mut();
             bus.reclaim();
@@ -280,19 +277,19 @@ impl Handle {
 
 impl replica_links::Listener for Handle {
     fn stream_opened(&self, link: replication::LinkId) {
-        self.tell(|bus| bus.controller.stream_opened(link, &mut bus.outgoing));
+        self.dispatch(|bus| bus.controller.stream_opened(link, &mut bus.outgoing));
     }
 
     fn stream_received(&self, link: replication::LinkId, bytes: &[u8]) {
-        self.tell(|bus| bus.controller.stream_received(link, bytes, &mut bus.outgoing));
+        self.dispatch(|bus| bus.controller.stream_received(link, bytes, &mut bus.outgoing));
     }
 
     fn stream_sent(&self, link: replication::LinkId, count: usize) {
-        self.tell(|bus| bus.controller.stream_sent(link, count, &mut bus.outgoing));
+        self.dispatch(|bus| bus.controller.stream_sent(link, count, &mut bus.outgoing));
     }
 
     fn stream_ended(&self, link: replication::LinkId, reason: &str) {
-        self.tell(|bus| {
+        self.dispatch(|bus| {
             if bus.streams.ended(link) {
                 bus.controller.stream_ended(link, reason, &mut bus.outgoing);
             }
@@ -302,11 +299,11 @@ impl replica_links::Listener for Handle {
 
 impl links::Listener for Handle {
     fn opened(&self, link: LinkId, ip: &str, local: &str) {
-        self.tell(|bus| bus.controller.opened(link, ip, local, &mut bus.outgoing));
+        self.dispatch(|bus| bus.controller.opened(link, ip, local, &mut bus.outgoing));
     }
 
     fn ended(&self, link: LinkId, end: LinkEnd) {
-        self.tell(|bus| {
+        self.dispatch(|bus| {
             if bus.links.ended(link) {
                 bus.controller.closed(link, end, &mut bus.outgoing);
             }
@@ -314,7 +311,7 @@ impl links::Listener for Handle {
     }
 
     fn received(&self, link: LinkId, ip: &str, frame: &[u8]) {
-        self.tell(|bus| match codec::decode(frame) {
+        self.dispatch(|bus| match codec::decode(frame) {
             Ok(packet) => bus.controller.received(link, packet, ip, &mut bus.outgoing),
             Err(error) => bus.controller.malformed(codec::kind(frame), ip, error),
         });
@@ -326,7 +323,7 @@ impl links::Listener for Handle {
 }
 
 impl Bus {
-    /// Takes messages and sends what follows; whether the thread may sleep now.
+    /// Processes a batch of messages. Returns whether the thread may park.
     fn work(&mut self) -> bool {
         self.port.look();
         self.reclaim();
@@ -405,10 +402,10 @@ impl Bus {
         }
     }
 
-    /// Sends messages and packets in the order in which they were decided: no node hears of a change before the data cores
-    /// are told, and no reply overtakes the packets of its command, which a crash would then take with it.
+    /// Sends messages and packets in the order in which they were produced. So no peer learns of a change before the data
+    /// cores, and no reply overtakes its command's packets, which a crash could then lose.
     ///
-    /// Nothing waits for room, though: what meets a full socket or mesh queue leaves later, as do published messages.
+    /// This never blocks: output to a full socket or mesh queue is sent later, as are pub/sub messages.
     fn send_in_order(&mut self) {
         let (me, mut messages) = (self.me.clone(), std::mem::take(&mut self.outgoing.messages));
         let (mut rest, mut sent) = (messages.drain(..), 0);
@@ -417,9 +414,9 @@ impl Bus {
                 self.send_messages(rest.by_ref().take(before - sent));
                 sent = before;
             }
-            self.links.carry_out(command, &me);
+            self.links.execute(command, &me);
         }
-        self.links.rest();
+        self.links.clear_cache();
         self.send_messages(rest);
         self.outgoing.messages = messages; // Empty, but its room serves again.
     }
@@ -435,19 +432,19 @@ impl Bus {
         });
     }
 
-    /// Does what is to be done with connections of replication, also what follows from what leaves at once.
+    /// Executes the stream commands, including those that immediate writes give rise to.
     fn send_streams(&mut self) {
         let me = self.me.clone();
         while !self.outgoing.streams.is_empty() {
             for command in std::mem::take(&mut self.outgoing.streams) {
-                if let Some((link, sent)) = self.streams.carry_out(command, &me) {
+                if let Some((link, sent)) = self.streams.execute(command, &me) {
                     self.controller.stream_sent(link, sent, &mut self.outgoing);
                 }
             }
         }
     }
 
-    /// Sees to it that the controller is called when it wants to be. An alarm that is not wanted any more does no harm.
+    /// Arms a timer for the controller's deadline. Stale timers are harmless.
     fn set_alarm(&mut self) {
         let wanted = self.controller.alarm_at();
         if std::mem::replace(&mut self.alarm, wanted) == wanted {
@@ -457,12 +454,12 @@ impl Bus {
             let (me, now) = (self.me.clone(), clock::monotonic_ns() / 1_000_000);
             runtime::spawn(async move {
                 sleep(Duration::from_millis(at.saturating_sub(now))).await;
-                me.tell(|bus| bus.controller.alarm(&mut bus.outgoing));
+                me.dispatch(|bus| bus.controller.alarm(&mut bus.outgoing));
             });
         }
     }
 
-    fn stop_everybody(&mut self) {
+    fn stop_all(&mut self) {
         self.reclaim();
         self.links.close_all();
         self.streams.close_all();

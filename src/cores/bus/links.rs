@@ -1,12 +1,11 @@
-//! The links of the cluster bus: their sockets, from frames of bytes to packets and back.
+//! Cluster bus connections and their framing.
 //!
-//! Owned by the bus core. Each link is one task, which connects, reads and writes until one of these ends or the link
-//! is closed; the table of links holds the other end of its outbox. What a link has to say goes to the
-//! [`Bus`](crate::cores::bus::driver), and what the control plane wants done with links comes as [`LinkCommand`]s.
+//! Each link is one task on the bus core, which connects, reads and writes until an error or a close. Events go to the
+//! [event loop](crate::cores::bus::driver), and the control plane sends [`LinkCommand`]s.
 //!
-//! Invariants: after a link is closed by command nothing more is heard of it; every other end is told exactly once.
-//! What waits to be sent is bounded for each link, what was received by the longest packet. A packet leaves at once, as long
-//! as its socket takes it; a published message waits for the link's task, or for the next other packet.
+//! Invariants: a link closed by command produces no more events; any other close is reported exactly once. Output is bounded
+//! per link, and input by the largest packet. A packet is written immediately if the socket has capacity; a pub/sub message
+//! waits for the link's task or the next other packet.
 
 use crate::base::limits;
 use crate::cluster::wire::{Body, Packet, codec};
@@ -27,52 +26,49 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Something to do with a link, in order.
+/// An operation on the cluster bus links.
 #[derive(Debug)]
 pub enum LinkCommand {
-    /// Go by these settings from now on.
+    /// Apply new settings.
     Configure(LinkSettings),
     /// Connect to a node's bus.
     Connect {
-        /// What the link is called.
+        /// The id of the new link.
         link: LinkId,
         /// The node's address.
         ip: String,
         /// Its bus port.
         port: u16,
     },
-    /// Send a packet, if the link is still there.
+    /// Send a packet, if the link is open.
     Send(LinkId, Arc<Packet>),
-    /// Close the link, if it is still there.
+    /// Close the link, if it is open.
     Close(LinkId),
 }
 
-/// What links go by.
+/// The settings of cluster bus links.
 #[derive(Clone, Debug, Default)]
 pub struct LinkSettings {
-    /// As whom this node speaks TLS over new links, if it does.
+    /// The identity for new links, if they use TLS.
     pub tls: Option<Identity>,
     /// The local address of connections that this node makes.
     pub source: Option<IpAddr>,
-    /// Bytes that may wait to be sent over one link; 0: as many as [`limits::MAX_LINK_OUTPUT`].
+    /// The limit on queued output per link, in bytes. 0 means [`limits::MAX_LINK_OUTPUT`].
     pub output_limit: usize,
     /// See [`Options::stall_timeout_ms`](crate::cluster::options::Options::stall_timeout_ms).
     pub stall_timeout_ms: Option<u64>,
 }
 
-/// What links tell.
+/// Receives link events.
 pub(crate) trait Listener: Clone + 'static {
-    /// A link is open; `ip` is the other end's address, `local` this one's.
+    /// Reports a new link between the peer's address `ip` and our address `local`.
     fn opened(&self, link: LinkId, ip: &str, local: &str);
-    /// A link has ended.
     fn ended(&self, link: LinkId, end: LinkEnd);
-    /// A frame came.
     fn received(&self, link: LinkId, ip: &str, frame: &[u8]);
-    /// Another node made a link: the name it gets, and our end.
+    /// Registers an inbound link.
     fn accepted(&self) -> Option<(LinkId, Rc<Link>)>;
 }
 
-/// One link.
 #[derive(Default)]
 pub(crate) struct Link {
     send_queue: SendQueue,
@@ -82,23 +78,20 @@ pub(crate) struct Link {
     stall_timeout_ms: Cell<Option<u64>>,
 }
 
-/// All links there are.
 pub(crate) struct Links {
     links: BTreeMap<LinkId, Rc<Link>>,
     settings: LinkSettings,
     next_inbound: u64,
-    /// The frame that was made last: a packet for all is encoded once.
+    /// The last encoded frame, so that a broadcast is encoded once.
     encoded: Option<(Arc<Packet>, Rc<[u8]>)>,
 }
 
 impl Links {
-    /// No links yet.
     pub fn new(settings: LinkSettings) -> Links {
         Links { links: BTreeMap::new(), settings, next_inbound: 0, encoded: None }
     }
 
-    /// Does what the control plane wants done.
-    pub fn carry_out(&mut self, command: LinkCommand, listener: &impl Listener) {
+    pub fn execute(&mut self, command: LinkCommand, listener: &impl Listener) {
         match command {
             LinkCommand::Configure(settings) => self.configure(settings),
             LinkCommand::Connect { link, ip, port } => self.connect(link, ip, port, listener.clone()),
@@ -116,7 +109,7 @@ impl Links {
         self.settings = settings;
     }
 
-    /// Closes the links that have more to send than they may.
+    /// Closes the links that exceed the output limit.
     pub fn close_overfull(&mut self) -> Vec<LinkId> {
         let limit = match self.settings.output_limit {
             0 => limits::MAX_LINK_OUTPUT,
@@ -129,12 +122,12 @@ impl Links {
         overfull
     }
 
-    /// Bytes that wait to be sent over each link.
+    /// Returns the queued output bytes of each link.
     pub fn loads(&self) -> impl Iterator<Item = (LinkId, usize)> {
         self.links.iter().map(|(id, link)| (*id, link.send_queue.bytes()))
     }
 
-    /// Takes in a link that another node made; none if there are too many.
+    /// Registers an inbound link, unless there are too many.
     pub fn accept(&mut self) -> Option<(LinkId, Rc<Link>)> {
         if self.links.len() >= limits::MAX_LINKS {
             return None;
@@ -144,7 +137,7 @@ impl Links {
         Some((id, self.add(id, Identity::accept_peer)))
     }
 
-    /// A new link, with the session that `begin` makes if links have TLS.
+    /// Registers a link. `begin` creates its session if TLS is on.
     fn add(&mut self, id: LinkId, begin: impl FnOnce(&Identity) -> Result<Session, Error>) -> Rc<Link> {
         let link = Rc::new(Link { tls: Tls::new(self.settings.tls.as_ref().map(begin)), ..Link::default() });
         link.stall_timeout_ms.set(self.settings.stall_timeout_ms);
@@ -152,12 +145,11 @@ impl Links {
         link
     }
 
-    /// A link has ended by itself; whether it was still there.
+    /// Removes a link whose task has exited. Returns whether it was still registered.
     pub fn ended(&mut self, link: LinkId) -> bool {
         self.links.remove(&link).is_some()
     }
 
-    /// Closes everything.
     pub fn close_all(&mut self) {
         std::mem::take(&mut self.links).values().for_each(|link| link.send_queue.close());
     }
@@ -178,14 +170,14 @@ impl Links {
                     return end_of(&error);
                 }
             };
-            converse(stream, id, &ip, &link, &listener).await
+            serve(stream, id, &ip, &link, &listener).await
         });
     }
 
-    /// Has a packet sent. A link that is full beyond measure takes none: it is about to be closed for it.
+    /// Queues a packet, unless the link is far over its limit and about to be closed.
     fn send(&mut self, link: LinkId, packet: Arc<Packet>) {
         let Some(link) = self.links.get(&link).cloned() else { return };
-        // In bursts, link by link, messages leave twice as fast. Nobody is promised that they outlive a crash.
+        // Batching per link doubles pub/sub throughput, and those messages need not survive a crash.
         let may_wait = matches!(packet.body, Body::Publish { .. });
         if link.send_queue.bytes() <= limits::MAX_LINK_OUTPUT {
             link.send_queue.push(link.tls.seal(self.encode(packet)));
@@ -208,16 +200,16 @@ impl Links {
         frame
     }
 
-    /// Lets go of what only helps within a turn.
-    pub fn rest(&mut self) {
+    /// Drops the cached frame.
+    pub fn clear_cache(&mut self) {
         self.encoded = None;
     }
 }
 
-/// Runs the life of a link until it ends or is closed.
-fn spawn(link: Rc<Link>, id: LinkId, listener: impl Listener, life: impl Future<Output = LinkEnd> + 'static) {
+/// Runs a link's task until it finishes or the link is closed.
+fn spawn(link: Rc<Link>, id: LinkId, listener: impl Listener, task: impl Future<Output = LinkEnd> + 'static) {
     let task = async move {
-        let end = or(async { Some(life.await) }, async {
+        let end = or(async { Some(task.await) }, async {
             link.send_queue.closed().await;
             None
         });
@@ -228,17 +220,16 @@ fn spawn(link: Rc<Link>, id: LinkId, listener: impl Listener, life: impl Future<
     runtime::spawn(task);
 }
 
-/// Takes the links that other nodes make, for as long as the node runs.
 pub(crate) async fn accept(listening: ListenSocket, listener: impl Listener) {
     loop {
         match listening.accept().await {
-            Ok(stream) => take_in(stream, listener.clone()),
+            Ok(stream) => serve_inbound(stream, listener.clone()),
             Err(error) => {
                 if ended_before_accepted(&error) {
                     yield_now().await;
                     continue;
                 }
-                // Most likely no descriptor is left. The kernel keeps who waits.
+                // File descriptors are probably exhausted. Peers stay in the listen backlog.
                 log::warn!("Error accepting cluster node: {error}");
                 sleep(Duration::from_millis(100)).await;
             }
@@ -246,11 +237,11 @@ pub(crate) async fn accept(listening: ListenSocket, listener: impl Listener) {
     }
 }
 
-fn take_in(stream: Connection, listener: impl Listener) {
+fn serve_inbound(stream: Connection, listener: impl Listener) {
     let Some((id, link)) = listener.accepted() else { return };
     spawn(link.clone(), id, listener.clone(), async move {
         let Some(ip) = ip_of(SockRef::from(&stream).peer_addr()) else { return LinkEnd::Lost };
-        converse(stream, id, &ip, &link, &listener).await
+        serve(stream, id, &ip, &link, &listener).await
     });
 }
 
@@ -258,9 +249,8 @@ fn end_of(error: &io::Error) -> LinkEnd {
     if error.raw_os_error() == Some(libc::ECONNREFUSED) { LinkEnd::Refused } else { LinkEnd::Lost }
 }
 
-/// Reads and writes until either ends.
-async fn converse(mut stream: Connection, id: LinkId, ip: &str, link: &Link, listener: &impl Listener) -> LinkEnd {
-    let said = match link.tls.shake_hands(&mut stream).await {
+async fn serve(mut stream: Connection, id: LinkId, ip: &str, link: &Link, listener: &impl Listener) -> LinkEnd {
+    let said = match link.tls.handshake(&mut stream).await {
         Ok(said) => said,
         Err(error) => {
             report(ip, &error);
@@ -289,13 +279,13 @@ async fn converse(mut stream: Connection, id: LinkId, ip: &str, link: &Link, lis
     if or(read, write).await || stream.was_closed_by_peer() { LinkEnd::Closed } else { LinkEnd::Lost }
 }
 
-/// Says why a link has ended. That the other side makes no sense, or has no good certificate, is for the operator to know.
+/// Logs why a link closed. Protocol and certificate errors are warnings.
 fn report(ip: &str, error: &io::Error) {
     let level = if error.kind() == io::ErrorKind::Other { log::Level::Warn } else { log::Level::Debug };
     log::log!(level, "Cluster bus link from or to {ip}: {error}");
 }
 
-/// `input` was received before.
+/// Reads frames, starting with the already received `input`.
 async fn read(
     stream: &SharedStream,
     mut input: Vec<u8>,

@@ -1,12 +1,12 @@
-//! The connections of replication: to this node's primary, and those of its replicas. Bytes in, bytes out.
+//! Replication connections, to the primary and from replicas, as byte streams.
 //!
-//! Owned by the bus core. Each is one task, which (connects,) reads and writes until one of these ends or it is closed;
-//! what it has to say goes to the [`Bus`](crate::cores::bus::driver), what is to be done with it comes as [`StreamCommand`]s.
+//! Each is one task on the bus core. Events go to the [event loop](crate::cores::bus::driver), and the controller sends
+//! [`StreamCommand`]s.
 //!
-//! Invariants: after a stream is closed by command nothing more is heard of it; every other end is told exactly once. A
-//! paused stream is not read, so that the other side has to wait; what was being read when the pause began is told when it
-//! is over. One that is to be heard out is read until nothing comes any more, and then ends by itself. What a replica
-//! is sent leaves at once, before anything that follows in the same step, as long as its socket takes it.
+//! Invariants: a stream closed by command produces no more events; any other close is reported exactly once. A paused stream
+//! is not read, which applies backpressure; a read in flight is delivered after the pause. A draining stream is read until
+//! it is idle, then closes. Output to a replica is written immediately if the socket has capacity, before any later output
+//! of the same event.
 
 use crate::base::limits;
 use crate::cores::bus::runtime::{self, Connection, sleep};
@@ -29,48 +29,43 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
-/// What a side has sent that is no more comes as soon as there is room for it, and so without a pause as long as this.
-const SILENCE: Duration = Duration::from_millis(20);
+/// A dead peer's buffered data arrives without gaps of this length.
+const DRAIN_IDLE: Duration = Duration::from_millis(20);
 
-/// Who has to be waited for as long as this, all pauses together, is alive and goes on talking.
-const PATIENCE: Duration = Duration::from_millis(200);
+/// A peer whose gaps add up to this is alive and still sending.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
-const HEARD_OUT: &str = "all that it had sent has come";
+const DRAINED: &str = "all that it had sent has come";
 
-/// Something to do with a stream, in order.
+/// An operation on the replication connections.
 #[derive(Debug)]
 pub enum StreamCommand {
-    /// Connect to this host, from this address if one is given, and speak TLS if that is so.
+    /// Connect to a host and port, with an optional source address and TLS identity.
     Connect(LinkId, String, u16, Option<IpAddr>, Option<Identity>),
-    /// Take over a connection, without delay of small packets or with it, and its TLS if it has any.
+    /// Take over a connection, with its TCP_NODELAY setting and TLS session.
     Adopt(LinkId, OwnedFd, bool, Option<Box<Session>>),
-    /// Send this, if it is still there.
+    /// Send bytes, if the stream is open.
     Send(LinkId, Vec<u8>),
-    /// Stop reading, or go on.
+    /// Pause or resume reading.
     Pause(LinkId, bool),
     /// End an open outgoing connection when sent data stays unacknowledged for so many milliseconds.
     SetStallTimeout(LinkId, Option<u64>),
-    /// Stop reading from all that there are, or go on with those that are not paused besides.
+    /// Pause or resume reading on all streams, independently of `Pause`.
     HoldAll(bool),
-    /// Close it, if it is still there.
+    /// Close the stream, if it is open.
     Close(LinkId),
-    /// Close it when all has come that was sent over it; its end is told.
-    HearOut(LinkId),
+    /// Read all input in flight, then close the stream and report that.
+    Drain(LinkId),
 }
 
-/// What streams tell.
+/// Receives stream events.
 pub(crate) trait Listener: Clone + 'static {
-    /// A connection that was asked for is there.
     fn stream_opened(&self, link: LinkId);
-    /// Bytes came.
     fn stream_received(&self, link: LinkId, bytes: &[u8]);
-    /// So many bytes have left.
     fn stream_sent(&self, link: LinkId, count: usize);
-    /// It has ended.
     fn stream_ended(&self, link: LinkId, reason: &str);
 }
 
-/// All streams there are.
 #[derive(Default)]
 pub(crate) struct Streams(BTreeMap<LinkId, Rc<Stream>>);
 
@@ -79,19 +74,19 @@ struct Stream {
     send_queue: SendQueue<Frame>,
     tls: Tls,
     paused: Cell<bool>,
-    /// By a command for all.
+    /// Set by [`StreamCommand::HoldAll`].
     held: Cell<bool>,
-    /// Bytes that are read at most, if it is to be heard out.
+    /// The remaining read budget in bytes, while draining.
     left: Cell<Option<usize>>,
-    /// Its reader, which waits for the end of a pause, or for more.
+    /// Wakes the reader when a flag changes.
     waker: RefCell<Option<Waker>>,
-    /// The socket, if what is to be sent may leave at once.
+    /// The socket, if immediate writes are allowed.
     socket: Option<Arc<Socket>>,
     /// The socket of an outgoing connection, for setting options.
     dialed: OnceCell<OwnedFd>,
 }
 
-/// Bytes for the wire, and how many they stand for: what TLS adds does not count.
+/// Wire bytes, and their length without TLS overhead.
 struct Frame {
     bytes: Vec<u8>,
     says: usize,
@@ -104,7 +99,7 @@ impl AsRef<[u8]> for Frame {
 }
 
 impl Stream {
-    /// Sends this, or leaves it to the stream's task; how much of it has left already.
+    /// Writes what the socket accepts and queues the rest. Returns the bytes written.
     fn send(&self, bytes: Vec<u8>) -> usize {
         let says = bytes.len();
         let mut bytes = self.tls.seal(bytes);
@@ -125,15 +120,15 @@ impl Stream {
         }
     }
 
-    /// Returns when it may be read.
+    /// Waits until reading is allowed.
     async fn readable(&self) {
         self.until(|| !self.paused.get() && !self.held.get()).await;
     }
 
-    /// Returns when it is to be heard out, and nothing came for a while.
-    async fn silence(&self) {
+    /// Waits until the stream is draining and has gone idle.
+    async fn drained(&self) {
         self.until(|| self.left.get().is_some()).await;
-        sleep(SILENCE).await;
+        sleep(DRAIN_IDLE).await;
     }
 
     async fn until(&self, condition: impl Fn() -> bool) {
@@ -149,8 +144,8 @@ impl Stream {
 }
 
 impl Streams {
-    /// Does what replication wants done. Returns what has left at once, if that is so.
-    pub fn carry_out(&mut self, command: StreamCommand, listener: &impl Listener) -> Option<(LinkId, usize)> {
+    /// Executes a command. Returns the bytes that were written immediately, if any.
+    pub fn execute(&mut self, command: StreamCommand, listener: &impl Listener) -> Option<(LinkId, usize)> {
         match command {
             StreamCommand::Connect(link, host, port, source, tls) => {
                 let stream = Stream { tls: Tls::new(tls.map(|identity| identity.connect())), ..Stream::default() };
@@ -187,9 +182,9 @@ impl Streams {
                     stream.send_queue.close();
                 }
             }
-            StreamCommand::HearOut(link) => {
+            StreamCommand::Drain(link) => {
                 if let Some(stream) = self.0.get(&link) {
-                    // The other side may go on talking for ever.
+                    // Bound the drain: the peer may never stop sending.
                     stream.set(&stream.left, Some(limits::LAST_WORDS));
                 }
             }
@@ -202,17 +197,16 @@ impl Streams {
         self.0.get(&link).filter(|stream| !stream.tls.is_on() && stream.send_queue.bytes() == 0)?.socket.clone()
     }
 
-    /// A stream has ended by itself; whether it was still there.
+    /// Removes a stream whose task has exited. Returns whether it was still registered.
     pub fn ended(&mut self, link: LinkId) -> bool {
         self.0.remove(&link).is_some()
     }
 
-    /// Closes everything.
     pub fn close_all(&mut self) {
         std::mem::take(&mut self.0).values().for_each(|stream| stream.send_queue.close());
     }
 
-    /// Runs the life of a stream, whose connection `connect` makes, until it ends or is closed.
+    /// Spawns the task of a stream, whose connection comes from `connect`.
     fn begin(
         &mut self,
         link: LinkId,
@@ -224,13 +218,13 @@ impl Streams {
         self.0.insert(link, stream.clone());
         let listener = listener.clone();
         let task = async move {
-            let life = async {
+            let task = async {
                 let connected = async {
                     let mut connection = connect.await?;
                     if stream.socket.is_none() {
                         let _ = connection.as_fd().try_clone_to_owned().map(|fd| stream.dialed.set(fd));
                     }
-                    let said = stream.tls.shake_hands(&mut connection).await?;
+                    let said = stream.tls.handshake(&mut connection).await?;
                     io::Result::Ok((connection, said))
                 };
                 match connected.await {
@@ -239,12 +233,12 @@ impl Streams {
                         if !said.is_empty() {
                             listener.stream_received(link, &said);
                         }
-                        Some(converse(connection, link, &stream, &listener).await)
+                        Some(serve(connection, link, &stream, &listener).await)
                     }
                     Err(error) => Some(error.to_string()),
                 }
             };
-            let end = or(life, async {
+            let end = or(task, async {
                 stream.send_queue.closed().await;
                 None
             });
@@ -256,23 +250,23 @@ impl Streams {
     }
 }
 
-/// Reads and writes until either ends; why.
-async fn converse(connection: Connection, link: LinkId, stream: &Stream, listener: &impl Listener) -> String {
+/// Reads and writes until either fails, and returns the reason.
+async fn serve(connection: Connection, link: LinkId, stream: &Stream, listener: &impl Listener) -> String {
     let (mut reading, mut writing) = futures_lite::io::split(connection);
     let read = async {
         let (mut chunk, mut waited) = (vec![0; limits::STREAM_READ], Duration::ZERO);
         loop {
             stream.readable().await;
-            if stream.left.get() == Some(0) || waited > PATIENCE {
-                return HEARD_OUT.to_owned();
+            if stream.left.get() == Some(0) || waited > DRAIN_TIMEOUT {
+                return DRAINED.to_owned();
             }
-            let silence = async {
-                stream.silence().await;
-                Err(io::Error::other(HEARD_OUT))
+            let drained = async {
+                stream.drained().await;
+                Err(io::Error::other(DRAINED))
             };
             let began = stream.left.get().map(|_| Instant::now());
-            let read = or(reading.read(&mut chunk), silence).await;
-            waited += began.map_or(Duration::ZERO, |began| began.elapsed().min(SILENCE));
+            let read = or(reading.read(&mut chunk), drained).await;
+            waited += began.map_or(Duration::ZERO, |began| began.elapsed().min(DRAIN_IDLE));
             match read {
                 Ok(0) => return "the other side closed it".to_owned(),
                 Ok(count) => {
@@ -312,11 +306,11 @@ mod tests {
     use std::io::{Read, Write};
     use std::net::{TcpListener, TcpStream};
 
-    /// Hears nothing: no task of a stream has its turn in these tests.
+    /// Ignores all events.
     #[derive(Clone)]
-    struct Deaf;
+    struct NullListener;
 
-    impl Listener for Deaf {
+    impl Listener for NullListener {
         fn stream_opened(&self, _: LinkId) {}
         fn stream_received(&self, _: LinkId, _: &[u8]) {}
         fn stream_sent(&self, _: LinkId, _: usize) {}
@@ -330,8 +324,8 @@ mod tests {
         let ours = OwnedFd::from(listener.accept().unwrap().0);
         runtime::Runtime::on_uring().unwrap().run(async move {
             let (mut streams, link) = (Streams::default(), LinkId(1));
-            streams.carry_out(StreamCommand::Adopt(link, ours, true, None), &Deaf);
-            let sent = streams.carry_out(StreamCommand::Send(link, b"written".to_vec()), &Deaf);
+            streams.execute(StreamCommand::Adopt(link, ours, true, None), &NullListener);
+            let sent = streams.execute(StreamCommand::Send(link, b"written".to_vec()), &NullListener);
             assert_eq!(sent, Some((link, 7)));
             let mut bytes = [0; 7];
             replica.read_exact(&mut bytes).unwrap();
@@ -340,7 +334,7 @@ mod tests {
         });
     }
 
-    /// The two ends of a connection that have shaken hands.
+    /// Returns both ends of an established TLS session.
     fn sessions() -> (Session, Session) {
         let (files, identity) = (Certificates::make(), Identity::default());
         let path = |name| Some(files.path(name));
@@ -366,7 +360,7 @@ mod tests {
         let mut replica = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let ours = listener.accept().unwrap().0;
         let (session, mut theirs) = sessions();
-        // More than the sockets hold: one part leaves at once, the rest waits for the reader.
+        // This exceeds the socket buffers, so only a prefix is written immediately.
         let said: Vec<u8> = (0..20_000_000_u32).map(|number| (number ^ number >> 9) as u8).collect();
         let wanted = said.clone();
         let reader = std::thread::spawn(move || {
@@ -377,15 +371,13 @@ mod tests {
             }
             heard == wanted
         });
-        let wake_socket = WakeSocket::default();
+        let wake_socket = Recorder::default();
         runtime::Runtime::on_uring().unwrap().run(async move {
             let (mut streams, link) = (Streams::default(), LinkId(1));
-            streams.carry_out(
-                StreamCommand::Adopt(link, OwnedFd::from(ours), true, Some(Box::new(session))),
-                &wake_socket,
-            );
+            streams
+                .execute(StreamCommand::Adopt(link, OwnedFd::from(ours), true, Some(Box::new(session))), &wake_socket);
             for piece in said.chunks(30_000) {
-                if let Some((_, sent)) = streams.carry_out(StreamCommand::Send(link, piece.to_vec()), &wake_socket) {
+                if let Some((_, sent)) = streams.execute(StreamCommand::Send(link, piece.to_vec()), &wake_socket) {
                     wake_socket.stream_sent(link, sent);
                 }
             }
@@ -395,26 +387,26 @@ mod tests {
         assert!(reader.join().unwrap(), "something else arrived");
     }
 
-    /// Keeps what it hears.
+    /// Records all events.
     #[derive(Clone, Default)]
-    struct WakeSocket(Rc<Heard>);
+    struct Recorder(Rc<Events>);
 
     #[derive(Default)]
-    struct Heard {
+    struct Events {
         bytes: RefCell<Vec<u8>>,
         ends: RefCell<Vec<String>>,
         sent: Cell<usize>,
         waker: RefCell<Option<Waker>>,
     }
 
-    impl Heard {
+    impl Events {
         fn wake(&self) {
             if let Some(waker) = self.waker.take() {
                 waker.wake();
             }
         }
 
-        async fn until(&self, condition: impl Fn(&Heard) -> bool) {
+        async fn until(&self, condition: impl Fn(&Events) -> bool) {
             poll_fn(|context| {
                 self.waker.replace(Some(context.waker().clone()));
                 if condition(self) { Poll::Ready(()) } else { Poll::Pending }
@@ -423,7 +415,7 @@ mod tests {
         }
     }
 
-    impl Listener for WakeSocket {
+    impl Listener for Recorder {
         fn stream_opened(&self, _: LinkId) {}
         fn stream_received(&self, _: LinkId, bytes: &[u8]) {
             self.0.bytes.borrow_mut().extend_from_slice(bytes);
@@ -452,9 +444,9 @@ mod tests {
             })
         });
         runtime::Runtime::on_uring().unwrap().run(async move {
-            let (mut streams, link, wake_socket) = (Streams::default(), LinkId(1), WakeSocket::default());
-            streams.carry_out(StreamCommand::Adopt(link, OwnedFd::from(ours), true, None), &wake_socket);
-            streams.carry_out(StreamCommand::HearOut(link), &wake_socket);
+            let (mut streams, link, wake_socket) = (Streams::default(), LinkId(1), Recorder::default());
+            streams.execute(StreamCommand::Adopt(link, OwnedFd::from(ours), true, None), &wake_socket);
+            streams.execute(StreamCommand::Drain(link), &wake_socket);
             wake_socket.0.until(|heard| !heard.ends.borrow().is_empty()).await;
         });
         assert!(!talker.join().unwrap(), "it had the last word");
@@ -467,14 +459,14 @@ mod tests {
         let mut primary = listener.accept().unwrap().0;
         let spoken: Vec<u8> = (0..100_000_u32).map(|number| number as u8).collect();
         runtime::Runtime::on_uring().unwrap().run(async move {
-            let (mut streams, link, wake_socket) = (Streams::default(), LinkId(1), WakeSocket::default());
-            streams.carry_out(StreamCommand::Adopt(link, OwnedFd::from(ours), true, None), &wake_socket);
+            let (mut streams, link, wake_socket) = (Streams::default(), LinkId(1), Recorder::default());
+            streams.execute(StreamCommand::Adopt(link, OwnedFd::from(ours), true, None), &wake_socket);
             primary.write_all(&spoken[..10]).unwrap();
             wake_socket.0.until(|heard| heard.bytes.borrow().len() == 10).await;
-            streams.carry_out(StreamCommand::Pause(link, true), &wake_socket);
+            streams.execute(StreamCommand::Pause(link, true), &wake_socket);
             primary.write_all(&spoken[10..]).unwrap();
-            streams.carry_out(StreamCommand::HearOut(link), &wake_socket);
-            streams.carry_out(StreamCommand::Pause(link, false), &wake_socket);
+            streams.execute(StreamCommand::Drain(link), &wake_socket);
+            streams.execute(StreamCommand::Pause(link, false), &wake_socket);
             wake_socket.0.until(|heard| !heard.ends.borrow().is_empty()).await;
             assert!(
                 *wake_socket.0.bytes.borrow() == spoken,
@@ -482,7 +474,7 @@ mod tests {
                 wake_socket.0.bytes.borrow().len(),
                 spoken.len()
             );
-            assert_eq!(*wake_socket.0.ends.borrow(), [HEARD_OUT]);
+            assert_eq!(*wake_socket.0.ends.borrow(), [DRAINED]);
         });
     }
 }

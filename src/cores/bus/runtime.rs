@@ -3,7 +3,7 @@
 //! Only this module names either. Its functions work inside [`Runtime::run`].
 #![allow(unsafe_code)] // Both runtimes take raw descriptors.
 
-use super::nap;
+use super::short_wait;
 use futures_lite::future::{or, yield_now};
 use futures_lite::{AsyncRead, AsyncWrite};
 use glommio::{LocalExecutor, LocalExecutorBuilder};
@@ -80,8 +80,8 @@ pub(super) async fn yield_if_needed() {
     if IS_GLOMMIO.get() { glommio::yield_if_needed().await } else { tokio::task::yield_now().await }
 }
 
-/// Returns whether parking is so costly that a [`nap`] should come first.
-pub(super) fn prefers_naps() -> bool {
+/// Returns whether parking is so costly that a [`short_wait`] should come first.
+pub(super) fn prefers_short_waits() -> bool {
     IS_GLOMMIO.get()
 }
 
@@ -100,7 +100,7 @@ impl<G: FromRawFd> Registered<G> {
     pub fn new(socket: impl Into<OwnedFd>) -> io::Result<Self> {
         let socket = Socket::from(socket.into());
         if IS_GLOMMIO.get() {
-            nap::watch(&socket);
+            short_wait::watch(&socket);
             // SAFETY: `into_raw_fd` gives up the only owner of an open descriptor, which the new value becomes.
             return Ok(Registered::Glommio(unsafe { G::from_raw_fd(socket.into_raw_fd()) }));
         }
@@ -115,7 +115,7 @@ impl ListenSocket {
         match self {
             Registered::Glommio(listener) => {
                 let connection = Registered::Glommio(listener.accept().await?);
-                nap::watch(&connection);
+                short_wait::watch(&connection);
                 Ok(connection)
             }
             Registered::Tokio(listener) => {

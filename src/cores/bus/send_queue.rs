@@ -1,6 +1,6 @@
-//! What waits to be sent over one connection of the bus core: frames, taken by the connection's task or by a flush.
+//! The output queue of one connection, consumed by its task or by a flush. Both run on the bus core.
 //!
-//! Both ends are on the bus core's thread. Invariant: `bytes` counts what waits, and the task's frame until it has left whole.
+//! Invariant: `bytes` counts the queued frames, plus the task's frame until it is completely written.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -8,16 +8,14 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-/// See the module's header.
 pub(crate) struct SendQueue<F = Rc<[u8]>>(RefCell<Inner<F>>);
 
 struct Inner<F> {
     frames: VecDeque<F>,
     bytes: usize,
     closed: bool,
-    /// Whether the task has a frame that has not left whole.
+    /// Whether the task holds a partly written frame.
     is_writing: bool,
-    /// The link's task, which waits for a frame or for the end.
     waker: Option<Waker>,
 }
 
@@ -34,7 +32,6 @@ impl<F> Default for SendQueue<F> {
 }
 
 impl<F: AsRef<[u8]>> SendQueue<F> {
-    /// Adds a frame.
     pub fn push(&self, frame: F) {
         let mut inner = self.0.borrow_mut();
         inner.bytes += frame.as_ref().len();
@@ -42,7 +39,6 @@ impl<F: AsRef<[u8]>> SendQueue<F> {
         inner.wake();
     }
 
-    /// Ends the link.
     pub fn close(&self) {
         let mut inner = self.0.borrow_mut();
         inner.closed = true;
@@ -50,24 +46,22 @@ impl<F: AsRef<[u8]>> SendQueue<F> {
         inner.wake();
     }
 
-    /// Returns whether the link was ended.
     pub fn is_closed(&self) -> bool {
         self.0.borrow().closed
     }
 
-    /// Bytes that have not left yet.
     pub fn bytes(&self) -> usize {
         self.0.borrow().bytes
     }
 
-    /// A frame of so many bytes has left.
+    /// Records that the task has written its frame.
     pub fn sent(&self, bytes: usize) {
         let mut inner = self.0.borrow_mut();
         inner.bytes -= bytes;
         inner.is_writing = false;
     }
 
-    /// The next frame, when there is one; none when the link is ended.
+    /// Waits for the next frame. Returns `None` once the queue is closed.
     pub async fn next(&self) -> Option<F> {
         poll_fn(|context| {
             let mut inner = self.0.borrow_mut();
@@ -81,7 +75,6 @@ impl<F: AsRef<[u8]>> SendQueue<F> {
         .await
     }
 
-    /// Returns when the link is ended.
     pub async fn closed(&self) {
         poll_fn(|context| {
             let mut inner = self.0.borrow_mut();
@@ -92,7 +85,7 @@ impl<F: AsRef<[u8]>> SendQueue<F> {
 }
 
 impl SendQueue {
-    /// Gives frames to `send`, which returns how much it took, until it leaves a rest. Nothing overtakes the task's frame.
+    /// Passes frames to `send` until a short write. Never overtakes the task's frame.
     pub fn flush(&self, mut send: impl FnMut(&[u8]) -> usize) {
         let mut inner = self.0.borrow_mut();
         while !inner.is_writing

@@ -14,7 +14,7 @@ use std::os::fd::AsFd;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
-/// Gives a socket what it takes without waiting; returns how much that is. If it fails, so will the task that gets the rest.
+/// Writes without blocking, and returns the byte count. Errors surface in the task that writes the rest.
 pub(super) fn send_at_once(socket: impl AsFd, bytes: &[u8]) -> usize {
     try_send(socket, bytes).unwrap_or(0)
 }
@@ -33,8 +33,8 @@ pub(super) fn set_stall_timeout(socket: impl AsFd, ms: Option<u64>) {
     }
 }
 
-/// A connection that one task reads and writes, and over which others of this thread may send at once. A second descriptor
-/// for that would cost two thousand in a large cluster.
+/// A connection that one task owns, and that other code on this thread may write to directly. Duplicating the descriptor
+/// instead would cost two thousand of them in a large cluster.
 pub(super) struct SharedStream {
     stream: RefCell<Connection>,
     /// How the connection ended. The kernel reports an error once, to a read or a write, and then end of file.
@@ -46,7 +46,6 @@ impl SharedStream {
         SharedStream { stream: RefCell::new(stream), end: OnceCell::new() }
     }
 
-    /// See [`send_at_once`].
     pub fn send_at_once(&self, bytes: &[u8]) -> usize {
         self.record_error(try_send(&*self.stream.borrow(), bytes)).unwrap_or(0)
     }
@@ -64,18 +63,16 @@ impl SharedStream {
         })
     }
 
-    /// See [`set_stall_timeout`].
     pub fn set_stall_timeout(&self, ms: Option<u64>) {
         set_stall_timeout(&*self.stream.borrow(), ms);
     }
 
-    /// Reads what has come, when something has. End of file is an error.
+    /// Waits for input and reads it. End of file is an error.
     pub async fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         let result = poll_fn(|context| Pin::new(&mut *self.stream.borrow_mut()).poll_read(context, buffer)).await;
         self.record_error(if let Ok(0) = result { Err(io::ErrorKind::UnexpectedEof.into()) } else { result })
     }
 
-    /// Writes all, as there is room.
     pub async fn write_all(&self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             let result = poll_fn(|context| Pin::new(&mut *self.stream.borrow_mut()).poll_write(context, bytes)).await;
@@ -88,8 +85,7 @@ impl SharedStream {
     }
 }
 
-/// Connects to a host: nodes may announce a name in place of their address. Where the source address can't be had, it
-/// goes without, as in Redis.
+/// Connects to an address or host name. As in Redis, a source address that cannot be bound is ignored.
 pub(crate) async fn dial(host: String, port: u16, source: Option<IpAddr>) -> io::Result<Connection> {
     // The kernel repeats a SYN after a second and then backs off. New sockets keep the attempts a second apart.
     const ATTEMPT: Duration = Duration::from_secs(2);
@@ -140,12 +136,12 @@ async fn connect(address: SocketAddr, source: Option<IpAddr>) -> io::Result<Conn
         _ => {}
     }
     let mut stream = Connection::new(socket)?;
-    // A socket can be written to once it is connected, even if it is nothing.
+    // An empty write completes once the socket is connected.
     stream.write(&[]).await?;
     Ok(stream)
 }
 
-/// Returns how a dead peer is found out where nobody speaks.
+/// Returns the keepalive settings that detect a dead peer on an idle connection.
 pub fn keepalive() -> TcpKeepalive {
     const SECONDS: Duration = Duration::from_secs(30);
     TcpKeepalive::new().with_time(SECONDS).with_interval(SECONDS / 3)

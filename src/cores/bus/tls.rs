@@ -1,7 +1,6 @@
-//! TLS on the connections of the bus core, where they have it: between what is said and what is on the wire.
+//! Optional TLS for the connections of the bus core. A connection's reader and writer share one session.
 //!
-//! Owned by the bus core. Who reads a connection and who sends over it share its one session. Invariants: what is sealed
-//! leaves in that order; nothing is sealed before both sides have shaken hands.
+//! Invariants: records are sent in the order of encryption, and nothing is encrypted before the handshake completes.
 
 use super::runtime::{Connection, timeout};
 use crate::base::limits;
@@ -11,7 +10,7 @@ use std::borrow::Cow;
 use std::cell::RefCell;
 use std::io;
 
-/// The session of a connection; none: it is without TLS. One that could not be had fails when hands are shaken.
+/// A connection's session, or `None` for plaintext. A setup error is reported by the handshake.
 #[derive(Default)]
 pub(crate) struct Tls(Option<Result<RefCell<Session>, Error>>);
 
@@ -20,33 +19,32 @@ impl Tls {
         self.0.is_some()
     }
 
-    /// See the type.
     pub fn new(session: Option<Result<Session, Error>>) -> Tls {
         Tls(session.map(|session| session.map(RefCell::new)))
     }
 
-    /// Has both sides agree how to speak, in good time. Returns what the other side has said right behind that.
-    pub async fn shake_hands(&self, stream: &mut Connection) -> io::Result<Vec<u8>> {
+    /// Performs the handshake with a timeout. Returns the plaintext that arrived with it.
+    pub async fn handshake(&self, stream: &mut Connection) -> io::Result<Vec<u8>> {
         match &self.0 {
             None => Ok(Vec::new()),
             Some(Err(error)) => Err(io::Error::other(error.to_string())),
-            // A replica's connection comes here with all that agreed upon.
+            // An adopted replica connection has completed its handshake already.
             Some(Ok(session)) if !session.borrow().is_handshaking() => Ok(Vec::new()),
-            Some(Ok(session)) => timeout(limits::HANDSHAKE, agree(session, stream)).await,
+            Some(Ok(session)) => timeout(limits::HANDSHAKE, negotiate(session, stream)).await,
         }
     }
 
-    /// Returns what is to be written to say this.
+    /// Encrypts output.
     pub fn seal<F: AsRef<[u8]> + From<Vec<u8>>>(&self, plain: F) -> F {
         let Some(Ok(session)) = &self.0 else { return plain };
         let (mut session, mut wire) = (session.borrow_mut(), Vec::new());
-        // Where that fails, reading has failed before, which ends the connection.
+        // This only fails after a read error, which closes the connection.
         let _ = session.send(plain.as_ref());
         session.take_output(&mut wire);
         wire.into()
     }
 
-    /// Returns what was said by what came. An error ends the connection.
+    /// Decrypts input. An error closes the connection.
     pub fn open<'w>(&self, wire: &'w [u8]) -> io::Result<Cow<'w, [u8]>> {
         let Some(Ok(session)) = &self.0 else { return Ok(Cow::Borrowed(wire)) };
         let (mut session, mut plain) = (session.borrow_mut(), Vec::new());
@@ -58,13 +56,13 @@ impl Tls {
     }
 }
 
-async fn agree(session: &RefCell<Session>, stream: &mut Connection) -> io::Result<Vec<u8>> {
+async fn negotiate(session: &RefCell<Session>, stream: &mut Connection) -> io::Result<Vec<u8>> {
     let (mut plain, mut wire, mut chunk) = (Vec::new(), Vec::new(), vec![0; limits::LINK_READ]);
     let mut outcome = Ok(());
     loop {
         session.borrow_mut().take_output(&mut wire);
         let told = stream.write_all(&wire).await;
-        // Why it failed says more than that the other side could not be told.
+        // The handshake error is more useful than a failure to send the alert.
         outcome.map_err(io::Error::other)?;
         told?;
         wire.clear();

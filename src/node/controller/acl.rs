@@ -1,4 +1,4 @@
-//! ACL: the commands that change users, and their file. A change is answered when every data core goes by it.
+//! ACL commands that change users, and the ACL file. The reply is sent once every data core has applied the change.
 
 use crate::base::escape;
 use crate::base::number::parse_i64;
@@ -21,7 +21,6 @@ const NO_FILE: &str = "ERR This Redis instance is not configured to use an ACL f
                        file set) in order to store users in the Redis configuration.";
 
 impl Controller {
-    /// ACL in those forms that change something, or need the node.
     pub(crate) fn acl(&mut self, requester: Requester, command: &BusCommand, outgoing: &mut Outgoing) -> Handled {
         let args: Vec<&[u8]> = command.args.iter().map(Vec::as_slice).collect();
         let (users, reply) = match args[1].to_ascii_lowercase().as_slice() {
@@ -37,30 +36,27 @@ impl Controller {
             _ => return Err(help::syntax_error(&args)),
         };
         self.users = Arc::new(users);
-        self.close_lost_users(outgoing);
+        self.close_deleted_users(outgoing);
         let query = Query::AdoptUsers(self.users.clone(), Some(command.client));
         self.cores.ask_all(&query, Then::Reply(requester, reply.into()), outgoing);
         Ok(())
     }
 
-    /// Has all cores go by what the file of users says now.
-    ///
-    /// # Errors
-    /// When it can't be read, or says nothing sensible.
+    /// Reloads the ACL file and broadcasts its users.
     pub(crate) fn reload_users(&mut self, outgoing: &mut Outgoing) -> Result<(), Error> {
         self.users = Arc::new(load_users(&self.users, &self.config)?);
-        self.close_lost_users(outgoing);
+        self.close_deleted_users(outgoing);
         self.cores.ask_all(&Query::AdoptUsers(self.users.clone(), None), Then::Nothing, outgoing);
         Ok(())
     }
 
-    /// `requirepass` was set: it is the default user's password.
-    pub(crate) fn password_set(&mut self, outgoing: &mut Outgoing) {
+    /// Makes `requirepass` the default user's password.
+    pub(crate) fn apply_requirepass(&mut self, outgoing: &mut Outgoing) {
         Arc::make_mut(&mut self.users).set_default_password(self.config.text("requirepass"));
         self.cores.ask_all(&Query::AdoptUsers(self.users.clone(), None), Then::Nothing, outgoing);
     }
 
-    /// The lines that define the users in redis.conf; none if they have a file of their own.
+    /// Returns the `user` lines for redis.conf, unless an ACL file is configured.
     pub(crate) fn user_lines(&self) -> Vec<Vec<u8>> {
         match self.config.path("aclfile") {
             Some(_) => Vec::new(),
@@ -113,7 +109,7 @@ fn save_users(users: &Users, config: &Config) -> Result<(), Error> {
     })
 }
 
-/// ACL GENPASS: random digits of the system, which is the one place that nobody can foresee them from.
+/// Executes ACL GENPASS with the kernel's CSPRNG.
 fn generate(args: &[&[u8]]) -> Result<Vec<u8>, Error> {
     let bits = match args {
         [_, _] => 256,

@@ -1,14 +1,12 @@
-//! The controller's work for the control plane: feeds it links, packets, commands and the time, and does what it decides.
+//! Feeds events to the control plane and performs its actions, strictly in order.
 //!
-//! What it decides is done strictly in order. A list of actions that has come to [`Action::SaveConfig`] waits until
-//! the text is on the disk, and all later lists behind it: no vote and no claim leaves before it would survive a
-//! crash. Meanwhile the control plane goes on taking packets. Lists that queue up share the next write. At
-//! [`Action::WriteConfig`] it waits only until the system has the text: a disk takes some ten milliseconds, and a slot is
-//! moved in half a dozen commands, one after the other.
+//! An action list that reaches [`Action::SaveConfig`] blocks itself and all later lists until nodes.conf is fsynced, so no
+//! vote or claim is sent before it would survive a crash. Packets are still processed, and queued lists share the next
+//! write. [`Action::WriteConfig`] waits only for write(2): an fsync takes about 10 ms, and moving a slot takes six
+//! sequential commands.
 //!
-//! When a write fails, the rest of its list is dropped (a vote does not leave, a command is answered with an error) and
-//! the control plane is told, so that it tries again, and refuses commands that would change something until it has
-//! succeeded. (redis-server ends when it can't write the file.)
+//! If a write fails, the rest of its list is dropped: a vote is not sent, and a command gets an error. The control plane
+//! retries, and rejects changes until it succeeds. (redis-server exits instead.)
 
 pub(super) mod driver;
 
@@ -31,11 +29,11 @@ use crate::resp::{Error, Reply};
 use driver::{ClusterStep, Postponed};
 use std::sync::Arc;
 
-/// What is told to the one whose change met a disk that takes nothing: later ones are refused before they change anything.
+/// The reply to a command whose write of nodes.conf failed. Later commands are rejected before they change anything.
 const NOT_SAVED: &str =
     "ERR the cluster configuration file can't be written: the change takes effect when it can; see the log";
 
-fn words_of(args: &[Vec<u8>]) -> Vec<&[u8]> {
+fn as_slices(args: &[Vec<u8>]) -> Vec<&[u8]> {
     args.iter().map(Vec::as_slice).collect()
 }
 
@@ -43,7 +41,6 @@ fn report(bytes: u64) -> LinkStats {
     LinkStats { writing: bytes > 0, send_buffer_allocated: bytes, send_buffer_used: bytes }
 }
 
-/// The data's state, for the control plane.
 fn state_for_cluster(
     replication: &crate::replication::Replication,
     writes_paused: bool,
@@ -63,20 +60,20 @@ fn state_for_cluster(
 }
 
 impl Controller {
-    /// Feeds the control plane something and does what it decides.
+    /// Passes an event to the control plane and queues its actions.
     pub(crate) fn with_cluster(&mut self, outgoing: &mut Outgoing, feed: impl FnOnce(&mut Cluster) -> Vec<Action>) {
         let replication = self.replication_status();
-        if let Some(part) = &mut self.part {
-            // In one step, so that the offset that a fenced replica tells is behind all that it has acknowledged as an heir.
-            part.cluster.replication(replication);
-            let actions = feed(&mut part.cluster);
-            self.replication.is_heir = part.cluster.acknowledges_as_heir();
-            self.act(actions, Then::Nothing, outgoing);
-            self.look_after_start(outgoing);
+        if let Some(driver) = &mut self.cluster {
+            // Update both together, so that a fenced replica reports an offset that covers all it acknowledged while
+            // eligible.
+            driver.cluster.replication(replication);
+            let actions = feed(&mut driver.cluster);
+            self.replication.is_heir = driver.cluster.acknowledges_as_heir();
+            self.queue_actions(actions, Then::Nothing, outgoing);
+            self.advance_startup(outgoing);
         }
     }
 
-    /// The control plane's regular work.
     pub(crate) fn tick_cluster(&mut self, loads: &[(LinkId, usize)], outgoing: &mut Outgoing) {
         self.with_cluster(outgoing, |cluster| {
             for (link, bytes) in loads {
@@ -85,42 +82,38 @@ impl Controller {
             cluster.tick(now())
         });
         self.retry_unconfirmed(outgoing);
-        if let Some(time) = self.part.as_mut().and_then(|part| part.cluster.take_level_time()) {
+        if let Some(time) = self.cluster.as_mut().and_then(|driver| driver.cluster.take_level_time()) {
             self.cores.notify(|| Notice::LevelAt(time), outgoing);
         }
     }
 
-    /// DEBUG CLUSTERLINK KILL
     pub(crate) fn kill_links(&mut self, node: &[u8], direction: &[u8], outgoing: &mut Outgoing) -> Result<(), Error> {
         let off = Error::new("ERR Debug option only available for cluster mode enabled setup!");
-        let actions = self.part.as_mut().ok_or(off)?.cluster.kill_links(node, direction, now())?;
-        self.act(actions, Then::Nothing, outgoing);
+        let actions = self.cluster.as_mut().ok_or(off)?.cluster.kill_links(node, direction, now())?;
+        self.queue_actions(actions, Then::Nothing, outgoing);
         Ok(())
     }
 
-    /// The data's state, for the control plane.
     fn replication_status(&self) -> Replication {
-        let manual_failover = self.part.as_ref().is_some_and(|part| part.cluster.is_in_manual_failover());
-        let state = state_for_cluster(&self.replication, self.pause.holds(), manual_failover);
-        let wanted = self.part.as_ref().and_then(|part| part.cluster.primary_address());
-        if wanted.is_none() || wanted == self.copied() { state } else { state.without_link() }
+        let manual_failover = self.cluster.as_ref().is_some_and(|driver| driver.cluster.is_in_manual_failover());
+        let state = state_for_cluster(&self.replication, self.pause.is_drained(), manual_failover);
+        let wanted = self.cluster.as_ref().and_then(|driver| driver.cluster.primary_address());
+        if wanted.is_none() || wanted == self.current_primary() { state } else { state.without_link() }
     }
 
-    /// Returns the address of the node that the data replicates.
-    fn copied(&self) -> Option<(String, u16)> {
+    fn current_primary(&self) -> Option<(String, u16)> {
         let upstream = self.replication.upstream();
         upstream.map(|upstream| (upstream.host().to_owned(), upstream.port()))
     }
 
-    /// Has the data replicate the node at this address, or nobody.
     fn replicate(&mut self, primary: Option<(String, u16)>, outgoing: &mut Outgoing) {
-        // At its start the node has begun to, before this was saved.
-        if primary.is_none() || self.copied() != primary {
-            self.copy(primary, None, outgoing);
+        // At startup, replication begins before this action has been saved.
+        if primary.is_none() || self.current_primary() != primary {
+            self.set_primary(primary, None, outgoing);
         }
     }
 
-    /// A whole CLUSTER command; `keys`: how many keys it depends on.
+    /// Executes a CLUSTER command. `keys` is the key count that it depends on.
     pub(crate) fn cluster_command(
         &mut self,
         requester: Requester,
@@ -133,7 +126,7 @@ impl Controller {
         }
     }
 
-    /// Executes a command, or keeps it `until` some time if it waits for other nodes to confirm something.
+    /// Executes a command, or postpones it up to `until` if other nodes must confirm something first.
     fn try_cluster_command(
         &mut self,
         requester: Requester,
@@ -142,35 +135,35 @@ impl Controller {
         until: u64,
         outgoing: &mut Outgoing,
     ) {
-        let followers = command.followers.iter().map(|args| words_of(args));
+        let followers = command.followers.iter().map(|args| as_slices(args));
         let followers = followers.take_while(|args| !self.sets_moving_slot(args));
-        let all: Vec<Vec<&[u8]>> = std::iter::once(words_of(&command.args)).chain(followers).collect();
+        let all: Vec<Vec<&[u8]>> = std::iter::once(as_slices(&command.args)).chain(followers).collect();
         let may_wait = now().mono_ms < until;
         let reached = command.reached.clone();
         let replication_offset = self.replication_status().offset;
         let facts = Facts { reached, tls: command.tls, keys, keys_in_slot: keys, replication_offset };
-        let Some(part) = &mut self.part else {
+        let Some(driver) = &mut self.cluster else {
             return requester.fail(Error::new("ERR This instance has cluster support disabled"), outgoing);
         };
         let mut bytes = Vec::new();
         let mut reply = Reply::new(&mut bytes, command.proto);
         let done = match &all[..] {
-            [args] => part.cluster.command(args, now(), facts, &mut reply),
-            all => part.cluster.commands(all, now(), may_wait, &mut reply),
+            [args] => driver.cluster.command(args, now(), facts, &mut reply),
+            all => driver.cluster.commands(all, now(), may_wait, &mut reply),
         };
         match done {
-            Ok(actions) => self.act(actions, Then::Reply(requester, bytes), outgoing),
+            Ok(actions) => self.queue_actions(actions, Then::Reply(requester, bytes), outgoing),
             Err(error) if awaits_confirmation(&error) && may_wait => {
-                part.postpone(Postponed { requester, command: command.clone(), keys, until });
+                driver.postpone(Postponed { requester, command: command.clone(), keys, until });
                 self.with_cluster(outgoing, |cluster| cluster.wake(now()));
             }
             Err(error) => requester.fail(error, outgoing),
         }
     }
 
-    /// Tries again what waits for that.
+    /// Retries the commands and migrations that wait for such a confirmation.
     fn retry_unconfirmed(&mut self, outgoing: &mut Outgoing) {
-        let postponed = self.part.as_mut().map(ClusterDriver::take_postponed);
+        let postponed = self.cluster.as_mut().map(ClusterDriver::take_postponed);
         for Postponed { requester, command, keys, until } in postponed.unwrap_or_default() {
             self.try_cluster_command(requester, &command, keys, until, outgoing);
         }
@@ -178,24 +171,24 @@ impl Controller {
         self.take_granted_slots(outgoing);
     }
 
-    /// Does what the control plane decided, and then what follows, once all data cores know.
-    pub(crate) fn act(&mut self, actions: Vec<Action>, then: Then, outgoing: &mut Outgoing) {
-        let Some(part) = &mut self.part else { return };
+    /// Queues the control plane's actions, followed by `then`.
+    pub(crate) fn queue_actions(&mut self, actions: Vec<Action>, then: Then, outgoing: &mut Outgoing) {
+        let Some(driver) = &mut self.cluster else { return };
         if actions.is_empty() && matches!(then, Then::Nothing) {
             return;
         }
-        part.add(actions, then);
-        self.proceed(outgoing);
+        driver.add(actions, then);
+        self.run_cluster_actions(outgoing);
     }
 
     /// Performs the queued actions that do not have to wait for nodes.conf.
-    pub(crate) fn proceed(&mut self, outgoing: &mut Outgoing) {
-        match self.part.as_mut().and_then(ClusterDriver::poll_failed_save) {
+    pub(crate) fn run_cluster_actions(&mut self, outgoing: &mut Outgoing) {
+        match self.cluster.as_mut().and_then(ClusterDriver::poll_failed_save) {
             Some(Then::Reply(requester, _)) => requester.fail(Error::new(NOT_SAVED), outgoing),
-            Some(then) => self.go_on(then, Answers::new(), outgoing),
+            Some(then) => self.resume(then, Answers::new(), outgoing),
             None => {}
         }
-        while let Some(step) = self.part.as_mut().and_then(ClusterDriver::next_step) {
+        while let Some(step) = self.cluster.as_mut().and_then(ClusterDriver::next_step) {
             match step {
                 ClusterStep::Perform(action) => self.perform(action, outgoing),
                 // The queues are FIFO, so the requester's own core sees the changes before the reply.
@@ -203,15 +196,15 @@ impl Controller {
                     1 => requester.answer(Answer::ReplyAfterChanges(bytes), outgoing),
                     _ => self.cores.sync_others(requester.core, Then::ReplyAfterChanges(requester, bytes), outgoing),
                 },
-                ClusterStep::Complete(then) => self.go_on(then, Answers::new(), outgoing),
+                ClusterStep::Complete(then) => self.resume(then, Answers::new(), outgoing),
             }
         }
     }
 
-    /// A data core did not run for a while: it waits until it knows whether that has changed anything.
+    /// Handles a data core that was suspended. It holds writes until it has received the consequences.
     pub(crate) fn was_stopped(&mut self, core: ThreadId, number: u64, outgoing: &mut Outgoing) {
-        let actions = self.part.as_mut().map(|part| part.cluster.was_stopped(now()));
-        self.act(actions.unwrap_or_default(), Then::StopNoticed(core, number), outgoing);
+        let actions = self.cluster.as_mut().map(|driver| driver.cluster.was_stopped(now()));
+        self.queue_actions(actions.unwrap_or_default(), Then::StopNoticed(core, number), outgoing);
     }
 
     fn perform(&mut self, action: Action, outgoing: &mut Outgoing) {
@@ -239,13 +232,13 @@ impl Controller {
 
     /// Deletes the keys of a replica that is reset.
     fn discard_data(&mut self, outgoing: &mut Outgoing) {
-        // This comes before the reply. The FLUSHALL for the disk needs all stores, which a transaction can't wait for.
+        // This precedes the reply. The logged FLUSHALL locks all shards, which a transaction cannot wait for.
         self.full_sync.delete(StoreQuery::Flush(Scope::All), Then::Emptied, &mut self.cores, outgoing);
         self.with_replication(outgoing, |replication| replication.discard_data());
     }
 
     fn deliver(&self, batch: Publications, outgoing: &mut Outgoing) {
-        let (batch, subscribers) = (Arc::new(batch), self.data_cores.subscribers());
+        let (batch, subscribers) = (Arc::new(batch), self.resizer.subscribers());
         let cores = batch.iter().fold(0, |cores, one| cores | subscribers.of(one.channel, one.sharded).cores);
         cores_in(cores).for_each(|core| outgoing.push((core.into(), Message::Tell(Notice::Publish(batch.clone())))));
     }

@@ -28,10 +28,10 @@ impl Controller {
                 let loading = self.loading.is_loading() || self.replication.is_loading();
                 let changes = self.config.set(&args[2..], Caller { local: command.local, loading })?;
                 let sets_password = changes.contains("requirepass");
-                self.follow(changes, outgoing)?;
+                self.apply_changes(changes, outgoing)?;
                 self.reconfigured(outgoing);
                 if sets_password {
-                    self.password_set(outgoing);
+                    self.apply_requirepass(outgoing);
                 }
                 let settings = Arc::new(self.config.settings());
                 let then = match settings.maxmemory_clients {
@@ -44,8 +44,8 @@ impl Controller {
         Ok(())
     }
 
-    /// Puts into effect what can fail, or undoes all changes.
-    fn follow(&mut self, changes: Changes, outgoing: &mut Outgoing) -> Result<(), Error> {
+    /// Applies the changes that can fail, and rolls all of them back on an error.
+    fn apply_changes(&mut self, changes: Changes, outgoing: &mut Outgoing) -> Result<(), Error> {
         log::debug!("CONFIG SET {:?}", changes.names().collect::<Vec<_>>());
         let score = ["oom-score-adj", "oom-score-adj-values"].into_iter().find(|name| changes.contains(name));
         if let (Some(name), Err(error)) = (score, self.oom_score.try_apply(&self.config, self.replication.is_replica()))
@@ -55,52 +55,52 @@ impl Controller {
             return Err(set_failed(name.as_bytes(), "Failed to set the out-of-memory score."));
         }
         let options = cluster_options(&self.config, self.owners.clone());
-        let refused = self.part.as_ref().and_then(|part| part.cluster.check(options).err());
+        let refused = self.cluster.as_ref().and_then(|driver| driver.cluster.check(options).err());
         let first = changes.names().next();
         if let (Some(name), Some(reason)) = (first, refused) {
-            return Err(self.take_back(changes, name, &reason.to_string()));
+            return Err(self.roll_back(changes, name, &reason.to_string()));
         }
         let identity = Identity::default();
         let tls = changes.of_tls().filter(|_| self.config.uses_tls());
         if let (Some(name), Err(reason)) = (tls, identity.load(&self.config.tls_options())) {
             log::warn!("{reason}");
-            return Err(self.take_back(changes, name, "Unable to update TLS configuration. Check server logs."));
+            return Err(self.roll_back(changes, name, "Unable to update TLS configuration. Check server logs."));
         }
         let log = ["appendonly", "dir"].into_iter().find(|name| changes.contains(name));
         if let (Some(name), true) = (log, self.config.flag("appendonly"))
             && let Err(reason) = log_names(&self.config).check()
         {
             log::warn!("{reason}");
-            return Err(self.take_back(changes, name, "Unable to turn on AOF. Check server logs."));
+            return Err(self.roll_back(changes, name, "Unable to turn on AOF. Check server logs."));
         }
         if changes.contains("data-cores")
-            && let Err(error) = self.data_cores.prepare_cores(&self.config, &mut self.listeners)
+            && let Err(error) = self.resizer.prepare_cores(&self.config, &mut self.listeners)
         {
-            return Err(self.take_back(changes, "data-cores", &error.to_string()));
+            return Err(self.roll_back(changes, "data-cores", &error.to_string()));
         }
         if let Some(name) = ["port", "tls-port", "proxy-port", "bind"].into_iter().find(|name| changes.contains(name))
-            && let Err(error) = self.listen_anew(outgoing)
+            && let Err(error) = self.rebind(outgoing)
         {
             log::warn!("{error}");
             let refusal = match name {
                 "bind" => "Failed to bind to specified addresses.",
                 _ => "Unable to listen on this port. Check server logs.",
             };
-            return Err(self.take_back(changes, name, refusal));
+            return Err(self.roll_back(changes, name, refusal));
         }
         if let Some(name) = ["http-port", "http-bind"].into_iter().find(|name| changes.contains(name))
             && let Err(error) = self.http.reopen(&self.config)
         {
             log::warn!("{error}");
-            return Err(self.take_back(changes, name, "Unable to listen there for HTTP. Check server logs."));
+            return Err(self.roll_back(changes, name, "Unable to listen there for HTTP. Check server logs."));
         }
         if changes.contains("dir")
             && let Err(error) = self.enter_dir()
         {
-            return Err(self.take_back(changes, "dir", &error.to_string()));
+            return Err(self.roll_back(changes, "dir", &error.to_string()));
         }
         if changes.contains("data-cores") {
-            self.data_cores.resize_cores(&self.config, &self.owners);
+            self.resizer.resize_cores(&self.config, &self.owners);
         }
         if tls.is_some() {
             self.identity.become_like(&identity);
@@ -108,7 +108,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Reads certificates and the file of users again, if there are any. What can't be read stays as it was.
+    /// Reloads the certificates and the ACL file. Each keeps its old value on an error.
     pub(crate) fn reload_files(&mut self, outgoing: &mut Outgoing) {
         if self.config.uses_tls() {
             let identity = Identity::default();
@@ -128,48 +128,46 @@ impl Controller {
         }
     }
 
-    /// Undoes changes of which that of `name` can't be put into effect.
-    fn take_back(&mut self, changes: Changes, name: &str, refusal: &str) -> Error {
+    fn roll_back(&mut self, changes: Changes, name: &str, refusal: &str) -> Error {
         self.config.undo(changes);
         self.oom_score.apply(&self.config, self.replication.is_replica());
         set_failed(name.as_bytes(), refusal)
     }
 
-    /// Listens where the configuration says; where the node listened before, if that can't be.
-    fn listen_anew(&mut self, outgoing: &mut Outgoing) -> Result<(), StartError> {
+    /// Rebinds the client listeners, or restores the old ones on an error.
+    fn rebind(&mut self, outgoing: &mut Outgoing) -> Result<(), StartError> {
         let result = self.listeners.reopen(&self.config);
         let shares = self.listeners.shares()?;
         outgoing.messages.extend(self.cores.ids().zip(shares.into_iter().map(Message::Listen)));
         result
     }
 
-    /// Puts into effect what the bus core itself goes by.
+    /// Applies the configuration to the bus core's own subsystems.
     fn reconfigured(&mut self, outgoing: &mut Outgoing) {
-        self.drain.configure(&self.config);
+        self.log_drain.configure(&self.config);
         self.title.show(&self.config);
         heap::give_back_in_background(self.config.flag("jemalloc-bg-thread"));
         let options = super::replication::options(&self.config);
         self.with_replication(outgoing, |replication| replication.configure(options));
-        self.reconfigure_log(outgoing);
+        self.reconfigure_aof(outgoing);
         let links = link_settings(&self.config, &self.identity);
-        if self.part.is_some() {
+        if self.cluster.is_some() {
             outgoing.push_link(LinkCommand::Configure(links));
         }
         self.reconfigure_cluster(outgoing);
     }
 
-    /// Has the control plane go by the directives, and by the slots of the data cores, as they are now.
     pub(super) fn reconfigure_cluster(&mut self, outgoing: &mut Outgoing) {
         let options = cluster_options(&self.config, self.owners.clone());
-        let Some(part) = &mut self.part else { return };
-        match part.cluster.reconfigure(options, now()) {
-            Ok(actions) => self.act(actions, Then::Nothing, outgoing),
+        let Some(driver) = &mut self.cluster else { return };
+        match driver.cluster.reconfigure(options, now()) {
+            Ok(actions) => self.queue_actions(actions, Then::Nothing, outgoing),
             Err(error) => log::warn!("The cluster keeps its old settings: {error}"),
         }
     }
 }
 
-/// Returns what links of the cluster bus go by.
+/// Returns the configured settings of cluster bus links.
 pub fn link_settings(config: &Config, identity: &Identity) -> LinkSettings {
     LinkSettings {
         source: String::from_utf8_lossy(config.text("bind-source-addr")).parse().ok(),

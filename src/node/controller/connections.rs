@@ -1,4 +1,4 @@
-//! The connections of replication as clients are told of them: CLIENT LIST, CLIENT KILL.
+//! Replication connections as CLIENT LIST and CLIENT KILL see them.
 
 use crate::base::escape;
 use crate::base::ids::{ClientId, CoreId, Db};
@@ -9,10 +9,9 @@ use crate::replication::LinkId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The core that ids of the bus core's own connections name: no data core.
+/// The pseudo core in the ids of connections that the bus core opens.
 const BUS: CoreId = CoreId(u8::MAX);
 
-/// See the module's header.
 #[derive(Default)]
 pub(crate) struct Connections(BTreeMap<LinkId, Connection>);
 
@@ -21,38 +20,35 @@ struct Connection {
     id: ClientId,
     addr: String,
     laddr: String,
-    /// As whom it acts; none: it is the node's own.
+    /// `None` for the connection to the primary.
     user: Option<Arc<User>>,
     /// Unix time in ms.
     since: u64,
 }
 
 impl Connections {
-    /// A connection is made to a primary, or was taken over from a data core, where it had an id and a user.
+    /// Registers the connection to the primary or, with `client`, one that a data core has handed over.
     pub fn add(&mut self, link: LinkId, client: Option<(ClientId, Arc<User>)>, addr: String, laddr: String) {
         let kind = if client.is_some() { ClientType::Replica } else { ClientType::Primary };
         let (id, user) = client.map_or((ClientId::new(link.0, BUS), None), |(id, user)| (id, Some(user)));
         self.0.insert(link, Connection { kind, id, addr, laddr, user, since: now().unix_ms });
     }
 
-    /// It is no more.
     pub fn remove(&mut self, link: LinkId) {
         self.0.remove(&link);
     }
 
-    /// Those that match.
     pub fn matching(&self, filter: &ClientFilter) -> Vec<LinkId> {
         self.0.iter().filter(|(_, connection)| connection.is(filter)).map(|(link, _)| *link).collect()
     }
 
-    /// Those whose user is not one of `users` any more.
-    pub fn of_lost_users(&self, users: &Users) -> Vec<LinkId> {
+    /// Returns the connections whose user was deleted.
+    pub fn of_deleted_users(&self, users: &Users) -> Vec<LinkId> {
         let lost =
             |connection: &Connection| connection.user.as_ref().is_some_and(|user| users.successor(user).is_none());
         self.0.iter().filter(|(_, connection)| lost(connection)).map(|(link, _)| *link).collect()
     }
 
-    /// The lines of those that match.
     pub fn lines(&self, filter: &ClientFilter) -> Vec<(ClientId, String)> {
         let matching = self.0.values().filter(|connection| connection.is(filter));
         matching.map(|connection| (connection.id, connection.line())).collect()
@@ -82,7 +78,6 @@ impl Connection {
         if self.kind == ClientType::Primary { "M" } else { "S" }
     }
 
-    /// Seconds since it was made.
     fn age(&self) -> u64 {
         now().unix_ms.saturating_sub(self.since) / 1000
     }

@@ -1,12 +1,12 @@
-//! How many data cores there are, and which has which slots: `CONFIG SET data-cores` and the balancer, halt by halt
+//! `CONFIG SET data-cores` and the balancer: moves slots between cores in short halts
 //! ([`reassign`](crate::data::plane::reassign)).
 //!
-//! A core that is wanted no more gives all its slots away and gets no new clients. Its thread goes on serving those that it has.
+//! A retired core gives up its slots and accepts no new clients. Its thread keeps serving the existing ones.
 
 pub mod starter;
 mod state;
 
-pub use state::DataCores;
+pub use state::CoreResizer;
 
 use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::ThreadId;
@@ -16,27 +16,25 @@ use crate::node::controller::Controller;
 use crate::node::controller::replication::target_by;
 
 impl Controller {
-    /// Begins the next halt, if there is something to do and its time has come.
     pub(super) fn halt_if_due(&mut self, outgoing: &mut Outgoing) {
-        if self.data_cores.try_halt(self.may_halt(), self.cores.count(), outgoing) {
+        if self.resizer.try_halt(self.may_halt(), self.cores.count(), outgoing) {
             self.replication.halt();
         }
     }
 
-    /// Returns whether nothing long is under way that goes by the owners of slots.
+    /// Returns whether no long-running operation depends on which core owns a slot.
     pub(super) fn may_halt(&self) -> bool {
-        !self.snapshot_is_made()
+        !self.is_snapshotting()
             && !self.loading.is_loading()
-            && !self.full_sync.makes_stores()
+            && !self.full_sync.is_active()
             && self.slot_migrations.is_idle()
             && !self.aof.applies_backpressure()
             && !self.shutdown.is_active()
     }
 
-    /// Takes a data core's answer in a halt.
-    pub(super) fn halt_answered(&mut self, from: ThreadId, step: Step, outgoing: &mut Outgoing) {
+    pub(super) fn on_halt_step(&mut self, from: ThreadId, step: Step, outgoing: &mut Outgoing) {
         let cores = self.cores.count();
-        match self.data_cores.record(from, step, &self.owners, outgoing) {
+        match self.resizer.record(from, step, &self.owners, outgoing) {
             Progress::Waiting => return,
             Progress::GivenUp => {}
             Progress::Halted(mut halted) => {
@@ -45,18 +43,18 @@ impl Controller {
                     Some(briefing) => {
                         // If file descriptors are exhausted, the next halt retries.
                         if let Some(share) = self.listeners.shares().ok().and_then(|all| all.into_iter().nth(cores)) {
-                            self.data_cores.add_core(cores, &mut halted.owners, briefing, share, outgoing);
+                            self.resizer.add_core(cores, &mut halted.owners, briefing, share, outgoing);
                             self.cores.add_core();
                             self.aof.add_core();
                         }
                     }
-                    None if self.data_cores.lacks_cores(cores) => {}
-                    None => self.data_cores.move_slots(cores, &mut halted),
+                    None if self.resizer.lacks_cores(cores) => {}
+                    None => self.resizer.move_slots(cores, &mut halted),
                 }
                 self.owners = halted.resume(&mut outgoing.messages);
             }
         }
-        if let Some(cores) = self.data_cores.end_halt(&self.owners) {
+        if let Some(cores) = self.resizer.end_halt(&self.owners) {
             log::info!("The node has {cores} data cores now");
             self.reconfigure_cluster(outgoing);
         }

@@ -1,4 +1,4 @@
-//! The controller's work for the [HTTP endpoint](crate::node::http).
+//! The bus core's part of INFO, and requests from the [HTTP endpoint](crate::node::http).
 
 use super::{Controller, Then, now};
 use crate::cluster::command::Facts;
@@ -9,21 +9,20 @@ use crate::data::plane::message::query::{Answer, Query, StatsQuery};
 use crate::data::plane::message::stats::{NodeReport, SaveFacts};
 use crate::data::plane::message::{Message, ThreadId};
 use crate::node::controller::memory::process_facts;
-use crate::node::http::{Figures, Scrape, Wish};
+use crate::node::http::{Metrics, Scrape, WorkerRequest};
 use crate::resp::{Proto, Reply};
 use std::sync::Arc;
 
 impl Controller {
-    /// Does what the endpoint's threads have asked for.
     pub(super) fn serve_endpoint(&mut self, outgoing: &mut Outgoing) {
-        while let Some(wish) = self.http.next_wish() {
-            match wish {
-                Wish::Connection(mut new, host) => {
+        while let Some(request) = self.http.next_request() {
+            match request {
+                WorkerRequest::Connection(mut new, host) => {
                     new.ends.local &= host.is_trusted(&self.config);
                     outgoing.push((ThreadId(0), Message::Adopt(Box::new(new))));
                 }
-                Wish::Figures(scrape) => self.scrape(scrape, outgoing),
-                Wish::Readiness(to) => _ = to.send(self.readiness()),
+                WorkerRequest::Metrics(scrape) => self.scrape(scrape, outgoing),
+                WorkerRequest::Readiness(to) => _ = to.send(self.readiness()),
             }
         }
     }
@@ -39,35 +38,32 @@ impl Controller {
                 "The replica is not in sync with its primary: see INFO replication.",
             ),
             (
-                self.part.as_ref().is_some_and(|part| part.cluster.is_down()),
+                self.cluster.as_ref().is_some_and(|driver| driver.cluster.is_down()),
                 "The cluster is down or not created yet: see CLUSTER INFO.",
             ),
         ];
         obstacles.into_iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, reason)| Err(reason))
     }
 
-    /// Returns the bus core's part of INFO.
     pub(super) fn report(&mut self) -> Answer {
-        self.note_buffers();
+        self.sample_buffers();
         Answer::Replication(Box::new((self.node_report(), self.save_facts())))
     }
 
-    /// Notes how much the buffers have now.
-    pub(crate) fn note_buffers(&mut self) {
+    pub(crate) fn sample_buffers(&mut self) {
         let stream = self.replication.memory()[0];
-        let links = self.part.as_ref().map_or(0, |part| part.cluster.link_bytes());
+        let links = self.cluster.as_ref().map_or(0, |driver| driver.cluster.link_bytes());
         self.memory.record_buffers(stream + links + self.aof.facts().buffer);
     }
 
-    /// Returns what INFO tells of it.
     pub(crate) fn node_report(&self) -> NodeReport {
         let replication = &self.replication;
         let [stream_bytes, backlog_bytes, replica_bytes] = replication.memory();
         let waiting = replication.waiting_clients() + self.shutdown.clients();
-        let (slots_to_move, slots_moved, longest_halt_ns) = self.data_cores.stats();
+        let (slots_to_move, slots_moved, longest_halt_ns) = self.resizer.stats();
         let (own_memory, peak_buffers) = self.memory.stats();
         NodeReport {
-            io_backend: self.data_cores.backend().name(),
+            io_backend: self.resizer.backend().name(),
             slots_to_move,
             slots_moved,
             longest_halt_ns,
@@ -76,9 +72,9 @@ impl Controller {
             stream_bytes,
             backlog_bytes,
             replica_bytes,
-            link_bytes: self.part.as_ref().map_or(0, |part| part.cluster.link_bytes()),
+            link_bytes: self.cluster.as_ref().map_or(0, |driver| driver.cluster.link_bytes()),
             waiting: waiting as u64,
-            unexpected_errors: self.obeying.unexpected_errors,
+            unexpected_errors: self.apply_errors.unexpected_errors,
             ends_in: self.shutdown.remaining_ms(now().mono_ms),
             own_memory,
             peak_buffers,
@@ -86,20 +82,19 @@ impl Controller {
         }
     }
 
-    /// Returns what INFO tells of this node's disk.
     fn save_facts(&self) -> SaveFacts {
         let facts = self.rdb.facts();
-        // One for replicas is one that is being made.
+        // A snapshot for replicas counts as a background save.
         let under_way = facts.under_way || self.replication.has_snapshot();
         let mut log = self.aof.facts();
-        // A rewrite that nothing stands against is one that was begun, though the cores have not come to it yet.
+        // A scheduled rewrite that nothing blocks is reported as running.
         let begins =
-            log.scheduled && !self.snapshot_is_made() && !self.loading.is_loading() && !self.aof.is_held_back();
+            log.scheduled && !self.is_snapshotting() && !self.loading.is_loading() && !self.aof.is_backing_off();
         (log.placing, log.scheduled) = (log.placing || begins, log.scheduled && !begins);
         SaveFacts { log, loading: self.loading.facts(), under_way, ..facts }
     }
 
-    /// Gathers the figures that the user could have by commands. Who may not ask for INFO gets nothing.
+    /// Collects the metrics that the user's ACL permissions allow. INFO is the minimum.
     fn scrape(&mut self, scrape: Scrape, outgoing: &mut Outgoing) {
         const CLUSTER_INFO: &[&[u8]] = &[b"cluster", b"info"];
         let Some(user) = self.authenticate(&scrape) else { return };
@@ -114,12 +109,12 @@ impl Controller {
                 cluster.command(CLUSTER_INFO, now(), Facts::default(), &mut reply).unwrap_or_default()
             });
         }
-        let figures = Figures {
+        let metrics = Metrics {
             answers: [(ThreadId::BUS, self.report())].into(),
             cluster,
             with_slow_log: may(&[b"slowlog", b"get"]),
         };
-        self.cores.ask_all(&Query::Stats(StatsQuery::Scrape), Then::Scraped(scrape.to, figures), outgoing);
+        self.cores.ask_all(&Query::Stats(StatsQuery::Scrape), Then::Scraped(scrape.to, metrics), outgoing);
     }
 
     fn authenticate(&self, scrape: &Scrape) -> Option<Arc<User>> {

@@ -1,21 +1,20 @@
-//! What the bus core knows of the process and its memory, for INFO.
+//! Process memory and CPU statistics for INFO.
 
 use crate::data::plane::message::stats::ProcessFacts;
 
-/// Memory of the process that is no data.
 #[derive(Default)]
 pub struct ProcessMemory {
     /// Resident bytes of the process before it had data.
-    own: u64,
-    /// The most bytes that the buffers of replication, the append-only file and the cluster's links have had together.
+    baseline: u64,
+    /// The peak total of the replication, AOF and cluster bus buffers.
     peak: u64,
 }
 
 impl ProcessMemory {
     /// Records the resident size before any data is loaded. Only the first call has an effect.
     pub fn record_baseline(&mut self) {
-        if self.own == 0 {
-            self.own = resident();
+        if self.baseline == 0 {
+            self.baseline = resident();
         }
     }
 
@@ -25,11 +24,11 @@ impl ProcessMemory {
 
     /// Returns the baseline and the peak buffer size, in bytes.
     pub fn stats(&self) -> (u64, u64) {
-        (self.own, self.peak)
+        (self.baseline, self.peak)
     }
 }
 
-/// Asks the kernel how the process is. What can't be read is 0.
+/// Reads the statistics from /proc. Unreadable values are 0.
 pub(crate) fn process_facts() -> ProcessFacts {
     ProcessFacts {
         resident: resident(),
@@ -44,13 +43,13 @@ fn resident() -> u64 {
         * crate::base::pages::page_size() as u64
 }
 
-/// Reads how long a process or thread has run, in the kernel and in its own code.
+/// Reads the system and user time of a process or thread.
 fn cpu_seconds(path: &str) -> (f64, f64) {
     // Fields 15 and 14, in ticks of 10 ms; the name before them may hold spaces.
     let stat = std::fs::read_to_string(path).unwrap_or_default();
     let after_name = stat.rsplit(')').next().unwrap_or_default();
-    let seconds = |place: usize| {
-        after_name.split(' ').nth(place).and_then(|text| text.parse::<f64>().ok()).unwrap_or(0.0) / 100.0
+    let seconds = |index: usize| {
+        after_name.split(' ').nth(index).and_then(|text| text.parse::<f64>().ok()).unwrap_or(0.0) / 100.0
     };
     (seconds(13), seconds(12))
 }

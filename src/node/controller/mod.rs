@@ -1,20 +1,23 @@
-//! The bus core's controller: keeps the configuration and the control plane, executes CONFIG, CLUSTER and
-//! SHUTDOWN, and sees to it that every data core goes by what was decided before the client is told.
+//! The controller executes node-wide commands and routes events between the subsystems of the bus core. A command that
+//! changes the node is answered only after every data core has applied the change.
 //!
-//! Owned by the bus core's thread. Files are written here or by a helper of this thread (nodes.conf, redis.conf, the
-//! log), never on a data core.
+//! Each subsystem is a type with private state that never sees the [`Controller`]. It takes its inputs as arguments, writes
+//! its messages to [`Outgoing`], and returns the next step. The `impl Controller` blocks connect the subsystems.
 //!
-//! - Commands: `config`, `acl`, `failover`, `connections`, `shutdown`.
-//! - Other nodes: `cluster`, `slot_migration`, `replication`, `obeying`.
-//! - The disk: `rdb`, `aof`, `loading`, `working_dir`.
-//! - Work with all data cores: `steps`, `pause`, `parts`, `data_cores`, `write_path`.
-//! - The process: `memory`, `oom_score`, `endpoint`.
+//! - Waiting for the data cores: `fan_out`, `continuation`, `pause`, `in_flight`.
+//! - Commands: `requester`, `config`, `acl`, `failover`, `connections`, `shutdown`.
+//! - Other nodes: `cluster`, `slot_migration`, `replication`, `apply_errors`.
+//! - Persistence: `rdb`, `chunks`, `aof`, `write_path`, `loading`, `working_dir`.
+//! - The process: `data_cores`, `memory`, `oom_score`, `endpoint`.
 
 mod acl;
 mod aof;
+mod apply_errors;
+mod chunks;
 mod cluster;
 mod config;
 mod connections;
+mod continuation;
 pub mod data_cores;
 mod endpoint;
 mod failover;
@@ -22,21 +25,18 @@ mod fan_out;
 mod in_flight;
 mod loading;
 mod memory;
-mod obeying;
 mod oom_score;
-mod parts;
 mod pause;
 mod rdb;
 mod replication;
 mod requester;
 mod shutdown;
 mod slot_migration;
-mod steps;
 mod working_dir;
 mod write_path;
 
 use crate::base::ids::QueryId;
-use crate::cluster::command::Query as Wanted;
+use crate::cluster::command::Query as KeyCount;
 use crate::cluster::now::Now;
 use crate::cluster::stats::MessageKind;
 use crate::cluster::wire::{Body, Packet, codec};
@@ -62,7 +62,7 @@ use crate::node::controller::rdb::state::{RdbState, snapshot_path};
 use crate::node::controller::replication::full_sync::FullSync;
 use crate::node::controller::requester::Requester;
 use crate::node::controller::shutdown::state::Shutdown;
-use crate::node::controller::slot_migration::{LinkOwner, auth_for_slots};
+use crate::node::controller::slot_migration::{LinkOwner, auth_command};
 use crate::node::http::HttpServer;
 use crate::node::listeners::Listeners;
 use crate::node::log::LogDrain;
@@ -72,23 +72,23 @@ use crate::replication::{LinkId as StreamId, Replication};
 use crate::resp::Error;
 use crate::slot::owner::OwnerMap;
 use crate::tls::Identity;
-use data_cores::DataCores;
-use parts::HeldParts;
-use pause::{Holder, Pause};
+use chunks::ChunkQueue;
+use continuation::Then;
+use data_cores::CoreResizer;
+use pause::{Holder, WritePause};
 use rand_xoshiro::Xoshiro256PlusPlus;
 use replication::ReplicationDriver;
-use replication::confirming::Confirmer;
+use replication::confirmations::Confirmer;
 use slot_migration::{FOR_SLOTS, SlotMigrations};
 use std::sync::Arc;
-use steps::Then;
 
 pub use aof::state::names as log_names;
 pub use cluster::driver::ClusterDriver;
 pub use config::link_settings;
 
-/// What the controller has for each of its tasks.
-pub struct Parts {
-    /// For the control plane, in a cluster.
+/// The resources of the controller, acquired at startup.
+pub struct Resources {
+    /// The cluster driver, in cluster mode.
     pub cluster: Option<ClusterDriver>,
     /// The command table.
     pub registry: &'static Registry,
@@ -100,24 +100,24 @@ pub struct Parts {
     pub waker: Waker,
     /// The AOF writer thread.
     pub aof_writer: LogWriter,
-    /// For the host names of MIGRATE.
+    /// Resolves host names for MIGRATE.
     pub resolver: Resolver,
-    /// For the status page and metrics.
+    /// Serves the status page and metrics.
     pub http: HttpServer,
-    /// What the node shows over TLS.
+    /// The node's TLS identity.
     pub identity: Identity,
-    /// For changing the number of data cores.
-    pub data_cores: DataCores,
+    /// Changes the number of data cores.
+    pub resizer: CoreResizer,
 }
 
 /// The result of a command handler. On `Ok` the handler has replied or will reply; on `Err` the caller sends the error.
 type Handled = Result<(), Error>;
 
-/// See the module's header.
+/// The event handler of the bus core, which owns its subsystems.
 pub struct Controller {
     config: Config,
     users: Arc<Users>,
-    part: Option<ClusterDriver>,
+    cluster: Option<ClusterDriver>,
     registry: &'static Registry,
     hasher: KeyHasher,
     waker: Waker,
@@ -137,71 +137,68 @@ pub struct Controller {
     /// Which data core owns which slots.
     owners: OwnerMap,
     cores: FanOut<Then>,
-    data_cores: DataCores,
-    /// Whether writes are held back for a failover or the end.
-    pause: Pause,
+    resizer: CoreResizer,
+    pause: WritePause,
     /// The end of CLIENT PAUSE, in Unix ms.
     stream_paused_until: Option<u64>,
-    held_parts: HeldParts,
+    chunks: ChunkQueue,
     confirmer: Confirmer,
     shutdown: Shutdown,
-    drain: LogDrain,
+    log_drain: LogDrain,
     title: Title,
     oom_score: oom_score::OomScore,
     memory: memory::ProcessMemory,
-    obeying: obeying::Obeying,
-
-    over: bool,
+    apply_errors: apply_errors::ApplyErrors,
+    is_over: bool,
 }
 
 impl Controller {
-    /// An controller for a node whose data cores own these slots.
+    /// Creates the controller. Loading starts with the first tick.
     pub fn new(
         config: Config,
         users: Arc<Users>,
-        parts: Parts,
+        resources: Resources,
         listeners: Listeners,
         owners: OwnerMap,
-        drain: LogDrain,
+        log_drain: LogDrain,
         title: Title,
     ) -> Self {
         let cores = owners.cores().count();
         Controller {
-            replication: replication::create(&config, owners.clone(), parts.registry, parts.random),
+            replication: replication::create(&config, owners.clone(), resources.registry, resources.random),
             // A missing AOF is created by the same path that loads one.
             loading: LoadState::new(config.flag("appendonly") || snapshot_path(&config).exists()),
             config,
             users,
-            part: parts.cluster,
-            registry: parts.registry,
-            hasher: parts.hasher,
-            waker: parts.waker,
+            cluster: resources.cluster,
+            registry: resources.registry,
+            hasher: resources.hasher,
+            waker: resources.waker,
             replication_driver: ReplicationDriver::default(),
             windows: InFlightWindows::default(),
             full_sync: FullSync::default(),
             connections: Connections::default(),
             rdb: RdbState::new(),
-            aof: AofState::new(parts.aof_writer, cores),
-            resolver: parts.resolver,
-            http: parts.http,
+            aof: AofState::new(resources.aof_writer, cores),
+            resolver: resources.resolver,
+            http: resources.http,
             slot_migrations: SlotMigrations::default(),
-            identity: parts.identity,
+            identity: resources.identity,
             listeners,
             cores: FanOut::new(cores),
             owners,
-            data_cores: parts.data_cores,
-            pause: Pause::default(),
+            resizer: resources.resizer,
+            pause: WritePause::default(),
             stream_paused_until: None,
-            held_parts: HeldParts::default(),
+            chunks: ChunkQueue::default(),
             confirmer: Confirmer::default(),
             shutdown: Shutdown::default(),
-            drain,
+            log_drain,
             title,
             oom_score: oom_score::OomScore::default(),
             memory: memory::ProcessMemory::default(),
-            obeying: obeying::Obeying::default(),
-
-            over: false,
+            apply_errors: apply_errors::ApplyErrors::default(),
+            is_over: false,
         }
     }
 
@@ -252,7 +249,7 @@ impl Controller {
             }
             Query::Stats(StatsQuery::ResetStats) => {
                 self.replication.counters = Default::default();
-                self.data_cores.reset_stats();
+                self.resizer.reset_stats();
                 requester.answer(Answer::Done, outgoing);
             }
             Query::Debug(DebugAction::Sleep(time)) => {
@@ -290,7 +287,7 @@ impl Controller {
             (b"aof-flush-sleep", [time]) => self.aof.sleep_before_writes(parse_number(time)?),
             (b"drop-cluster-packet-filter", [kind]) => {
                 let kind = usize::try_from(parse_number::<i64>(kind)?).ok().and_then(|at| MessageKind::ALL.get(at));
-                self.part.iter_mut().for_each(|part| part.cluster.drop_kind(kind.copied()));
+                self.cluster.iter_mut().for_each(|driver| driver.cluster.drop_kind(kind.copied()));
             }
             (b"clusterlink", [_, direction, node]) => self.kill_links(node, direction, outgoing)?,
             _ => return Err(Error::Syntax),
@@ -307,66 +304,71 @@ impl ControlPlane for Controller {
             Message::Log(batch) => self.with_replication(outgoing, |replication| replication.logged(batch)),
             Message::Tell(Notice::Confirm(ticket, policy)) => self.confirm(from, ticket, policy, outgoing),
             Message::Resolve(number, target) => self.resolver.resolve(from, number, *target),
-            Message::Reassign(step) => self.halt_answered(from, step, outgoing),
-            Message::Tell(Notice::Load(samples)) => self.data_cores.balancer().add(&samples),
+            Message::Reassign(step) => self.on_halt_step(from, step, outgoing),
+            Message::Tell(Notice::Load(samples)) => self.resizer.balancer().add(&samples),
             Message::Applied(batch) => {
                 self.applied(&batch, outgoing);
                 self.advance_client_pause(outgoing);
             }
-            Message::Snapshot(part) => self.part_made(part, outgoing),
-            Message::Depart(handoff) => self.arrived(*handoff, outgoing),
-            Message::Tell(Notice::FlushedAll) => self.save_flushed(outgoing),
-            Message::Tell(Notice::CountAnew(owed)) => self.rdb.count_anew(from, owed, outgoing),
-            Message::Tell(Notice::WaitNoMore(client)) => self.wait_no_more(client),
-            // The log is written before this leaves.
+            Message::Snapshot(chunk) => self.on_chunk(chunk, outgoing),
+            Message::Depart(handoff) => self.accept_handoff(*handoff, outgoing),
+            Message::Tell(Notice::FlushedAll) => self.on_flushall(outgoing),
+            Message::Tell(Notice::CountAnew(owed)) => self.rdb.reset_changes(from, owed, outgoing),
+            Message::Tell(Notice::WaitNoMore(client)) => self.cancel_wait(client),
+            // The server log is flushed before this is sent.
             Message::Tell(Notice::Said(number)) => outgoing.push((from, Message::Tell(Notice::Written(number)))),
             Message::Tell(Notice::WasStopped(number)) => self.was_stopped(from, number, outgoing),
             Message::Tell(Notice::PauseCron(on)) => self.shutdown.defer_signals(on),
             Message::Tell(Notice::CannotApply(window, name, error)) => {
-                self.cannot_apply(window, &name, &error, outgoing)
+                self.on_apply_error(window, &name, &error, outgoing)
             }
             Message::Tell(Notice::SkippedWrite(name)) => self.write_skipped(&name),
             Message::Tell(Notice::EndWait(client, error)) => self.end_wait(client, error, outgoing),
             Message::Answer(number, Answer::Stores(old)) => {
-                self.replaced(number, old, outgoing);
-                self.placed(number, Ok(()), outgoing);
+                self.on_stores_replaced(number, old, outgoing);
+                self.on_load_installed(number, Ok(()), outgoing);
             }
             Message::Answer(number, Answer::Reply(Err(error))) => {
-                self.refused(number, &error, outgoing);
-                self.placed(number, Err(&error), outgoing);
+                self.on_stores_rejected(number, &error, outgoing);
+                self.on_load_installed(number, Err(&error), outgoing);
             }
 
             Message::Tell(Notice::Broadcast(batch)) => {
                 self.with_cluster(outgoing, |cluster| cluster.publish(&batch, now()))
             }
-            Message::Answer(number, answer) => self.core_answered(from, number, answer, outgoing),
+            Message::Answer(number, answer) => self.on_answer(from, number, answer, outgoing),
             _ => {}
         }
     }
 
     fn tick(&mut self, loads: &[(LinkId, usize)], outgoing: &mut Outgoing) {
         self.follow_renamed_dir();
-        self.hand_out_parts(outgoing);
+        self.dispatch_chunks(outgoing);
         self.tick_loading(outgoing);
-        self.tick_saving(outgoing);
+        self.tick_rdb(outgoing);
         self.advance_client_pause(outgoing);
         self.tick_replication(outgoing);
-        self.go_on_after_log(outgoing);
-        self.tick_appending(outgoing);
+        self.poll_sequencer(outgoing);
+        self.tick_aof(outgoing);
         self.tick_cluster(loads, outgoing);
         self.tick_slot_migrations(outgoing);
-        self.heed_signal(outgoing);
+        self.process_signal(outgoing);
         self.advance_shutdown(outgoing);
-        self.data_cores.rebalance(&self.owners, self.config.balances_cores() && self.may_halt(), now().mono_ms);
+        self.resizer.rebalance(&self.owners, self.config.balances_cores() && self.may_halt(), now().mono_ms);
         self.halt_if_due(outgoing);
-        self.note_buffers();
+        self.sample_buffers();
         if cfg!(debug_assertions) {
             self.check_invariants();
         }
     }
 
     fn alarm_at(&self) -> Option<u64> {
-        self.part.as_ref().and_then(|part| part.cluster.wake_at()).into_iter().chain(self.data_cores.next_at()).min()
+        self.cluster
+            .as_ref()
+            .and_then(|driver| driver.cluster.wake_at())
+            .into_iter()
+            .chain(self.resizer.next_at())
+            .min()
     }
 
     fn alarm(&mut self, outgoing: &mut Outgoing) {
@@ -375,25 +377,25 @@ impl ControlPlane for Controller {
     }
 
     fn woken(&mut self, outgoing: &mut Outgoing) {
-        self.go_on_after_log(outgoing);
-        self.look_after_loader(outgoing);
+        self.poll_sequencer(outgoing);
+        self.poll_full_sync(outgoing);
         while let Some(result) = self.rdb.poll(outgoing) {
             self.end_save(result, outgoing);
         }
-        self.look_after_loading(outgoing);
-        self.ask_replicas_and_disk(outgoing);
-        self.look_after_log(outgoing);
+        self.poll_load(outgoing);
+        self.request_acks(outgoing);
+        self.poll_aof(outgoing);
         self.serve_endpoint(outgoing);
-        self.look_after_export(outgoing);
+        self.poll_export(outgoing);
         self.request_pauses(outgoing);
         outgoing.messages.extend(std::iter::from_fn(|| self.resolver.next_answer()));
-        self.proceed(outgoing);
+        self.run_cluster_actions(outgoing);
     }
 
     fn before_sending(&mut self, outgoing: &mut Outgoing) {
         self.answer_confirmations(outgoing);
-        self.data_cores.note_sent(outgoing);
-        self.drain.drain();
+        self.resizer.note_sent(outgoing);
+        self.log_drain.drain();
     }
 
     fn delegate(&mut self, socket_of: SocketOf<'_>) -> Option<WritePath> {
@@ -406,8 +408,8 @@ impl ControlPlane for Controller {
 
     fn stream_opened(&mut self, link: StreamId, outgoing: &mut Outgoing) {
         match self.slot_migrations.owner_of(link) {
-            Some(LinkOwner::Export(export)) => export.establish(auth_for_slots(&self.config), outgoing),
-            Some(LinkOwner::Request(request)) => request.send(auth_for_slots(&self.config), outgoing),
+            Some(LinkOwner::Export(export)) => export.establish(auth_command(&self.config), outgoing),
+            Some(LinkOwner::Request(request)) => request.send(auth_command(&self.config), outgoing),
             _ => self.with_replication(outgoing, |replication| replication.opened(link)),
         }
     }
@@ -484,24 +486,24 @@ impl ControlPlane for Controller {
 
     fn malformed(&mut self, kind: Option<MessageKind>, ip: &str, error: codec::Malformed) {
         log::debug!("A packet from {ip} on the cluster bus is dropped: {error}");
-        if let Some(part) = &mut self.part {
-            part.cluster.malformed(kind);
+        if let Some(driver) = &mut self.cluster {
+            driver.cluster.malformed(kind);
         }
     }
 
     fn signalled(&mut self, signal: Signal, outgoing: &mut Outgoing) {
         match signal {
             Signal::Reload => self.reload_files(outgoing),
-            signal => self.hear_signal(signal, outgoing),
+            signal => self.on_signal(signal, outgoing),
         }
     }
 
     fn is_over(&self) -> bool {
-        self.over
+        self.is_over
     }
 }
 
-/// The time for the control plane.
+/// Returns the current wall-clock and monotonic time.
 pub fn now() -> Now {
     Now { unix_ms: clock::unix_us() / 1000, mono_ms: clock::monotonic_ns() / 1_000_000 }
 }
@@ -517,10 +519,10 @@ fn parse_number<N: std::str::FromStr>(arg: &[u8]) -> Result<N, Error> {
 /// Returns the query for the key count that a CLUSTER command needs, unless its transaction has supplied the count.
 fn key_count_query(command: &BusCommand) -> Option<StoreQuery> {
     let args: Vec<&[u8]> = command.args.iter().map(Vec::as_slice).collect();
-    match command.keys.is_none().then(|| Wanted::of(&args))? {
-        Wanted::Nothing => None,
-        Wanted::Keys => Some(StoreQuery::Size(Scope::All)),
-        Wanted::KeysInSlot(slot) => Some(StoreQuery::SlotKeys { slot: slot.number(), scope: Scope::All, limit: 0 }),
+    match command.keys.is_none().then(|| KeyCount::of(&args))? {
+        KeyCount::Nothing => None,
+        KeyCount::Keys => Some(StoreQuery::Size(Scope::All)),
+        KeyCount::KeysInSlot(slot) => Some(StoreQuery::SlotKeys { slot: slot.number(), scope: Scope::All, limit: 0 }),
     }
 }
 

@@ -1,6 +1,4 @@
-//! The kernel's out-of-memory score of this process, as `oom-score-adj` wants it: another for a replica than for a primary.
-//!
-//! Owned by the bus core's thread.
+//! Applies `oom-score-adj`, which has separate values for primaries and replicas.
 
 use crate::node::config::Config;
 use crate::node::config::value::Value;
@@ -8,17 +6,15 @@ use std::io;
 
 const FILE: &str = "/proc/self/oom_score_adj";
 
-/// What was done to the score.
 #[derive(Default)]
 pub struct OomScore {
     /// The score before it was first changed.
     base: Option<i64>,
-    /// The score that was set last.
     set: Option<i64>,
 }
 
 impl OomScore {
-    /// Sets the score as the configuration wants it for a replica or a primary; puts it back where it wants none.
+    /// Sets the configured score for the role, or restores the original one.
     pub fn try_apply(&mut self, config: &Config, replica: bool) -> io::Result<()> {
         let mode = config.choice("oom-score-adj");
         let Value::OomScores(scores) = config.value("oom-score-adj-values") else { return Ok(()) };

@@ -1,11 +1,10 @@
-//! The controller's work for files of the whole data: SAVE, BGSAVE, the save points, the one at the end, and the bases of
-//! the append-only log.
+//! Snapshots to files: SAVE, BGSAVE, save points, the final save, and AOF bases.
 //!
 //! ```text
-//! how much has changed?  ->  a cut on all cores at once  ->  parts, some of each core under way  ->  the file has its name
+//! count changes -> cut on all cores -> write chunks, a few per core in flight -> rename the file
 //! ```
 //!
-//! A core has one snapshot at a time, so there is none for replicas meanwhile, and none for a file while replicas get one.
+//! A core runs one snapshot at a time, so files, full syncs and slot exports exclude each other.
 
 pub(super) mod header;
 pub(super) mod state;
@@ -26,11 +25,10 @@ use crate::node::loader::Spool;
 use crate::resp::Error;
 use crate::slot::owner::OwnerMap;
 
-/// The refusal of a replica that has deleted its data for that of its primary.
+/// The error of a replica that has flushed its data for a full sync.
 pub(super) const NO_DATA_YET: &str = "ERR This replica has no data to save: that of its master has not come yet";
 
 impl Controller {
-    /// SAVE, BGSAVE and LASTSAVE.
     pub(crate) fn save_command(
         &mut self,
         requester: Requester,
@@ -41,15 +39,15 @@ impl Controller {
         let (after, may_wait) = match (name.as_slice(), &command.args[1..]) {
             (b"save", _) => (After::Answer(requester), true),
             (_, []) => (After::Nothing, false),
-            (_, [word]) if word.eq_ignore_ascii_case(b"schedule") => (After::Nothing, true),
+            (_, [arg]) if arg.eq_ignore_ascii_case(b"schedule") => (After::Nothing, true),
             _ => return Err(Error::Syntax),
         };
         if self.replication.is_emptied() {
             return Err(Error::new(NO_DATA_YET));
         }
         let is_saving = self.rdb.facts().under_way;
-        let busy = self.snapshot_is_made();
-        let flushed = self.rdb.saves_flushed();
+        let busy = self.is_snapshotting();
+        let flushed = self.rdb.is_flush_save();
         if is_saving {
             return Err(Error::new("ERR Background save already in progress"));
         }
@@ -60,12 +58,12 @@ impl Controller {
             ));
         }
         let begins = after == After::Nothing && (!busy || flushed);
-        // A transaction, which has all stores, would wait for a point in time that waits for these.
+        // A transaction would deadlock: the cut waits for the shards that it has locked.
         let waits = begins && command.keys.is_none();
         if waits {
             self.rdb.reply_at_cut(requester);
         }
-        self.save_and(after, outgoing);
+        self.queue_save(after, outgoing);
         if after == After::Nothing && !waits {
             let status = if begins { "started" } else { "scheduled" };
             requester.reply(format!("+Background saving {status}\r\n"), outgoing);
@@ -73,15 +71,13 @@ impl Controller {
         Ok(())
     }
 
-    /// Makes a snapshot, and goes on with `after`: now, or when that is possible.
-    pub(crate) fn save_and(&mut self, after: After, outgoing: &mut Outgoing) {
+    pub(crate) fn queue_save(&mut self, after: After, outgoing: &mut Outgoing) {
         self.rdb.enqueue(after);
-        self.begin_waiting_save(outgoing);
+        self.begin_queued_save(outgoing);
     }
 
-    /// Makes the snapshot that waits for it, if it is possible now.
-    pub(crate) fn begin_waiting_save(&mut self, outgoing: &mut Outgoing) {
-        if !self.snapshot_is_made()
+    pub(crate) fn begin_queued_save(&mut self, outgoing: &mut Outgoing) {
+        if !self.is_snapshotting()
             && !self.replication.is_emptied()
             && let Some(after) = self.rdb.dequeue()
         {
@@ -89,20 +85,18 @@ impl Controller {
         }
     }
 
-    /// FLUSHALL was executed. As in Redis, a snapshot under way is given up, and where there are save points, what is left is
-    /// saved.
-    pub(crate) fn save_flushed(&mut self, outgoing: &mut Outgoing) {
+    /// Handles FLUSHALL as Redis does: cancels a running save, and saves again if there are save points.
+    pub(crate) fn on_flushall(&mut self, outgoing: &mut Outgoing) {
         if self.loading.is_loading() || self.shutdown.is_active() {
             return;
         }
-        self.forget_old_snapshot("all data was flushed", outgoing);
+        self.cancel_stale_save("all data was flushed", outgoing);
         if has_save_points(&self.config) && !self.rdb.has_flush_save() {
-            self.save_and(After::Flushed, outgoing);
+            self.queue_save(After::Flushed, outgoing);
         }
     }
 
-    /// Returns where a primary's snapshot is kept. It takes the place of this node's own, unless it is to serve
-    /// replication only.
+    /// Returns the paths for a primary's snapshot. It replaces this node's RDB file, unless `rdb-del-sync-files` applies.
     pub(crate) fn spool(&self) -> Spool {
         let dir = self.config.dir();
         let goes = self.config.flag("rdb-del-sync-files") && !has_save_points(&self.config) && self.aof.is_off();
@@ -112,51 +106,49 @@ impl Controller {
         }
     }
 
-    /// Gives up the snapshot file that is being made, of data that is no more. Who waits for one gets it later.
-    pub(crate) fn forget_old_snapshot(&mut self, reason: &str, outgoing: &mut Outgoing) {
+    /// Cancels a save of obsolete data, and requeues it if it is awaited.
+    pub(crate) fn cancel_stale_save(&mut self, reason: &str, outgoing: &mut Outgoing) {
         let Some(save) = self.rdb.current().filter(|save| save.purpose == Purpose::Snapshot) else { return };
         let then = save.then;
         log::info!("The snapshot under way is given up: {reason}");
-        self.abandon_save(outgoing);
+        self.cancel_save(outgoing);
         if then.is_awaited() {
-            self.save_and(then, outgoing);
+            self.queue_save(then, outgoing);
         }
     }
 
-    /// Makes the snapshot with which the node ends, before all others. Who waits for one gets it if the node goes on after all.
-    pub(crate) fn save_and_end(&mut self, outgoing: &mut Outgoing) {
+    /// Runs the final save first. Other awaited saves stay queued in case the shutdown is aborted.
+    pub(crate) fn begin_final_save(&mut self, outgoing: &mut Outgoing) {
         log::warn!("Saving the final RDB snapshot before exiting.");
-        // One that is being made lacks what came since, and a replica that is getting one would not get the rest.
+        // A running snapshot lacks the latest writes, and a syncing replica would not receive them.
         self.postpone_rewrite("the node ends", outgoing);
         let interrupted = self.rdb.current().map(|save| save.then).filter(|then| then.is_awaited());
-        self.abandon_save(outgoing);
+        self.cancel_save(outgoing);
         self.with_replication(outgoing, |replication| {
             replication.close_replicas(|replica| !replica.is_online());
         });
         interrupted.into_iter().for_each(|after| self.rdb.enqueue(after));
         self.rdb.enqueue(After::End);
-        self.begin_waiting_save(outgoing);
+        self.begin_queued_save(outgoing);
     }
 
-    /// Returns whether a snapshot is being made, for whomever.
-    pub(crate) fn snapshot_is_made(&self) -> bool {
+    /// Returns whether a snapshot is running for a file, a replica or a slot export.
+    pub(crate) fn is_snapshotting(&self) -> bool {
         self.rdb.current().is_some() || self.replication.has_snapshot() || self.slot_migrations.is_exporting_snapshot()
     }
 
-    /// Looks once a second whether a save point was reached.
-    pub(crate) fn tick_saving(&mut self, outgoing: &mut Outgoing) {
-        self.rdb.answer_flushers(outgoing);
+    pub(crate) fn tick_rdb(&mut self, outgoing: &mut Outgoing) {
+        self.rdb.reply_to_flushall(outgoing);
         let is_whole = !self.loading.is_loading() && !self.replication.is_emptied();
-        let free = !self.snapshot_is_made() && is_whole;
+        let free = !self.is_snapshotting() && is_whole;
         if has_save_points(&self.config) && free {
             self.rdb.poll_save_points(seconds(), &mut self.cores, outgoing);
         }
     }
 
-    /// So much has changed since the node started.
     pub(crate) fn check_save_points(&mut self, changed: u64, outgoing: &mut Outgoing) {
         let reached = self.rdb.reached_save_point(&self.config, changed, seconds());
-        if let Some((changes, since)) = reached.filter(|_| !self.snapshot_is_made()) {
+        if let Some((changes, since)) = reached.filter(|_| !self.is_snapshotting()) {
             log::info!("{changes} changes in {since} seconds. Saving...");
             self.begin_save(Purpose::Snapshot, After::Nothing, outgoing);
         }
@@ -164,25 +156,24 @@ impl Controller {
 
     pub(crate) fn begin_save(&mut self, purpose: Purpose, then: After, outgoing: &mut Outgoing) {
         self.follow_renamed_dir();
-        if self.over {
+        if self.is_over {
             return; // Its files are removed already.
         }
         self.replication.hold_snapshots(true);
         self.rdb.begin(purpose, then, &mut self.cores, outgoing);
     }
 
-    /// So much has changed: the snapshot's point in time is next.
     pub(crate) fn cut_for_file(&mut self, number: u64, changed: u64, outgoing: &mut Outgoing) {
-        if self.rdb.changes_counted(number, changed) {
+        if self.rdb.set_change_count(number, changed) {
             self.with_replication(outgoing, |replication| replication.cut_for_file(number));
         }
     }
 
-    /// All cores have begun the snapshot: what comes next in their logs is not in it.
-    pub(crate) fn cut_came(&mut self, number: u64, outgoing: &mut Outgoing) {
+    /// Opens the file when the log reaches the snapshot's cut.
+    pub(crate) fn on_cut(&mut self, number: u64, outgoing: &mut Outgoing) {
         let Some(save) = self.rdb.current().filter(|save| save.number == number) else {
             if number & FOR_FILE != 0 {
-                // It was given up before it began.
+                // The save was cancelled before its cut.
                 self.cores.notify(|| Notice::EndSnapshot(number), outgoing);
             }
             return;
@@ -190,30 +181,30 @@ impl Controller {
         if save.purpose == Purpose::Base {
             self.aof.begin_incr(&self.config, number);
         } else if save.then == After::Nothing {
-            self.rdb.answer_beginners(outgoing);
+            self.rdb.reply_to_bgsave(outgoing);
         }
-        if let Err(error) = self.rdb.open(&self.config, self.hasher, &self.waker, self.slot_migrations.slots_coming()) {
+        if let Err(error) =
+            self.rdb.open(&self.config, self.hasher, &self.waker, self.slot_migrations.importing_slots())
+        {
             return self.end_save(Err(error.to_string()), outgoing);
         }
         let cores = self.cores.ids().flat_map(|core| [core; limits::PARTS_AHEAD]);
         outgoing.messages.extend(cores.map(|core| (core, Message::Tell(Notice::MakePart(number)))));
     }
 
-    /// Forgets the file that is being made, and has the cores forget theirs.
-    pub(super) fn abandon_save(&mut self, outgoing: &mut Outgoing) -> Option<Save> {
+    pub(super) fn cancel_save(&mut self, outgoing: &mut Outgoing) -> Option<Save> {
         let save = self.rdb.discard()?;
         self.cores.notify(|| Notice::EndSnapshot(save.number), outgoing);
         if save.purpose == Purpose::Snapshot && save.then == After::Nothing {
-            // It had begun, though it came to nothing.
-            self.rdb.answer_beginners(outgoing);
+            // BGSAVE did start, even though it never reached its cut.
+            self.rdb.reply_to_bgsave(outgoing);
         }
         self.with_replication(outgoing, |replication| replication.hold_snapshots(false));
         Some(save)
     }
 
-    /// A core has no snapshot any more, as its data was replaced, or changed faster than it could be written. It is made again;
-    /// if that happens time after time, it counts as failed.
-    fn save_lost(&mut self, outgoing: &mut Outgoing) {
+    /// Restarts a snapshot that a core had to drop, or fails it after repeated attempts.
+    fn restart_save(&mut self, outgoing: &mut Outgoing) {
         if self.rdb.is_rewriting() {
             return self.postpone_rewrite("the data was flushed or replaced meanwhile", outgoing);
         }
@@ -222,11 +213,10 @@ impl Controller {
         }
         let Some(then) = self.rdb.current().map(|save| save.then) else { return };
         log::info!("The snapshot begins again: the data was replaced, or changed faster than it could be written");
-        self.abandon_save(outgoing);
-        self.save_and(then, outgoing);
+        self.cancel_save(outgoing);
+        self.queue_save(then, outgoing);
     }
 
-    /// Ends the file with this number as failed, if it is being made still.
     pub(crate) fn fail_save(&mut self, number: u64, error: String, outgoing: &mut Outgoing) {
         if self.rdb.current().is_some_and(|save| save.number == number) {
             self.end_save(Err(error), outgoing);
@@ -234,50 +224,47 @@ impl Controller {
     }
 
     pub(super) fn end_save(&mut self, result: Result<(), String>, outgoing: &mut Outgoing) {
-        let Some(save) = self.abandon_save(outgoing) else { return };
+        let Some(save) = self.cancel_save(outgoing) else { return };
         let seconds = (seconds()).saturating_sub(save.began);
         if save.purpose == Purpose::Base {
             return self.aof.base_written(result.map(|()| save.path), save.is_snapshot, seconds);
         }
         self.rdb.record_result(&save, &result);
-        self.tell_disk(outgoing);
+        self.publish_disk_state(outgoing);
         match (save.then, result) {
             (After::Nothing | After::Flushed, _) => {}
             (After::Answer(requester), Ok(())) => requester.ok(outgoing),
             (After::Answer(requester), Err(_)) => requester.fail(Error::new("ERR"), outgoing),
             (After::Reload(requester), result) => self.saved_for_reload(requester, result.is_ok(), outgoing),
-            (After::End, Ok(())) => self.end(outgoing),
-            (After::End, Err(_)) => self.cannot_save(outgoing),
+            (After::End, Ok(())) => self.close_and_exit(outgoing),
+            (After::End, Err(_)) => self.on_final_save_failed(outgoing),
         }
-        self.rdb.answer_flushers(outgoing);
+        self.rdb.reply_to_flushall(outgoing);
     }
 
-    /// A core made a part.
-    pub(crate) fn part_made(&mut self, part: SnapshotPart, outgoing: &mut Outgoing) {
-        if part.number & FOR_SLOTS != 0 {
-            self.try_export(outgoing, |export, _| export.push_chunk(part));
+    pub(crate) fn on_chunk(&mut self, chunk: SnapshotPart, outgoing: &mut Outgoing) {
+        if chunk.number & FOR_SLOTS != 0 {
+            self.try_export(outgoing, |export, _| export.push_chunk(chunk));
             return;
         }
-        self.held_parts.push(part, self.config.number("rdb-key-save-delay"), now().mono_ms);
-        self.hand_out_parts(outgoing);
+        self.chunks.push(chunk, self.config.number("rdb-key-save-delay"), now().mono_ms);
+        self.dispatch_chunks(outgoing);
     }
 
-    /// Hands out the parts whose time has come.
-    pub(crate) fn hand_out_parts(&mut self, outgoing: &mut Outgoing) {
+    pub(crate) fn dispatch_chunks(&mut self, outgoing: &mut Outgoing) {
         if self.config.number::<i64>("rdb-key-save-delay") == 0 {
-            self.held_parts.clear_delay();
+            self.chunks.clear_delay();
         }
-        while let Some(part) = self.held_parts.next(now().mono_ms) {
-            if part.number & FOR_FILE == 0 {
-                self.snapshot_part(part, outgoing);
-            } else if self.rdb.write(part) == Some(Progress::Lost) {
-                self.save_lost(outgoing);
+        while let Some(chunk) = self.chunks.next(now().mono_ms) {
+            if chunk.number & FOR_FILE == 0 {
+                self.send_chunk_to_replicas(chunk, outgoing);
+            } else if self.rdb.write(chunk) == Some(Progress::Lost) {
+                self.restart_save(outgoing);
             }
         }
     }
 }
 
-/// Returns how a file is loaded by a node whose data cores own these slots.
 pub fn plan(owners: OwnerMap, hasher: KeyHasher) -> Plan {
     let now = clock::unix_us();
     Plan {

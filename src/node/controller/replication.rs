@@ -1,8 +1,6 @@
-//! The controller's work for replication: does what [`Replication`] wants done, and executes its commands.
-//!
-//! A step towards the data cores is one message to each, or an order to core 0, which borrows the stores of the others.
+//! Feeds events to [`Replication`] and performs its actions.
 
-pub(super) mod confirming;
+pub(super) mod confirmations;
 pub(super) mod full_sync;
 mod replicaof;
 mod transfer;
@@ -45,26 +43,25 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
-/// What a snapshot tells of its place in the stream, and the keys, with their databases, that died before it was loaded.
+/// The replication position of a loaded snapshot, and the keys that had expired in it.
 pub type Resumption = (Facts, Vec<(Db, Vec<u8>)>);
 
-/// What the controller has for replication.
+/// The requests and resources that wait for the replication state machine.
 #[derive(Default)]
 pub struct ReplicationDriver {
-    /// A snapshot for replicas that must be told its length first.
+    /// A spooled snapshot, for replicas that need its length first.
     kept: Option<File>,
 
-    /// Commands that are answered when the node stands as they want it to.
+    /// Commands that are answered once the role change has completed.
     pub(crate) pending: Vec<Requester>,
-    /// Connections of replicas that came while this node is about to become a primary.
+    /// Replicas that connected during this node's promotion.
     arriving: Vec<ReplicaHandoff>,
-    /// Who waits for replicas.
+    /// Clients in WAIT or WAITAOF, by id.
     waiting: HashMap<u64, Requester>,
     /// Waits for the local disk whose writes are logged, until the AOF writer has answered.
     disk_waits: HashMap<u64, DiskWait>,
-    /// Whether the node has taken the role that it starts with.
+    /// Whether the node has assumed its initial role.
     begun: bool,
-    /// What the snapshot that was loaded at the start tells of the stream, and the keys that died before.
     pub resumption: Option<Resumption>,
 }
 
@@ -87,16 +84,16 @@ pub fn create(
     )
 }
 
-/// Returns what tells the [`target`] of commands while slots have these owners.
+/// Returns [`target`] bound to these slot owners.
 pub(crate) fn target_by(registry: &'static Registry, owners: OwnerMap) -> TargetOf {
     Box::new(move |args| target(registry, &owners, args))
 }
 
-/// Returns who executes a command of the primary.
+/// Returns the cores that execute a replicated command.
 pub(crate) fn target(registry: &Registry, owners: &OwnerMap, args: &[&[u8]]) -> Target {
     let Some(command) = registry.find_logged(args) else { return Target::Core(CoreId(0)) };
     if matches!(command.run, Run::Script) || command.spec.reaches_any_key(args) {
-        // It may use keys that it does not name.
+        // It may access undeclared keys.
         return Target::Several;
     }
     let fits = command.spec.arity_fits(args.len());
@@ -109,13 +106,13 @@ pub(crate) fn target(registry: &Registry, owners: &OwnerMap, args: &[&[u8]]) -> 
     match (cores.len(), cores.first(), &command.run) {
         (1, Some(core), _) => Target::Core(*core),
         (0, ..) if matches!(command.run, Run::Keyed(_)) => Target::Core(CoreId(0)),
-        // Each core has subscribers. What changes whole databases has one place in the log, for which it takes all stores.
+        // Every core has subscribers. Database-wide commands lock all shards, to get a single log position.
         (0, ..) if command.spec.group() == "pubsub" => Target::All,
         _ => Target::Several,
     }
 }
 
-/// Returns what is to be said of a command of a replica.
+/// Classifies a command that a replica sent on its replication connection.
 fn replica_command_error(registry: &Registry, args: &[&[u8]]) -> Option<ReplicaCommandError> {
     let Some(command) = registry.find(args) else {
         return Some(ReplicaCommandError { name: "unknown", error: Some("ERR unknown command") });
@@ -123,7 +120,7 @@ fn replica_command_error(registry: &Registry, args: &[&[u8]]) -> Option<ReplicaC
     let name = command.spec.full_name();
     let silent: &[&[u8]] = &[b"ack", b"getack"];
     match name {
-        "replconf" if args.get(1).is_some_and(|word| silent.contains(&&*word.to_ascii_lowercase())) => None,
+        "replconf" if args.get(1).is_some_and(|arg| silent.contains(&&*arg.to_ascii_lowercase())) => None,
         "psync" | "sync" => None,
         _ if command.spec.is(flag::WRITE | flag::READONLY) => {
             Some(ReplicaCommandError { name, error: Some("ERR Replica can't interact with the keyspace") })
@@ -132,8 +129,7 @@ fn replica_command_error(registry: &Registry, args: &[&[u8]]) -> Option<ReplicaC
     }
 }
 
-/// The place in a stream that a snapshot says it is of.
-fn place_of(facts: &Facts) -> Option<SnapshotFacts> {
+fn position_of(facts: &Facts) -> Option<SnapshotFacts> {
     let offset = u64::try_from(facts.replication_offset.filter(|_| !facts.diverged)?).ok()?;
     Some(SnapshotFacts {
         db: facts.replication_db.unwrap_or(0),
@@ -143,11 +139,10 @@ fn place_of(facts: &Facts) -> Option<SnapshotFacts> {
     })
 }
 
-/// The directives of replication.
 pub fn options(config: &Config) -> Options {
     let seconds = |name: &str| config.number::<u64>(name) * 1000;
     Options {
-        // Who speaks TLS to this node's primary is expected to speak it to its own replicas.
+        // A node that replicates over TLS announces its TLS port.
         port: match config.number("tls-port") {
             port if port != 0 && config.flag("tls-replication") => port,
             _ => config.number("port"),
@@ -180,65 +175,61 @@ pub fn options(config: &Config) -> Options {
 }
 
 impl Controller {
-    /// The regular work.
     pub(crate) fn tick_replication(&mut self, outgoing: &mut Outgoing) {
-        let held = self.pause.holds();
+        let held = self.pause.is_drained();
         self.with_replication(outgoing, |replication| {
             replication.tick(now().mono_ms);
             replication.advance_failover(held);
         });
         if !self.replication_driver.begun {
-            let primary = self.first_primary();
+            let primary = self.initial_primary();
             self.replication.foretell(primary);
         }
-        self.show_role();
+        self.set_log_role();
     }
 
-    /// Has the log's lines tell the node's role.
-    fn show_role(&self) {
-        self.drain.set_role(if self.replication.is_replica() { 'S' } else { 'M' });
+    fn set_log_role(&self) {
+        self.log_drain.set_role(if self.replication.is_replica() { 'S' } else { 'M' });
     }
 
-    /// Takes the node's role and its place in the stream, when its data is there and before any client is served.
+    /// Assumes the initial role and replication offset, after loading and before serving clients.
     pub(crate) fn begin_replication(&mut self, outgoing: &mut Outgoing) {
-        let primary = self.first_primary();
+        let primary = self.initial_primary();
         let replica = self.starts_as_replica();
-        // A cluster's replica goes on from what it has itself, as one does that was a primary before.
-        let configured = primary.is_some() && self.part.is_none();
+        // A cluster replica resumes from its own history, like a demoted primary.
+        let configured = primary.is_some() && self.cluster.is_none();
         self.config.set_primary(primary.clone());
-        let part = &mut self.replication_driver;
-        part.begun = true;
-        let diverged = part.resumption.as_ref().is_some_and(|(facts, _)| facts.diverged);
-        let place = part.resumption.take().and_then(|(facts, expired)| Some((place_of(&facts)?, expired)));
+        let driver = &mut self.replication_driver;
+        driver.begun = true;
+        let diverged = driver.resumption.as_ref().is_some_and(|(facts, _)| facts.diverged);
+        let position = driver.resumption.take().and_then(|(facts, expired)| Some((position_of(&facts)?, expired)));
         self.with_replication(outgoing, |replication| {
             replication.tick(now().mono_ms);
             replication.follow(primary);
             if diverged {
                 replication.snapshot_incomplete(Cause::Inherited, 0);
             }
-            match place {
-                Some((place, expired)) => replication.resume(place, replica, &expired),
+            match position {
+                Some((position, expired)) => replication.resume(position, replica, &expired),
                 None if configured => replication.start_anew(),
                 None => {}
             }
         });
-        self.show_role();
+        self.set_log_role();
     }
 
-    /// Returns whom this node copies from its start, by its configuration or by what its cluster knows of it.
-    fn first_primary(&self) -> Option<(String, u16)> {
-        match &self.part {
-            Some(part) => part.cluster.primary_address(),
+    fn initial_primary(&self) -> Option<(String, u16)> {
+        match &self.cluster {
+            Some(driver) => driver.cluster.primary_address(),
             None => self.config.replica_of().map(|(host, port)| (String::from_utf8_lossy(host).into_owned(), port)),
         }
     }
 
-    /// Returns whether this node is a replica by its configuration, or by what its cluster knows of it.
     pub(crate) fn starts_as_replica(&self) -> bool {
-        self.config.replica_of().is_some() || self.part.as_ref().is_some_and(|part| part.cluster.is_replica())
+        self.config.replica_of().is_some() || self.cluster.as_ref().is_some_and(|driver| driver.cluster.is_replica())
     }
 
-    /// Feeds replication something and does what it wants done.
+    /// Passes an event to replication and performs its actions.
     pub(crate) fn with_replication(&mut self, outgoing: &mut Outgoing, feed: impl FnOnce(&mut Replication)) {
         feed(&mut self.replication);
         loop {
@@ -246,21 +237,21 @@ impl Controller {
             if actions.is_empty() {
                 break;
             }
-            actions.into_iter().for_each(|action| self.carry_out(action, outgoing));
+            actions.into_iter().for_each(|action| self.perform_replication(action, outgoing));
         }
         if !self.replication_driver.pending.is_empty() && self.replication.is_calm() {
             self.replication_driver.pending.drain(..).for_each(|requester| requester.ok(outgoing));
         }
         if !self.replication.is_leaving() {
             for handoff in std::mem::take(&mut self.replication_driver.arriving) {
-                self.arrived(handoff, outgoing);
+                self.accept_handoff(handoff, outgoing);
             }
         }
         self.begin_loading(outgoing);
     }
 
-    fn carry_out(&mut self, action: Action, outgoing: &mut Outgoing) {
-        let part = &mut self.replication_driver;
+    fn perform_replication(&mut self, action: Action, outgoing: &mut Outgoing) {
+        let driver = &mut self.replication_driver;
         match action {
             Action::Stand(node_state) => self.change_state(node_state, outgoing),
             Action::Cut(number) => {
@@ -270,34 +261,34 @@ impl Controller {
                 };
                 outgoing.push((ThreadId(0), Message::GlobalOp(QueryId(0), Box::new(order))));
             }
-            Action::FileCut(number, facts) => self.rdb.place_told(number, facts),
+            Action::FileCut(number, facts) => self.rdb.set_position(number, facts),
             Action::Abandon(number) => self.cores.notify(|| Notice::EndSnapshot(number), outgoing),
             Action::Proceed(core, number) => outgoing.push((core.into(), Message::Tell(Notice::MakePart(number)))),
             Action::Connect(link, host, port) => {
                 self.full_sync.set_upstream(link);
                 self.connections.add(link, None, format!("{host}:{port}"), String::new());
-                self.connect_for_slots(link, host, port, outgoing);
+                self.connect_stream(link, host, port, outgoing);
             }
             Action::Send(link, bytes) => outgoing.send_stream(link, bytes),
-            Action::SendKept(link, from, count) => match part.read_kept(from, count) {
+            Action::SendKept(link, from, count) => match driver.read_spooled(from, count) {
                 Ok(bytes) => outgoing.streams.push(StreamCommand::Send(link, bytes)),
                 Err(error) => log::warn!("The snapshot for a replica can't be read back: {error}"),
             },
             Action::Keep(bytes) => {
                 let folder = self.config.dir();
-                if let Err(error) = part.keep(&bytes, || tempfile::tempfile_in(folder)) {
+                if let Err(error) = driver.keep(&bytes, || tempfile::tempfile_in(folder)) {
                     log::warn!("The snapshot for a replica can't be kept in a file: {error}");
                 }
             }
-            Action::ForgetKept => part.kept = None,
+            Action::ForgetKept => driver.kept = None,
             Action::Close(link) => {
                 self.connections.remove(link);
                 outgoing.streams.push(StreamCommand::Close(link));
             }
-            Action::HearOut(link) => outgoing.streams.push(StreamCommand::HearOut(link)),
+            Action::HearOut(link) => outgoing.streams.push(StreamCommand::Drain(link)),
             Action::Pause(link, pause) => outgoing.streams.push(StreamCommand::Pause(link, pause)),
             Action::SetStallTimeout(link, ms) => outgoing.streams.push(StreamCommand::SetStallTimeout(link, ms)),
-            Action::Empty => self.make_room(outgoing),
+            Action::Empty => self.flush_for_sync(outgoing),
             Action::BeginLoad { spooled } => self.begin_load(spooled, outgoing),
             Action::CountKeys => {
                 self.cores.ask_all(&Query::Store(StoreQuery::Size(Scope::All)), Then::Counted, outgoing)
@@ -305,47 +296,46 @@ impl Controller {
             Action::HoldWrites(hold) => {
                 self.pause.set(Holder::Failover, hold.then_some(u64::MAX), &mut self.cores, outgoing)
             }
-            Action::Copy(primary) => self.copy(primary, None, outgoing),
+            Action::Copy(primary) => self.set_primary(primary, None, outgoing),
             Action::Load(bytes) => self.full_sync.push(bytes, outgoing),
             Action::EndLoad => self.full_sync.loader().into_iter().for_each(SnapshotLoader::end),
             Action::AbortLoad => self.full_sync.abort(),
             Action::FlushAll => _ = self.cores.run_global(GlobalOp::FlushAll, outgoing),
-            Action::RestartLog => self.restart_log(outgoing),
+            Action::RestartLog => self.restart_aof(outgoing),
             Action::Apply(number, window) => {
                 self.check_disk_for_primary();
                 self.apply(number, window, outgoing);
             }
             Action::Record(batch) => self.record(&batch, outgoing),
-            Action::Waited(ticket, count) if ticket & FOR_SLOTS != 0 => self.replicas_levelled(ticket, count, outgoing),
+            Action::Waited(ticket, count) if ticket & FOR_SLOTS != 0 => self.on_import_acks(ticket, count, outgoing),
             Action::WaitedForDisks(ticket, ..) if ticket & FOR_SLOTS != 0 => {
-                self.import_is_level(ticket & !FOR_SLOTS, outgoing)
+                self.on_import_durable(ticket & !FOR_SLOTS, outgoing)
             }
-            Action::Waited(ticket, count) => self.waited(ticket, &format!(":{count}\r\n"), outgoing),
+            Action::Waited(ticket, count) => self.reply_to_wait(ticket, &format!(":{count}\r\n"), outgoing),
             Action::WaitedForDisks(ticket, own, count) => {
-                self.waited(ticket, &format!("*2\r\n:{}\r\n:{count}\r\n", u8::from(own)), outgoing);
+                self.reply_to_wait(ticket, &format!("*2\r\n:{}\r\n:{count}\r\n", u8::from(own)), outgoing);
             }
             Action::SyncLog(offset) => self.cores.drain(&[], Then::SyncLog(offset), outgoing),
         }
     }
 
-    /// Connects to another node, as a replica does to its primary.
-    pub(super) fn connect_for_slots(&self, link: LinkId, host: String, port: u16, outgoing: &mut Outgoing) {
+    /// Opens a connection for replication or slot migration.
+    pub(super) fn connect_stream(&self, link: LinkId, host: String, port: u16, outgoing: &mut Outgoing) {
         let source = String::from_utf8_lossy(self.config.text("bind-source-addr")).parse().ok();
         let tls = self.config.flag("tls-replication").then(|| self.identity.clone());
         outgoing.streams.push(StreamCommand::Connect(link, host, port, source, tls));
     }
 
-    /// Has all data cores go by a new state of the node.
     fn change_state(&mut self, node_state: NodeState, outgoing: &mut Outgoing) {
         self.oom_score.apply(&self.config, self.replication.is_replica());
         if node_state.followed && self.aof.is_off() {
             self.aof.acknowledge_all(outgoing);
         }
-        self.cores.ask_all(&Query::Stand(Arc::new(node_state)), Then::Stood, outgoing);
+        self.cores.ask_all(&Query::Stand(Arc::new(node_state)), Then::StateApplied, outgoing);
     }
 
-    pub(crate) fn snapshot_part(&mut self, part: SnapshotPart, outgoing: &mut Outgoing) {
-        let SnapshotPart { number, core, bytes, step } = part;
+    pub(crate) fn send_chunk_to_replicas(&mut self, chunk: SnapshotPart, outgoing: &mut Outgoing) {
+        let SnapshotPart { number, core, bytes, step } = chunk;
         self.with_replication(outgoing, |replication| match step.progress {
             Progress::Lost => replication.snapshot_lost(number),
             Progress::More => replication.snapshot_part(number, core, bytes, false),
@@ -353,13 +343,12 @@ impl Controller {
         });
     }
 
-    /// A connection has ended by itself.
     pub(crate) fn stream_lost(&mut self, link: LinkId, reason: &str, outgoing: &mut Outgoing) {
         self.connections.remove(link);
         self.with_replication(outgoing, |replication| replication.closed(link, reason));
     }
 
-    /// CLIENT KILL: closes connections of replication; returns their ids.
+    /// Closes the replication connections that match CLIENT KILL, and returns their ids.
     pub(crate) fn kill_clients(&mut self, filter: &ClientFilter, outgoing: &mut Outgoing) -> Vec<u64> {
         let ids = self.connections.lines(filter).into_iter().map(|(id, _)| id.0).collect();
         let links = self.connections.matching(filter);
@@ -368,9 +357,8 @@ impl Controller {
         ids
     }
 
-    /// Closes the connections of replicas whose user is no more.
-    pub(crate) fn close_lost_users(&mut self, outgoing: &mut Outgoing) {
-        let links = self.connections.of_lost_users(&self.users);
+    pub(crate) fn close_deleted_users(&mut self, outgoing: &mut Outgoing) {
+        let links = self.connections.of_deleted_users(&self.users);
         self.close_streams(&links, outgoing);
     }
 
@@ -381,16 +369,16 @@ impl Controller {
         }
     }
 
-    /// A connection is a replica's.
-    pub(crate) fn arrived(&mut self, handoff: ReplicaHandoff, outgoing: &mut Outgoing) {
+    /// Takes over the connection of a replica or of a slot migration source.
+    pub(crate) fn accept_handoff(&mut self, handoff: ReplicaHandoff, outgoing: &mut Outgoing) {
         if handoff.command.first().is_some_and(|name| name.eq_ignore_ascii_case(b"cluster")) {
-            return self.import_arrived(handoff, outgoing);
+            return self.accept_import(handoff, outgoing);
         }
         let ReplicaHandoff { id, user, addr, laddr, replica_info, mut command, said, fd, tls } = handoff;
         let Some(fd) = fd else { return };
         let session = tls.and_then(|tls| tls.downcast::<Session>().ok());
-        if let [_, id, _, word, ..] = command.as_slice()
-            && word.eq_ignore_ascii_case(b"failover")
+        if let [_, id, _, arg, ..] = command.as_slice()
+            && arg.eq_ignore_ascii_case(b"failover")
         {
             log::warn!("Failover request received for replid {}.", String::from_utf8_lossy(id));
             let replication = &self.replication;
@@ -400,15 +388,15 @@ impl Controller {
             if !replication.is_history(id) {
                 return refuse(fd, session, "ERR PSYNC FAILOVER replid must match my replid.");
             }
-            self.copy(None, None, outgoing);
+            self.set_primary(None, None, outgoing);
             log::info!("MASTER MODE enabled (failover request from '{addr}')");
-            // If it has to wait, it comes once more, when there is no replica any more.
+            // If the handoff is deferred, its retry must not repeat the failover.
             command.truncate(3);
         }
         let nodelay = !self.config.flag("repl-disable-tcp-nodelay");
         let replication = &mut self.replication;
         if replication.is_leaving() {
-            // What its primary has sent is still being executed.
+            // The former primary's stream is still being applied.
             let tls = session.map(|session| session as Box<dyn Any + Send>);
             let handoff = ReplicaHandoff { id, user, addr, laddr, replica_info, command, said, fd: Some(fd), tls };
             return self.replication_driver.arriving.push(handoff);
@@ -434,7 +422,7 @@ impl ReplicationDriver {
         file.write_all(bytes)
     }
 
-    fn read_kept(&self, from: u64, count: usize) -> io::Result<Vec<u8>> {
+    fn read_spooled(&self, from: u64, count: usize) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; count];
         let file = self.kept.as_ref().ok_or(io::ErrorKind::NotFound)?;
         file.read_exact_at(&mut bytes, from)?;
@@ -442,7 +430,7 @@ impl ReplicationDriver {
     }
 }
 
-/// Tells a replica why it can't be synchronised now, and closes its connection.
+/// Sends an error and closes the connection.
 pub(crate) fn refuse(fd: OwnedFd, session: Option<Box<Session>>, reason: &str) {
     let mut bytes = format!("-{}\r\n", crate::base::escape::line(reason)).into_bytes();
     if let Some(mut session) = session {

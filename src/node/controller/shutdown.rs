@@ -1,84 +1,80 @@
-//! How a node ends: SHUTDOWN and the signals. Writes stop, replicas get what they lack, the data is saved; then it is
-//! over. Each step may fail or be given up, and then the node goes on as before.
+//! SHUTDOWN, SIGTERM and SIGINT. If a step fails or is aborted, the node resumes normal operation.
 //!
 //! ```text
-//! asked -> with FAILOVER: a replica takes over
-//!       -> writes held, until every replica has all there is or shutdown-timeout is over
-//!       -> those are done that were under way -> saving -> the log is closed -> the end
+//! request -> with FAILOVER, a replica takes over
+//!         -> pause writes until the replicas catch up or shutdown-timeout expires
+//!         -> drain in-flight writes -> save -> close the AOF -> exit
 //! ```
 //!
-//! Invariant: no client is told of a write that is neither in the last snapshot nor in the log, where the node has one of them.
+//! Invariant: with persistence on, every acknowledged write is in the final snapshot or the AOF.
 
 pub(super) mod state;
 
 use crate::cores::bus::driver::{Outgoing, Signal};
 use crate::data::plane::message::query::{BusCommand, Query};
-use crate::node::controller::pause::{FOR_GOOD, Holder};
+use crate::node::controller::pause::{Holder, INDEFINITELY};
 use crate::node::controller::rdb::state::has_save_points;
 use crate::node::controller::requester::Requester;
 use crate::node::controller::{Controller, Handled, Then, now};
 use crate::node::{service, snapshot_file};
 use crate::resp::Error;
-use state::{ShutdownOptions, ShutdownStep, Stage, WRITES_PATIENCE_MS};
+use state::{DRAIN_TIMEOUT_MS, ShutdownOptions, ShutdownStep, Stage};
 
 impl Controller {
-    /// SIGTERM or SIGINT came. Who interrupts a node a second time wants it to end at once.
-    pub(crate) fn hear_signal(&mut self, signal: Signal, outgoing: &mut Outgoing) {
+    pub(crate) fn on_signal(&mut self, signal: Signal, outgoing: &mut Outgoing) {
         if !self.shutdown.schedule(signal) {
             log::warn!("You insist... exiting now.");
-            self.abandon_save(outgoing);
-            return self.end_now();
+            self.cancel_save(outgoing);
+            return self.exit_now();
         }
         let name = if signal == Signal::Interrupt { "SIGINT" } else { "SIGTERM" };
         log::warn!("Received {name} scheduling shutdown...");
 
-        self.heed_signal(outgoing);
+        self.process_signal(outgoing);
     }
 
-    pub(super) fn heed_signal(&mut self, outgoing: &mut Outgoing) {
+    pub(super) fn process_signal(&mut self, outgoing: &mut Outgoing) {
         if let Some(signal) = self.shutdown.take_signal() {
             let directive = if signal == Signal::Interrupt { "shutdown-on-sigint" } else { "shutdown-on-sigterm" };
             let flags = self.config.words(directive);
             let options = ShutdownOptions::new(has_save_points(&self.config), |flag| flags.contains(&flag));
-            self.begin_to_end(options, None, outgoing);
+            self.begin_shutdown(options, None, outgoing);
         }
     }
 
-    /// SHUTDOWN.
     pub(crate) fn shutdown(&mut self, requester: Requester, command: &BusCommand, outgoing: &mut Outgoing) -> Handled {
-        let words: Vec<Vec<u8>> = command.args[1..].iter().map(|word| word.to_ascii_lowercase()).collect();
+        let args: Vec<Vec<u8>> = command.args[1..].iter().map(|arg| arg.to_ascii_lowercase()).collect();
         let known: [&[u8]; 7] = [b"safe", b"failover", b"nosave", b"save", b"now", b"force", b"abort"];
-        let has = |word: &[u8]| words.iter().any(|given| given == word);
-        let bad = words.iter().any(|word| !known.contains(&word.as_slice()));
-        if bad || has(b"save") && has(b"nosave") || has(b"abort") && words.iter().any(|word| word != b"abort") {
+        let has = |arg: &[u8]| args.iter().any(|given| given == arg);
+        let bad = args.iter().any(|arg| !known.contains(&arg.as_slice()));
+        if bad || has(b"save") && has(b"nosave") || has(b"abort") && args.iter().any(|arg| arg != b"abort") {
             return Err(Error::Syntax);
         }
-        if has(b"failover") && self.part.is_none() {
+        if has(b"failover") && self.cluster.is_none() {
             return Err(Error::new("ERR SHUTDOWN FAILOVER is only supported in cluster mode."));
         }
         if has(b"abort") {
             self.shutdown.prepare_abort()?;
             log::info!("Shutdown manually aborted.");
-            self.give_up_end(outgoing);
+            self.cancel_shutdown(outgoing);
             requester.ok(outgoing);
             return Ok(());
         }
         log::warn!("User requested shutdown...");
-        let options = ShutdownOptions::new(has_save_points(&self.config), |word| has(word.as_bytes()));
-        self.begin_to_end(options, Some(requester), outgoing);
+        let options = ShutdownOptions::new(has_save_points(&self.config), |arg| has(arg.as_bytes()));
+        self.begin_shutdown(options, Some(requester), outgoing);
         Ok(())
     }
 
-    /// Ends the node, once its replicas have what they lack.
-    pub(crate) fn begin_to_end(
+    pub(crate) fn begin_shutdown(
         &mut self,
         options: ShutdownOptions,
         command: Option<Requester>,
         outgoing: &mut Outgoing,
     ) {
         if self.loading.is_loading() || self.replication.is_emptied() {
-            // There is nothing yet that is not on the disk.
-            return self.end_now();
+            // Memory holds nothing that is not on disk.
+            return self.exit_now();
         }
         let step = self.shutdown.request(options, command, now().mono_ms);
         self.run_shutdown_step(step, outgoing);
@@ -87,24 +83,24 @@ impl Controller {
     /// Hands the slots over if that was requested, and then waits for the replicas.
     fn step_down(&mut self, outgoing: &mut Outgoing) {
         let (options, timeout) = (self.shutdown.options(), self.config.number::<u64>("shutdown-timeout") * 1000);
-        let cluster = self.part.as_mut().map(|part| &mut part.cluster);
+        let cluster = self.cluster.as_mut().map(|driver| &mut driver.cluster);
         if let Some(actions) = self.shutdown.step_down(cluster, timeout, now()) {
-            return self.act(actions, Then::Nothing, outgoing);
+            return self.queue_actions(actions, Then::Nothing, outgoing);
         }
-        if options.safe && self.part.as_ref().is_some_and(|part| part.cluster.is_voting_primary()) {
+        if options.safe && self.cluster.as_ref().is_some_and(|driver| driver.cluster.is_voting_primary()) {
             const UNSAFE: &str = "This is a voting primary. Shutting down may cause the cluster to go down.";
             if !options.force {
-                return self.cannot_end(&format!("{UNSAFE} Can't exit. Add FAILOVER or FORCE."), outgoing);
+                return self.fail_shutdown(&format!("{UNSAFE} Can't exit. Add FAILOVER or FORCE."), outgoing);
             }
             log::warn!("{UNSAFE} Exit anyway.");
         }
         if self.replication.is_emptied() {
             // The former primary has started a full sync, and must not save a partial dataset.
-            return self.end_now();
+            return self.exit_now();
         }
         self.shutdown.enter(Stage::Replicas);
-        // What clients are told from now on could not be saved any more.
-        self.pause.set(Holder::Shutdown, FOR_GOOD, &mut self.cores, outgoing);
+        // Later writes could not be saved.
+        self.pause.set(Holder::Shutdown, INDEFINITELY, &mut self.cores, outgoing);
         if options.now || timeout == 0 || self.replication.is_all_there() {
             return self.run_shutdown_step(ShutdownStep::StopWaitingForReplicas, outgoing);
         }
@@ -113,7 +109,7 @@ impl Controller {
     }
 
     pub(crate) fn advance_shutdown(&mut self, outgoing: &mut Outgoing) {
-        let step = self.shutdown.poll(self.pause.holds(), self.replication.is_all_there(), now().mono_ms);
+        let step = self.shutdown.poll(self.pause.is_drained(), self.replication.is_all_there(), now().mono_ms);
         self.run_shutdown_step(step, outgoing);
     }
 
@@ -123,51 +119,49 @@ impl Controller {
             ShutdownStep::StepDown => self.step_down(outgoing),
             ShutdownStep::StopWaitingForReplicas => {
                 self.replication.report_lagging();
-                self.shutdown.enter(Stage::Writes(now().mono_ms + WRITES_PATIENCE_MS));
+                self.shutdown.enter(Stage::Writes(now().mono_ms + DRAIN_TIMEOUT_MS));
                 self.advance_shutdown(outgoing);
             }
-            ShutdownStep::SaveAndExit => self.save_or_end(self.shutdown.options(), outgoing),
+            ShutdownStep::SaveAndExit => self.save_and_exit(self.shutdown.options(), outgoing),
             ShutdownStep::ExitWithoutSnapshot => {
                 self.rdb.cancel_exit();
-                self.end(outgoing);
+                self.close_and_exit(outgoing);
             }
         }
     }
 
-    /// Nothing is written any more: saves, if that is wanted, and ends.
-    fn save_or_end(&mut self, ShutdownOptions { save, force, .. }: ShutdownOptions, outgoing: &mut Outgoing) {
+    fn save_and_exit(&mut self, ShutdownOptions { save, force, .. }: ShutdownOptions, outgoing: &mut Outgoing) {
         if self.aof.is_waiting() {
             if !force {
-                return self.cannot_end("Writing initial AOF, can't exit.", outgoing);
+                return self.fail_shutdown("Writing initial AOF, can't exit.", outgoing);
             }
             log::warn!("Writing initial AOF. Exit anyway.");
         }
         if self.aof.is_misplaced(&self.config) && !force {
-            return self.cannot_end("The AOF is on its way to another folder, can't exit.", outgoing);
+            return self.fail_shutdown("The AOF is on its way to another folder, can't exit.", outgoing);
         }
         if !save {
-            return self.end(outgoing);
+            return self.close_and_exit(outgoing);
         }
         self.shutdown.enter(Stage::Snapshot);
-        self.save_and_end(outgoing);
+        self.begin_final_save(outgoing);
     }
 
-    /// The data could not be saved.
-    pub(crate) fn cannot_save(&mut self, outgoing: &mut Outgoing) {
+    pub(crate) fn on_final_save_failed(&mut self, outgoing: &mut Outgoing) {
         if self.shutdown.options().force {
             log::warn!("Error trying to save the DB. Exit anyway.");
-            return self.end(outgoing);
+            return self.close_and_exit(outgoing);
         }
-        self.cannot_end("Error trying to save the DB, can't exit.", outgoing);
+        self.fail_shutdown("Error trying to save the DB, can't exit.", outgoing);
     }
 
-    fn cannot_end(&mut self, reason: &str, outgoing: &mut Outgoing) {
+    fn fail_shutdown(&mut self, reason: &str, outgoing: &mut Outgoing) {
         log::warn!("{reason}");
         log::warn!("Errors trying to shut down the server. Check the logs for more information.");
-        self.give_up_end(outgoing);
+        self.cancel_shutdown(outgoing);
     }
 
-    fn give_up_end(&mut self, outgoing: &mut Outgoing) {
+    fn cancel_shutdown(&mut self, outgoing: &mut Outgoing) {
         let Some(requesters) = self.shutdown.cancel() else { return };
         self.rdb.cancel_exit();
         self.pause.set(Holder::Shutdown, None, &mut self.cores, outgoing);
@@ -176,27 +170,26 @@ impl Controller {
         }
     }
 
-    /// Ends the node when its log has what was said to be in it.
-    pub(crate) fn end(&mut self, outgoing: &mut Outgoing) {
+    /// Closes the AOF after the cores have flushed their logs. The node then exits.
+    pub(crate) fn close_and_exit(&mut self, outgoing: &mut Outgoing) {
         self.shutdown.enter(Stage::Log);
-        self.cores.ask_all(&Query::Barrier, Then::CloseLog, outgoing);
+        self.cores.ask_all(&Query::Barrier, Then::CloseAof, outgoing);
     }
 
-    /// All is on the disk that was to be.
-    pub(crate) fn end_now(&mut self) {
+    pub(crate) fn exit_now(&mut self) {
         service::tell_stopping(&self.config);
         self.listeners.close();
         self.rdb.discard();
         self.full_sync.remove_spool();
         snapshot_file::remove_unfinished(self.config.dir());
-        if let Some(part) = &mut self.part {
-            part.save_rest();
+        if let Some(driver) = &mut self.cluster {
+            driver.save_pending();
         }
         log::warn!("Redis is now ready to exit, bye bye...");
-        // Nobody looks after the log any more.
-        self.drain.drain();
-        self.over = true;
-        // The thread may be asleep until somebody wants something.
+        // This is the last chance to flush the server log.
+        self.log_drain.drain();
+        self.is_over = true;
+        // The event loop may be parked.
         self.waker.ring();
     }
 }

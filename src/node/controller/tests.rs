@@ -1,7 +1,7 @@
 //! Tests of the subsystems, without a `Controller`.
 
 use super::fan_out::{BarrierStatus, FanOut};
-use super::loading::state::{Onto, Reload};
+use super::loading::state::{MergeMode, Reload};
 use super::rdb::state::{After, Purpose};
 use super::shutdown::state::{ShutdownOptions, ShutdownStep, Stage};
 use super::*;
@@ -49,8 +49,8 @@ fn drains_wait_for_the_sequencer_and_complete_in_order() {
 
 #[test]
 fn changing_a_pause_restarts_its_drain() {
-    let (mut pause, mut cores, outgoing) = (Pause::default(), FanOut::new(2), &mut Outgoing::default());
-    pause.set(Holder::Reload, pause::FOR_GOOD, &mut cores, outgoing);
+    let (mut pause, mut cores, outgoing) = (WritePause::default(), FanOut::new(2), &mut Outgoing::default());
+    pause.set(Holder::Reload, pause::INDEFINITELY, &mut cores, outgoing);
     answer_all(&mut cores, 0, outgoing);
     pause.set(Holder::Failover, None, &mut cores, outgoing);
     assert!(matches!(answer_all(&mut cores, 0, outgoing)[..], [Query::Quiet, Query::PauseWrites(Some(_))]));
@@ -112,7 +112,7 @@ fn a_confirmation_waits_for_the_sequencer_then_for_replicas_until_its_timeout() 
 #[test]
 fn merge_only_matters_with_noflush() {
     let parse = |line: &str| Reload::parse(&line.split(' ').map(Vec::from).collect::<Vec<_>>()).ok();
-    assert_eq!(parse("MERGE"), Some(Reload::Rdb { save: true, onto: Onto::Nothing }));
-    assert_eq!(parse("nosave merge noflush"), Some(Reload::Rdb { save: false, onto: Onto::Any }));
+    assert_eq!(parse("MERGE"), Some(Reload::Rdb { save: true, mode: MergeMode::Replace }));
+    assert_eq!(parse("nosave merge noflush"), Some(Reload::Rdb { save: false, mode: MergeMode::Overwrite }));
     assert_eq!(parse("flush"), None);
 }

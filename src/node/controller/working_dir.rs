@@ -1,16 +1,16 @@
-//! The controller's care for the node's folder (`dir`): its files stay together when another one is set, or it is renamed.
+//! Keeps the node's files together when `dir` is changed or renamed.
 //!
-//! Invariant: `dir` names the process's working directory, so the kernel knows its new name after a rename.
+//! Invariant: `dir` is the process's working directory, so the kernel knows its new name after a rename.
 
 use crate::node::controller::Controller;
 use std::os::unix::ffi::OsStrExt;
 use std::{env, io};
 
 impl Controller {
-    /// Enters the folder that CONFIG SET has named. The append-only file follows by a rewrite.
+    /// Changes to the configured directory. A rewrite moves the AOF later.
     pub(super) fn enter_dir(&mut self) -> io::Result<()> {
         env::set_current_dir(self.config.dir())?;
-        self.aof.forget_failures();
+        self.aof.reset_failures();
         self.move_nodes_file();
         if self.slot_migrations.has_imports() {
             self.imports_changed();
@@ -18,20 +18,19 @@ impl Controller {
         Ok(())
     }
 
-    /// Goes by the folder's new name, if it has got one.
     pub(super) fn follow_renamed_dir(&mut self) {
         let Some(new) = env::current_dir().ok().filter(|found| found != self.config.dir()) else { return };
         let old = self.config.dir().to_owned();
         self.config.assume("dir", new.as_os_str().as_bytes());
-        self.drain.configure(&self.config);
+        self.log_drain.configure(&self.config);
         log::warn!("The folder {old:?} was renamed to {new:?}: set 'dir' to that before the next start");
         self.aof.follow_rename(old, new);
         self.move_nodes_file();
     }
 
     fn move_nodes_file(&self) {
-        if let (Some(part), Some(path)) = (&self.part, self.config.path("cluster-config-file")) {
-            part.move_file(path);
+        if let (Some(driver), Some(path)) = (&self.cluster, self.config.path("cluster-config-file")) {
+            driver.move_file(path);
         }
     }
 }

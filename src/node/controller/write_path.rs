@@ -8,10 +8,7 @@ impl Controller {
     /// Detaches the write path, unless something here has to see each batch.
     pub(super) fn detach_write_path(&mut self, socket_of: SocketOf<'_>) -> Option<WritePath> {
         let is_busy = self.cores.needs_log() || self.shutdown.is_active() || self.loading.is_loading();
-        if is_busy
-            || self.data_cores.has_moves()
-            || !self.confirmer.is_idle()
-            || !self.aof.may_be_delegated(&self.config)
+        if is_busy || self.resizer.has_moves() || !self.confirmer.is_idle() || !self.aof.may_be_delegated(&self.config)
         {
             return None;
         }

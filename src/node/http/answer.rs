@@ -4,7 +4,7 @@ use super::host::Host;
 use super::metrics;
 use super::refusal::Refusal;
 use super::request::Request;
-use super::{Connector, Figures};
+use super::{Connector, Metrics};
 use crate::base::escape;
 use crate::data::plane::commands::info;
 use crate::data::plane::message::stats::StatsReport;
@@ -98,7 +98,7 @@ pub(super) fn page(
 }
 
 /// Makes metrics of the figures, or the text of INFO.
-fn show(figures: Figures, as_metrics: bool) -> Page {
+fn show(figures: Metrics, as_metrics: bool) -> Page {
     let report = StatsReport::merged(figures.answers.into_values().collect());
     let info = info::text(&info::Sections::parse(&[b"everything"]), &report);
     if !as_metrics {

@@ -23,61 +23,53 @@ use std::time::Duration;
 /// The sync ticket for a replica's own stream offset. It is never a client id.
 pub const OWN_STREAM: u64 = u64::MAX;
 
-/// Whether there is a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// No.
     Off,
-    /// When it has been rewritten.
+    /// Enabled, but the first rewrite has not finished.
     Waiting,
-    /// Yes.
     On,
 }
 
-/// What the controller has for the append-only log.
 pub struct AofState {
     writer: LogWriter,
-    /// Whether there is a log.
     state: State,
-    /// Whether what comes next goes to a file: not while the log waits for a rewrite that has not begun.
+    /// Whether commands are appended. False until the first rewrite reaches its cut.
     accepts: bool,
     /// The database that is selected at the file's end.
     selected: Option<Db>,
-    /// The time that was written last, Unix seconds.
+    /// The last timestamp annotation, in Unix seconds.
     stamp: u64,
     pending: Vec<u8>,
     marks: Vec<LogMark>,
-    /// For each core, the last batch that came.
+    /// The last sequenced batch of each core.
     recorded: Vec<u64>,
-    /// Whether the cores were told that too many bytes wait for the writer.
-    holds: bool,
-    /// Why writing fails, if it does.
-    failing: Option<String>,
-    /// Whether the disk has lost something of the log that no rewrite has brought back yet.
+    /// Whether the cores are holding writes because the writer lags.
+    backpressure: bool,
+    write_error: Option<String>,
+    /// Whether the disk has lost AOF data that no rewrite has restored yet.
     damaged: bool,
     sizes: Sizes,
-    /// The size of the log after it was rewritten.
     rewritten_size: u64,
     facts: LogFacts,
-    /// Whether a base is written and not in its place yet, and whether the log was switched off or on since.
+    /// Whether a new base awaits its manifest update, and whether the AOF was toggled since.
     placing: bool,
     outdated: bool,
-    /// Where the log is, and where it will be after the rewrite under way.
+    /// The AOF's location now and after the running rewrite.
     names: Option<Names>,
     next_names: Option<Names>,
-    /// When rewriting may be tried again, Unix seconds, and after how many minutes the next time.
+    /// The rewrite backoff: its end in Unix seconds, and its length in minutes.
     retry_at: u64,
-    wait: u64,
+    backoff: u64,
     configured: Option<(Fsync, bool, bool)>,
 
-    /// Where a replica's stream was when it was last to be synced.
+    /// The replication offset that the last requested sync covers.
     stream_offset: Option<u64>,
-    /// Whether the log is closed for the node's end: no reply leaves any more that would have to wait for it.
+    /// Whether the AOF is closed for shutdown. Later batches are never acknowledged.
     closed: bool,
 }
 
 impl AofState {
-    /// A state for the log that `writer` writes, which is not open yet, with `cores` data cores.
     pub fn new(writer: LogWriter, cores: usize) -> AofState {
         AofState {
             writer,
@@ -88,8 +80,8 @@ impl AofState {
             pending: Vec::new(),
             marks: Vec::new(),
             recorded: vec![0; cores],
-            holds: false,
-            failing: None,
+            backpressure: false,
+            write_error: None,
             damaged: false,
             sizes: Sizes::default(),
             rewritten_size: 0,
@@ -99,7 +91,7 @@ impl AofState {
             names: None,
             next_names: None,
             retry_at: 0,
-            wait: 0,
+            backoff: 0,
             configured: None,
 
             stream_offset: None,
@@ -107,12 +99,11 @@ impl AofState {
         }
     }
 
-    /// Returns what INFO tells, less what is known of a rewrite under way.
     pub fn facts(&self) -> LogFacts {
         LogFacts {
             enabled: self.state != State::Off,
             placing: self.placing,
-            write_failed: self.failing.is_some(),
+            write_failed: self.write_error.is_some(),
             current: self.sizes.base + self.sizes.incr,
             base: self.rewritten_size,
             buffer: (self.pending.len() as u64) + self.sizes.waiting,
@@ -122,39 +113,36 @@ impl AofState {
         }
     }
 
-    /// Returns whether there is no log.
     pub fn is_off(&self) -> bool {
         self.state == State::Off
     }
 
-    /// Returns whether there is to be one whose first base is not there yet.
     pub fn is_waiting(&self) -> bool {
         self.state == State::Waiting
     }
 
-    /// Returns whether the log is in another folder than it is to be in.
-    fn moves(&self, config: &Config) -> bool {
+    /// Returns whether the AOF is outside `dir`.
+    fn must_move(&self, config: &Config) -> bool {
         self.state == State::On && self.names.as_ref().is_some_and(|names| names.dir != config.dir())
     }
 
-    /// Returns whether a node that ends now would not find its log where it looks for it, unless that can't be helped.
+    /// Returns whether a restart would miss the AOF, and a rewrite can still be expected to move it.
     pub fn is_misplaced(&self, config: &Config) -> bool {
-        self.moves(config) && self.facts.failures == 0
+        self.must_move(config) && self.facts.failures == 0
     }
 
-    /// Returns where the log is now, which need not be where it is to be.
-    pub fn place(&self, config: &Config) -> Names {
+    /// Returns the AOF's actual location, which may differ from the configured one.
+    pub fn location(&self, config: &Config) -> Names {
         self.names.clone().filter(|_| self.state == State::On).unwrap_or_else(|| names(config))
     }
 
-    /// Goes on with the same files: the folder `old` is called `new` now.
     pub fn follow_rename(&mut self, old: PathBuf, new: PathBuf) {
         self.names.iter_mut().chain(&mut self.next_names).for_each(|names| names.follow_rename(&old, &new));
         self.writer.give(Task::Renamed(old, new));
     }
 
-    /// Has this file on the disk before anything that is logged from now on.
-    pub fn keep_first(&self, path: PathBuf) {
+    /// Makes `path` durable before anything that is appended later.
+    pub fn sync_file_first(&self, path: PathBuf) {
         self.writer.give(Task::Keep(path));
     }
 
@@ -162,12 +150,12 @@ impl AofState {
     pub fn may_be_delegated(&self, config: &Config) -> bool {
         let is_plain =
             || !matches!(self.configured, Some((Fsync::Always, ..))) && !config.flag("aof-timestamp-enabled");
-        !self.closed && !self.holds && (self.is_off() || self.state == State::On && self.accepts && is_plain())
+        !self.closed && !self.backpressure && (self.is_off() || self.state == State::On && self.accepts && is_plain())
     }
 
-    /// Returns the end of the AOF, if it is on, and the database that is selected there.
+    /// Gives up the appender, the selected database and the batch numbers to the data cores.
     pub fn delegate(&mut self) -> (Option<Arc<dyn AofAppender>>, Option<Db>, Vec<u64>) {
-        self.hand_over();
+        self.submit();
         ((!self.is_off()).then(|| self.writer.appender()), self.selected, std::mem::take(&mut self.recorded))
     }
 
@@ -177,7 +165,6 @@ impl AofState {
         self.sizes = self.writer.sizes().filter(|_| !self.is_off()).unwrap_or(self.sizes);
     }
 
-    /// Adds commands on a database.
     pub fn append(&mut self, db: Db, commands: &[u8], stamps: bool) {
         if !self.accepts {
             return;
@@ -196,7 +183,7 @@ impl AofState {
         self.pending.extend_from_slice(commands);
     }
 
-    pub fn hand_over(&mut self) {
+    pub fn submit(&mut self) {
         self.take_pending().into_iter().for_each(|task| self.writer.give(task));
     }
 
@@ -205,9 +192,9 @@ impl AofState {
         (!bytes.is_empty() || !marks.is_empty()).then_some(Task::Append(bytes, marks))
     }
 
-    /// Asks whether all that came so far is on the disk, and has that done: [`log_synced`](Controller::log_synced) follows.
-    pub fn ask_synced(&mut self, ticket: u64) {
-        // As one task, the writer is woken once.
+    /// Requests an fsync of everything so far. The writer answers with [`Event::Synced`].
+    pub fn request_sync(&mut self, ticket: u64) {
+        // A single task wakes the writer only once.
         let pending = self.take_pending().map(Box::new);
         self.writer.give(Task::Sync(pending, ticket));
     }
@@ -231,16 +218,16 @@ impl AofState {
     }
 
     pub fn applies_backpressure(&self) -> bool {
-        self.holds
+        self.backpressure
     }
 
     pub fn error(&self) -> Option<&String> {
-        self.failing.as_ref()
+        self.write_error.as_ref()
     }
 
     /// Turns the AOF on, and schedules its first rewrite.
     pub fn enable(&mut self) {
-        if self.failing.take().is_some() {
+        if self.write_error.take().is_some() {
             log::warn!("AOF reopen, just ignore the last error.");
         }
         (self.state, self.outdated) = (State::Waiting, self.placing);
@@ -248,10 +235,10 @@ impl AofState {
     }
 
     pub fn disable(&mut self) {
-        self.hand_over();
+        self.submit();
         self.writer.give(Task::Close);
         (self.state, self.outdated) = (State::Off, self.placing);
-        (self.accepts, self.facts.scheduled, self.failing, self.damaged) = (false, false, None, false);
+        (self.accepts, self.facts.scheduled, self.write_error, self.damaged) = (false, false, None, false);
     }
 
     /// Opens the AOF at startup, with an empty base if there is none.
@@ -265,9 +252,9 @@ impl AofState {
         loop {
             let event = self.writer.event()?;
             match &event {
-                Event::Taken(marks, sizes) => self.taken(marks, *sizes, cores, outgoing),
+                Event::Taken(marks, sizes) => self.on_written(marks, *sizes, cores, outgoing),
                 Event::Sizes(sizes) => self.sizes = *sizes,
-                Event::Damaged => self.note_damage(),
+                Event::Damaged => self.mark_damaged(),
                 Event::Rewritten(result) => {
                     self.placing = false;
                     match result {
@@ -279,7 +266,7 @@ impl AofState {
                 }
                 Event::Closed if !self.closed => {}
                 Event::Failing(reason) => {
-                    self.failing = reason.clone().filter(|_| !self.is_off());
+                    self.write_error = reason.clone().filter(|_| !self.is_off());
                     return Some(event);
                 }
                 Event::Started(Ok(sizes)) => {
@@ -298,16 +285,16 @@ impl AofState {
         self.stream_offset.take()
     }
 
-    /// A replica's log has what its primary sent up to this offset: its disk is to have it, too. With `appendfsync no` the
-    /// writer answers when that has changed.
+    /// Requests an fsync of the primary's stream up to `offset`. Under `appendfsync no`, the answer waits for a policy
+    /// change.
     pub fn sync_stream(&mut self, offset: u64) {
         if !self.is_off() {
             self.stream_offset = Some(offset);
-            self.ask_synced(OWN_STREAM);
+            self.request_sync(OWN_STREAM);
         }
     }
 
-    /// Lets replies wait for nothing that came so far.
+    /// Releases the replies that wait for any batch so far.
     pub fn acknowledge_all(&mut self, outgoing: &mut Outgoing) {
         for (core, number) in self.recorded.iter().enumerate() {
             outgoing.push((ThreadId(core as u16), Message::Tell(Notice::Logged(*number))));
@@ -316,20 +303,20 @@ impl AofState {
 
     pub fn configure_writer(&mut self, config: &Config, is_saving: bool) {
         let policy = config.settings().appendfsync;
-        let spared = config.flag("no-appendfsync-on-rewrite") && is_saving;
+        let skips_fsync = config.flag("no-appendfsync-on-rewrite") && is_saving;
         let collects = !config.flag("aof-disable-auto-gc");
-        let wanted = Some((policy, spared, collects));
+        let wanted = Some((policy, skips_fsync, collects));
         if self.configured != wanted {
             let collected = self.configured.is_none_or(|(.., collected)| collected);
             self.configured = wanted;
-            self.writer.give(Task::Configure(policy, spared));
+            self.writer.give(Task::Configure(policy, skips_fsync));
             if collected != collects {
                 self.writer.give(Task::Collect(collects));
             }
         }
     }
 
-    fn taken(&mut self, marks: &[LogMark], sizes: Sizes, cores: &FanOut<Then>, outgoing: &mut Outgoing) {
+    fn on_written(&mut self, marks: &[LogMark], sizes: Sizes, cores: &FanOut<Then>, outgoing: &mut Outgoing) {
         self.sizes = sizes;
         let mut last = vec![0; cores.count()];
         for mark in marks {
@@ -339,42 +326,41 @@ impl AofState {
             outgoing.push((ThreadId(core as u16), Message::Tell(Notice::Logged(number))));
         }
         let waiting = self.writer.queued_bytes() + self.sizes.waiting as usize;
-        let holds = waiting > if self.holds { limits::LOG_UNWRITTEN / 2 } else { limits::LOG_UNWRITTEN };
-        if holds != self.holds {
-            self.holds = holds;
-            cores.notify(|| Notice::HoldWrites(holds), outgoing);
+        let backpressure = waiting > if self.backpressure { limits::LOG_UNWRITTEN / 2 } else { limits::LOG_UNWRITTEN };
+        if backpressure != self.backpressure {
+            self.backpressure = backpressure;
+            cores.notify(|| Notice::HoldWrites(backpressure), outgoing);
         }
     }
 
-    /// Goes on with the log as it was found on the disk.
-    pub fn adopt_log(&mut self, directory: Box<Directory>) {
+    /// Continues the AOF that was loaded from `directory`.
+    pub fn adopt(&mut self, directory: Box<Directory>) {
         self.selected = None;
         self.writer.give(Task::Adopt(directory));
     }
 
-    /// Has everything written that came so far; [`log_flushed`](Self::log_flushed) follows.
-    pub fn flush_log(&mut self) {
-        self.hand_over();
+    /// Writes everything so far. The writer answers with [`Event::Flushed`].
+    pub fn flush(&mut self) {
+        self.submit();
         self.writer.give(Task::Flush);
     }
 
-    /// Closes the log, and then ends the node: all cores have logged what they had to.
-    pub fn close_log(&mut self) {
+    /// Closes the AOF for shutdown. The writer answers with [`Event::Closed`].
+    pub fn close(&mut self) {
         if self.state != State::Off {
             log::info!("Calling fsync() on the AOF file.");
         }
-        self.hand_over();
+        self.submit();
         self.closed = true;
         self.writer.give(Task::Close);
     }
 
-    /// DEBUG AOF-FLUSH-SLEEP.
     pub fn sleep_before_writes(&mut self, microseconds: u64) {
         self.writer.give(Task::Sleep(Duration::from_micros(microseconds)));
     }
 }
 
-/// Returns what the log is called.
+/// Returns the configured location of the AOF.
 pub fn names(config: &Config) -> Names {
     let text = |name: &str| String::from_utf8_lossy(config.text(name)).into_owned();
     Names { dir: config.dir().to_owned(), folder: text("appenddirname"), file: text("appendfilename") }

@@ -9,26 +9,24 @@ use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
 
-/// The control plane with its file.
+/// The control plane, its queued actions, and the writer of nodes.conf.
 pub struct ClusterDriver {
     /// The state machine.
     pub cluster: Cluster,
-    /// Writes nodes.conf.
     saver: Saver,
-    /// What was decided and is not done yet.
-    lists: VecDeque<List>,
+    lists: VecDeque<ActionList>,
     last: u64,
-    /// What a text has to outlive that is not being written yet, if one is wanted.
+    /// The durability that the next write needs, if one is due.
     unsaved: Option<Outlives>,
-    /// The last list whose text is being written.
+    /// The last list covered by the write in flight.
     saving: Option<(u64, Outlives)>,
-    /// The last list whose text outlives the process.
+    /// The last list covered by a completed write(2).
     written: u64,
-    /// The last list whose text is on the disk.
+    /// The last list covered by an fsync.
     saved: u64,
-    /// When it was last said that texts can't be written, ms, if they can't.
-    complained: Option<u64>,
-    /// Commands that wait for other nodes: one of a client at most.
+    /// When a persisting write error was last logged, in ms.
+    warned_at: Option<u64>,
+    /// Commands that wait for other nodes, at most one per client.
     postponed: Vec<Postponed>,
 }
 
@@ -39,8 +37,8 @@ pub struct Postponed {
     pub until: u64,
 }
 
-/// What one call of the control plane decided.
-struct List {
+/// The actions from one call into the control plane.
+struct ActionList {
     number: u64,
     actions: VecDeque<Action>,
     then: Then,
@@ -53,7 +51,7 @@ pub(crate) enum ClusterStep {
 }
 
 impl ClusterDriver {
-    /// A state for `cluster`, whose configuration `saver` writes.
+    /// Creates a driver with an empty queue.
     pub fn new(cluster: Cluster, saver: Saver) -> ClusterDriver {
         let lists = VecDeque::new();
         ClusterDriver {
@@ -65,7 +63,7 @@ impl ClusterDriver {
             saving: None,
             written: 0,
             saved: 0,
-            complained: None,
+            warned_at: None,
             postponed: Vec::new(),
         }
     }
@@ -75,17 +73,14 @@ impl ClusterDriver {
         self.saver.prepare();
     }
 
-    /// Returns whether that is under way.
     pub(crate) fn prepares_save(&self) -> bool {
         self.saver.is_preparing()
     }
 
-    /// Has the configuration kept at `path` from now on.
     pub(crate) fn move_file(&self, path: PathBuf) {
         self.saver.move_to(path);
     }
 
-    /// Adds a list.
     pub(crate) fn add(&mut self, actions: Vec<Action>, then: Then) {
         self.last += 1;
         let wanted = actions.iter().filter_map(|action| match action {
@@ -94,7 +89,7 @@ impl ClusterDriver {
             _ => None,
         });
         self.unsaved = self.unsaved.max(wanted.max());
-        self.lists.push_back(List { number: self.last, actions: actions.into(), then });
+        self.lists.push_back(ActionList { number: self.last, actions: actions.into(), then });
     }
 
     /// Returns the next step, unless it has to wait for nodes.conf.
@@ -126,7 +121,7 @@ impl ClusterDriver {
         std::mem::take(&mut self.postponed)
     }
 
-    /// Takes the result of a write, and has the next one made. Returns the last list whose text could not be written.
+    /// Collects the result of a write and starts the next. Returns the last list covered by a failed write.
     fn save(&mut self) -> Option<u64> {
         debug_assert!(self.saved <= self.written);
         let mut failed = None;
@@ -134,7 +129,7 @@ impl ClusterDriver {
             match (result, self.saving.take()) {
                 (Ok(()), Some((through, outlives))) => {
                     self.cluster.saved();
-                    if self.complained.take().is_some() {
+                    if self.warned_at.take().is_some() {
                         log::info!("The cluster configuration file is written again");
                     }
                     self.written = through;
@@ -143,30 +138,30 @@ impl ClusterDriver {
                     }
                 }
                 (Err(error), saving) => {
-                    self.complain(&error);
+                    self.log_write_error(&error);
                     failed = saving.map(|(through, _)| through);
                 }
                 (Ok(()), None) => {}
             }
         }
         if self.saving.is_none() {
-            self.save_rest();
+            self.save_pending();
         }
         failed
     }
 
-    /// Says that a text could not be written, once a minute: it is tried again all the time.
-    fn complain(&mut self, error: &io::Error) {
+    /// Logs a write error at most once per minute, because the write is retried continuously.
+    fn log_write_error(&mut self, error: &io::Error) {
         const MINUTE: u64 = 60_000;
         let now = now().mono_ms;
-        if self.complained.is_none_or(|last| now >= last + MINUTE) {
-            self.complained = Some(now);
+        if self.warned_at.is_none_or(|last| now >= last + MINUTE) {
+            self.warned_at = Some(now);
             log::error!("The cluster configuration file can't be written: {error}. It is tried again.");
         }
     }
 
-    /// Has a text written, if one is wanted. It holds what all lists up to now have decided.
-    pub(crate) fn save_rest(&mut self) {
+    /// Starts a write that covers all lists so far, if one is due.
+    pub(crate) fn save_pending(&mut self) {
         if let Some(outlives) = self.unsaved.take() {
             let text = self.cluster.nodes_conf();
             if outlives == Outlives::Process && self.saving.is_none() && self.saver.overwrite(&text) {

@@ -1,6 +1,6 @@
-//! Starts the threads of data cores, with the node or later.
+//! Starts data core threads, at startup or on a resize.
 //!
-//! A thread first gets all that the system can refuse, and waits. Then it is told its place among the others, which can't fail.
+//! A thread first acquires every resource that can fail, then waits. Joining the mesh afterwards cannot fail.
 
 use crate::base::ids::CoreId;
 use crate::base::limits;
@@ -27,18 +27,18 @@ use std::sync::Arc;
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 
-/// A data core's thread, and how it ended.
+/// The join handle of a data core.
 pub type CoreThread = JoinHandle<Result<(), String>>;
 
-/// What all data cores are made of.
-pub struct Blueprint {
-    /// The options of the first.
+/// The settings and resources common to all data cores.
+pub struct CoreTemplate {
+    /// The options of core 0.
     pub options: PlaneOptions,
-    /// The commands there are.
+    /// The command table.
     pub registry: &'static Registry,
-    /// What the node shows over TLS.
+    /// The node's TLS identity.
     pub identity: Identity,
-    /// How many sockets each can have.
+    /// The socket limit per core.
     pub sockets: u32,
     /// The preferred I/O backend. All data cores use the same, because they wake each other through it.
     pub backend: Backend,
@@ -52,22 +52,22 @@ pub struct Blueprint {
     pub pinning: Pinning,
     /// Wakes the bus core.
     pub bus_waker: Waker,
-    /// Gets the threads that run, to wait for their end.
+    /// Receives the join handles of launched threads.
     pub threads: mpsc::Sender<CoreThread>,
 }
 
-/// See the module's header.
+/// Spawns threads and attaches them to the mesh.
 pub struct Starter {
-    blueprint: Blueprint,
+    template: CoreTemplate,
     pub(super) mesh: Mesh,
     /// The rings of all threads, in the order of their cores.
     pub(super) rings: Vec<RawFd>,
-    /// The last of those threads, which wait.
-    waiting: VecDeque<(CoreThread, Waker, mpsc::Sender<Place>)>,
+    /// Threads that are spawned but not launched yet.
+    waiting: VecDeque<(CoreThread, Waker, mpsc::Sender<Launch>)>,
 }
 
-/// A core's place among the others.
-struct Place {
+/// What a waiting thread needs to become a data core.
+struct Launch {
     options: PlaneOptions,
     briefing: Briefing,
     port: Endpoint<Message>,
@@ -76,22 +76,22 @@ struct Place {
 }
 
 impl Starter {
-    /// Starts a data core for each share of the listeners. Returns the bus core's port, too, and what wakes each of them.
+    /// Starts one data core per listener share. Also returns the bus core's mesh endpoint and the cores' wakers.
     ///
     /// # Errors
-    /// Says what the system has refused.
+    /// Names the resource that is unavailable.
     pub fn begin(
-        blueprint: Blueprint,
+        template: CoreTemplate,
         shares: Vec<Share>,
         briefing: impl Fn() -> Briefing,
     ) -> Result<(Starter, Endpoint<Message>, Vec<Waker>), StartError> {
-        let capacity = if blueprint.tiny_io { 1 } else { limits::MESH_CAPACITY };
-        let (owners, mesh) = (blueprint.options.owners.clone(), Mesh::new(capacity, clock::monotonic_ns));
-        let mut starter = Starter { blueprint, mesh, rings: Vec::new(), waiting: VecDeque::new() };
+        let capacity = if template.tiny_io { 1 } else { limits::MESH_CAPACITY };
+        let (owners, mesh) = (template.options.owners.clone(), Mesh::new(capacity, clock::monotonic_ns));
+        let mut starter = Starter { template, mesh, rings: Vec::new(), waiting: VecDeque::new() };
         match starter.prepare(shares.len()) {
-            Err(cause) if starter.blueprint.may_fall_back && cause.is::<Unavailable>() => {
+            Err(cause) if starter.template.may_fall_back && cause.is::<Unavailable>() => {
                 log::warn!("Using epoll: {cause}.");
-                starter.blueprint.backend = Backend::Epoll;
+                starter.template.backend = Backend::Epoll;
                 starter.prepare(shares.len())?;
             }
             result => result?,
@@ -105,15 +105,14 @@ impl Starter {
 
     /// Returns the backend in use.
     pub fn backend(&self) -> Backend {
-        self.blueprint.backend
+        self.template.backend
     }
 
-    /// Returns what all cores share.
     pub(super) fn shared_state(&self) -> &SharedState {
-        &self.blueprint.options.common
+        &self.template.options.common
     }
 
-    /// Sees to it that there are threads for so many cores. After an error there are those that were there before.
+    /// Spawns threads until there are `cores`. On an error, discards the new ones.
     pub(super) fn prepare(&mut self, cores: usize) -> Result<(), StartError> {
         let (threads, waiting) = (self.rings.len(), self.waiting.len());
         (threads..cores).try_for_each(|core| self.spawn(core, cores)).inspect_err(|_| {
@@ -123,12 +122,12 @@ impl Starter {
     }
 
     fn spawn(&mut self, core: usize, cores: usize) -> Result<(), StartError> {
-        let Blueprint { registry, sockets, tiny_io, backend, .. } = self.blueprint;
-        let group_commit = self.blueprint.group_commit.clone();
-        let (cpu, identity) = (self.blueprint.pinning.cpu_of(core), self.blueprint.identity.clone());
-        let ((waker, wake_socket), bus_waker) = (wake::waker()?, self.blueprint.bus_waker.try_clone()?);
+        let CoreTemplate { registry, sockets, tiny_io, backend, .. } = self.template;
+        let group_commit = self.template.group_commit.clone();
+        let (cpu, identity) = (self.template.pinning.cpu_of(core), self.template.identity.clone());
+        let ((waker, wake_socket), bus_waker) = (wake::waker()?, self.template.bus_waker.try_clone()?);
         let mut doors = Acceptor::new()?;
-        let ((tell_ring, told_ring), (tell_place, told_place)) = (mpsc::channel(), mpsc::channel());
+        let ((ring_tx, ring_rx), (launch_tx, launch_rx)) = (mpsc::channel(), mpsc::channel());
         let builder = std::thread::Builder::new().name(format!("data-{core}")).stack_size(limits::SCRIPT_STACK);
         let thread = builder.spawn(move || {
             if let Some(cpu) = cpu.filter(|cpu| !core_affinity::set_for_current(*cpu)) {
@@ -140,10 +139,10 @@ impl Starter {
             let sizes = if tiny_io { RingOptions::TINY } else { RingOptions::default() };
             let ring = match Ring::with_backend(backend, RingOptions { sockets, rings: cores, ..sizes }) {
                 Ok(ring) => ring,
-                Err(error) => return tell_ring.send(Err(error)).map_err(|error| error.to_string()),
+                Err(error) => return ring_tx.send(Err(error)).map_err(|error| error.to_string()),
             };
-            let _ = tell_ring.send(Ok(ring.raw_fd()));
-            let Ok(Place { options, briefing, port, rings, share }) = told_place.recv() else { return Ok(()) };
+            let _ = ring_tx.send(Ok(ring.raw_fd()));
+            let Ok(Launch { options, briefing, port, rings, share }) = launch_rx.recv() else { return Ok(()) };
             if let Err(error) = doors.replace(share) {
                 log::warn!("Accepting client connections: {error}");
             }
@@ -163,12 +162,12 @@ impl Starter {
             };
             DataCore::new(parts).run().map_err(|error| format!("data core {core} stopped: {error}"))
         })?;
-        self.rings.push(told_ring.recv()??);
-        self.waiting.push_back((thread, waker, tell_place));
+        self.rings.push(ring_rx.recv()??);
+        self.waiting.push_back((thread, waker, launch_tx));
         Ok(())
     }
 
-    /// Makes a data core of the next thread that waits. Returns what wakes it.
+    /// Turns the next waiting thread into a data core, and returns its waker.
     pub(super) fn launch(
         &mut self,
         owners: &OwnerMap,
@@ -177,8 +176,8 @@ impl Starter {
         share: Share,
     ) -> Option<Waker> {
         let (core, cores) = (CoreId((self.rings.len() - self.waiting.len()) as u8), owners.cores().count());
-        let (thread, waker, tell_place) = self.waiting.pop_front()?;
-        let first = self.blueprint.options.clone();
+        let (thread, waker, launch_tx) = self.waiting.pop_front()?;
+        let first = self.template.options.clone();
         let options = PlaneOptions {
             core,
             cores,
@@ -186,8 +185,8 @@ impl Starter {
             seed: first.seed.wrapping_mul(2 * u64::from(core.0) + 1),
             ..first
         };
-        tell_place.send(Place { options, briefing, port, rings: self.rings[..cores].to_vec(), share }).ok()?;
-        self.blueprint.threads.send(thread).ok()?;
+        launch_tx.send(Launch { options, briefing, port, rings: self.rings[..cores].to_vec(), share }).ok()?;
+        self.template.threads.send(thread).ok()?;
         Some(waker)
     }
 }

@@ -20,36 +20,33 @@ use crate::slot::owner::OwnerMap;
 use crate::slot::set::SlotSet;
 use std::collections::VecDeque;
 
-/// Milliseconds between two halts, about, and after one that was given up.
-const REST_MS: u64 = 2;
+/// The interval between halts, and the backoff per aborted halt.
+const HALT_INTERVAL_MS: u64 = 2;
 
 const RETRY_MS: u64 = 20;
 
-/// See the module's header.
-pub struct DataCores {
+/// The pending slot moves, and the halt in progress.
+pub struct CoreResizer {
     starter: Starter,
-    /// How many CPUs the process has.
     cpus: usize,
-    /// The number of cores that CONFIG SET has asked for, until all have their slots.
+    /// The requested core count, until the resize completes.
     resizing: Option<usize>,
-    /// Slots that are to go to other cores.
     moves: VecDeque<(Slot, CoreId)>,
-    /// The halt that is under way, and when it began.
+    /// The halt in progress, and its start in ns.
     halt: Option<(Halt, u64)>,
-    /// When the next one is due, in ms, if that is before the next tick.
+    /// When the next halt is due, in ms.
     next_at: Option<u64>,
-    /// How many in a row were given up.
+    /// Consecutive aborted halts.
     failures: u64,
     balancer: Balancer,
-    /// When it was last asked, in ms.
-    judged_at: u64,
-    /// Slots that it has wanted to move, and that had too many keys.
+    balanced_at: u64,
+    /// Slots with too many keys for the balancer to move.
     too_large: SlotSet,
     moved: u64,
     longest_halt_ns: u64,
 }
 
-impl DataCores {
+impl CoreResizer {
     pub(crate) fn backend(&self) -> crate::ring::Backend {
         self.starter.backend()
     }
@@ -58,9 +55,9 @@ impl DataCores {
         &self.starter.shared_state().subscribers
     }
 
-    /// The state of a node that has just started its cores, on a machine with so many CPUs.
-    pub fn new(starter: Starter, cpus: usize) -> DataCores {
-        DataCores {
+    /// Creates an idle resizer for a process with `cpus` CPUs.
+    pub fn new(starter: Starter, cpus: usize) -> CoreResizer {
+        CoreResizer {
             starter,
             cpus,
             resizing: None,
@@ -69,14 +66,13 @@ impl DataCores {
             next_at: None,
             failures: 0,
             balancer: Balancer::default(),
-            judged_at: 0,
+            balanced_at: 0,
             too_large: SlotSet::default(),
             moved: 0,
             longest_halt_ns: 0,
         }
     }
 
-    /// Takes note of what the bus core is about to send.
     pub(crate) fn note_sent(&mut self, outgoing: &Outgoing) {
         self.halt.iter_mut().for_each(|(halt, _)| halt.note_sent(&outgoing.messages));
     }
@@ -104,8 +100,8 @@ impl DataCores {
 
     /// Consults the balancer once per second. Its moves are dropped unless `may_move`.
     pub(crate) fn rebalance(&mut self, owners: &OwnerMap, may_move: bool, now: u64) {
-        if now >= self.judged_at + 1000 {
-            self.judged_at = now;
+        if now >= self.balanced_at + 1000 {
+            self.balanced_at = now;
             let moves = self.balancer.judge(owners, |slot| !self.too_large.has(slot));
             if self.resizing.is_none() {
                 self.moves = moves.into_iter().filter(|_| may_move).collect();
@@ -153,18 +149,18 @@ impl DataCores {
         debug_assert!(self.halt.is_some());
         let (_, began) = self.halt.take()?;
         self.longest_halt_ns = self.longest_halt_ns.max(clock::monotonic_ns() - began);
-        self.next_at = Some(now().mono_ms + REST_MS + RETRY_MS * self.failures);
+        self.next_at = Some(now().mono_ms + HALT_INTERVAL_MS + RETRY_MS * self.failures);
         self.resizing.take_if(|cores| self.moves.is_empty() && *cores == owners.active())
     }
 
-    /// Gets threads and ports for as many data cores as the configuration says.
+    /// Acquires threads and ports for the configured number of cores.
     pub(crate) fn prepare_cores(&mut self, config: &Config, listeners: &mut Listeners) -> Result<(), StartError> {
         let wanted = config.data_cores(self.cpus);
         self.starter.prepare(wanted)?;
         listeners.add_cores(config, wanted)
     }
 
-    /// Begins to deal the slots out to these.
+    /// Plans the slot moves for the configured number of cores.
     pub(crate) fn resize_cores(&mut self, config: &Config, owners: &OwnerMap) {
         let wanted = config.data_cores(self.cpus);
         let goal = OwnerMap::new(wanted, config.has_core_ports());

@@ -19,53 +19,46 @@ use crate::replication::stream_splitter::Window;
 use crate::resp::Error;
 use std::collections::HashSet;
 
-/// Windows that come from the disk have this bit in their number, those of a primary have not.
+/// Set in the numbers of windows that come from the AOF.
 pub(crate) const FROM_DISK: u64 = 1 << 63;
 
-/// What is loaded, and for whom.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wanted {
-    /// What the node has at its start.
+pub enum LoadKind {
     Start,
-    /// The snapshot, for DEBUG RELOAD.
     Snapshot(Requester),
-    /// The append-only log, for DEBUG LOADAOF.
     Log(Requester),
 }
 
-/// What becomes of the data that a loaded snapshot meets.
+/// How loaded keys combine with the existing data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Onto {
-    /// It goes.
+pub enum MergeMode {
     #[default]
-    Nothing,
-    /// It stays, and may have nothing of the same name.
-    Others,
-    /// It stays, less what the snapshot has too.
-    Any,
+    Replace,
+    /// Keep the existing keys; a duplicate is an error.
+    Add,
+    /// Keep the existing keys, and overwrite duplicates.
+    Overwrite,
 }
 
-/// How far the start of the node is. Clients are told that it loads, or wait, until it is over: who writes to a node that
-/// does not know yet whether it is a replica, or where its stream goes on, writes what the other nodes never get.
+/// The stage of startup. Clients wait or get LOADING until it is over: a write accepted before the node knows its role and
+/// replication offset would never reach other nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Start {
-    /// The data is being loaded, if there is any.
+pub enum Startup {
     #[default]
     Data,
-    /// The log that was loaded is being opened.
+    /// The loaded AOF is being opened.
     Log,
     /// The cluster's configuration is compared with the keys that were loaded.
     Slots,
-    /// A primary's replicas may have more data than was loaded: then one of them takes its place.
+    /// A primary checks whether a replica has newer data and should replace it.
     Replicas,
-    /// The node serves.
     Over,
 }
 
 /// A reload that DEBUG has requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reload {
-    Rdb { save: bool, onto: Onto },
+    Rdb { save: bool, mode: MergeMode },
     Aof,
 }
 
@@ -77,7 +70,7 @@ pub enum LoadStep {
     Install(Box<Loaded>),
     /// The load is complete. For an AOF, this carries its directory.
     Finish(Option<Box<Directory>>),
-    Fail(Wanted, String),
+    Fail(LoadKind, String),
 }
 
 pub enum Source {
@@ -85,47 +78,39 @@ pub enum Source {
     Log(LogReader),
 }
 
-/// What the controller has for loading.
 #[derive(Default)]
 pub struct LoadState {
-    /// What is to be loaded when all data cores know that it is.
-    wanted: Option<Wanted>,
+    /// The load that starts once all data cores have applied the loading state.
+    kind: Option<LoadKind>,
     load: Option<Load>,
-    start: Start,
-    /// Whether there was a log to load: it has all that clients were told.
+    start: Startup,
+    /// Whether an AOF was loaded, which has every acknowledged write.
     has_log: bool,
 
-    /// Whether a DEBUG RELOAD or LOADAOF is under way.
     reloads: bool,
-    /// One that waits until no write is under way.
-    quiet: Option<(Reload, Requester)>,
-    /// What it does with the data that is there.
-    onto: Onto,
-    /// Whether the log is written first, as far as it came.
+    /// A reload that waits for writes to drain.
+    queued_reload: Option<(Reload, Requester)>,
+    mode: MergeMode,
     flushing: bool,
-    /// Whether it takes so long that clients are told of it.
-    long: bool,
-    /// Whether there was something on the disk at the start.
+    is_slow: bool,
     had_data: bool,
-    /// Whether the log has said that the node serves.
-    said_ready: bool,
+    is_ready: bool,
     windows: u64,
 }
 
-/// A load under way.
 struct Load {
-    wanted: Wanted,
+    kind: LoadKind,
     source: Source,
     facts: LoadFacts,
     began_ns: u64,
-    /// The stores that are being put in place, under this number.
+    /// The global operation that installs the new stores.
     replacing: Option<QueryId>,
-    /// A window that waits until all before it is done.
+    /// A window that waits for all earlier ones.
     next: Option<Window>,
-    under_way: HashSet<u64>,
-    /// Whether the window under way needs all stores.
+    in_flight: HashSet<u64>,
+    /// Whether the window in flight locks all shards.
     together: bool,
-    /// All was read; the log's folder as it is.
+    /// Set at the end of input, with the directory of an AOF.
     ended: Option<Option<Box<Directory>>>,
 }
 
@@ -141,52 +126,49 @@ impl Reload {
                 _ => return Err(Error::new("ERR DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options.")),
             }
         }
-        let kept = if merge { Onto::Any } else { Onto::Others };
-        Ok(Reload::Rdb { save, onto: if flush { Onto::Nothing } else { kept } })
+        let kept = if merge { MergeMode::Overwrite } else { MergeMode::Add };
+        Ok(Reload::Rdb { save, mode: if flush { MergeMode::Replace } else { kept } })
     }
 }
 
 impl Load {
-    /// Returns whether it is to be noticed that comes after loading so many bytes.
-    fn takes_long(&self, unseen: u64) -> bool {
+    fn is_slow(&self, min_bytes: u64) -> bool {
         let took = clock::monotonic_ns().saturating_sub(self.began_ns);
-        took > limits::STUCK_LOAD_UNSEEN_NS || took > limits::LOAD_UNSEEN_NS && self.facts.loaded >= unseen
+        took > limits::STUCK_LOAD_UNSEEN_NS || took > limits::LOAD_UNSEEN_NS && self.facts.loaded >= min_bytes
     }
 }
 
 impl LoadState {
-    /// A state of a node that starts with something to load, or not.
     pub fn new(begins: bool) -> LoadState {
-        LoadState { wanted: begins.then_some(Wanted::Start), had_data: begins, ..LoadState::default() }
+        LoadState { kind: begins.then_some(LoadKind::Start), had_data: begins, ..LoadState::default() }
     }
 
-    /// Returns whether it takes so long that clients are let in, and told of it.
-    pub fn takes_long(&self) -> bool {
-        self.long
+    /// Returns whether clients are accepted and get LOADING instead of waiting.
+    pub fn is_slow(&self) -> bool {
+        self.is_slow
     }
 
-    /// Returns what INFO tells.
     pub fn facts(&self) -> Option<LoadFacts> {
-        let load = self.load.as_ref().filter(|load| !matches!(load.wanted, Wanted::Snapshot(..)));
+        let load = self.load.as_ref().filter(|load| !matches!(load.kind, LoadKind::Snapshot(..)));
         load.map(|load| load.facts)
     }
 
-    /// Returns whether something is being loaded, or is to be.
+    /// Returns whether startup or a load is pending or running.
     pub fn is_loading(&self) -> bool {
-        self.wanted.is_some() || self.load.is_some() || self.start != Start::Over
+        self.kind.is_some() || self.load.is_some() || self.start != Startup::Over
     }
 
-    /// Returns whether nothing is to be answered from the data because of that.
+    /// Returns whether that also prevents reads.
     pub fn is_loading_data(&self) -> bool {
-        let wanted = self.load.as_ref().map(|load| load.wanted).or(self.wanted);
-        self.start != Start::Over || wanted.is_some_and(|wanted| !matches!(wanted, Wanted::Snapshot(..)))
+        let kind = self.load.as_ref().map(|load| load.kind).or(self.kind);
+        self.start != Startup::Over || kind.is_some_and(|kind| !matches!(kind, LoadKind::Snapshot(..)))
     }
 
-    pub fn stage(&self) -> Start {
+    pub fn stage(&self) -> Startup {
         self.start
     }
 
-    pub fn enter(&mut self, stage: Start) {
+    pub fn enter(&mut self, stage: Startup) {
         self.start = stage;
     }
 
@@ -199,21 +181,21 @@ impl LoadState {
     }
 
     pub fn is_ready(&self) -> bool {
-        self.said_ready
+        self.is_ready
     }
 
     pub fn mark_ready(&mut self) {
-        self.said_ready = true;
+        self.is_ready = true;
     }
 
     pub fn mark_slow(&mut self) {
-        self.long = true;
+        self.is_slow = true;
     }
 
     /// Returns true once, when a load turns out to be slow.
     pub fn became_slow(&mut self, min_bytes: u64) -> bool {
-        let became_slow = !self.long && self.load.as_ref().is_some_and(|load| load.takes_long(min_bytes));
-        self.long |= became_slow;
+        let became_slow = !self.is_slow && self.load.as_ref().is_some_and(|load| load.is_slow(min_bytes));
+        self.is_slow |= became_slow;
         became_slow
     }
 
@@ -223,30 +205,30 @@ impl LoadState {
 
     /// Holds a reload until writes are drained.
     pub fn queue_reload(&mut self, reload: Reload, requester: Requester) {
-        if let Reload::Rdb { onto, .. } = reload {
-            self.onto = onto;
+        if let Reload::Rdb { mode, .. } = reload {
+            self.mode = mode;
         }
-        (self.reloads, self.quiet) = (true, Some((reload, requester)));
+        (self.reloads, self.queued_reload) = (true, Some((reload, requester)));
     }
 
     pub fn take_reload(&mut self) -> Option<(Reload, Requester)> {
-        self.quiet.take()
+        self.queued_reload.take()
     }
 
     pub fn end_reload(&mut self) {
         self.reloads = false;
     }
 
-    pub fn request(&mut self, wanted: Wanted) {
-        self.wanted = Some(wanted);
+    pub fn request(&mut self, kind: LoadKind) {
+        self.kind = Some(kind);
     }
 
-    pub fn requested(&self) -> Option<Wanted> {
-        self.wanted
+    pub fn requested(&self) -> Option<LoadKind> {
+        self.kind
     }
 
-    pub fn running(&self) -> Option<Wanted> {
-        self.load.as_ref().map(|load| load.wanted)
+    pub fn running(&self) -> Option<LoadKind> {
+        self.load.as_ref().map(|load| load.kind)
     }
 
     /// Sets whether the load waits for an AOF flush, and returns the previous value.
@@ -256,29 +238,29 @@ impl LoadState {
 
     /// Starts the requested load.
     pub fn begin(&mut self, source: Source) {
-        debug_assert!(self.wanted.is_some());
-        self.load = self.wanted.take().map(|wanted| Load {
-            wanted,
+        debug_assert!(self.kind.is_some());
+        self.load = self.kind.take().map(|kind| Load {
+            kind,
             source,
             facts: LoadFacts { began: seconds(), ..LoadFacts::default() },
             began_ns: clock::monotonic_ns(),
             replacing: None,
             next: None,
-            under_way: HashSet::new(),
+            in_flight: HashSet::new(),
             together: false,
             ended: None,
         });
     }
 
-    /// Goes on with what is being loaded, as far as the data cores can follow.
+    /// Returns the next step, unless the reader or the data cores have to catch up.
     pub fn poll(&mut self) -> Option<LoadStep> {
         let load = self.load.as_mut()?;
         loop {
-            if load.replacing.is_some() || load.together || load.under_way.len() >= limits::PIECES_UNDER_WAY {
+            if load.replacing.is_some() || load.together || load.in_flight.len() >= limits::PIECES_UNDER_WAY {
                 return None;
             }
             if load.ended.is_some() || load.next.as_ref().is_some_and(|window| window.together) {
-                if !load.under_way.is_empty() {
+                if !load.in_flight.is_empty() {
                     return None;
                 }
                 if let Some(directory) = load.ended.take() {
@@ -292,10 +274,10 @@ impl LoadState {
                     continue;
                 }
                 load.together = window.together;
-                load.under_way.insert(number);
+                load.in_flight.insert(number);
                 return Some(LoadStep::Apply(number, window));
             }
-            let wanted = load.wanted;
+            let kind = load.kind;
             let event = match &load.source {
                 Source::Log(reader) => reader.event(),
                 Source::Snapshot(reader) => reader.event().map(|event| match event {
@@ -312,9 +294,9 @@ impl LoadState {
                 reader::Event::Window(window) => load.next = Some(window),
                 reader::Event::End(directory) => load.ended = Some(Some(directory)),
                 reader::Event::Base(loaded) => return Some(LoadStep::Install(loaded)),
-                reader::Event::Missing if wanted == Wanted::Start => load.ended = Some(None),
-                reader::Event::Missing => return Some(LoadStep::Fail(wanted, "there is no snapshot file".into())),
-                reader::Event::Failed(reason) => return Some(LoadStep::Fail(wanted, reason)),
+                reader::Event::Missing if kind == LoadKind::Start => load.ended = Some(None),
+                reader::Event::Missing => return Some(LoadStep::Fail(kind, "there is no snapshot file".into())),
+                reader::Event::Failed(reason) => return Some(LoadStep::Fail(kind, reason)),
             }
         }
     }
@@ -329,38 +311,38 @@ impl LoadState {
             facts.diverged = true;
         }
         let stores = stores.into_iter().map(Box::new).collect();
-        let op = match std::mem::take(&mut self.onto) {
-            Onto::Nothing => GlobalOp::Replace(stores, functions),
-            onto => GlobalOp::Add { stores, functions, replaces: onto == Onto::Any },
+        let op = match std::mem::take(&mut self.mode) {
+            MergeMode::Replace => GlobalOp::Replace(stores, functions),
+            mode => GlobalOp::Add { stores, functions, replaces: mode == MergeMode::Overwrite },
         };
         let load = self.load.as_mut()?;
         load.replacing = Some(cores.run_global(op, outgoing));
         let Source::Snapshot(_) = load.source else { return None };
         load.ended = Some(None);
-        (load.wanted == Wanted::Start).then_some((facts, expired))
+        (load.kind == LoadKind::Start).then_some((facts, expired))
     }
 
     /// Records the answer to global operation `id`. Returns the load that waited for it, if any.
-    pub fn installed(&mut self, id: QueryId) -> Option<Wanted> {
+    pub fn installed(&mut self, id: QueryId) -> Option<LoadKind> {
         let load = self.load.as_mut()?;
-        load.replacing.take_if(|awaited| *awaited == id).map(|_| load.wanted)
+        load.replacing.take_if(|awaited| *awaited == id).map(|_| load.kind)
     }
 
     pub fn window_applied(&mut self, number: u64) {
         if let Some(load) = &mut self.load {
             load.together = false;
-            load.under_way.remove(&number);
+            load.in_flight.remove(&number);
         }
     }
 
     /// Ends the load, and returns its kind and its duration in seconds.
-    pub fn finish(&mut self, directory: Option<&Directory>) -> Option<(Wanted, f64)> {
+    pub fn finish(&mut self, directory: Option<&Directory>) -> Option<(LoadKind, f64)> {
         let load = self.load.take()?;
         self.has_log = directory.is_some_and(|directory| !directory.is_empty());
-        Some((load.wanted, clock::monotonic_ns().saturating_sub(load.began_ns) as f64 / 1e9))
+        Some((load.kind, clock::monotonic_ns().saturating_sub(load.began_ns) as f64 / 1e9))
     }
 
     pub fn abort(&mut self) {
-        (self.wanted, self.load, self.onto) = (None, None, Onto::Nothing);
+        (self.kind, self.load, self.mode) = (None, None, MergeMode::Replace);
     }
 }

@@ -6,7 +6,7 @@ use crate::node::config::Config;
 use crate::node::controller::seconds;
 use crate::replication::SnapshotFacts;
 
-/// The beginning of a file for this version (`rdb-version`); `facts`: where the data is in the stream of replication.
+/// Encodes the header for `rdb-version`, with the replication position in `facts`.
 pub(crate) fn header(version: u16, facts: Option<&SnapshotFacts>, base: bool) -> Vec<u8> {
     let mut bytes = Vec::new();
     write::header(&mut bytes, version);
@@ -28,8 +28,7 @@ pub(crate) fn header(version: u16, facts: Option<&SnapshotFacts>, base: bool) ->
     bytes
 }
 
-/// Returns what makes the beginning of a snapshot for replicas, in this version. If there is none, it is the replica's that
-/// counts, which may be Valkey.
+/// Returns the header encoder for full syncs. Without a configured version, it depends on whether the replica is Valkey.
 pub(crate) fn header_for_replicas(version: u16) -> fn(&SnapshotFacts, bool) -> Vec<u8> {
     match version {
         11 => |facts, _| header(11, Some(facts), false),
@@ -39,7 +38,7 @@ pub(crate) fn header_for_replicas(version: u16) -> fn(&SnapshotFacts, bool) -> V
     }
 }
 
-/// A file of no data, for the base of a log that begins with nothing.
+/// Encodes an empty RDB file, as the base of a new AOF.
 pub(crate) fn empty_snapshot(config: &Config) -> Vec<u8> {
     let mut bytes = header(config.rdb_version(), None, true);
     write::end(&mut bytes);

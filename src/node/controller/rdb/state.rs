@@ -24,66 +24,57 @@ use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
 
-/// Numbers of snapshots for files have this bit, those for replicas have not.
+/// Set in the numbers of snapshots that go to a file.
 pub const FOR_FILE: u64 = 1 << 63;
 
-/// Seconds after which a save point tries again when a snapshot failed. Source: Redis 7.0 `CONFIG_BGSAVE_RETRY_DELAY`.
-const RETRY: u64 = 5;
+/// The delay before a save point retries a failed save. Source: Redis 7.0 `CONFIG_BGSAVE_RETRY_DELAY`.
+const RETRY_SECS: u64 = 5;
 
-/// Snapshots that may come to nothing before the next one counts as failed.
-const PATIENT_FOR: u8 = 3;
+const MAX_RESTARTS: u8 = 3;
 
-/// What the controller has for files of the whole data.
 #[derive(Default)]
 pub struct RdbState {
     facts: SaveFacts,
     save: Option<Save>,
-    /// What is to be done when a snapshot can be made again.
     waiting: VecDeque<After>,
-    /// Clients, each of a core, whose FLUSHALL is answered when what it left is saved, and the places of their replies.
-    flushers: Vec<(ThreadId, ClientRef, u32)>,
-    /// Commands BGSAVE, answered at the point in time that their snapshot shows.
-    beginners: Vec<Requester>,
-    /// Snapshots in a row that came to nothing.
-    lost: u8,
+    /// Clients whose FLUSHALL waits for the save, with their reply slots.
+    flushall_clients: Vec<(ThreadId, ClientRef, u32)>,
+    bgsave_clients: Vec<Requester>,
+    /// Consecutive invalidated snapshots.
+    restarts: u8,
     last: u64,
-    /// Unix times in seconds of the last attempt, and when the save points were looked at.
-    tried: u64,
-    looked: u64,
+    /// The last save attempt and the last save point check, in Unix seconds.
+    attempted_at: u64,
+    checked_at: u64,
 }
 
-/// What a file is for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Purpose {
-    /// The snapshot of its own.
+    /// The RDB file.
     #[default]
     Snapshot,
-    /// The base of the append-only log.
+    /// The base of the AOF.
     Base,
 }
 
-/// A file that is being made.
 #[derive(Default)]
 pub struct Save {
     pub number: u64,
     pub purpose: Purpose,
     /// Unix time in seconds.
     pub began: u64,
-    /// What had changed at its beginning.
+    /// The change count at the start.
     changed: u64,
     writer: Option<SnapshotWriter>,
-    /// Its name, and whether it is written as a snapshot.
     pub path: PathBuf,
     pub is_snapshot: bool,
-    /// Cores that have parts to come.
+    /// Cores that have not sent their last chunk.
     missing: usize,
-    /// Cores whose last part is being written, in the order of the parts; none: that was the last.
+    /// For each queued write, the core to ask for another chunk when it completes.
     written: VecDeque<Option<CoreId>>,
-    /// Keys written, and how many there are.
     keys: u64,
     of: u64,
-    /// Where the data is in the stream of replication.
-    place: Option<SnapshotFacts>,
+    position: Option<SnapshotFacts>,
     pub then: After,
 }
 
@@ -92,18 +83,14 @@ pub struct Save {
 pub enum After {
     #[default]
     Nothing,
-    /// SAVE is answered.
     Answer(Requester),
-    /// Nothing, and the changes so far still count as unsaved. FLUSHALL wants it.
+    /// Nothing, and earlier changes still count as unsaved. Used after FLUSHALL.
     Flushed,
-    /// DEBUG RELOAD goes on.
     Reload(Requester),
-    /// The node ends.
     End,
 }
 
 impl After {
-    /// Returns whether somebody can't go on without the snapshot.
     pub fn is_awaited(self) -> bool {
         !matches!(self, After::Nothing | After::Flushed)
     }
@@ -112,7 +99,7 @@ impl After {
 impl RdbState {
     pub fn new() -> RdbState {
         let facts = SaveFacts { last: seconds(), took: -1, ..SaveFacts::default() };
-        RdbState { facts, looked: facts.last, ..RdbState::default() }
+        RdbState { facts, checked_at: facts.last, ..RdbState::default() }
     }
 
     pub fn current(&self) -> Option<&Save> {
@@ -132,12 +119,12 @@ impl RdbState {
 
     /// Returns whether a save after FLUSHALL is running or queued.
     pub fn has_flush_save(&self) -> bool {
-        self.saves_flushed() || self.waiting.contains(&After::Flushed)
+        self.is_flush_save() || self.waiting.contains(&After::Flushed)
     }
 
     /// Defers the reply to BGSAVE until the snapshot's cut.
     pub fn reply_at_cut(&mut self, requester: Requester) {
-        self.beginners.push(requester);
+        self.bgsave_clients.push(requester);
     }
 
     /// Turns the final save of a shutdown into a background save.
@@ -157,7 +144,7 @@ impl RdbState {
 
     /// Requests the change count for the save points, at most once per second.
     pub fn poll_save_points(&mut self, now: u64, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
-        if std::mem::replace(&mut self.looked, now) != now {
+        if std::mem::replace(&mut self.checked_at, now) != now {
             cores.ask_all(&Query::Stats(StatsQuery::Changes), Then::SavePoint, outgoing);
         }
     }
@@ -165,8 +152,8 @@ impl RdbState {
     /// Returns the unsaved changes and their age in seconds if they reach a save point.
     pub fn reached_save_point(&self, config: &Config, changed: u64, now: u64) -> Option<(u64, u64)> {
         let (age, changes) = (now.saturating_sub(self.facts.last), changed.saturating_sub(self.facts.changed));
-        let may_try = !self.facts.failed || now > self.tried + RETRY;
-        let reached = |&(seconds, least): &(i64, i64)| changes as i64 >= least && age as i64 > seconds;
+        let may_try = !self.facts.failed || now > self.attempted_at + RETRY_SECS;
+        let reached = |&(seconds, min_changes): &(i64, i64)| changes as i64 >= min_changes && age as i64 > seconds;
         (may_try && save_points(config).iter().any(reached)).then_some((changes, age))
     }
 
@@ -174,16 +161,17 @@ impl RdbState {
     pub fn begin(&mut self, purpose: Purpose, then: After, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
         debug_assert!(self.save.is_none());
         self.last += 1;
-        self.tried = seconds();
+        self.attempted_at = seconds();
         self.facts.begun += 1;
         let number = self.last | FOR_FILE;
-        self.save = Some(Save { number, purpose, began: self.tried, missing: cores.count(), then, ..Save::default() });
+        self.save =
+            Some(Save { number, purpose, began: self.attempted_at, missing: cores.count(), then, ..Save::default() });
         cores.ask_all(&Query::Stats(StatsQuery::Changes), Then::Save(number), outgoing);
         cores.ask_all(&Query::Store(StoreQuery::Size(Scope::All)), Then::Keys(number), outgoing);
     }
 
     /// Records the change count. Returns false if save `number` was cancelled.
-    pub fn changes_counted(&mut self, number: u64, changed: u64) -> bool {
+    pub fn set_change_count(&mut self, number: u64, changed: u64) -> bool {
         self.save.as_mut().filter(|save| save.number == number).map(|save| save.changed = changed).is_some()
     }
 
@@ -202,7 +190,7 @@ impl RdbState {
         save.path = destination.path.clone();
         save.is_snapshot = matches!(destination.format, Format::Snapshot { .. });
         let writer = save.writer.insert(SnapshotWriter::start(destination, waker.try_clone()?)?);
-        let mut bytes = header(config.rdb_version(), save.place.as_ref().filter(|_| !base), base);
+        let mut bytes = header(config.rdb_version(), save.position.as_ref().filter(|_| !base), base);
         if let Some(slots) = imports {
             write::aux(&mut bytes, "slot-imports", slots.to_string().as_bytes());
         }
@@ -247,8 +235,8 @@ impl RdbState {
 
     /// Counts an invalidated snapshot, and returns whether to try again.
     pub fn may_restart(&mut self) -> bool {
-        self.lost += 1;
-        self.lost <= PATIENT_FOR
+        self.restarts += 1;
+        self.restarts <= MAX_RESTARTS
     }
 
     pub fn discard(&mut self) -> Option<Save> {
@@ -259,7 +247,7 @@ impl RdbState {
         // As in Redis, only a failed background save blocks writes: other failures are reported to their client.
         self.facts.failed = result.is_err() && (self.facts.failed || save.then == After::Nothing);
         self.facts.took = seconds().saturating_sub(save.began) as i64;
-        self.lost = 0;
+        self.restarts = 0;
         if let Err(error) = result {
             return log::error!("The snapshot could not be saved: {error}");
         }
@@ -272,61 +260,56 @@ impl RdbState {
     }
 
     /// Replies to BGSAVE. Later writes are not in the snapshot.
-    pub fn answer_beginners(&mut self, outgoing: &mut Outgoing) {
-        self.beginners.drain(..).for_each(|requester| requester.reply("+Background saving started\r\n", outgoing));
+    pub fn reply_to_bgsave(&mut self, outgoing: &mut Outgoing) {
+        self.bgsave_clients.drain(..).for_each(|requester| requester.reply("+Background saving started\r\n", outgoing));
     }
 
-    /// Counts changes from now on: all data were flushed. `owed` to a client is the reply to that.
-    pub fn count_anew(&mut self, from: ThreadId, owed: Option<(ClientRef, u32)>, outgoing: &mut Outgoing) {
+    /// Resets the change count after FLUSHALL. `owed` identifies the client that awaits the reply.
+    pub fn reset_changes(&mut self, from: ThreadId, owed: Option<(ClientRef, u32)>, outgoing: &mut Outgoing) {
         self.facts.changed = 0;
-        self.flushers.extend(owed.map(|(client, number)| (from, client, number)));
-        self.answer_flushers(outgoing);
+        self.flushall_clients.extend(owed.map(|(client, number)| (from, client, number)));
+        self.reply_to_flushall(outgoing);
     }
 
-    /// Answers FLUSHALL, unless what it has left is being saved. One that is to be saved after something else is not
-    /// waited for.
-    pub fn answer_flushers(&mut self, outgoing: &mut Outgoing) {
-        if self.saves_flushed() {
+    /// Replies to FLUSHALL unless its save is running. A save that is only queued is not waited for.
+    pub fn reply_to_flushall(&mut self, outgoing: &mut Outgoing) {
+        if self.is_flush_save() {
             return;
         }
-        for (core, client, number) in std::mem::take(&mut self.flushers) {
+        for (core, client, number) in std::mem::take(&mut self.flushall_clients) {
             let answered = Notice::Answered { client, number, reply: b"+OK\r\n".to_vec(), slow: None };
             outgoing.push((core, Message::Tell(answered)));
         }
     }
 
     /// Returns whether writes are refused because the last snapshot failed.
-    pub fn snapshots_fail(&self, config: &Config) -> bool {
+    pub fn blocks_writes(&self, config: &Config) -> bool {
         self.facts.failed && has_save_points(config) && config.flag("stop-writes-on-bgsave-error")
     }
 
-    /// Returns whether it is for the append-only log.
     pub fn is_rewriting(&self) -> bool {
         self.save.as_ref().is_some_and(|save| save.purpose == Purpose::Base)
     }
 
-    /// There are so many keys.
-    pub fn keys_counted(&mut self, number: u64, keys: u64) {
+    pub fn set_key_count(&mut self, number: u64, keys: u64) {
         if let Some(save) = self.save.as_mut().filter(|save| save.number == number) {
             save.of = keys;
         }
     }
 
-    /// The snapshot will be of this place in the stream of replication.
-    pub fn place_told(&mut self, number: u64, place: Option<SnapshotFacts>) {
+    pub fn set_position(&mut self, number: u64, position: Option<SnapshotFacts>) {
         if let Some(save) = self.save.as_mut().filter(|save| save.number == number) {
-            save.place = place;
+            save.position = position;
         }
     }
 
-    /// Returns where the file is written, and how.
     fn destination(&self, config: &Config, hasher: KeyHasher, base: bool) -> Destination {
         let dir = config.dir();
-        // One that was given up may not have noticed yet.
+        // The name is unique, because the writer of a cancelled save may still be running.
         let name = format!("{}.{}", std::process::id(), self.last);
         let checked = config.flag("rdbchecksum");
         if !base {
-            // The last one has the name that redis-server gives it: whoever ends a node looks for it.
+            // The final save uses redis-server's temporary name, which tools look for.
             let is_last = self.save.as_ref().is_some_and(|save| save.then == After::End);
             let name = if is_last { std::process::id().to_string() } else { name };
             return Destination {
@@ -351,12 +334,10 @@ impl RdbState {
         }
     }
 
-    /// Returns whether the snapshot being made is what FLUSHALL has left.
-    pub fn saves_flushed(&self) -> bool {
+    pub fn is_flush_save(&self) -> bool {
         self.save.as_ref().is_some_and(|save| save.then == After::Flushed)
     }
 
-    /// Returns what INFO tells, less what others know.
     pub fn facts(&self) -> SaveFacts {
         let progress = self.save.as_ref().map(|save| SaveProgress {
             for_log: save.purpose == Purpose::Base,
@@ -364,9 +345,9 @@ impl RdbState {
             keys: save.keys,
             of: save.of,
         });
-        // Redis saves what FLUSHALL has left before it answers, so nobody sees that under way.
-        let begun = progress.is_some_and(|progress| !progress.for_log) && !self.saves_flushed();
-        let under_way = begun || self.saves_flushed() && self.waiting.contains(&After::Nothing);
+        // Redis saves synchronously after FLUSHALL, so that save is never reported as running.
+        let begun = progress.is_some_and(|progress| !progress.for_log) && !self.is_flush_save();
+        let under_way = begun || self.is_flush_save() && self.waiting.contains(&After::Nothing);
         SaveFacts { under_way, scheduled: !self.waiting.is_empty(), progress, ..self.facts }
     }
 }
@@ -375,7 +356,6 @@ pub fn snapshot_path(config: &Config) -> PathBuf {
     config.dir().join(String::from_utf8_lossy(config.text("dbfilename")).into_owned())
 }
 
-/// Returns whether there are save points, so that a node does not end without a snapshot.
 pub fn has_save_points(config: &Config) -> bool {
     !save_points(config).is_empty()
 }

@@ -13,14 +13,13 @@ use crate::node::loader::{Event, SnapshotLoader};
 use crate::replication::LinkId;
 use crate::replication::upstream::LoadedSnapshot;
 
-/// A snapshot that is being put in the place of the data.
+/// A snapshot whose stores are being installed.
 pub(crate) struct Replacing {
-    /// The number of the order.
     number: QueryId,
     pub snapshot: LoadedSnapshot,
-    /// Whether the node's own snapshot file is the same.
+    /// Whether it was also saved as this node's RDB file.
     pub saved: bool,
-    /// Whether replication still waits for it. The order can't be taken back.
+    /// Whether replication still waits for it. The operation cannot be cancelled.
     pub(super) is_wanted: bool,
 }
 
@@ -37,8 +36,7 @@ pub struct FullSync {
 }
 
 impl FullSync {
-    /// Returns whether stores are being made of a primary's snapshot.
-    pub(crate) fn makes_stores(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.loader.is_some() || self.loaded.is_some() || self.replacing.is_some()
     }
 
@@ -109,7 +107,6 @@ impl FullSync {
         self.replacing.take_if(|replacing| replacing.number == id)
     }
 
-    /// Deletes the file of a snapshot that will not come any more.
     pub(crate) fn remove_spool(&mut self) {
         self.loader.take().iter().for_each(SnapshotLoader::remove_file);
     }

@@ -1,4 +1,4 @@
-//! REPLICAOF, and what else makes this node a replica or a primary.
+//! REPLICAOF and other role changes.
 
 use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::query::BusCommand;
@@ -15,7 +15,7 @@ impl Controller {
         }
         let (host, port) = (&command.args[1], &command.args[2]);
         if host.eq_ignore_ascii_case(b"no") && port.eq_ignore_ascii_case(b"one") {
-            self.copy(None, Some(requester), outgoing);
+            self.set_primary(None, Some(requester), outgoing);
             return Ok(());
         }
         if self.replication.is_failing_over() {
@@ -29,22 +29,27 @@ impl Controller {
             .is_some_and(|old| old.host().eq_ignore_ascii_case(&host) && old.port() == port)
         {
             true => requester.reply("+OK Already connected to specified master\r\n", outgoing),
-            false => self.copy(Some((host, port)), Some(requester), outgoing),
+            false => self.set_primary(Some((host, port)), Some(requester), outgoing),
         }
         Ok(())
     }
 
-    /// Copies that node from now on, or nobody; answers the command when it is so.
-    pub(crate) fn copy(&mut self, primary: Option<(String, u16)>, command: Option<Requester>, outgoing: &mut Outgoing) {
+    /// Replicates `primary`, or becomes a primary. Answers `command` when the change is complete.
+    pub(crate) fn set_primary(
+        &mut self,
+        primary: Option<(String, u16)>,
+        command: Option<Requester>,
+        outgoing: &mut Outgoing,
+    ) {
         self.config.set_primary(primary.clone());
         if let Some(Requester { core, id }) = command {
-            // To hear its primary out, a node needs its stores; to become a replica, only that a transaction lets it.
+            // Draining the primary's stream needs the shards. Becoming a replica only needs a transaction's consent.
             let leaves = primary.is_none() && self.replication.is_replica();
             let notice = if leaves { Notice::LetGo(id) } else { Notice::ChangesRole(id) };
             outgoing.push((core, Message::Tell(notice)));
         }
         self.replication_driver.pending.extend(command);
-        // What the node has itself is loaded first; then it asks to go on from there.
+        // Local data is loaded first, so that a partial resync can start from it.
         if self.replication_driver.begun {
             self.with_replication(outgoing, |replication| replication.follow(primary));
         }

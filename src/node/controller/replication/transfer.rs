@@ -1,4 +1,4 @@
-//! A snapshot of the primary on its way: into the loader's thread, then in the place of the data.
+//! Connects a replica's full sync to replication and persistence.
 
 use crate::base::ids::QueryId;
 use crate::cores::bus::driver::Outgoing;
@@ -23,15 +23,14 @@ impl Controller {
         }
     }
 
-    /// Looks after the loader: it may have room again, or a result.
-    pub(crate) fn look_after_loader(&mut self, outgoing: &mut Outgoing) {
+    pub(crate) fn poll_full_sync(&mut self, outgoing: &mut Outgoing) {
         match self.full_sync.poll(outgoing) {
             None => {}
             Some(Event::Kept) => self.with_replication(outgoing, |replication| replication.snapshot_kept()),
             Some(Event::Loaded(loaded, saved)) => {
                 log::info!("MASTER <-> REPLICA sync: {} keys loaded", loaded.keys);
                 self.full_sync.end_load(Some((loaded, saved)));
-                self.put_in_place(outgoing);
+                self.install_full_sync(outgoing);
             }
             Some(Event::Failed(reason)) => {
                 self.full_sync.end_load(None);
@@ -40,50 +39,47 @@ impl Controller {
         }
     }
 
-    /// Deletes the old data. No file that has begun goes on: it would take the place of the new one, or show nothing.
-    pub(super) fn make_room(&mut self, outgoing: &mut Outgoing) {
+    /// Deletes the old data, and cancels saves that would overwrite the new file or be empty.
+    pub(super) fn flush_for_sync(&mut self, outgoing: &mut Outgoing) {
         const REPLACED: &str = "the data is replaced by that of the master";
-        self.forget_old_snapshot(REPLACED, outgoing);
+        self.cancel_stale_save(REPLACED, outgoing);
         self.postpone_rewrite(REPLACED, outgoing);
         self.full_sync.loader().into_iter().for_each(SnapshotLoader::go_on);
         self.full_sync.delete(StoreQuery::Flush(Scope::All), Then::Emptied, &mut self.cores, outgoing);
     }
 
-    /// All data cores have deleted what they were told to.
-    pub(crate) fn emptied(&mut self, outgoing: &mut Outgoing) {
+    pub(crate) fn on_deletion_done(&mut self, outgoing: &mut Outgoing) {
         self.full_sync.deletion_done();
-        self.put_in_place(outgoing);
+        self.install_full_sync(outgoing);
     }
 
-    /// Puts what was loaded in the place of the data, if the old data is gone, and not about to come back from the disk.
-    pub(crate) fn put_in_place(&mut self, outgoing: &mut Outgoing) {
+    /// Installs the loaded snapshot, unless a reload is about to restore the old data.
+    pub(crate) fn install_full_sync(&mut self, outgoing: &mut Outgoing) {
         if !(self.loading.is_reloading() && self.loading.is_loading()) {
             self.full_sync.install(&mut self.rdb, &mut self.cores, outgoing);
         }
     }
 
-    /// The old stores are back: the new ones serve.
     #[expect(clippy::vec_box, reason = "stores travel in boxes")]
-    pub(crate) fn replaced(&mut self, number: QueryId, old: Vec<Box<Store>>, outgoing: &mut Outgoing) {
-        // Giving much memory back takes its time.
+    pub(crate) fn on_stores_replaced(&mut self, number: QueryId, old: Vec<Box<Store>>, outgoing: &mut Outgoing) {
+        // Freeing a large dataset would stall the bus core.
         let freeing = std::thread::Builder::new().name("freeing".into()).spawn(move || drop(old));
         if let Err(error) = freeing {
             log::warn!("The old data is freed by the bus core: {error}");
         }
         if let Some(Replacing { snapshot, saved, is_wanted, .. }) = self.full_sync.installed(number) {
             if saved {
-                // Before the stream goes on: what it changes is not in the file.
+                // Count before the stream resumes: its changes are not in the file.
                 self.cores.ask_all(&Query::Stats(StatsQuery::Changes), Then::Loaded, outgoing);
             }
             if is_wanted {
                 self.with_replication(outgoing, |replication| replication.loaded(Ok(snapshot)));
             }
-            self.restart_log(outgoing);
+            self.restart_aof(outgoing);
         }
     }
 
-    /// The snapshot that was loaded can't serve.
-    pub(crate) fn refused(&mut self, number: QueryId, error: &Error, outgoing: &mut Outgoing) {
+    pub(crate) fn on_stores_rejected(&mut self, number: QueryId, error: &Error, outgoing: &mut Outgoing) {
         if self.full_sync.installed(number).is_some_and(|replacing| replacing.is_wanted) {
             self.with_replication(outgoing, |replication| replication.loaded(Err(error.to_string())));
         }

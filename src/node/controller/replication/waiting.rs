@@ -1,7 +1,6 @@
-//! WAIT and WAITAOF, as the controller reads them: what the replicas have is known to [`replication`](crate::replication),
-//! what this node's disk has to the writer of its append-only log.
+//! WAIT, WAITAOF and `ack-policy`: combines acknowledgements from the replicas and from the AOF writer.
 
-use super::confirming::FOR_POLICY;
+use super::confirmations::FOR_POLICY;
 use crate::base::ids::ClientId;
 use crate::cluster::lease::Tenure;
 use crate::contract::ack_policy::AckPolicy;
@@ -17,7 +16,6 @@ use crate::resp::Error;
 const NO_LOG: &str = "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.";
 
 impl Controller {
-    /// WAIT: what its client has written so far has come here before all data cores have answered.
     pub(crate) fn wait(&mut self, requester: Requester, command: &BusCommand, outgoing: &mut Outgoing) {
         let integer = |index: usize| parse_number::<i64>(&command.args[index]);
         let (wanted, timeout): (i64, u64) = (integer(1).unwrap_or(0), integer(2).unwrap_or(0) as u64);
@@ -37,7 +35,7 @@ impl Controller {
         self.after_writes_of(command, Then::WaitForDisks(command.client, wait), outgoing);
     }
 
-    /// Goes on when all is logged that the client of a command has written. A transaction waits for nothing.
+    /// Continues once the client's writes are sequenced. A transaction cannot wait for the sequencer.
     fn after_writes_of(&mut self, command: &BusCommand, then: Then, outgoing: &mut Outgoing) {
         match command.keys {
             Some(_) => self.cores.ask_all(&Query::Barrier, then, outgoing),
@@ -45,8 +43,8 @@ impl Controller {
         }
     }
 
-    /// All that the client wrote has been logged: the log's writer is asked first, so that its answer can be told.
-    pub(crate) fn ask_own_disk(&mut self, client: ClientId, wait: DiskWait, outgoing: &mut Outgoing) {
+    /// Asks the AOF writer first, because the reply includes its answer.
+    pub(crate) fn begin_waitaof(&mut self, client: ClientId, wait: DiskWait, outgoing: &mut Outgoing) {
         if self.replication_driver.waiting.contains_key(&client.0) {
             self.await_local_sync(client.0, wait, outgoing);
         }
@@ -55,13 +53,13 @@ impl Controller {
     pub(crate) fn await_local_sync(&mut self, ticket: u64, wait: DiskWait, outgoing: &mut Outgoing) {
         self.replication_driver.disk_waits.insert(ticket, wait);
         match self.aof.is_off() {
-            true => self.log_synced(&[ticket], false, outgoing),
-            false => self.aof.ask_synced(ticket),
+            true => self.on_aof_synced(&[ticket], false, outgoing),
+            false => self.aof.request_sync(ticket),
         }
     }
 
-    /// The log's writer tells whether all is on the disk that came before these clients asked.
-    pub(crate) fn log_synced(&mut self, tickets: &[u64], is_synced: bool, outgoing: &mut Outgoing) {
+    /// Routes the AOF writer's answer to sync tickets.
+    pub(crate) fn on_aof_synced(&mut self, tickets: &[u64], is_synced: bool, outgoing: &mut Outgoing) {
         for ticket in tickets {
             if *ticket == OWN_STREAM {
                 if is_synced && let Some(offset) = self.aof.take_stream_offset() {
@@ -85,8 +83,8 @@ impl Controller {
         }
     }
 
-    /// There is no log any more that clients could wait for.
-    pub(crate) fn end_waits_for_log(&mut self, outgoing: &mut Outgoing) {
+    /// Fails the waits for the local disk when the AOF is turned off.
+    pub(crate) fn fail_aof_waits(&mut self, outgoing: &mut Outgoing) {
         let asked = std::mem::take(&mut self.replication_driver.disk_waits).into_iter().filter(|(_, wait)| wait.own);
         let waiting = self.replication.waits_for_own_disk();
         for client in asked.map(|(client, _)| client).chain(waiting) {
@@ -94,14 +92,12 @@ impl Controller {
         }
     }
 
-    /// Answers a client that has waited.
-    pub(crate) fn waited(&mut self, ticket: u64, reply: &str, outgoing: &mut Outgoing) {
+    pub(crate) fn reply_to_wait(&mut self, ticket: u64, reply: &str, outgoing: &mut Outgoing) {
         if let Some(requester) = self.replication_driver.waiting.remove(&ticket) {
             requester.reply(reply, outgoing);
         }
     }
 
-    /// All that the client wrote has been logged.
     pub(crate) fn wait_for_replicas(
         &mut self,
         client: ClientId,
@@ -115,7 +111,7 @@ impl Controller {
         }
     }
 
-    /// Answers a client that is not to wait for replicas any more: with this error, or with how many have what it wrote.
+    /// Unblocks a waiting client with `error`, or with the current count.
     pub(crate) fn end_wait(&mut self, client: ClientId, error: Option<Error>, outgoing: &mut Outgoing) {
         if let Some(wait) = self.replication_driver.disk_waits.get_mut(&client.0) {
             (wait.own, wait.replicas) = (false, 0);
@@ -129,8 +125,8 @@ impl Controller {
         }
     }
 
-    /// The client is gone that waited.
-    pub(crate) fn wait_no_more(&mut self, client: ClientId) {
+    /// Forgets a waiting client that has disconnected.
+    pub(crate) fn cancel_wait(&mut self, client: ClientId) {
         self.replication_driver.disk_waits.remove(&client.0);
         self.replication_driver.waiting.remove(&client.0);
         self.replication.wait_no_more(client.0);
@@ -139,7 +135,7 @@ impl Controller {
     /// Queues a data core's request to confirm replies under `policy`.
     pub(crate) fn confirm(&mut self, core: ThreadId, ticket: u64, policy: AckPolicy, outgoing: &mut Outgoing) {
         let now = now();
-        if self.part.as_mut().is_some_and(|part| part.cluster.want_lease(now)) {
+        if self.cluster.as_mut().is_some_and(|driver| driver.cluster.want_lease(now)) {
             self.with_cluster(outgoing, |cluster| cluster.renew_lease_now(now));
         }
         let (batches, timeout) = (self.replication.received_batches(), self.config.number("ack-timeout"));
@@ -148,10 +144,10 @@ impl Controller {
 
     /// Answers the confirmation requests that are satisfied or have timed out.
     pub(crate) fn answer_confirmations(&mut self, outgoing: &mut Outgoing) {
-        self.ask_replicas_and_disk(outgoing);
+        self.request_acks(outgoing);
         if self.confirmer.awaits_acks() {
             let now = now();
-            let lease = self.part.as_mut().map_or(Tenure::Unleased, |part| part.cluster.tenure(now));
+            let lease = self.cluster.as_mut().map_or(Tenure::Unleased, |driver| driver.cluster.tenure(now));
             let lease = if self.replication.is_replica() { Tenure::Lost } else { lease };
             let acks = |offset| self.replication.count_acks(offset, lease != Tenure::Unleased);
             self.confirmer.answer(lease, acks, now.mono_ms, outgoing);
@@ -159,7 +155,7 @@ impl Controller {
     }
 
     /// Requests acknowledgements and an fsync for the confirmation requests whose batches are now sequenced.
-    pub(crate) fn ask_replicas_and_disk(&mut self, outgoing: &mut Outgoing) {
+    pub(crate) fn request_acks(&mut self, outgoing: &mut Outgoing) {
         let mut needs_sync = false;
         while let Some(policy) = self.confirmer.next_sequenced(self.aof.recorded()) {
             let mut offset = 0;
@@ -170,7 +166,7 @@ impl Controller {
             needs_sync |= policy.disk;
         }
         if needs_sync {
-            self.aof.ask_synced(self.confirmer.next_sync_ticket());
+            self.aof.request_sync(self.confirmer.next_sync_ticket());
         }
     }
 }

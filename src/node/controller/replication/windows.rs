@@ -1,4 +1,4 @@
-//! Windows of a stream of commands on their way to the cores that execute them, and back.
+//! Distributes windows of replicated or loaded commands to the data cores.
 
 use crate::base::ids::QueryId;
 use crate::contract::log::Share;
@@ -11,7 +11,6 @@ use crate::node::controller::{Controller, FOR_SLOTS};
 use crate::replication::stream_splitter::{Target, Window};
 
 impl Controller {
-    /// Spreads a window over the cores it concerns.
     pub(crate) fn apply(&mut self, number: u64, window: Window, outgoing: &mut Outgoing) {
         let mut messages = spread(number, window, self.cores.count());
         let replication = &mut self.replication;
@@ -23,7 +22,6 @@ impl Controller {
         self.windows.send(number, messages, outgoing);
     }
 
-    /// A core has executed its part of a window.
     pub(crate) fn applied(&mut self, batch: &ApplyBatch, outgoing: &mut Outgoing) {
         if batch.window & FOR_SLOTS != 0 {
             return self.import_applied(batch.window, outgoing);
@@ -31,14 +29,14 @@ impl Controller {
         if self.windows.complete(batch.window) {
             if batch.window & FROM_DISK != 0 {
                 self.loading.window_applied(batch.window);
-                return self.look_after_loading(outgoing);
+                return self.poll_load(outgoing);
             }
             self.with_replication(outgoing, |replication| replication.applied(batch.window));
         }
     }
 }
 
-/// The messages by which `cores` data cores execute window `number`.
+/// Splits a window into one message per core that it concerns.
 pub(crate) fn spread(number: u64, window: Window, cores: usize) -> Vec<(ThreadId, Message)> {
     let fresh = || ApplyBatch { window: number, stream: window.stream.clone(), ..ApplyBatch::default() };
     if window.together {
@@ -65,8 +63,8 @@ pub(crate) fn spread(number: u64, window: Window, cores: usize) -> Vec<(ThreadId
     messages.filter_map(|(core, batch)| Some((ThreadId(core as u16), Message::Apply(batch?)))).collect()
 }
 
-/// Makes the messages of window `number` a round, so that the node's own log has its commands in their order. None: one core
-/// executes them with all stores.
+/// Makes the messages one round, so that this node's log keeps their order. Returns `None` for a window that locks all
+/// shards.
 pub(crate) fn make_round(number: u64, messages: &mut [(ThreadId, Message)]) -> Option<Share> {
     let share = Share { sender: ThreadId::BUS.0, round: number, of: messages.len() as u32 };
     for (_, message) in messages {

@@ -7,15 +7,14 @@ use crate::cores::bus::driver::Signal;
 use crate::node::controller::requester::Requester;
 use crate::resp::Error;
 
-/// Milliseconds for which a node that saves nothing waits for writes that are under way: a script may never end.
-pub const WRITES_PATIENCE_MS: u64 = 500;
+/// How long a shutdown without a save waits for in-flight writes: a script may never finish.
+pub const DRAIN_TIMEOUT_MS: u64 = 500;
 
-/// How it is to end.
+/// The flags of SHUTDOWN, `shutdown-on-sigint` or `shutdown-on-sigterm`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ShutdownOptions {
-    /// With a snapshot.
     pub save: bool,
-    /// Without one, whatever was asked for before.
+    /// Overrides `save` in an earlier request.
     pub nosave: bool,
     /// Without waiting for replicas.
     pub now: bool,
@@ -27,29 +26,24 @@ pub struct ShutdownOptions {
     pub failover: bool,
 }
 
-/// What an end waits for.
+/// What a shutdown is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
-    /// A replica that takes over.
     Failover,
-    /// Replicas that lack something.
     Replicas,
-    /// Writes that are under way, until this time if nothing is saved.
+    /// In-flight writes. The deadline applies only without a save.
     Writes(u64),
-    /// The last snapshot.
     Snapshot,
-    /// The log. There is no way back from here.
+    /// The AOF to close. The shutdown can no longer be aborted.
     Log,
 }
 
-/// An end that was asked for and has not come yet.
-struct Ending {
+struct Attempt {
     options: ShutdownOptions,
-    /// When replicas have had their time.
+    /// When to stop waiting for replicas.
     deadline: u64,
     stage: Stage,
     step_down: StepDown,
-    /// The commands that asked for it.
     commands: Vec<Requester>,
 }
 
@@ -66,7 +60,7 @@ pub enum ShutdownStep {
 /// The shutdown in progress, if any, and a signal that has not started one yet.
 #[derive(Default)]
 pub struct Shutdown {
-    attempt: Option<Ending>,
+    attempt: Option<Attempt>,
     signal: Option<Signal>,
     defers_signals: bool,
 }
@@ -120,7 +114,7 @@ impl Shutdown {
     pub fn request(&mut self, options: ShutdownOptions, requester: Option<Requester>, now: u64) -> ShutdownStep {
         let Some(attempt) = &mut self.attempt else {
             let (step_down, commands) = (StepDown::default(), requester.into_iter().collect());
-            self.attempt = Some(Ending { options, deadline: now, stage: Stage::Failover, step_down, commands });
+            self.attempt = Some(Attempt { options, deadline: now, stage: Stage::Failover, step_down, commands });
             return ShutdownStep::StepDown;
         };
         attempt.commands.extend(requester);

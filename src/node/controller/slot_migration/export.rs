@@ -1,7 +1,7 @@
-//! The source's side of a move. One at a time: the cores have one snapshot each.
+//! The source of a slot migration. Exports run one at a time, because a core runs one snapshot at a time.
 //!
-//! The slots' changes since the snapshot are found in the merged log of all cores, and wait here until the snapshot has left.
-//! What waits is bounded by `client-output-buffer-limit replica`; a move that comes to that fails.
+//! Changes after the cut are taken from the sequenced log and buffered until the snapshot is sent. An export fails if that
+//! buffer exceeds `client-output-buffer-limit replica`.
 
 mod changes;
 pub(super) mod state;
@@ -19,23 +19,20 @@ use crate::replication::LinkId;
 use crate::slot::set::SlotSet;
 use state::{Export, Stage, TargetEvent};
 
-/// Something that has been done for an export.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ExportStep {
-    /// The disk has which slots the target may take. If it could not be written, the grant is refused.
+    /// The offer is in nodes.conf. If the write failed, the grant is refused later.
     Offered,
 
-    /// They are in the log, too.
+    /// Writes to the slots are paused, and earlier ones are sequenced.
     Drained,
 }
 
 impl SlotMigrations {
-    /// Returns whether a snapshot of slots is wanted or under way.
     pub(crate) fn is_exporting_snapshot(&self) -> bool {
         self.exports.front().is_some_and(|export| export.stage() == Stage::Snapshotting)
     }
 
-    /// Returns the slots that the snapshot with this number is of.
     pub(crate) fn slots_of_snapshot(&self, number: u64) -> Option<std::sync::Arc<SlotSet>> {
         let export = self.exports.front()?;
         (export.number() == number).then(|| export.job.slots.clone())
@@ -57,14 +54,13 @@ impl Controller {
         result.is_some_and(|result| result.map_err(|reason| self.end_export("failed", &reason, outgoing)).is_ok())
     }
 
-    /// Something is next in the one order of all cores.
     pub(crate) fn record_for_export(&mut self, batch: &LogBatch, outgoing: &mut Outgoing) {
         if self.slot_migrations.exports.front().is_none_or(|export| export.number() == 0) {
             return;
         }
         let (mut start, cores, registry) = (0, self.cores.count(), self.registry);
-        for part in &batch.parts {
-            match *part {
+        for entry in &batch.parts {
+            match *entry {
                 LogPart::Commands { db, to, end } => {
                     let commands = &batch.bytes[std::mem::replace(&mut start, end)..end];
                     if to != Audience::Disk
@@ -92,7 +88,6 @@ impl Controller {
         self.feed_export(outgoing);
     }
 
-    /// Does what has become possible.
     pub(crate) fn advance_exports(&mut self, outgoing: &mut Outgoing) {
         match self.slot_migrations.exports.front().map(|export| export.stage()) {
             Some(Stage::Queued) => self.connect_export(outgoing),
@@ -103,14 +98,14 @@ impl Controller {
     }
 
     fn connect_export(&mut self, outgoing: &mut Outgoing) {
-        let (Some(part), Some(export)) = (&self.part, self.slot_migrations.exports.front_mut()) else { return };
-        let (host, port) = match part.cluster.target_of(&export.job.slots, export.job.target) {
+        let (Some(driver), Some(export)) = (&self.cluster, self.slot_migrations.exports.front_mut()) else { return };
+        let (host, port) = match driver.cluster.target_of(&export.job.slots, export.job.target) {
             Ok(address) => address,
             Err(reason) => return self.end_export("failed", &reason, outgoing),
         };
         let link = self.replication.new_link();
         export.connect(link);
-        self.connect_for_slots(link, host, port, outgoing);
+        self.connect_stream(link, host, port, outgoing);
     }
 
     pub(crate) fn export_received(&mut self, link: LinkId, bytes: &[u8], outgoing: &mut Outgoing) {
@@ -129,9 +124,9 @@ impl Controller {
         }
     }
 
-    /// Begins the snapshot if no other is being made and the cores log.
+    /// Starts the snapshot once no other is running and the cores are logging.
     fn begin_export_snapshot(&mut self, outgoing: &mut Outgoing) {
-        if self.snapshot_is_made() || !self.replication.logs_for_slots() {
+        if self.is_snapshotting() || !self.replication.logs_for_slots() {
             return;
         }
         let (cores, hasher, waker) = (self.cores.count(), self.hasher, self.waker.try_clone());
@@ -149,7 +144,7 @@ impl Controller {
         });
     }
 
-    pub(crate) fn look_after_export(&mut self, outgoing: &mut Outgoing) {
+    pub(crate) fn poll_export(&mut self, outgoing: &mut Outgoing) {
         if self.try_export(outgoing, |export, _| export.poll_rewriter()) {
             self.feed_export(outgoing);
         }
@@ -162,16 +157,15 @@ impl Controller {
         }
     }
 
-    /// Notes on the disk, while the target catches up, that it may take the slots.
+    /// Persists the offer while the target catches up.
     fn offer_slots(&mut self, outgoing: &mut Outgoing) {
-        let (Some(part), Some(export)) = (&mut self.part, self.slot_migrations.exports.front()) else { return };
-        match part.cluster.offer(&export.job.slots, export.job.target, now()) {
-            Ok(actions) => self.act(actions, Then::Export(export.number(), ExportStep::Offered), outgoing),
+        let (Some(driver), Some(export)) = (&mut self.cluster, self.slot_migrations.exports.front()) else { return };
+        match driver.cluster.offer(&export.job.slots, export.job.target, now()) {
+            Ok(actions) => self.queue_actions(actions, Then::Export(export.number(), ExportStep::Offered), outgoing),
             Err(reason) => self.end_export("failed", &reason, outgoing),
         }
     }
 
-    /// Goes on with the export of this number, if it is still under way.
     pub(crate) fn export_step(&mut self, number: u64, step: ExportStep, outgoing: &mut Outgoing) {
         let Some(export) = self.export().filter(|export| export.number() == number) else { return };
         match step {
@@ -183,11 +177,10 @@ impl Controller {
         }
     }
 
-    /// Has writes to the slots wait when the target lacks little.
     fn pause_for_export(&mut self, outgoing: &mut Outgoing) {
-        let is_free = !self.pause.is_wanted() && !self.shutdown.is_active();
+        let is_free = !self.pause.is_active() && !self.shutdown.is_active();
         let max_lag = self.config.number("slot-migration-max-failover-repl-bytes");
-        let known = self.part.as_ref().map_or(Ok(()), |part| part.cluster.check_offer(now()));
+        let known = self.cluster.as_ref().map_or(Ok(()), |driver| driver.cluster.check_offer(now()));
         let Some(export) = self.slot_migrations.exports.front_mut() else { return };
         match known {
             Err(error) if export.is_offer_overdue() => self.end_export("failed", &error.to_string(), outgoing),
@@ -196,18 +189,19 @@ impl Controller {
         }
     }
 
-    /// The target has everything, and asks for the slots.
     fn grant_slots(&mut self, outgoing: &mut Outgoing) {
-        let (Some(part), Some(export)) = (&mut self.part, self.slot_migrations.exports.front_mut()) else { return };
-        if let Err(reason) = part.cluster.grant(export.job.target, now()) {
+        let (Some(driver), Some(export)) = (&mut self.cluster, self.slot_migrations.exports.front_mut()) else {
+            return;
+        };
+        if let Err(reason) = driver.cluster.grant(export.job.target, now()) {
             return self.end_export("failed", &reason, outgoing);
         }
         export.grant(outgoing);
     }
 
-    /// The slots that were granted are the target's, or served here again.
+    /// Finishes a granted export once the cluster knows who owns the slots.
     pub(crate) fn handed_over(&mut self, number: u64, moved: bool, outgoing: &mut Outgoing) {
-        let is_news = self.part.as_mut().is_some_and(|part| part.cluster.handover_noted(number));
+        let is_news = self.cluster.as_mut().is_some_and(|driver| driver.cluster.handover_noted(number));
         if !is_news || self.export().is_none_or(|export| export.stage() != Stage::Granted) {
             return;
         }
@@ -218,22 +212,22 @@ impl Controller {
         self.advance_exports(outgoing);
     }
 
-    /// Lets the writes go on that wait for granted slots: the cores refuse them by now.
+    /// Unpauses writes to granted slots, which the cores reject by now.
     pub(crate) fn handover_is_late(&mut self, outgoing: &mut Outgoing) {
         if self.export().is_some_and(|export| export.stage() == Stage::Granted) {
             self.cores.broadcast(&Query::PauseSlots(None), outgoing);
         }
     }
 
-    /// Ends the move that is under way. Nothing but the grant needs to be taken back: the slots are here.
+    /// Finishes the current export. A failure loses nothing: the keys are still here.
     pub(crate) fn end_export(&mut self, state: &'static str, message: &str, outgoing: &mut Outgoing) {
         let Some(mut export) = self.slot_migrations.exports.pop_front() else { return };
 
-        if let Some(part) = &mut self.part {
-            part.cluster.withdraw();
+        if let Some(driver) = &mut self.cluster {
+            driver.cluster.withdraw();
         }
         export.close(&mut self.cores, outgoing);
-        self.remember_migration(export.job.clone(), state, message);
+        self.archive_migration(export.job.clone(), state, message);
         self.with_replication(outgoing, |replication| {
             replication.log_for_slots(false);
             if export.stage() == Stage::Snapshotting {
@@ -242,8 +236,8 @@ impl Controller {
         });
     }
 
-    /// Ends all moves: this node is no primary any more, or is about to end.
-    pub(crate) fn give_up_exports(&mut self, reason: &str, outgoing: &mut Outgoing) {
+    /// Fails the exports, up to one whose slots are already granted.
+    pub(crate) fn fail_exports(&mut self, reason: &str, outgoing: &mut Outgoing) {
         while self.slot_migrations.exports.front().is_some_and(|export| export.stage() != Stage::Granted) {
             self.end_export("failed", reason, outgoing);
         }

@@ -1,12 +1,12 @@
-//! The target's side of a move.
+//! The target of a slot migration.
 //!
-//! What comes is executed like a primary's stream, in windows, by the cores that own the slots; they log it for this node's
-//! replicas and disk as they log everything. Invariant: while an import is in the list, its slots are hidden on every core and
-//! named in the file of imports; it leaves the list when its slots are this node's, or nothing of them is here.
+//! Imported commands run in windows like a primary's stream, and are logged for this node's replicas and AOF. Invariant:
+//! while an import is listed, its slots are in the imports file, and hidden on every core until just before the claim. It is
+//! removed once this node owns the slots or has deleted their keys.
 
 pub(super) mod state;
 
-use super::{FOR_SLOTS, Job, read_ranges, say, seconds};
+use super::{FOR_SLOTS, Job, parse_ranges, seconds, syncslots};
 use crate::contract::topology::NodeId;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::replica_links::StreamCommand;
@@ -26,36 +26,34 @@ use crate::tls::Session;
 use state::{Import, Stage};
 use std::sync::Arc;
 
-/// Something that all data cores have done for an import.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ImportStep {
-    /// What was decided before it came is done.
+    /// Earlier control plane actions are done.
     Begun,
-    /// What came is in the log.
+    /// The imported commands are sequenced.
     Logged,
-    /// The keys can be seen.
+    /// The keys are visible.
     Revealed,
 }
 
-/// What ESTABLISH says.
-struct Wanted {
+struct Establish {
     source: NodeId,
     name: String,
     slots: SlotSet,
 }
 
-/// `ESTABLISH SOURCE id NAME name SLOTSRANGE first last ...`
-fn read_wanted(args: &[&[u8]]) -> Result<Wanted, Error> {
+/// Parses `ESTABLISH SOURCE id NAME name SLOTSRANGE first last ...`.
+fn parse_establish(args: &[&[u8]]) -> Result<Establish, Error> {
     let [establish, source, id, name, job, ranges, rest @ ..] = args else { return Err(Error::Syntax) };
-    let words: [(&[u8], &str); 4] =
+    let tokens: [(&[u8], &str); 4] =
         [(establish, "establish"), (source, "source"), (name, "name"), (ranges, "slotsrange")];
-    if words.iter().any(|(word, expected)| !word.eq_ignore_ascii_case(expected.as_bytes())) {
+    if tokens.iter().any(|(keyword, expected)| !keyword.eq_ignore_ascii_case(expected.as_bytes())) {
         return Err(Error::Syntax);
     }
-    let (slots, []) = read_ranges(rest)? else { return Err(Error::Syntax) };
+    let (slots, []) = parse_ranges(rest)? else { return Err(Error::Syntax) };
     let source = NodeId::parse(id).ok_or(Error::Syntax)?;
     let name = NodeId::parse(job).ok_or(Error::Syntax)?.to_string();
-    Ok(Wanted { source, name, slots })
+    Ok(Establish { source, name, slots })
 }
 
 impl SlotMigrations {
@@ -86,30 +84,29 @@ impl SlotMigrations {
 }
 
 impl Controller {
-    /// A connection wants to send slots.
-    pub(crate) fn import_arrived(&mut self, handoff: ReplicaHandoff, outgoing: &mut Outgoing) {
+    pub(crate) fn accept_import(&mut self, handoff: ReplicaHandoff, outgoing: &mut Outgoing) {
         let ReplicaHandoff { addr, command, said, fd, tls, .. } = handoff;
         let Some(fd) = fd else { return };
         let session = tls.and_then(|tls| tls.downcast::<Session>().ok());
         let args: Vec<&[u8]> = command.iter().skip(2).map(Vec::as_slice).collect();
-        let Wanted { source, name, slots } = match self.check_import(&args) {
-            Ok(wanted) => wanted,
+        let Establish { source, name, slots } = match self.check_import(&args) {
+            Ok(request) => request,
             Err(error) => {
                 log::warn!("Slots from {addr} are refused: {error}");
                 return refuse(fd, session, &error.to_string());
             }
         };
         let link = self.replication.new_link();
-        let Some(part) = &mut self.part else { return };
-        part.cluster.expect_slots(&slots);
-        let target = part.cluster.my_id();
+        let Some(driver) = &mut self.cluster else { return };
+        driver.cluster.expect_slots(&slots);
+        let target = driver.cluster.my_id();
 
         let task = self.slot_migrations.requested(&slots, source);
         let job = Job { task, ..Job::new(name, false, slots, source, target) };
         let number = self.slot_migrations.add_import(job, Some(link), &said);
         outgoing.streams.push(StreamCommand::Adopt(link, fd, true, session));
-        // Slots that were lost just now may be among those whose keys are yet to be deleted for that.
-        self.act(Vec::new(), Then::Import(number, ImportStep::Begun), outgoing);
+        // Queued actions may still delete these slots, if this node has just lost them.
+        self.queue_actions(Vec::new(), Then::Import(number, ImportStep::Begun), outgoing);
     }
 
     fn prepare_import(&mut self, number: u64, outgoing: &mut Outgoing) {
@@ -121,22 +118,22 @@ impl Controller {
         self.drop_lost_slots(slots.iter(), outgoing);
     }
 
-    fn check_import(&self, args: &[&[u8]]) -> Result<Wanted, Error> {
+    fn check_import(&self, args: &[&[u8]]) -> Result<Establish, Error> {
         let refuse = |reason: &str| Error::new(format!("ERR {reason}"));
-        let wanted = read_wanted(args)?;
-        let part = self.part.as_ref().ok_or_else(|| refuse("This instance has cluster support disabled"))?;
-        part.cluster.may_come_from(&wanted.slots, wanted.source).map_err(refuse)?;
-        if self.slot_migrations.has_job(&wanted.slots) {
+        let request = parse_establish(args)?;
+        let driver = self.cluster.as_ref().ok_or_else(|| refuse("This instance has cluster support disabled"))?;
+        driver.cluster.may_come_from(&request.slots, request.source).map_err(refuse)?;
+        if self.slot_migrations.has_job(&request.slots) {
             return Err(refuse("a slot is being moved already"));
         }
-        let has_trouble = self.rdb.snapshots_fail(&self.config) || self.aof.error().is_some();
+        let has_trouble = self.rdb.blocks_writes(&self.config) || self.aof.error().is_some();
         if self.loading.is_loading() || self.loading.is_reloading() || self.shutdown.is_active() || has_trouble {
             return Err(refuse("this node is not ready for slots"));
         }
-        Ok(wanted)
+        Ok(request)
     }
 
-    /// Has the cores hide the slots that are coming, and show all others.
+    /// Broadcasts the set of hidden slots.
     pub(super) fn hide_imports(&mut self, then: Then, outgoing: &mut Outgoing) {
         let hidden = |import: &&Import| !import.is_revealed();
         let imports = self.slot_migrations.imports.iter().filter(hidden);
@@ -145,10 +142,10 @@ impl Controller {
         self.cores.ask_all(&Query::Store(StoreQuery::HideSlots(slots)), then, outgoing);
     }
 
-    /// Goes on with imports of whose slots nothing is here any more.
-    pub(super) fn look_after_imports(&mut self, outgoing: &mut Outgoing) {
-        // Clients that were sent here with the slots would hear CLUSTERDOWN.
-        let may_begin = !self.part.as_ref().is_some_and(|part| part.cluster.is_joining());
+    /// Advances the imports whose slots have been emptied.
+    pub(super) fn advance_imports(&mut self, outgoing: &mut Outgoing) {
+        // Clients redirected to a joining node would get CLUSTERDOWN.
+        let may_begin = !self.cluster.as_ref().is_some_and(|driver| driver.cluster.is_joining());
         let lost = &self.slot_migrations.lost;
         let is_clean = |import: &Import| import.awaits_deletion(may_begin) && !lost.overlaps(&import.job.slots);
         for number in self.slot_migrations.imports_where(is_clean) {
@@ -163,14 +160,14 @@ impl Controller {
         }
     }
 
-    /// All data cores have done something for an import; `sum`: how many of them may have lost keys that were hidden.
+    /// Advances an import. `sum` counts the cores that may have lost hidden keys.
     pub(crate) fn import_step(&mut self, number: u64, step: ImportStep, sum: u64, outgoing: &mut Outgoing) {
         let Some(import) = self.slot_migrations.import(number) else { return };
         match (import.stage(), step) {
             (Stage::Arriving, ImportStep::Begun) => self.prepare_import(number, outgoing),
-            (Stage::Levelling, ImportStep::Logged) => self.level_replicas(number, outgoing),
+            (Stage::Syncing, ImportStep::Logged) => self.sync_import_to_replicas(number, outgoing),
             (Stage::Revealing, ImportStep::Revealed) if sum > 0 => {
-                self.give_up_imports("all keys of this node were deleted", outgoing);
+                self.fail_imports("all keys of this node were deleted", outgoing);
             }
             (Stage::Revealing, ImportStep::Revealed) => import.request_failover(outgoing),
             _ => {}
@@ -182,7 +179,7 @@ impl Controller {
         while let Some(import) = self.slot_migrations.imports.iter_mut().find(|import| import.number() == number) {
             match import.next_window(self.registry, &self.owners) {
                 Ok(None) => return import.apply_backpressure(outgoing),
-                Ok(Some(window)) if window.together => self.source_said(number, &window, outgoing),
+                Ok(Some(window)) if window.together => self.on_control_message(number, &window, outgoing),
                 Ok(Some(window)) => {
                     self.slot_migrations.last += 1;
                     let id = self.slot_migrations.last | FOR_SLOTS;
@@ -193,7 +190,6 @@ impl Controller {
         }
     }
 
-    /// A core has executed its part of a window.
     pub(crate) fn import_applied(&mut self, window: u64, outgoing: &mut Outgoing) {
         let Some(import) = self.slot_migrations.import_of_window(window) else { return };
         if !import.windows().complete(window) {
@@ -207,7 +203,6 @@ impl Controller {
         }
     }
 
-    /// A core could not execute a command of this window.
     pub(crate) fn import_refused(&mut self, window: u64, name: &str, error: &Error, outgoing: &mut Outgoing) {
         if let Some(number) = self.slot_migrations.import_of_window(window).map(|import| import.number()) {
             let reason = match error {
@@ -219,19 +214,19 @@ impl Controller {
         }
     }
 
-    /// Something that is not for the cores: all that came before is done.
-    fn source_said(&mut self, number: u64, window: &Window, outgoing: &mut Outgoing) {
-        let words: Vec<&[u8]> = window.spans.iter().map(|span| span.of(&window.stream)).collect();
+    /// Handles a control message. All earlier commands have been applied.
+    fn on_control_message(&mut self, number: u64, window: &Window, outgoing: &mut Outgoing) {
+        let tokens: Vec<&[u8]> = window.spans.iter().map(|span| span.of(&window.stream)).collect();
         let Some(import) = self.slot_migrations.import(number) else { return };
-        let word = match words.as_slice() {
-            [cluster, syncslots, word] if is_syncslots(&[cluster, syncslots]) => word.to_ascii_uppercase(),
+        let keyword = match tokens.as_slice() {
+            [cluster, syncslots, keyword] if is_syncslots(&[cluster, syncslots]) => keyword.to_ascii_uppercase(),
             _ => {
-                let name = shown(words.first().copied().unwrap_or_default());
+                let name = shown(tokens.first().copied().unwrap_or_default());
                 let reason = format!("the command '{name}' is unsupported or uses keys outside the migrating slots");
                 return self.fail_import(number, &reason, outgoing);
             }
         };
-        match (import.stage(), word.as_slice()) {
+        match (import.stage(), keyword.as_slice()) {
             (stage, b"ACK") => {
                 import.job.acked = seconds();
                 if stage == Stage::WaitingForAck {
@@ -239,7 +234,7 @@ impl Controller {
                 }
             }
             (Stage::ReceivingSnapshot, b"SNAPSHOT-EOF") => {
-                import.enter(Stage::Levelling);
+                import.enter(Stage::Syncing);
                 self.cores.drain(&[], Then::Import(number, ImportStep::Logged), outgoing);
             }
             (Stage::WaitingForPaused, b"PAUSED") => self.source_paused(number, outgoing),
@@ -248,59 +243,56 @@ impl Controller {
         }
     }
 
-    /// Goes on when all has come. What the source has confirmed under an `ack-policy` must be as safe here as it was there.
+    /// Handles the end of the changes. Writes confirmed under an `ack-policy` must first be as durable here as on the
+    /// source.
     fn source_paused(&mut self, number: u64, outgoing: &mut Outgoing) {
         let Some(import) = self.slot_migrations.import(number) else { return };
         import.on_source_paused();
-        match self.part.as_ref().is_some_and(|part| part.cluster.is_strict(import.job.source)) {
+        match self.cluster.as_ref().is_some_and(|driver| driver.cluster.is_strict(import.job.source)) {
             true => self.cores.drain(&[], Then::Import(number, ImportStep::Logged), outgoing),
-            false => self.import_is_level(number, outgoing),
+            false => self.on_import_durable(number, outgoing),
         }
     }
 
-    /// What came is as safe as can be: the source may stop writes when it likes, or grant the slots if it has.
-    pub(crate) fn import_is_level(&mut self, number: u64, outgoing: &mut Outgoing) {
+    pub(crate) fn on_import_durable(&mut self, number: u64, outgoing: &mut Outgoing) {
         match self.slot_migrations.import(number).and_then(Import::on_durable) {
             Some(Stage::Revealing) => self.hide_imports(Then::Import(number, ImportStep::Revealed), outgoing),
-            Some(_) => self.part.iter_mut().for_each(ClusterDriver::prepare_save),
+            Some(_) => self.cluster.iter_mut().for_each(ClusterDriver::prepare_save),
             None => {}
         }
     }
 
-    /// Has the sources stop writes for whose slots the disk is ready.
+    /// Asks the sources to pause writes once nodes.conf is ready for a fast save.
     pub(crate) fn request_pauses(&mut self, outgoing: &mut Outgoing) {
         let ready = self.slot_migrations.imports.iter_mut().filter(|import| import.stage() == Stage::PreparingClaim);
-        for import in ready.filter(|_| !self.part.as_ref().is_some_and(ClusterDriver::prepares_save)) {
+        for import in ready.filter(|_| !self.cluster.as_ref().is_some_and(ClusterDriver::prepares_save)) {
             import.enter(Stage::WaitingForPaused);
-            import.send(say(&[b"REQUEST-PAUSE"]), outgoing);
+            import.send(syncslots(&[b"REQUEST-PAUSE"]), outgoing);
         }
     }
 
-    /// The source has granted the slots: they are this node's from now on.
     fn take_slots(&mut self, number: u64, outgoing: &mut Outgoing) {
-        let (Some(part), Some(import)) = (&mut self.part, self.slot_migrations.import(number)) else { return };
-        let actions = match import.claim(&mut part.cluster, now()) {
+        let (Some(driver), Some(import)) = (&mut self.cluster, self.slot_migrations.import(number)) else { return };
+        let actions = match import.claim(&mut driver.cluster, now()) {
             Ok(Some(actions)) => actions,
             Ok(None) => return,
             Err(reason) => return self.fail_import(number, &reason, outgoing),
         };
         let Some(import) = self.slot_migrations.remove_import(number) else { return };
         self.slot_migrations.arrived.push_back(import.job.clone());
-        // The link is closed afterwards: that takes a while, and the source's clients wait.
-        self.act(actions, Then::Arrived(import.link()), outgoing);
+        // Close the link afterwards: that is slow, and the source's clients are waiting.
+        self.queue_actions(actions, Then::Arrived(import.link()), outgoing);
     }
 
-    /// Tries again to take the slots that were granted.
     pub(crate) fn take_granted_slots(&mut self, outgoing: &mut Outgoing) {
         for number in self.slot_migrations.imports_where(|import| import.stage() == Stage::Granted) {
             self.take_slots(number, outgoing);
         }
     }
 
-    /// The slots of the first import that has arrived are served.
-    pub(crate) fn slots_arrived(&mut self) {
+    pub(crate) fn complete_import(&mut self) {
         if let Some(job) = self.slot_migrations.arrived.pop_front() {
-            self.remember_migration(job, "success", "");
+            self.archive_migration(job, "success", "");
         }
         self.imports_changed();
     }
@@ -308,23 +300,23 @@ impl Controller {
     /// Deletes the keys of `slots`, in batches.
     pub(crate) fn drop_lost_slots(&mut self, slots: impl IntoIterator<Item = Slot>, outgoing: &mut Outgoing) {
         let limit = self.slot_migrations.lost.add(slots);
-        self.drop_some_lost(limit, outgoing);
+        self.delete_slot_batch(limit, outgoing);
     }
 
     pub(crate) fn lost_slots_dropped(&mut self, outgoing: &mut Outgoing) {
-        self.emptied(outgoing);
+        self.on_deletion_done(outgoing);
         self.slot_migrations.lost.batch_done();
         self.drop_lost_slots([], outgoing);
-        self.look_after_imports(outgoing);
+        self.advance_imports(outgoing);
     }
 
     /// Sends all queued deletions at once if one of their slots is needed again, so that they precede the next message.
     pub(crate) fn finish_lost_slots(&mut self, is_needed: impl Fn(Slot) -> bool, outgoing: &mut Outgoing) {
-        self.drop_some_lost(self.slot_migrations.lost.has_queued(is_needed).then_some(usize::MAX), outgoing);
+        self.delete_slot_batch(self.slot_migrations.lost.has_queued(is_needed).then_some(usize::MAX), outgoing);
     }
 
-    fn drop_some_lost(&mut self, limit: Option<usize>, outgoing: &mut Outgoing) {
-        let is_replica = self.part.as_ref().is_some_and(|part| part.cluster.is_replica());
+    fn delete_slot_batch(&mut self, limit: Option<usize>, outgoing: &mut Outgoing) {
+        let is_replica = self.cluster.as_ref().is_some_and(|driver| driver.cluster.is_replica());
         if let Some(slots) = limit.and_then(|limit| self.slot_migrations.lost.next_batch(limit, is_replica)) {
             self.full_sync.delete(
                 StoreQuery::DropSlots(slots.into()),
@@ -335,7 +327,6 @@ impl Controller {
         }
     }
 
-    /// Gives an import up, and deletes what came of it.
     pub(crate) fn fail_import(&mut self, number: u64, reason: &str, outgoing: &mut Outgoing) {
         let Some(import) = self.slot_migrations.import(number).filter(|import| import.stage() != Stage::CleaningUp)
         else {
@@ -360,42 +351,38 @@ impl Controller {
         self.clean_up_import(number, outgoing);
     }
 
-    /// Begins to delete when the cores have nothing of it to execute any more.
     fn clean_up_import(&mut self, number: u64, outgoing: &mut Outgoing) {
         if let Some(slots) = self.slot_migrations.import(number).and_then(Import::clean_up) {
             self.drop_lost_slots(slots.iter(), outgoing);
-            self.look_after_imports(outgoing);
+            self.advance_imports(outgoing);
         }
     }
 
-    /// Nothing of a failed import is here any more.
     fn forget_import(&mut self, number: u64, outgoing: &mut Outgoing) {
         let Some(import) = self.slot_migrations.remove_import(number) else { return };
         let message = import.job.message.clone();
-        self.remember_migration(import.job, "failed", &message);
-        // The file goes when the deletion has had time to get into the append-only log.
-        self.slot_migrations.is_file_old = true;
+        self.archive_migration(import.job, "failed", &message);
+        // Update the file on the next tick, when the deletion has had time to reach the AOF.
+        self.slot_migrations.is_file_stale = true;
         self.hide_imports(Then::Nothing, outgoing);
     }
 
-    /// Gives up all imports.
-    pub(crate) fn give_up_imports(&mut self, reason: &str, outgoing: &mut Outgoing) {
+    pub(crate) fn fail_imports(&mut self, reason: &str, outgoing: &mut Outgoing) {
         let numbers = self.slot_migrations.imports_where(|_| true);
         numbers.into_iter().for_each(|number| self.fail_import(number, reason, outgoing));
     }
 
-    /// Ends what takes too long, and shows sources that this node is there.
     pub(super) fn tick_imports(&mut self, outgoing: &mut Outgoing) {
         let (now, timeout) = (now().mono_ms, self.config.number::<u64>("repl-timeout") * 1000);
         outgoing.streams.extend(self.slot_migrations.rejections.expire(now));
-        let is_primary = self.part.as_ref().is_some_and(|part| !part.cluster.is_replica());
+        let is_primary = self.cluster.as_ref().is_some_and(|driver| !driver.cluster.is_replica());
         if !is_primary {
-            self.give_up_imports("this node is a replica now", outgoing);
+            self.fail_imports("this node is a replica now", outgoing);
         }
-        if std::mem::take(&mut self.slot_migrations.is_file_old) {
+        if std::mem::take(&mut self.slot_migrations.is_file_stale) {
             self.imports_changed();
         }
-        self.look_after_imports(outgoing);
+        self.advance_imports(outgoing);
         let mut late = Vec::new();
         let is_loading = self.loading.is_loading();
         for import in &mut self.slot_migrations.imports {
@@ -405,6 +392,6 @@ impl Controller {
     }
 }
 
-fn is_syncslots(words: &[&[u8]]) -> bool {
-    matches!(words, [cluster, syncslots, ..] if cluster.eq_ignore_ascii_case(b"CLUSTER") && syncslots.eq_ignore_ascii_case(b"SYNCSLOTS"))
+fn is_syncslots(tokens: &[&[u8]]) -> bool {
+    matches!(tokens, [cluster, syncslots, ..] if cluster.eq_ignore_ascii_case(b"CLUSTER") && syncslots.eq_ignore_ascii_case(b"SYNCSLOTS"))
 }

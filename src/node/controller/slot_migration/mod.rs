@@ -1,30 +1,28 @@
-//! Slots that move as a whole, to another node or from one: CLUSTER MIGRATESLOTS, GETSLOTMIGRATIONS, CANCELSLOTMIGRATIONS.
+//! Atomic slot migration: CLUSTER MIGRATESLOTS, GETSLOTMIGRATIONS and CANCELSLOTMIGRATIONS.
 //!
 //! ```text
-//!  source                                           target
+//!  source (`export`)                                target (`import`)
 //!  CLUSTER SYNCSLOTS ESTABLISH SOURCE NAME ..  ->
-//!                                              <-   +OK, when nothing of the slots is here
-//!  SYNCSLOTS ACK, the slots as commands,       ->   executes them; nobody sees the keys
+//!                                              <-   +OK, once the slots are empty
+//!  SYNCSLOTS ACK, the snapshot as commands,    ->   applies them to hidden slots
 //!  SYNCSLOTS SNAPSHOT-EOF
-//!  what has changed since                      <-   SYNCSLOTS REQUEST-PAUSE
-//!  few changes are left: writes are held,
-//!  SYNCSLOTS PAUSED                            ->
+//!  changes since the snapshot                  <-   SYNCSLOTS REQUEST-PAUSE
+//!  pauses writes, SYNCSLOTS PAUSED             ->
 //!                                              <-   SYNCSLOTS REQUEST-FAILOVER
-//!  SYNCSLOTS FAILOVER-GRANTED                  ->   takes the slots, tells all nodes
+//!  SYNCSLOTS FAILOVER-GRANTED                  ->   claims the slots and broadcasts that
 //! ```
 //!
-//! It is the protocol of Valkey 9. `export` is the source's side, `import` the target's. Who has the slots at which moment is
-//! decided in [`cluster::handover`](crate::cluster::handover), whose page says why no write is lost.
+//! This is the protocol of Valkey 9. The [control plane](crate::cluster) decides who owns the slots at each moment.
 //!
-//! A move that fails or is cancelled leaves nothing: the source has kept everything, and the target deletes what came. If the
-//! target ends in the midst of it, it finds the slots in a file beside nodes.conf when it starts again.
+//! After a failure or cancellation the source still has every key, and the target deletes its copy, if necessary after a
+//! restart.
 
+mod durability;
 mod export;
 mod import;
-mod level;
 mod lost;
+mod recovery;
 mod rejection;
-mod remains;
 mod request;
 
 use crate::cluster::handover::ASK_AFTER_MS;
@@ -50,32 +48,26 @@ pub(crate) use crate::contract::replica_info::FOR_SLOTS;
 pub(crate) use export::ExportStep;
 pub(crate) use import::ImportStep;
 
-/// Bytes of a command between the two ends.
-const LONGEST_WORD: u64 = 1024;
-/// Milliseconds between two signs of life.
-const ACK_EVERY: u64 = 1000;
+/// The size limit of an argument in a control message.
+const MAX_ARG_BYTES: u64 = 1024;
+const HEARTBEAT_MS: u64 = 1000;
 
-/// What the controller has for slots that move.
 #[derive(Default)]
 pub struct SlotMigrations {
-    /// Those that leave: the first is under way, the others wait for it.
+    /// The first export is running, and the others are queued.
     exports: VecDeque<Export>,
-    /// Those that come.
     imports: Vec<Import>,
-    /// Those whose slots have come, and are served when that has been written.
+    /// Claimed imports that wait for nodes.conf to be saved.
     arrived: VecDeque<Job>,
-    /// Those that were asked for.
     requests: Vec<Request>,
-    /// Those that are over, the latest last.
-    past: VecDeque<Job>,
+    /// Finished migrations, oldest first.
+    history: VecDeque<Job>,
     last: u64,
-    /// Those whose keys are to be deleted.
     lost: LostSlots,
     rejections: rejection::Rejections,
-    /// Whether this node copied another when last looked.
     was_replica: bool,
-    /// Whether the file of imports names some that are over.
-    is_file_old: bool,
+    /// Whether the imports file lists finished imports.
+    is_file_stale: bool,
 }
 
 /// The migration that a connection belongs to.
@@ -86,12 +78,10 @@ pub enum LinkOwner<'a> {
 }
 
 impl SlotMigrations {
-    /// Returns whether slots come.
     pub(crate) fn has_imports(&self) -> bool {
         !self.imports.is_empty()
     }
 
-    /// Returns whether no slots leave or come.
     pub(crate) fn is_idle(&self) -> bool {
         self.exports.is_empty() && self.imports.is_empty()
     }
@@ -102,14 +92,13 @@ impl SlotMigrations {
         export.or(import).or(self.requests.iter_mut().find(|request| request.link() == link).map(LinkOwner::Request))
     }
 
-    /// Returns whether one of `slots` leaves or comes.
+    /// Returns whether any of `slots` is migrating.
     fn has_job(&self, slots: &SlotSet) -> bool {
         let exports = self.exports.iter().map(|export| &export.job);
         exports.chain(self.imports.iter().map(|import| &import.job)).any(|job| job.slots.overlaps(slots))
     }
 
-    /// The slots that are coming, if any are.
-    pub(crate) fn slots_coming(&self) -> Option<SlotSet> {
+    pub(crate) fn importing_slots(&self) -> Option<SlotSet> {
         let slots: SlotSet = self.imports.iter().flat_map(|import| import.job.slots.iter()).collect();
         (!slots.is_empty()).then_some(slots)
     }
@@ -122,7 +111,7 @@ impl SlotMigrations {
     }
 }
 
-/// What is told of a move.
+/// The status of a migration, as reported to clients.
 #[derive(Clone, Debug)]
 pub struct Job {
     name: String,
@@ -136,9 +125,8 @@ pub struct Job {
     acked: u64,
     state: &'static str,
     message: String,
-    /// The name by which CLUSTER MIGRATION calls it, if that is another.
+    /// Its id in CLUSTER MIGRATION, if that differs from `name`.
     task: Option<String>,
-    /// For how long writes waited, in microseconds.
     paused_us: u64,
 }
 
@@ -219,25 +207,25 @@ fn encode(args: &[&[u8]]) -> Vec<u8> {
 }
 
 /// Encodes a CLUSTER SYNCSLOTS command.
-fn say(args: &[&[u8]]) -> Vec<u8> {
+fn syncslots(args: &[&[u8]]) -> Vec<u8> {
     encode(&[&[&b"CLUSTER"[..], b"SYNCSLOTS"], args].concat())
 }
 
-/// The command by which this node shows who it is, if it has a password.
-pub(super) fn auth_for_slots(config: &Config) -> Option<Vec<u8>> {
+/// Encodes AUTH, if `masterauth` is set.
+pub(super) fn auth_command(config: &Config) -> Option<Vec<u8>> {
     let (user, password) = (config.text("masteruser"), config.text("masterauth"));
     let user = Some(user).filter(|user| !user.is_empty());
-    let words: Vec<&[u8]> = [&b"AUTH"[..]].into_iter().chain(user).chain([password]).collect();
-    (!password.is_empty()).then(|| encode(&words))
+    let args: Vec<&[u8]> = [&b"AUTH"[..]].into_iter().chain(user).chain([password]).collect();
+    (!password.is_empty()).then(|| encode(&args))
 }
 
-/// Returns whether an argument is `word`. valkey-cli 9.1 sends the zero byte behind it, too, where C ends a text.
-fn is_word(arg: &[u8], word: &[u8]) -> bool {
-    arg.strip_suffix(b"\0").unwrap_or(arg).eq_ignore_ascii_case(word)
+/// Matches a keyword. valkey-cli 9.1 sends a trailing NUL byte.
+fn is_keyword(arg: &[u8], keyword: &[u8]) -> bool {
+    arg.strip_suffix(b"\0").unwrap_or(arg).eq_ignore_ascii_case(keyword)
 }
 
-/// Reads `first last ...` as far as there are numbers, and returns what follows.
-fn read_ranges<'a>(args: &'a [&'a [u8]]) -> Result<(SlotSet, &'a [&'a [u8]]), Error> {
+/// Parses `first last ...`, and returns the slots and the remaining arguments.
+fn parse_ranges<'a>(args: &'a [&'a [u8]]) -> Result<(SlotSet, &'a [&'a [u8]]), Error> {
     let slot = |text: &[u8]| {
         let number = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
         number.and_then(Slot::new).ok_or_else(|| Error::new("ERR Invalid or out of range slot"))
@@ -262,7 +250,7 @@ fn read_ranges<'a>(args: &'a [&'a [u8]]) -> Result<(SlotSet, &'a [&'a [u8]]), Er
 }
 
 impl Controller {
-    /// Executes a CLUSTER command about slots that move as a whole. Returns whether it is one.
+    /// Executes an atomic slot migration subcommand. Returns false for any other.
     pub(crate) fn slot_migration_command(
         &mut self,
         requester: Requester,
@@ -291,24 +279,26 @@ impl Controller {
         true
     }
 
-    /// Returns whether a CLUSTER command is SETSLOT for a slot that is being moved as a whole.
+    /// Returns whether the command is SETSLOT for a slot in an atomic migration.
     pub(crate) fn sets_moving_slot(&self, args: &[&[u8]]) -> bool {
         let [_, name, slot, ..] = args else { return false };
         let slot = std::str::from_utf8(slot).ok().and_then(|slot| Slot::new(slot.parse().ok()?));
-        is_word(name, b"setslot") && self.slot_migrations.has_job(&slot.into_iter().collect())
+        is_keyword(name, b"setslot") && self.slot_migrations.has_job(&slot.into_iter().collect())
     }
 
     /// `MIGRATESLOTS SLOTSRANGE first last [first last ...] NODE id [SLOTSRANGE ...]`
     fn migrate_slots<'a>(&mut self, mut args: &'a [&'a [u8]]) -> Result<(), Error> {
-        let Some(part) = &self.part else { return Err(Error::new("ERR This instance has cluster support disabled")) };
-        let (cluster, mut wanted) = (&part.cluster, Vec::<(SlotSet, NodeId)>::new());
-        while let [word, rest @ ..] = args {
-            if !is_word(word, b"slotsrange") {
+        let Some(driver) = &self.cluster else {
+            return Err(Error::new("ERR This instance has cluster support disabled"));
+        };
+        let (cluster, mut wanted) = (&driver.cluster, Vec::<(SlotSet, NodeId)>::new());
+        while let [arg, rest @ ..] = args {
+            if !is_keyword(arg, b"slotsrange") {
                 return Err(Error::Syntax);
             }
-            let (slots, rest) = read_ranges(rest)?;
-            let [word, id, rest @ ..] = rest else { return Err(Error::Syntax) };
-            if !is_word(word, b"node") {
+            let (slots, rest) = parse_ranges(rest)?;
+            let [arg, id, rest @ ..] = rest else { return Err(Error::Syntax) };
+            if !is_keyword(arg, b"node") {
                 return Err(Error::Syntax);
             }
             let unknown = || Error::new(format!("ERR Unknown node {}", String::from_utf8_lossy(id)));
@@ -329,36 +319,34 @@ impl Controller {
         Ok(())
     }
 
-    /// CANCELSLOTMIGRATIONS: those that leave.
     fn cancel_exports(&mut self, outgoing: &mut Outgoing) -> Result<(), Error> {
         if self.slot_migrations.exports.is_empty() {
             return Err(Error::new("ERR No slot migration is under way"));
         }
         self.slot_migrations.exports.truncate(1);
-        if self.part.as_ref().is_some_and(|part| part.cluster.hands_over()) {
+        if self.cluster.as_ref().is_some_and(|driver| driver.cluster.hands_over()) {
             // The other node may have the slots already.
-            let taken_back = self.part.as_mut().and_then(|part| part.cluster.take_back(now()));
+            let taken_back = self.cluster.as_mut().and_then(|driver| driver.cluster.take_back(now()));
             let Some(actions) = taken_back else {
                 let seconds = ASK_AFTER_MS / 1000;
                 let text = format!("ERR the slots are changing hands right now. Try again in {seconds} seconds.");
                 return Err(Error::new(text));
             };
-            self.act(actions, Then::Nothing, outgoing);
+            self.queue_actions(actions, Then::Nothing, outgoing);
             return Ok(());
         }
         self.end_export("cancelled", "cancelled by an operator", outgoing);
         Ok(())
     }
 
-    /// The regular work.
     pub(crate) fn tick_slot_migrations(&mut self, outgoing: &mut Outgoing) {
         self.tick_imports(outgoing);
-        let is_replica = self.part.as_ref().is_some_and(|part| part.cluster.is_replica());
+        let is_replica = self.cluster.as_ref().is_some_and(|driver| driver.cluster.is_replica());
         if is_replica {
-            self.give_up_exports("this node is a replica now", outgoing);
+            self.fail_exports("this node is a replica now", outgoing);
         }
         if !is_replica && self.slot_migrations.was_replica && !self.replication.is_replica() {
-            // Its primary may have been getting slots.
+            // The former primary may have been importing slots.
             self.cores.ask_all(&Query::Store(StoreQuery::PopulatedSlots), Then::Strays, outgoing);
         }
         self.slot_migrations.was_replica = is_replica || self.replication.is_replica();
@@ -368,8 +356,8 @@ impl Controller {
         self.advance_exports(outgoing);
     }
 
-    /// Notes what has become of a move.
-    fn remember_migration(&mut self, mut job: Job, state: &'static str, message: &str) {
+    /// Logs the outcome of a migration, and adds it to the history.
+    fn archive_migration(&mut self, mut job: Job, state: &'static str, message: &str) {
         job.enter(state);
         job.message = message.to_owned();
         let way = if job.is_export { "from" } else { "to" };
@@ -378,12 +366,11 @@ impl Controller {
             _ => log::warn!("Slots {} have not moved {way} this node (migration {}): {message}", job.slots, job.name),
         }
         let kept = self.config.number::<usize>("cluster-slot-migration-log-max-len");
-        let past = &mut self.slot_migrations.past;
-        past.push_back(job);
-        past.drain(..past.len().saturating_sub(kept));
+        let history = &mut self.slot_migrations.history;
+        history.push_back(job);
+        history.drain(..history.len().saturating_sub(kept));
     }
 
-    /// The file that has the slots that are coming.
     fn imports_file(&self) -> PathBuf {
         let name = String::from_utf8_lossy(self.config.text("cluster-config-file")).into_owned();
         self.config.dir().join(format!("{name}.imports"))
@@ -392,11 +379,11 @@ impl Controller {
 
 impl SlotMigrations {
     fn write(&self, reply: &mut Reply<'_>) {
-        reply.array(self.exports.len() + self.imports.len() + self.arrived.len() + self.past.len());
+        reply.array(self.exports.len() + self.imports.len() + self.arrived.len() + self.history.len());
         // The latest first.
         self.exports.iter().rev().for_each(|export| export.job.write(reply, export.waiting()));
         self.imports.iter().rev().for_each(|import| import.job.write(reply, 0));
-        self.past.iter().chain(&self.arrived).rev().for_each(|job| job.write(reply, 0));
+        self.history.iter().chain(&self.arrived).rev().for_each(|job| job.write(reply, 0));
     }
 }
 

@@ -11,9 +11,9 @@ use std::collections::VecDeque;
 const LINGER_MS: u64 = 2000;
 
 /// Characters of a reason that are sent. Even at four bytes each, they fit the source's limit for an argument.
-const LONGEST_REASON: usize = 250;
+const MAX_REASON_CHARS: usize = 250;
 
-const _: () = assert!(4 * LONGEST_REASON + "-ERR ".len() <= super::LONGEST_WORD as usize);
+const _: () = assert!(4 * MAX_REASON_CHARS + "-ERR ".len() <= super::MAX_ARG_BYTES as usize);
 
 /// Connections of failed imports, with the time at which each is closed.
 #[derive(Default)]
@@ -22,7 +22,7 @@ pub(super) struct Rejections(VecDeque<(LinkId, u64)>);
 impl Rejections {
     /// Sends `reason`. A source reads replies until the migration is established, and commands after that.
     pub(super) fn reject(&mut self, link: LinkId, reason: &str, is_established: bool, now: u64) -> [StreamCommand; 2] {
-        let reason: String = reason.chars().filter(|char| !char.is_control()).take(LONGEST_REASON).collect();
+        let reason: String = reason.chars().filter(|char| !char.is_control()).take(MAX_REASON_CHARS).collect();
         let error = format!("-ERR {reason}");
         let frame = if is_established { format!("*1\r\n${}\r\n{error}\r\n", error.len()) } else { error + "\r\n" };
         self.0.push_back((link, now + LINGER_MS));

@@ -1,9 +1,9 @@
-//! `CLUSTER MIGRATION`: moves of slots in the words of Redis 8.4, by which the target has them sent.
+//! Redis 8.4's `CLUSTER MIGRATION`, in which the target starts the migration.
 //!
-//! It asks the source for them as an operator would, with MIGRATESLOTS over a connection of its own. What comes of that is a
-//! move like any other; it is told under the name that the target's operator was given.
+//! The target sends MIGRATESLOTS to the source over a separate connection. The resulting import is reported under the task
+//! id that the operator received.
 
-use super::{Job, SlotMigrations, read_ranges};
+use super::{Job, SlotMigrations, parse_ranges};
 use crate::cluster::handover::LEASE_MS;
 use crate::contract::topology::NodeId;
 use crate::cores::bus::driver::Outgoing;
@@ -14,15 +14,14 @@ use crate::replication::LinkId;
 use crate::resp::{Error, Reply};
 use crate::slot::set::SlotSet;
 
-/// The longest answer that is read.
-const LONGEST_ANSWER: usize = 1024;
+const MAX_REPLY_BYTES: usize = 1024;
 
-/// Slots that were asked for and have not begun to come.
+/// A requested migration that the source has not started yet.
 pub struct Request {
     job: Job,
     link: LinkId,
     input: Vec<u8>,
-    /// Replies that are missing; none: the source has agreed.
+    /// Outstanding replies. At 0 the source has accepted.
     missing: usize,
     since: u64,
 }
@@ -51,7 +50,7 @@ impl Request {
             }
             self.missing = self.missing.saturating_sub(1);
         }
-        if self.input.len() > LONGEST_ANSWER {
+        if self.input.len() > MAX_REPLY_BYTES {
             return Err("the source talks nonsense".into());
         }
         if self.missing == 0 {
@@ -63,23 +62,22 @@ impl Request {
 }
 
 impl SlotMigrations {
-    /// Returns the name under which these slots were asked for. They come now.
+    /// Removes the request that an import fulfils, and returns its task id.
     pub(super) fn requested(&mut self, slots: &SlotSet, source: NodeId) -> Option<String> {
         let is_it = |request: &Request| *request.job.slots == *slots && request.job.source == source;
-        let place = self.requests.iter().position(is_it)?;
-        Some(self.requests.remove(place).job.name)
+        let index = self.requests.iter().position(is_it)?;
+        Some(self.requests.remove(index).job.name)
     }
 
     fn tasks(&self) -> impl Iterator<Item = &Job> {
         let requests = self.requests.iter().map(|request| &request.job);
         let exports = self.exports.iter().map(|export| &export.job);
         let imports = self.imports.iter().map(|import| &import.job);
-        requests.chain(exports).chain(imports).chain(self.past.iter().chain(&self.arrived).rev())
+        requests.chain(exports).chain(imports).chain(self.history.iter().chain(&self.arrived).rev())
     }
 }
 
 impl Job {
-    /// Returns the name by which Redis's words call it.
     fn task(&self) -> &str {
         self.task.as_ref().unwrap_or(&self.name)
     }
@@ -128,16 +126,16 @@ impl Controller {
         reply: &mut Reply<'_>,
         outgoing: &mut Outgoing,
     ) -> Result<(), Error> {
-        let [word, rest @ ..] = args else { return Err(Error::Syntax) };
+        let [keyword, rest @ ..] = args else { return Err(Error::Syntax) };
         let task = match rest {
             [] => None,
             [all] if all.eq_ignore_ascii_case(b"all") => None,
             [id, task] if id.eq_ignore_ascii_case(b"id") => Some(*task),
-            _ if word.eq_ignore_ascii_case(b"import") => None,
+            _ if keyword.eq_ignore_ascii_case(b"import") => None,
             _ => return Err(Error::Syntax),
         };
         let is_wanted = |job: &Job| task.is_none_or(|task| job.task().as_bytes() == task);
-        match word.to_ascii_lowercase().as_slice() {
+        match keyword.to_ascii_lowercase().as_slice() {
             b"import" => {
                 let name = self.request_slots(rest, outgoing)?;
                 reply.bulk(name.as_bytes());
@@ -166,42 +164,44 @@ impl Controller {
         Ok(())
     }
 
-    /// Asks the owner of these slots for them.
     fn request_slots(&mut self, ranges: &[&[u8]], outgoing: &mut Outgoing) -> Result<String, Error> {
         let refuse = |reason: &str| Error::new(format!("ERR {reason}"));
-        let (slots, []) = read_ranges(ranges)? else { return Err(Error::Syntax) };
-        let part = self.part.as_ref().ok_or_else(|| refuse("This instance has cluster support disabled"))?;
-        let owner = slots.iter().next().and_then(|slot| part.cluster.other_owner(slot));
+        let (slots, []) = parse_ranges(ranges)? else { return Err(Error::Syntax) };
+        let driver = self.cluster.as_ref().ok_or_else(|| refuse("This instance has cluster support disabled"))?;
+        let owner = slots.iter().next().and_then(|slot| driver.cluster.other_owner(slot));
         let source = owner.ok_or_else(|| refuse("the slots are not another node's"))?;
-        part.cluster.may_come_from(&slots, source).map_err(|_| refuse("the slots are not all of one other master"))?;
+        driver
+            .cluster
+            .may_come_from(&slots, source)
+            .map_err(|_| refuse("the slots are not all of one other master"))?;
         let (host, port) =
-            part.cluster.address_of(source).ok_or_else(|| refuse("the source's address is not known"))?;
+            driver.cluster.address_of(source).ok_or_else(|| refuse("the source's address is not known"))?;
         let is_asked = |request: &Request| request.job.slots.overlaps(&slots);
         if self.slot_migrations.has_job(&slots) || self.slot_migrations.requests.iter().any(is_asked) {
             return Err(refuse("a slot is being moved already"));
         }
-        let target = part.cluster.my_id();
+        let target = driver.cluster.my_id();
         let name = self.replication.new_name();
         let link = self.replication.new_link();
         let job = Job::new(name.clone(), false, slots, source, target);
         let since = now().mono_ms;
         self.slot_migrations.requests.push(Request { job, link, input: Vec::new(), missing: 1, since });
-        self.connect_for_slots(link, host, port, outgoing);
+        self.connect_stream(link, host, port, outgoing);
         Ok(name)
     }
 
     pub(crate) fn end_request(&mut self, link: LinkId, state: &'static str, message: &str, outgoing: &mut Outgoing) {
         let requests = &mut self.slot_migrations.requests;
-        let Some(place) = requests.iter().position(|request| request.link == link) else { return };
-        let job = requests.remove(place).job;
+        let Some(index) = requests.iter().position(|request| request.link == link) else { return };
+        let job = requests.remove(index).job;
         outgoing.streams.push(StreamCommand::Close(link));
-        self.remember_migration(job, state, message);
+        self.archive_migration(job, state, message);
     }
 
-    /// Forgets slots that were asked for and do not come.
+    /// Fails the requests that have timed out.
     pub(super) fn tick_requests(&mut self, outgoing: &mut Outgoing) {
-        let (now, patience) = (now().mono_ms, self.config.number::<u64>("repl-timeout") * 1000 + LEASE_MS);
-        let is_late = |request: &&Request| now > request.since + patience;
+        let (now, timeout) = (now().mono_ms, self.config.number::<u64>("repl-timeout") * 1000 + LEASE_MS);
+        let is_late = |request: &&Request| now > request.since + timeout;
         let late: Vec<LinkId> =
             self.slot_migrations.requests.iter().filter(is_late).map(|request| request.link).collect();
         late.into_iter().for_each(|link| self.end_request(link, "failed", "the source does not send them", outgoing));

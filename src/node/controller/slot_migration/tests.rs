@@ -18,7 +18,7 @@ fn an_export_needs_both_replies_and_rejects_an_early_failover_request() {
     assert_eq!(export.poll(outgoing), Ok(None));
     export.receive(b"K\r\n");
     assert_eq!(export.poll(outgoing), Ok(Some(TargetEvent::Established)));
-    export.receive(&say(&[b"REQUEST-FAILOVER"]));
+    export.receive(&syncslots(&[b"REQUEST-FAILOVER"]));
     assert!(export.poll(outgoing).is_err());
     export.check_invariants(true);
 }
@@ -27,7 +27,7 @@ fn an_export_needs_both_replies_and_rejects_an_early_failover_request() {
 fn an_import_reveals_its_keys_only_after_the_source_has_paused() {
     let mut import = Import::new(job(false), 1, Some(LinkId(1)));
     assert_eq!(import.on_durable(), None);
-    import.enter(Stage::Levelling);
+    import.enter(Stage::Syncing);
     assert_eq!(import.on_durable(), Some(Stage::PreparingClaim));
     assert!(!import.is_revealed());
     import.on_source_paused();

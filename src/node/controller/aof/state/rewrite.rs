@@ -1,7 +1,7 @@
-//! Rewrites of the append-only log: when one begins, and what follows from its end.
+//! Scheduling, backoff and completion of AOF rewrites.
 //!
 //! ```text
-//! cut in the logs -> new file for what comes behind it; parts of the cores' snapshots -> base -> manifest
+//! cut -> new incremental file for later writes; snapshot chunks -> base file -> manifest
 //! ```
 
 use super::{AofState, State, names};
@@ -10,29 +10,26 @@ use crate::node::config::Config;
 use crate::node::controller::seconds;
 use std::path::PathBuf;
 
-/// Failures in a row from which rewriting waits before it is tried again, and the longest wait in minutes. Source:
-/// Redis 7.0 `aofRewriteLimited`.
-const PATIENT_FOR: u64 = 3;
-const LONGEST_WAIT: u64 = 60;
-/// Seconds that it waits instead while the disk has no whole log.
-const URGENT_WAIT: u64 = 5;
+/// Consecutive failures before backoff starts, and its limit. Source: Redis 7.0 `aofRewriteLimited`.
+const BACKOFF_THRESHOLD: u64 = 3;
+const MAX_BACKOFF_MINUTES: u64 = 60;
+/// The backoff while the AOF on disk is incomplete.
+const URGENT_BACKOFF_SECS: u64 = 5;
 
 impl AofState {
-    /// Returns whether rewrites have failed so often that the next one has to wait.
-    pub fn is_held_back(&self) -> bool {
+    pub fn is_backing_off(&self) -> bool {
         self.retry_at != 0
     }
 
-    /// Lets the next rewrite begin at once: somebody has seen to what made the last ones fail.
-    pub fn forget_failures(&mut self) {
+    pub fn reset_failures(&mut self) {
         self.facts.failures = 0;
     }
 
-    /// Has the log rewritten until that succeeds: nothing that is on the disk can be trusted to be all there.
-    pub fn note_damage(&mut self) {
+    /// Schedules rewrites until one succeeds, because the files may be incomplete.
+    pub fn mark_damaged(&mut self) {
         if self.state != State::Off {
             (self.damaged, self.facts.scheduled) = (true, true);
-            self.retry_at = self.retry_at.min(seconds() + URGENT_WAIT);
+            self.retry_at = self.retry_at.min(seconds() + URGENT_BACKOFF_SECS);
         }
     }
 
@@ -42,8 +39,8 @@ impl AofState {
     }
 
     pub fn is_limited(&mut self, now: u64) -> bool {
-        if self.facts.failures < PATIENT_FOR {
-            (self.wait, self.retry_at) = (0, 0);
+        if self.facts.failures < BACKOFF_THRESHOLD {
+            (self.backoff, self.retry_at) = (0, 0);
             return false;
         }
         if self.retry_at != 0 {
@@ -54,15 +51,15 @@ impl AofState {
             return limited;
         }
         if self.needs_rewrite() {
-            self.retry_at = now + URGENT_WAIT;
-            log::warn!("Background AOF rewrite has repeatedly failed, will retry in {URGENT_WAIT} seconds");
+            self.retry_at = now + URGENT_BACKOFF_SECS;
+            log::warn!("Background AOF rewrite has repeatedly failed, will retry in {URGENT_BACKOFF_SECS} seconds");
             return true;
         }
-        self.wait = (self.wait * 2).clamp(1, LONGEST_WAIT);
-        self.retry_at = now + self.wait * 60;
+        self.backoff = (self.backoff * 2).clamp(1, MAX_BACKOFF_MINUTES);
+        self.retry_at = now + self.backoff * 60;
         log::warn!(
             "Background AOF rewrite has repeatedly failed and triggered the limit, will retry in {} minutes",
-            self.wait
+            self.backoff
         );
         true
     }
@@ -71,7 +68,7 @@ impl AofState {
         self.facts.scheduled = true;
     }
 
-    /// Begins a file for what is not in the base that is being written, the snapshot with this number.
+    /// Starts the incremental file for the writes after snapshot `number`.
     pub fn begin_incr(&mut self, config: &Config, number: u64) {
         let names = names(config);
         self.next_names = Some(names.clone());
@@ -82,18 +79,17 @@ impl AofState {
             State::Waiting => Incr::Temporary,
             State::On => Incr::Listed,
         };
-        self.hand_over();
+        self.submit();
         (self.selected, self.accepts) = (None, incr != Incr::None);
         self.writer.give(Task::Cut(number, incr, names));
     }
 
-    /// The base is written, or can't be.
     pub fn base_written(&mut self, result: Result<PathBuf, String>, snapshot: bool, seconds: u64) {
         self.facts.took = seconds as i64;
         match result {
             Ok(path) => {
                 log::info!("Background AOF rewrite terminated with success");
-                self.hand_over();
+                self.submit();
                 self.placing = true;
                 self.writer.give(Task::Rewritten(path, snapshot));
             }
@@ -105,11 +101,11 @@ impl AofState {
         log::warn!("Background AOF rewrite terminated with error: {error}");
         self.facts.failed = true;
         self.facts.failures += 1;
-        self.wait_for_rewrite();
+        self.abort_rewrite();
     }
 
-    /// A log that needs a rewrite waits for the next.
-    pub fn wait_for_rewrite(&mut self) {
+    /// Cleans up after an unfinished rewrite, and schedules another if the AOF is incomplete.
+    pub fn abort_rewrite(&mut self) {
         self.facts.scheduled |= self.needs_rewrite();
         if self.state == State::Waiting {
             self.accepts = false;
@@ -120,17 +116,17 @@ impl AofState {
         }
     }
 
-    /// Looks whether the log has grown so much that it is to be rewritten.
+    /// Schedules a rewrite if the AOF has grown enough or has to move.
     pub fn check_auto_rewrite(&mut self, config: &Config) {
         let percentage: u64 = config.number("auto-aof-rewrite-percentage");
-        let least: u64 = config.number("auto-aof-rewrite-min-size");
+        let min_size: u64 = config.number("auto-aof-rewrite-min-size");
         let (facts, now) = (self.facts(), seconds());
         let grown = (facts.current * 100 / facts.base.max(1)).saturating_sub(100);
-        let due = self.state == State::On && percentage > 0 && facts.current > least && grown >= percentage;
-        let moves = self.moves(config);
+        let due = self.state == State::On && percentage > 0 && facts.current > min_size && grown >= percentage;
+        let must_move = self.must_move(config);
         let free = !facts.scheduled && !facts.placing;
-        if (due || moves) && free && !self.is_limited(now) {
-            match moves {
+        if (due || must_move) && free && !self.is_limited(now) {
+            match must_move {
                 true => log::info!("Starting a rewrite of the AOF, which is to be in another folder"),
                 false => log::info!("Starting automatic rewriting of AOF on {grown}% growth"),
             }
@@ -141,7 +137,7 @@ impl AofState {
     pub fn rewritten(&mut self) {
         self.rewritten_size = self.sizes.base + self.sizes.incr;
         (self.facts.failed, self.facts.failures) = (false, 0);
-        // What was lost behind the cut has scheduled the next.
+        // Damage after the cut has scheduled another rewrite.
         self.damaged &= self.facts.scheduled;
         self.names = self.next_names.take();
         if self.state == State::Waiting {

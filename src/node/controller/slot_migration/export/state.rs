@@ -14,7 +14,7 @@ use crate::data::plane::message::{Message, Notice};
 use crate::data::plane::registry::Registry;
 use crate::data::store::Progress;
 use crate::node::controller::fan_out::FanOut;
-use crate::node::controller::slot_migration::{ACK_EVERY, ExportStep, Job, LONGEST_WORD, say};
+use crate::node::controller::slot_migration::{ExportStep, HEARTBEAT_MS, Job, MAX_ARG_BYTES, syncslots};
 use crate::node::controller::{Then, now, seconds};
 use crate::node::slot_commands::{Part, SlotRewriter};
 use crate::replication::LinkId;
@@ -22,31 +22,28 @@ use crate::resp::parse;
 use crate::resp::parse::{Args, Limits, ParseState, Parsed};
 use std::collections::VecDeque;
 
-/// Bytes under way from which the target gets no more.
+/// Unsent bytes at which backpressure starts.
 const IN_FLIGHT: usize = 8 * limits::LINK_OUTPUT;
 
-/// Bytes of changes with which writes can be held: the target has them in a moment.
-const FEW: usize = 64 * 1024;
+/// A lag in bytes that is always small enough to pause writes.
+const SMALL_LAG: usize = 64 * 1024;
 
-const _: () = assert!(FEW < IN_FLIGHT);
+const _: () = assert!(SMALL_LAG < IN_FLIGHT);
 
-/// How long writes are held at most, if the target does not ask for the slots.
-const LONGEST_PAUSE_NS: u64 = 1_000_000_000;
+/// How long writes stay paused if the target does not request the slots.
+const MAX_PAUSE_NS: u64 = 1_000_000_000;
 
-/// How far it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
-    /// Others are before it.
     Queued,
     Connecting,
-    /// So many replies are missing.
+    /// This many replies are outstanding.
     Establishing(u8),
     WaitingToSnapshot,
     Snapshotting,
     Replicating,
-    /// The target is level, about.
+    /// The target has nearly caught up.
     WaitingToPause,
-    /// Writes are being stopped.
     Pausing,
     Paused,
     Granted,
@@ -60,36 +57,30 @@ pub enum TargetEvent {
     FailoverRequested,
 }
 
-/// Slots on their way to another node.
 pub(crate) struct Export {
     pub job: Job,
     stage: Stage,
     link: Option<LinkId>,
-    /// What the target says.
     input: Vec<u8>,
     parser: ParseState,
-    /// When something was last heard and said.
-    heard_at: u64,
-    said_at: u64,
-    /// Since when writes to the slots wait, in ns.
+    received_at: u64,
+    heartbeat_at: u64,
+    /// When writes to the slots were paused.
     paused_ns: Option<u64>,
-    /// The snapshot's number.
     number: u64,
     rewriter: Option<SlotRewriter>,
-    /// Cores that are not at the end of their share, and those that may make one more part each.
+    /// Cores that have not sent their last chunk, and one entry per chunk that may be requested.
     missing: usize,
     owed: Vec<CoreId>,
-    /// Commands of the snapshot, and what has changed since.
     snapshot: VecDeque<Vec<u8>>,
     changes: VecDeque<Vec<u8>>,
-    /// The database that is selected at the end of the changes; none: they begin with a SELECT.
+    /// The database selected at the end of `changes`.
     selected: Option<Db>,
     bytes: usize,
-    /// Whether changes are noted: the snapshot has begun.
+    /// Whether the log has reached the snapshot's cut.
     is_cut: bool,
-    /// Since when the disk has that the target may take the slots.
     offered_at: Option<u64>,
-    /// Bytes that its socket has not taken yet.
+    /// Bytes that the socket has not accepted yet.
     in_flight: usize,
 }
 
@@ -101,8 +92,8 @@ impl Export {
             link: None,
             input: Vec::new(),
             parser: ParseState::default(),
-            heard_at: 0,
-            said_at: 0,
+            received_at: 0,
+            heartbeat_at: 0,
             paused_ns: None,
             number: 0,
             rewriter: None,
@@ -118,7 +109,7 @@ impl Export {
         }
     }
 
-    /// Bytes that the target lacks.
+    /// Returns the target's lag in bytes.
     pub fn waiting(&self) -> usize {
         self.bytes + self.in_flight
     }
@@ -137,25 +128,24 @@ impl Export {
     }
 
     pub fn connect(&mut self, link: LinkId) {
-        (self.link, self.heard_at) = (Some(link), now().mono_ms);
+        (self.link, self.received_at) = (Some(link), now().mono_ms);
         self.enter(Stage::Connecting);
     }
 
-    /// The connection to the target is there. Returns whether it is one.
     pub(crate) fn establish(&mut self, auth: Option<Vec<u8>>, outgoing: &mut Outgoing) {
         let replies = 1 + u8::from(auth.is_some());
         auth.into_iter().for_each(|auth| self.send(auth, outgoing));
         let numbers = self.job.range_args();
         let (source, name) = (self.job.source, self.job.name.clone());
-        let mut words: Vec<&[u8]> =
+        let mut args: Vec<&[u8]> =
             vec![b"ESTABLISH", b"SOURCE", source.as_bytes(), b"NAME", name.as_bytes(), b"SLOTSRANGE"];
-        words.extend(numbers.iter().map(String::as_bytes));
-        self.send(say(&words), outgoing);
+        args.extend(numbers.iter().map(String::as_bytes));
+        self.send(syncslots(&args), outgoing);
         self.enter(Stage::Establishing(replies));
     }
 
     pub fn receive(&mut self, bytes: &[u8]) {
-        (self.heard_at, self.job.acked) = (now().mono_ms, seconds());
+        (self.received_at, self.job.acked) = (now().mono_ms, seconds());
         self.input.extend_from_slice(bytes);
     }
 
@@ -169,7 +159,7 @@ impl Export {
                     return Err(format!("the target refuses: {}", String::from_utf8_lossy(&args.join(&b' ')[1..])));
                 }
                 (Stage::Establishing(1), [b"+OK"]) => {
-                    self.send(say(&[b"ACK"]), outgoing);
+                    self.send(syncslots(&[b"ACK"]), outgoing);
                     self.enter(Stage::WaitingToSnapshot);
                     return Ok(Some(TargetEvent::Established));
                 }
@@ -193,7 +183,7 @@ impl Export {
         if let (Some(b'-'), Some(end)) = (self.input.first(), memchr::memchr(b'\n', &self.input)) {
             return Ok(Some(vec![self.input[..end].trim_ascii_end().to_vec()]));
         }
-        let (mut spans, limits) = (Args::new(), Limits::new(LONGEST_WORD, true));
+        let (mut spans, limits) = (Args::new(), Limits::new(MAX_ARG_BYTES, true));
         let (consumed, args) = match parse::parse(&self.input, &mut self.parser, &limits, &mut spans) {
             Parsed::Command { consumed } => (consumed, spans.iter().map(|at| at.of(&self.input).to_vec()).collect()),
             Parsed::Inline { consumed, args } => (consumed, args),
@@ -288,7 +278,7 @@ impl Export {
         }
         if self.missing == 0 {
             self.rewriter = None;
-            self.send(say(&[b"SNAPSHOT-EOF"]), outgoing);
+            self.send(syncslots(&[b"SNAPSHOT-EOF"]), outgoing);
             self.enter(Stage::Replicating);
             self.feed(IN_FLIGHT, outgoing);
         }
@@ -306,7 +296,7 @@ impl Export {
 
     /// Pauses and drains writes to the slots if the target lags by at most `max_lag` bytes. -1 means any lag.
     pub fn try_pause(&mut self, max_lag: i64, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
-        if self.offered_at.is_some() && (max_lag == -1 || self.waiting() <= FEW.max(max_lag as usize)) {
+        if self.offered_at.is_some() && (max_lag == -1 || self.waiting() <= SMALL_LAG.max(max_lag as usize)) {
             self.enter(Stage::Pausing);
             self.paused_ns = Some(clock::monotonic_ns());
             cores.broadcast(&Query::PauseSlots(Some(self.job.slots.clone())), outgoing);
@@ -317,12 +307,12 @@ impl Export {
     pub fn on_drained(&mut self, outgoing: &mut Outgoing) {
         debug_assert_eq!(self.stage, Stage::Pausing);
         self.feed(usize::MAX, outgoing);
-        self.send(say(&[b"PAUSED"]), outgoing);
+        self.send(syncslots(&[b"PAUSED"]), outgoing);
         self.enter(Stage::Paused);
     }
 
     pub fn grant(&mut self, outgoing: &mut Outgoing) {
-        self.send(say(&[b"FAILOVER-GRANTED"]), outgoing);
+        self.send(syncslots(&[b"FAILOVER-GRANTED"]), outgoing);
         self.enter(Stage::Granted);
     }
 
@@ -340,19 +330,19 @@ impl Export {
         }
     }
 
-    /// Ends what takes too long, and shows the target that this node is there.
+    /// Checks the timeouts and sends a heartbeat.
     pub fn tick(&mut self, now: u64, timeout: u64, outgoing: &mut Outgoing) -> Result<(), String> {
-        let is_silent = now > self.heard_at + timeout && self.stage > Stage::Queued;
-        let is_late = self.paused_ns.is_some_and(|since| clock::monotonic_ns() > since + LONGEST_PAUSE_NS);
+        let is_silent = now > self.received_at + timeout && self.stage > Stage::Queued;
+        let is_late = self.paused_ns.is_some_and(|since| clock::monotonic_ns() > since + MAX_PAUSE_NS);
         if self.stage == Stage::Granted {
             return Ok(());
         }
         if is_silent || is_late {
             return Err("the target does not answer in time".into());
         }
-        if self.stage >= Stage::WaitingToSnapshot && now >= self.said_at + ACK_EVERY {
-            self.said_at = now;
-            self.send(say(&[b"ACK"]), outgoing);
+        if self.stage >= Stage::WaitingToSnapshot && now >= self.heartbeat_at + HEARTBEAT_MS {
+            self.heartbeat_at = now;
+            self.send(syncslots(&[b"ACK"]), outgoing);
         }
         Ok(())
     }
@@ -388,9 +378,9 @@ impl Export {
         }
     }
 
-    /// Sends what there is, as far as `most` bytes are under way.
-    fn feed(&mut self, most: usize, outgoing: &mut Outgoing) {
-        while self.in_flight < most {
+    /// Sends queued data until `limit` bytes are in flight.
+    fn feed(&mut self, limit: usize, outgoing: &mut Outgoing) {
+        while self.in_flight < limit {
             let next = if self.stage < Stage::Replicating { &mut self.snapshot } else { &mut self.changes };
             let Some(bytes) = next.pop_front() else { return };
             self.bytes -= bytes.len();

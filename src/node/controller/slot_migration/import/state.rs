@@ -12,7 +12,7 @@ use crate::data::plane::registry::Registry;
 use crate::data::plane::request::Run;
 use crate::node::controller::in_flight::InFlightWindows;
 use crate::node::controller::now;
-use crate::node::controller::slot_migration::{ACK_EVERY, Job, say};
+use crate::node::controller::slot_migration::{HEARTBEAT_MS, Job, syncslots};
 use crate::replication::stream_splitter::{StreamSplitter, Target, Window};
 use crate::replication::{LinkId, stream_splitter};
 use crate::slot::Slot;
@@ -20,50 +20,45 @@ use crate::slot::owner::OwnerMap;
 use crate::slot::set::SlotSet;
 use std::sync::Arc;
 
-/// How far it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
-    /// What was decided before it came is being done.
+    /// Waiting for earlier control plane actions.
     Arriving,
-    /// What is here of the slots is deleted: there should be nothing.
+    /// Deleting leftover keys of the slots.
     Preparing,
     WaitingForAck,
     ReceivingSnapshot,
-    /// It is here; replicas and the disk are to have it, too.
-    Levelling,
-    /// The disk gets ready for the claim, so that the pause is short.
+    /// Waiting for the replicas and the disk.
+    Syncing,
+    /// Preparing nodes.conf for the claim, to keep the pause short.
     PreparingClaim,
     WaitingForPaused,
-    /// The cores let the keys be seen.
+    /// Making the keys visible.
     Revealing,
     Requested,
-    /// They are taken as soon as this node's replicas know its epoch.
+    /// Waiting for this node's replicas to learn its epoch.
     Granted,
-    /// This node ended while they came, and has loaded what was there by then.
+    /// Partial data was loaded after a restart.
     Interrupted,
-    /// It has come to nothing: what came is deleted.
+    /// Deleting the keys after a failure.
     CleaningUp,
 }
 
-/// Slots on their way here.
 pub(crate) struct Import {
     pub job: Job,
     number: u64,
     stage: Stage,
     link: Option<LinkId>,
     splitter: StreamSplitter,
-    /// A window that waits until all before it is done.
     next: Option<Window>,
-    /// Windows that the cores execute, and how many cores have not answered.
-    under_way: InFlightWindows,
-    /// Whether what came is being deleted.
+    in_flight: InFlightWindows,
+    /// Whether the deletion after a failure has started.
     is_dropped: bool,
     is_paused: bool,
-    /// Whether the last changes have come.
+    /// Whether the source has paused writes and sent its last changes.
     has_all: bool,
-    heard_at: u64,
-    said_at: u64,
-    /// When the slots were asked for.
+    received_at: u64,
+    heartbeat_at: u64,
     requested_at: u64,
 }
 
@@ -77,12 +72,12 @@ impl Import {
             link,
             splitter: StreamSplitter::new(Db(0)),
             next: None,
-            under_way: InFlightWindows::default(),
+            in_flight: InFlightWindows::default(),
             is_dropped: false,
             is_paused: false,
             has_all: false,
-            heard_at: now().mono_ms,
-            said_at: 0,
+            received_at: now().mono_ms,
+            heartbeat_at: 0,
             requested_at: 0,
         }
     }
@@ -92,7 +87,7 @@ impl Import {
         self.stage = stage;
         self.job.enter(match stage {
             Stage::Arriving | Stage::Preparing | Stage::WaitingForAck => "waiting-for-ack",
-            Stage::ReceivingSnapshot | Stage::Levelling | Stage::PreparingClaim => "receiving-snapshot",
+            Stage::ReceivingSnapshot | Stage::Syncing | Stage::PreparingClaim => "receiving-snapshot",
             Stage::WaitingForPaused | Stage::Revealing => "waiting-for-paused",
             Stage::Requested | Stage::Granted => "failover-requested",
             Stage::Interrupted | Stage::CleaningUp => "cleaning-up",
@@ -124,11 +119,11 @@ impl Import {
     }
 
     pub fn windows(&mut self) -> &mut InFlightWindows {
-        &mut self.under_way
+        &mut self.in_flight
     }
 
     pub fn receive(&mut self, bytes: &[u8]) {
-        self.heard_at = now().mono_ms;
+        self.received_at = now().mono_ms;
         self.splitter.push(bytes);
     }
 
@@ -140,7 +135,7 @@ impl Import {
 
     /// Returns the slots to empty after a failure, once no window is in flight.
     pub fn clean_up(&mut self) -> Option<Arc<SlotSet>> {
-        self.is_dropped = self.under_way.count() == 0;
+        self.is_dropped = self.in_flight.count() == 0;
         self.is_dropped.then(|| self.job.slots.clone())
     }
 
@@ -152,17 +147,17 @@ impl Import {
     /// Returns the next window that can run. A control message waits until all earlier windows are done.
     pub fn next_window(&mut self, registry: &Registry, owners: &OwnerMap) -> Result<Option<Window>, String> {
         let is_open = (Stage::WaitingForAck..Stage::Interrupted).contains(&self.stage);
-        if !is_open || self.under_way.count() >= limits::PIECES_UNDER_WAY {
+        if !is_open || self.in_flight.count() >= limits::PIECES_UNDER_WAY {
             return Ok(None);
         }
         if self.next.is_none() {
             let next = self.splitter.next(|args| target(registry, owners, &self.job.slots, args));
             self.next = next.map_err(|error| format!("the source talks nonsense: {error}"))?;
         }
-        Ok(self.next.take_if(|window| !window.together || self.under_way.count() == 0))
+        Ok(self.next.take_if(|window| !window.together || self.in_flight.count() == 0))
     }
 
-    /// Stops reading while whole commands wait: in the socket they cost no copy.
+    /// Stops reading while complete commands are queued: leaving them in the socket saves a copy.
     pub fn apply_backpressure(&mut self, outgoing: &mut Outgoing) {
         let is_full = !self.splitter.is_exhausted() && self.splitter.waiting() > stream_splitter::WINDOW_BYTES;
         if std::mem::replace(&mut self.is_paused, is_full) != is_full {
@@ -171,19 +166,19 @@ impl Import {
     }
 
     pub fn on_source_paused(&mut self) {
-        (self.stage, self.has_all) = (Stage::Levelling, true);
+        (self.stage, self.has_all) = (Stage::Syncing, true);
     }
 
     /// Advances once the replicas and the disk have the imported data. Returns the new stage.
     pub fn on_durable(&mut self) -> Option<Stage> {
         let next = if self.has_all { Stage::Revealing } else { Stage::PreparingClaim };
-        (self.stage == Stage::Levelling).then(|| self.enter(next)).map(|()| next)
+        (self.stage == Stage::Syncing).then(|| self.enter(next)).map(|()| next)
     }
 
     pub fn request_failover(&mut self, outgoing: &mut Outgoing) {
         self.requested_at = now().mono_ms;
         self.enter(Stage::Requested);
-        self.send(say(&[b"REQUEST-FAILOVER"]), outgoing);
+        self.send(syncslots(&[b"REQUEST-FAILOVER"]), outgoing);
     }
 
     /// Claims the granted slots. Returns `None` if the claim should be retried when this node's replicas have confirmed.
@@ -204,16 +199,16 @@ impl Import {
             return self.stage == Stage::Interrupted && !is_loading;
         }
         let lease_expired = self.stage == Stage::Requested && now > self.requested_at + LEASE_MS;
-        let timed_out = lease_expired || now > self.heard_at + timeout && !self.is_paused;
-        if !timed_out && self.stage > Stage::WaitingForAck && now >= self.said_at + ACK_EVERY {
-            self.said_at = now;
-            self.send(say(&[b"ACK"]), outgoing);
+        let timed_out = lease_expired || now > self.received_at + timeout && !self.is_paused;
+        if !timed_out && self.stage > Stage::WaitingForAck && now >= self.heartbeat_at + HEARTBEAT_MS {
+            self.heartbeat_at = now;
+            self.send(syncslots(&[b"ACK"]), outgoing);
         }
         timed_out
     }
 }
 
-/// Returns who executes a command of a source. What is not of its slots, and what it says to the bus core, stands alone.
+/// Routes an imported command. Control messages and commands outside `slots` get a window of their own.
 fn target(registry: &Registry, owners: &OwnerMap, slots: &SlotSet, args: &[&[u8]]) -> Target {
     let Some(command) = registry.find_logged(args) else { return Target::Several };
     if !matches!(command.run, Run::Keyed(_))

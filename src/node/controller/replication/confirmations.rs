@@ -1,8 +1,7 @@
-//! The bus core's answers to data cores whose replies wait for `ack-policy` or `read-policy`
-//! ([`confirm`](crate::data::plane::replication::confirm)).
+//! Confirms replies that wait for `ack-policy` or `read-policy` on the data cores.
 //!
-//! A question is about all batches of the log that came before it. When these have their places, replicas and disk are asked. The
-//! lease is looked at last: a node that holds it now was not replaced when it executed the commands, however long ago that is.
+//! A request covers all log batches received before it. Once those are sequenced, it waits for the replicas and the disk.
+//! The lease is checked last: a node that holds it now had not been replaced when it executed the commands.
 
 use crate::cluster::lease::Tenure;
 use crate::contract::ack_policy::{AckPolicy, Shortfall};
@@ -11,31 +10,30 @@ use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::node::controller::now;
 use std::collections::VecDeque;
 
-/// The mark of the numbers under which the log's writer is asked for these; no client has it.
+/// Set in the AOF sync tickets of confirmations, and in no client id.
 pub(super) const FOR_POLICY: u64 = 1 << 58;
 
 const ACTIVE_MS: u64 = 10;
 
-/// The questions that are open.
 #[derive(Default)]
 pub struct Confirmer {
-    /// Until when more questions are expected.
+    /// Until when more requests are expected.
     active_until: u64,
-    /// Those whose batches, up to these, wait for their places.
-    unplaced: VecDeque<(Vec<u64>, Question)>,
-    /// The others, by policy: of each, earlier ones are met first.
-    placed: Vec<VecDeque<Question>>,
-    /// The last sync that was asked for, and the last that is done.
+    /// Requests that wait for the sequencer, with the last batch of each core.
+    unsequenced: VecDeque<(Vec<u64>, Confirmation)>,
+    /// The other requests, in one FIFO queue per policy.
+    sequenced: Vec<VecDeque<Confirmation>>,
+    /// The last fsync requested, and the last completed.
     syncs: u64,
     synced: u64,
 }
 
-struct Question {
+struct Confirmation {
     core: ThreadId,
     ticket: u64,
     policy: AckPolicy,
     deadline: u64,
-    /// The offset of the stream, and the sync, behind what it is about.
+    /// The replication offset and the fsync that cover the request.
     offset: u64,
     sync: u64,
 }
@@ -43,34 +41,34 @@ struct Question {
 impl Confirmer {
     /// Returns whether no client has waited lately. While some do, writes and the request for acknowledgements share one send.
     pub fn is_idle(&self) -> bool {
-        self.unplaced.is_empty() && now().mono_ms >= self.active_until
+        self.unsequenced.is_empty() && now().mono_ms >= self.active_until
     }
 
     /// Queues a request that covers each core's log up to its entry in `batches`.
     pub fn push(&mut self, core: ThreadId, ticket: u64, policy: AckPolicy, batches: Vec<u64>, timeout: u64, now: u64) {
-        let request = Question { core, ticket, policy, deadline: now + timeout, offset: 0, sync: 0 };
-        self.unplaced.push_back((batches, request));
+        let request = Confirmation { core, ticket, policy, deadline: now + timeout, offset: 0, sync: 0 };
+        self.unsequenced.push_back((batches, request));
         self.active_until = now + ACTIVE_MS;
     }
 
     /// Returns the policy of the oldest request if `sequenced` covers its batches.
     pub fn next_sequenced(&self, sequenced: &[u64]) -> Option<AckPolicy> {
-        let (batches, request) = self.unplaced.front()?;
+        let (batches, request) = self.unsequenced.front()?;
         batches.iter().zip(sequenced).all(|(batch, last)| batch <= last).then_some(request.policy)
     }
 
     /// Makes the oldest request wait for acknowledgements of `offset` and for the next fsync.
     pub fn await_acks(&mut self, offset: u64) {
-        let Some((_, request)) = self.unplaced.pop_front() else { return };
-        let request = Question { offset, sync: self.syncs + 1, ..request };
-        match self.placed.iter_mut().find(|queue| queue[0].policy == request.policy) {
+        let Some((_, request)) = self.unsequenced.pop_front() else { return };
+        let request = Confirmation { offset, sync: self.syncs + 1, ..request };
+        match self.sequenced.iter_mut().find(|queue| queue[0].policy == request.policy) {
             Some(queue) => queue.push_back(request),
-            None => self.placed.push([request].into()),
+            None => self.sequenced.push([request].into()),
         }
     }
 
     pub fn awaits_acks(&self) -> bool {
-        !self.placed.is_empty()
+        !self.sequenced.is_empty()
     }
 
     pub fn next_sync_ticket(&mut self) -> u64 {
@@ -84,7 +82,7 @@ impl Confirmer {
 
     /// Answers the requests that are decided. `acks` counts the replicas that have an offset in memory and on disk.
     pub fn answer(&mut self, lease: Tenure, acks: impl Fn(u64) -> (usize, usize), now: u64, outgoing: &mut Outgoing) {
-        for queue in &mut self.placed {
+        for queue in &mut self.sequenced {
             while let Some(request) = queue.front() {
                 let verdict = check(request.policy, acks(request.offset), self.synced >= request.sync, lease);
                 if verdict.is_err_and(|shortfall| shortfall != Shortfall::Deposed) && now < request.deadline {
@@ -94,7 +92,7 @@ impl Confirmer {
                 queue.pop_front();
             }
         }
-        self.placed.retain(|queue| !queue.is_empty());
+        self.sequenced.retain(|queue| !queue.is_empty());
     }
 }
 

@@ -1,4 +1,4 @@
-//! Steps that the controller takes with all data cores: it asks each, and goes on when the last has answered.
+//! Continuations: what the controller does when a barrier or a list of cluster actions completes.
 
 use super::slot_migration::{ExportStep, ImportStep};
 use super::{Controller, now};
@@ -9,7 +9,7 @@ use crate::data::plane::message::query::{Answer, BusCommand, Query};
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::node::controller::fan_out::{Answers, BarrierStatus};
 use crate::node::controller::requester::Requester;
-use crate::node::http::Figures;
+use crate::node::http::Metrics;
 use crate::replication::LinkId;
 use crate::replication::primary::DiskWait;
 use crate::slot::Slot;
@@ -18,16 +18,14 @@ use std::sync::mpsc::Sender;
 /// A continuation. "The sum" is the total of the counts in the cores' answers.
 #[derive(Default)]
 pub(crate) enum Then {
-    /// Give this reply to the core that asked.
     Reply(Requester, Vec<u8>),
-    /// The same for a CLUSTER command, whose core may not have heard yet what it has changed.
+    /// Reply to a CLUSTER command, whose core may not have applied its changes yet.
     ReplyAfterChanges(Requester, Vec<u8>),
-    /// The data cores go by a new limit for clients: the largest are closed until the rest are within it; then the core
-    /// that asked is told that all is done. So many were closed when last asked; the sum is how many are now.
+    /// Evict clients until the sum of evictions equals the previous one, then reply OK.
     Evicted(Requester, Option<u64>),
-    /// Everybody has slept: the core that asked for it may go on.
+    /// All cores have finished DEBUG SLEEP.
     Slept(Requester),
-    /// What it did at once has come here.
+    /// The messages sent right after DEBUG SLEEP have arrived.
     Awake,
     /// Execute this CLUSTER command; the sum is the number of keys it depends on.
     Cluster(Requester, Box<BusCommand>),
@@ -35,60 +33,53 @@ pub(crate) enum Then {
     WritesDrained,
     /// Answer CLIENT PAUSE: the primary's stream is drained.
     StreamDrained(Requester),
-    /// That core may write again, which was stopped: what follows from the stop has been told.
+    /// Let a core that was suspended resume writes.
     StopNoticed(ThreadId, u64),
-    /// The data cores go by the node's state that they were told.
-    Stood,
-    /// What was to be deleted is, so that a snapshot can take its place.
+    /// The cores have applied the new node state.
+    StateApplied,
+    /// A deletion that blocks a full sync is done.
     Emptied,
-    /// That client waits for so many replicas, so many ms; when it got its last answer.
+    /// Start WAIT: client, replica count, timeout in ms, and the time of the client's last reply.
     Wait(ClientId, usize, u64, u64),
-    /// That client waits for disks.
     WaitForDisks(ClientId, DiskWait),
-    /// The log has what the primary sent up to this offset.
+    /// Fsync the AOF, which has the primary's stream up to this offset.
     SyncLog(u64),
-    /// Save if a save point was reached; the sum is how much has changed.
+    /// Check the save points; the sum is the change count.
     SavePoint,
-    /// The snapshot with this number is to be made; the sum is how much has changed.
+    /// Cut this snapshot; the sum is the change count.
     Save(u64),
-    /// The sum is how many keys there are.
+    /// Report the key count to replication.
     Counted,
-    /// The snapshot with this number has begun; the sum is how many keys there are.
+    /// Record the key count of this snapshot.
     Keys(u64),
-    /// The data cores have told which slots hold keys.
+    /// Reconcile the populated slots with nodes.conf at startup.
     Populated,
-    /// The data is there; the sum is how many keys it has.
-    KeysAreThere,
-    /// The data was loaded; the sum is how much has changed.
+    /// Log the key count at startup.
+    StartupKeys,
+    /// A load has finished; the sum is the change count.
     Loaded,
-    /// That has been done for the import with this number; the sum is how many cores may have lost keys that were hidden.
     Import(u64, ImportStep),
-    /// That has been done for the export with this number.
     Export(u64, ExportStep),
-    /// Slots that were coming over this connection are this node's.
+    /// The slots imported over this connection are now served.
     Arrived(Option<LinkId>),
-    /// Keys of some slots that this node has lost are deleted.
     LostSlotsDropped,
-    /// The data cores have told which slots hold keys; this node has become a primary.
+    /// Look for keys in unowned slots after a promotion.
     Strays,
-    /// The append-only log has all that it is to have.
-    CloseLog,
+    CloseAof,
 
-    /// The data cores' figures are for the HTTP endpoint.
-    Scraped(Sender<Figures>, Figures),
+    Scraped(Sender<Metrics>, Metrics),
     #[default]
     Nothing,
 }
 
 impl Controller {
-    /// All data cores have answered.
-    pub(super) fn go_on(&mut self, then: Then, answers: Answers, outgoing: &mut Outgoing) {
+    pub(super) fn resume(&mut self, then: Then, answers: Answers, outgoing: &mut Outgoing) {
         let sum = sum(&answers);
         match then {
             Then::Reply(requester, bytes) => requester.reply(bytes, outgoing),
             Then::ReplyAfterChanges(requester, bytes) => requester.answer(Answer::ReplyAfterChanges(bytes), outgoing),
             Then::Evicted(requester, Some(before)) if sum == before => requester.ok(outgoing),
-            // A core closes what is the largest of the node: when it has, another's may be.
+            // A core only evicts the node's largest client. The next largest may be on another core.
             Then::Evicted(requester, _) => {
                 self.cores.ask_all(&Query::EvictClients, Then::Evicted(requester, Some(sum)), outgoing);
             }
@@ -101,60 +92,59 @@ impl Controller {
             Then::StopNoticed(core, number) => outgoing.push((core, Message::Tell(Notice::WasStopped(number)))),
             Then::WritesDrained => {
                 self.pause.mark_drained();
-                self.writes_stand_still(outgoing);
+                self.continue_reload(outgoing);
                 self.advance_shutdown(outgoing);
             }
             Then::StreamDrained(requester) => requester.answer(Answer::Done, outgoing),
-            Then::Emptied => self.emptied(outgoing),
-            Then::Stood => {
+            Then::Emptied => self.on_deletion_done(outgoing),
+            Then::StateApplied => {
                 self.with_replication(outgoing, |replication| replication.stood());
                 self.advance_exports(outgoing);
             }
             Then::Wait(client, wanted, timeout, answered) => {
                 self.wait_for_replicas(client, wanted, timeout, answered, outgoing);
             }
-            Then::WaitForDisks(client, wait) => self.ask_own_disk(client, wait, outgoing),
+            Then::WaitForDisks(client, wait) => self.begin_waitaof(client, wait, outgoing),
             Then::SyncLog(offset) => self.aof.sync_stream(offset),
             Then::SavePoint => self.check_save_points(sum, outgoing),
             Then::Save(number) => self.cut_for_file(number, sum, outgoing),
             Then::Counted => self.with_replication(outgoing, |replication| replication.counted(sum)),
-            Then::Keys(number) => self.rdb.keys_counted(number, sum),
-            Then::Populated => self.slots_told(slots(&answers), outgoing),
-            Then::KeysAreThere => self.keys_are_there(sum, outgoing),
-            Then::Loaded => self.nothing_has_changed(sum),
+            Then::Keys(number) => self.rdb.set_key_count(number, sum),
+            Then::Populated => self.on_populated_slots(slots(&answers), outgoing),
+            Then::StartupKeys => self.on_startup_key_count(sum, outgoing),
+            Then::Loaded => self.on_loaded(sum),
             Then::Import(number, step) => self.import_step(number, step, sum, outgoing),
             Then::Export(number, step) => self.export_step(number, step, outgoing),
             Then::Arrived(link) => {
                 outgoing.streams.extend(link.map(StreamCommand::Close));
-                self.slots_arrived();
+                self.complete_import();
             }
             Then::LostSlotsDropped => self.lost_slots_dropped(outgoing),
             Then::Strays => self.with_cluster(outgoing, |cluster| cluster.find_strays(slots(&answers), now())),
-            Then::CloseLog => {
+            Then::CloseAof => {
                 self.with_replication(outgoing, |replication| replication.drain_log());
-                self.aof.close_log();
+                self.aof.close();
             }
-            Then::Scraped(to, mut figures) => {
-                figures.answers.extend(answers);
-                _ = to.send(figures);
+            Then::Scraped(to, mut metrics) => {
+                metrics.answers.extend(answers);
+                _ = to.send(metrics);
             }
             Then::Nothing => {}
         }
     }
 
-    pub(super) fn core_answered(&mut self, core: ThreadId, id: QueryId, answer: Answer, outgoing: &mut Outgoing) {
+    pub(super) fn on_answer(&mut self, core: ThreadId, id: QueryId, answer: Answer, outgoing: &mut Outgoing) {
         match self.cores.record(id, (core, answer), self.replication.sequencer().taken(), outgoing) {
             BarrierStatus::Waiting => {}
-            BarrierStatus::Flushed => self.go_on_after_log(outgoing),
-            BarrierStatus::Complete(then, answers) => self.go_on(then, answers, outgoing),
+            BarrierStatus::Flushed => self.poll_sequencer(outgoing),
+            BarrierStatus::Complete(then, answers) => self.resume(then, answers, outgoing),
         }
     }
 
-    /// Goes on with what has waited for the sequencer.
-    pub(super) fn go_on_after_log(&mut self, outgoing: &mut Outgoing) {
+    pub(super) fn poll_sequencer(&mut self, outgoing: &mut Outgoing) {
         let released = self.replication.sequencer().released();
         while let Some(then) = self.cores.pop_sequenced(released) {
-            self.go_on(then, Answers::new(), outgoing);
+            self.resume(then, Answers::new(), outgoing);
         }
     }
 
@@ -172,7 +162,7 @@ impl Controller {
         }
         if self.stream_paused_until.is_none() || !self.replication.is_executing() {
             while let Some(then) = self.cores.pop_stream_waiter() {
-                self.go_on(then, Answers::new(), outgoing);
+                self.resume(then, Answers::new(), outgoing);
             }
         }
     }

@@ -1,0 +1,53 @@
+//! A short `epoll_wait` before the bus core parks in glommio.
+//!
+//! With an AOF or replicas, nearly every iteration of a data core wakes the bus core. Parking in glommio takes several
+//! system calls, including a `membarrier` that interrupts every core. A readable socket ends the short wait immediately;
+//! timers and blocked writers are delayed by at most twice [`MAX_WAIT`].
+
+use rustix::event::{Timespec, epoll};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
+use std::time::{Duration, Instant};
+
+/// The limit on one wait, and on the time since glommio last polled.
+const MAX_WAIT: Duration = Duration::from_millis(1);
+
+thread_local! {
+    /// An epoll set of this thread's glommio sockets. Without it there are no short waits.
+    static SOCKETS: Option<OwnedFd> = epoll::create(epoll::CreateFlags::CLOEXEC).ok();
+}
+
+/// Adds a socket to the epoll set until it is closed.
+pub(super) fn watch(socket: impl AsFd) {
+    let name = epoll::EventData::new_u64(socket.as_fd().as_raw_fd() as u64);
+    // If that fails, the input is as late as a timer.
+    let _ = SOCKETS.with(|sockets| sockets.as_ref().map(|all| epoll::add(all, socket, name, epoll::EventFlags::IN)));
+}
+
+/// Waits for input, unless glommio was last `polled` too long ago. Returns whether only `wanted` is readable.
+pub(super) fn wait_for(wanted: RawFd, polled: Instant) -> bool {
+    let (mut events, time) = ([MaybeUninit::uninit(); 2], Timespec::try_from(MAX_WAIT).unwrap_or_default());
+    SOCKETS.with(|sockets| {
+        let Some(all) = sockets.as_ref().filter(|_| polled.elapsed() < MAX_WAIT) else { return false };
+        matches!(epoll::wait(all, &mut events, Some(&time)), Ok(([only], _)) if { only.data }.u64() == wanted as u64)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::Write;
+    use std::os::unix::net::UnixStream;
+
+    #[test]
+    fn glommio_has_its_turn_when_another_socket_has_input_or_it_has_waited() {
+        let [(mut waker, wanted), (mut peer, link)] = [(); 2].map(|()| UnixStream::pair().unwrap());
+        [&wanted, &link].into_iter().for_each(watch);
+        let waits = || wait_for(wanted.as_raw_fd(), Instant::now() + Duration::from_secs(60));
+        assert!(!waits());
+        waker.write_all(b"x").unwrap();
+        assert!(waits() && !wait_for(wanted.as_raw_fd(), Instant::now() - MAX_WAIT));
+        peer.write_all(b"x").unwrap();
+        assert!(!waits());
+    }
+}

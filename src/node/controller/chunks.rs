@@ -1,0 +1,45 @@
+//! Orders the snapshot chunks of the data cores.
+//!
+//! While one core is partway through a large value, the chunks of the others wait here, bounded by their read-ahead.
+//! `rdb-key-save-delay` also delays chunks here, so that no data core sleeps.
+
+use crate::base::ids::CoreId;
+use crate::data::plane::message::replication::SnapshotPart;
+use crate::node::snapshot_file::microseconds;
+use std::collections::VecDeque;
+
+/// A chunk may be released up to one tick early.
+const SLACK_MS: u64 = 100;
+
+#[derive(Default)]
+pub struct ChunkQueue {
+    chunks: VecDeque<(u64, SnapshotPart)>,
+    /// When the last chunk is due, in monotonic microseconds.
+    due: u64,
+    /// The snapshot and core with an incomplete record.
+    open_record: Option<(u64, CoreId)>,
+}
+
+impl ChunkQueue {
+    pub fn next(&mut self, now: u64) -> Option<SnapshotPart> {
+        let (over, until) = (self.due == 0, now + SLACK_MS);
+        let is_eligible = |chunk: &SnapshotPart| {
+            self.open_record.is_none_or(|(number, core)| number != chunk.number || core == chunk.core)
+        };
+        let found = self.chunks.iter().position(|(_, chunk)| is_eligible(chunk));
+        let (_, chunk) =
+            found.filter(|at| over || self.chunks[*at].0 <= until).and_then(|at| self.chunks.remove(at))?;
+        self.open_record = chunk.step.is_open.then_some((chunk.number, chunk.core));
+        Some(chunk)
+    }
+
+    /// Queues a chunk. `key_delay` is the value of `rdb-key-save-delay`.
+    pub fn push(&mut self, chunk: SnapshotPart, key_delay: i64, now: u64) {
+        self.due = self.due.max(now * 1000) + microseconds(chunk.step.keys, key_delay);
+        self.chunks.push_back((self.due / 1000, chunk));
+    }
+
+    pub fn clear_delay(&mut self) {
+        self.due = 0;
+    }
+}
