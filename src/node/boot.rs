@@ -180,7 +180,7 @@ fn registry(config: &Config) -> &'static Registry {
 
 fn pin_bus_core(cpu: usize) {
     if !core_affinity::set_for_current(core_affinity::CoreId { id: cpu }) {
-        log::warn!("The bus core can't be pinned to CPU {cpu}: this process may not do that. It runs unpinned.");
+        log::warn!("The bus core can't be pinned to CPU {cpu}: not permitted. Running unpinned.");
     }
 }
 

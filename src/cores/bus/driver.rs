@@ -418,7 +418,7 @@ impl Bus {
         }
         self.links.clear_cache();
         self.send_messages(rest);
-        self.outgoing.messages = messages; // Empty, but its room serves again.
+        self.outgoing.messages = messages; // Reuse the allocation.
     }
 
     fn send_messages(&mut self, messages: impl Iterator<Item = (ThreadId, Message)>) {

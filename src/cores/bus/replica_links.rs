@@ -35,7 +35,7 @@ const DRAIN_IDLE: Duration = Duration::from_millis(20);
 /// A peer whose gaps add up to this is alive and still sending.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
-const DRAINED: &str = "all that it had sent has come";
+const DRAINED: &str = "drained all input";
 
 /// An operation on the replication connections.
 #[derive(Debug)]
@@ -268,7 +268,7 @@ async fn serve(connection: Connection, link: LinkId, stream: &Stream, listener: 
             let read = or(reading.read(&mut chunk), drained).await;
             waited += began.map_or(Duration::ZERO, |began| began.elapsed().min(DRAIN_IDLE));
             match read {
-                Ok(0) => return "the other side closed it".to_owned(),
+                Ok(0) => return "closed by the peer".to_owned(),
                 Ok(count) => {
                     stream.readable().await;
                     match stream.tls.open(&chunk[..count]) {

@@ -50,7 +50,7 @@ impl Tls {
         let (mut session, mut plain) = (session.borrow_mut(), Vec::new());
         session.receive(wire, &mut plain).map_err(io::Error::other)?;
         if session.is_closed() && plain.is_empty() {
-            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the other side has said goodbye"));
+            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the peer sent close_notify"));
         }
         Ok(Cow::Owned(plain))
     }
@@ -71,7 +71,10 @@ async fn negotiate(session: &RefCell<Session>, stream: &mut Connection) -> io::R
         }
         let count = stream.read(&mut chunk).await?;
         if count == 0 {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the other side ended the TLS handshake"));
+            return Err(io::Error::new(
+                io::ErrorKind::UnexpectedEof,
+                "the peer closed the connection during the TLS handshake",
+            ));
         }
         outcome = session.borrow_mut().receive(&chunk[..count], &mut plain);
     }

@@ -68,7 +68,7 @@ impl Controller {
             );
         } else {
             // For example, a transaction that enables it has to finish first.
-            log::info!("AOF was enabled. An AOF background was scheduled: it begins with a rewrite, in a moment");
+            log::info!("AOF was enabled. An AOF background was scheduled to start with a rewrite");
         }
         self.aof.enable();
         self.publish_disk_state(outgoing);
@@ -134,7 +134,7 @@ impl Controller {
     /// Cancels and reschedules a running rewrite without counting a failure.
     pub(crate) fn postpone_rewrite(&mut self, reason: &str, outgoing: &mut Outgoing) {
         if self.rdb.is_rewriting() {
-            log::info!("The AOF rewrite is given up, and scheduled again: {reason}");
+            log::info!("AOF rewrite cancelled and rescheduled: {reason}");
             self.cancel_save(outgoing);
             self.aof.schedule_rewrite();
             self.aof.abort_rewrite();
@@ -163,7 +163,7 @@ impl Controller {
 
     pub(super) fn cancel_rewrite(&mut self, outgoing: &mut Outgoing) {
         if self.rdb.is_rewriting() {
-            log::info!("Killing running AOF rewrite child: {}", std::process::id());
+            log::info!("Killing running AOF rewrite (a thread, not a child process)");
             self.cancel_save(outgoing);
         }
     }

@@ -92,7 +92,7 @@ impl Controller {
             && let Err(error) = self.http.reopen(&self.config)
         {
             log::warn!("{error}");
-            return Err(self.roll_back(changes, name, "Unable to listen there for HTTP. Check server logs."));
+            return Err(self.roll_back(changes, name, "Unable to bind the HTTP listener. Check server logs."));
         }
         if changes.contains("dir")
             && let Err(error) = self.enter_dir()

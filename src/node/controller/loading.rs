@@ -241,7 +241,7 @@ impl Controller {
                 log::error!("Error while reading the snapshot {}: {reason}", path.display());
                 self.fatal(&format!(
                     "{reason}. Terminating server after rdb file reading failure. \
-                     Fatal error loading the DB, check server logs. Exiting. (redis-check-rdb {} tells where it is damaged.)",
+                     Fatal error loading the DB, check server logs. Exiting. (redis-check-rdb {} locates the corruption.)",
                     path.display()
                 ))
             }
@@ -268,6 +268,6 @@ fn seed_aof_from_rdb(config: &Config) -> Result<(), String> {
     if directory.has_log() || !path.is_file() {
         return Ok(());
     }
-    log::warn!("There is a snapshot, but no append-only file yet: it begins with the snapshot");
+    log::warn!("Found an RDB file but no AOF: using the RDB file as the AOF base");
     directory.begin_with(&path, config.flag("aof-use-rdb-preamble"))
 }

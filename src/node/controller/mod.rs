@@ -485,7 +485,7 @@ impl ControlPlane for Controller {
     }
 
     fn malformed(&mut self, kind: Option<MessageKind>, ip: &str, error: codec::Malformed) {
-        log::debug!("A packet from {ip} on the cluster bus is dropped: {error}");
+        log::debug!("Dropped a cluster bus packet from {ip}: {error}");
         if let Some(driver) = &mut self.cluster {
             driver.cluster.malformed(kind);
         }

@@ -26,7 +26,8 @@ use crate::resp::Error;
 use crate::slot::owner::OwnerMap;
 
 /// The error of a replica that has flushed its data for a full sync.
-pub(super) const NO_DATA_YET: &str = "ERR This replica has no data to save: that of its master has not come yet";
+pub(super) const NO_DATA_YET: &str =
+    "ERR This replica has no data to save: the full sync with its master is incomplete";
 
 impl Controller {
     pub(crate) fn save_command(
@@ -110,7 +111,7 @@ impl Controller {
     pub(crate) fn cancel_stale_save(&mut self, reason: &str, outgoing: &mut Outgoing) {
         let Some(save) = self.rdb.current().filter(|save| save.purpose == Purpose::Snapshot) else { return };
         let then = save.then;
-        log::info!("The snapshot under way is given up: {reason}");
+        log::info!("Background save cancelled: {reason}");
         self.cancel_save(outgoing);
         if then.is_awaited() {
             self.queue_save(then, outgoing);
@@ -121,7 +122,7 @@ impl Controller {
     pub(crate) fn begin_final_save(&mut self, outgoing: &mut Outgoing) {
         log::warn!("Saving the final RDB snapshot before exiting.");
         // A running snapshot lacks the latest writes, and a syncing replica would not receive them.
-        self.postpone_rewrite("the node ends", outgoing);
+        self.postpone_rewrite("shutting down", outgoing);
         let interrupted = self.rdb.current().map(|save| save.then).filter(|then| then.is_awaited());
         self.cancel_save(outgoing);
         self.with_replication(outgoing, |replication| {
@@ -212,7 +213,7 @@ impl Controller {
             return self.end_save(Err("the data changes faster than it can be written".to_owned()), outgoing);
         }
         let Some(then) = self.rdb.current().map(|save| save.then) else { return };
-        log::info!("The snapshot begins again: the data was replaced, or changed faster than it could be written");
+        log::info!("Restarting the snapshot: the data was replaced, or changed faster than it could be written");
         self.cancel_save(outgoing);
         self.queue_save(then, outgoing);
     }

@@ -272,12 +272,12 @@ impl Controller {
             Action::Send(link, bytes) => outgoing.send_stream(link, bytes),
             Action::SendKept(link, from, count) => match driver.read_spooled(from, count) {
                 Ok(bytes) => outgoing.streams.push(StreamCommand::Send(link, bytes)),
-                Err(error) => log::warn!("The snapshot for a replica can't be read back: {error}"),
+                Err(error) => log::warn!("Reading the spooled snapshot for a replica failed: {error}"),
             },
             Action::Keep(bytes) => {
                 let folder = self.config.dir();
                 if let Err(error) = driver.keep(&bytes, || tempfile::tempfile_in(folder)) {
-                    log::warn!("The snapshot for a replica can't be kept in a file: {error}");
+                    log::warn!("Spooling the snapshot for a replica failed: {error}");
                 }
             }
             Action::ForgetKept => driver.kept = None,

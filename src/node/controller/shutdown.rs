@@ -138,7 +138,7 @@ impl Controller {
             log::warn!("Writing initial AOF. Exit anyway.");
         }
         if self.aof.is_misplaced(&self.config) && !force {
-            return self.fail_shutdown("The AOF is on its way to another folder, can't exit.", outgoing);
+            return self.fail_shutdown("The AOF is being moved to another directory, can't exit.", outgoing);
         }
         if !save {
             return self.close_and_exit(outgoing);

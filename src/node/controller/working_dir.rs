@@ -23,7 +23,7 @@ impl Controller {
         let old = self.config.dir().to_owned();
         self.config.assume("dir", new.as_os_str().as_bytes());
         self.log_drain.configure(&self.config);
-        log::warn!("The folder {old:?} was renamed to {new:?}: set 'dir' to that before the next start");
+        log::warn!("The directory {old:?} was renamed to {new:?}: set 'dir' to that before the next start");
         self.aof.follow_rename(old, new);
         self.move_nodes_file();
     }

@@ -130,7 +130,7 @@ impl ClusterDriver {
                 (Ok(()), Some((through, outlives))) => {
                     self.cluster.saved();
                     if self.warned_at.take().is_some() {
-                        log::info!("The cluster configuration file is written again");
+                        log::info!("Writing the cluster configuration file succeeded again");
                     }
                     self.written = through;
                     if outlives == Outlives::Machine {
@@ -156,7 +156,7 @@ impl ClusterDriver {
         let now = now().mono_ms;
         if self.warned_at.is_none_or(|last| now >= last + MINUTE) {
             self.warned_at = Some(now);
-            log::error!("The cluster configuration file can't be written: {error}. It is tried again.");
+            log::error!("Writing the cluster configuration file failed: {error}. Retrying.");
         }
     }
 

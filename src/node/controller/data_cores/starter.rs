@@ -131,10 +131,7 @@ impl Starter {
         let builder = std::thread::Builder::new().name(format!("data-{core}")).stack_size(limits::SCRIPT_STACK);
         let thread = builder.spawn(move || {
             if let Some(cpu) = cpu.filter(|cpu| !core_affinity::set_for_current(*cpu)) {
-                log::warn!(
-                    "Data core {core} can't be pinned to CPU {}: this process may not do that. It runs unpinned.",
-                    cpu.id
-                );
+                log::warn!("Data core {core} can't be pinned to CPU {}: not permitted. Running unpinned.", cpu.id);
             }
             let sizes = if tiny_io { RingOptions::TINY } else { RingOptions::default() };
             let ring = match Ring::with_backend(backend, RingOptions { sockets, rings: cores, ..sizes }) {

@@ -166,7 +166,7 @@ impl CoreResizer {
         let goal = OwnerMap::new(wanted, config.has_core_ports());
         let moves = Slot::all().map(|slot| (slot, goal.of(slot))).filter(|(slot, core)| owners.of(*slot) != *core);
         (self.resizing, self.moves, self.next_at) = (Some(wanted), moves.collect(), Some(now().mono_ms));
-        log::info!("Changing to {wanted} data cores: {} slots are to move between them", self.moves.len());
+        log::info!("Changing to {wanted} data cores: {} slots to reassign", self.moves.len());
     }
 
     /// Adds a core without slots.
@@ -192,10 +192,7 @@ impl CoreResizer {
         halted.owners.set_cores(cores, self.resizing.unwrap_or(halted.owners.active()));
         while let Some((slot, core)) = self.moves.pop_front_if(|_| clock::monotonic_ns() < until) {
             if halted.store(core).is_nearly_full() {
-                log::warn!(
-                    "Data core {} is full: the remaining slots stay where they are. Cure: more data-cores.",
-                    core.0
-                );
+                log::warn!("Data core {} is full: slot reassignment stopped. Increase data-cores.", core.0);
                 self.moves.clear();
             } else if self.resizing.is_none()
                 && halted.store(halted.owners.of(slot)).slot_size(slot) > limits::BALANCED_SLOT_KEYS

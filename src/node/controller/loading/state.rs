@@ -307,7 +307,7 @@ impl LoadState {
         let dead = expired.len();
         log::info!("Done loading RDB, keys loaded: {keys}, keys expired: {dead}, empty keys skipped: {empty}.");
         if skipped > 0 {
-            log::warn!("{skipped} keys were left out: coreslot does not have their types.");
+            log::warn!("{skipped} keys were left out: their types are unsupported.");
             facts.diverged = true;
         }
         let stores = stores.into_iter().map(Box::new).collect();

@@ -41,7 +41,7 @@ impl Controller {
 
     /// Deletes the old data, and cancels saves that would overwrite the new file or be empty.
     pub(super) fn flush_for_sync(&mut self, outgoing: &mut Outgoing) {
-        const REPLACED: &str = "the data is replaced by that of the master";
+        const REPLACED: &str = "a full sync is replacing the dataset";
         self.cancel_stale_save(REPLACED, outgoing);
         self.postpone_rewrite(REPLACED, outgoing);
         self.full_sync.loader().into_iter().for_each(SnapshotLoader::go_on);
@@ -65,7 +65,7 @@ impl Controller {
         // Freeing a large dataset would stall the bus core.
         let freeing = std::thread::Builder::new().name("freeing".into()).spawn(move || drop(old));
         if let Err(error) = freeing {
-            log::warn!("The old data is freed by the bus core: {error}");
+            log::warn!("Failed to spawn a thread; freed the old dataset on the bus core: {error}");
         }
         if let Some(Replacing { snapshot, saved, is_wanted, .. }) = self.full_sync.installed(number) {
             if saved {

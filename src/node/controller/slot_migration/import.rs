@@ -92,7 +92,7 @@ impl Controller {
         let Establish { source, name, slots } = match self.check_import(&args) {
             Ok(request) => request,
             Err(error) => {
-                log::warn!("Slots from {addr} are refused: {error}");
+                log::warn!("Rejected a slot import from {addr}: {error}");
                 return refuse(fd, session, &error.to_string());
             }
         };
@@ -111,7 +111,7 @@ impl Controller {
 
     fn prepare_import(&mut self, number: u64, outgoing: &mut Outgoing) {
         if let Err(error) = self.write_imports() {
-            return self.fail_import(number, &format!("the file of imports can't be written: {error}"), outgoing);
+            return self.fail_import(number, &format!("writing the imports file failed: {error}"), outgoing);
         }
         let Some(slots) = self.slot_migrations.import(number).map(Import::prepare) else { return };
         self.hide_imports(Then::Nothing, outgoing);
@@ -128,7 +128,7 @@ impl Controller {
         }
         let has_trouble = self.rdb.blocks_writes(&self.config) || self.aof.error().is_some();
         if self.loading.is_loading() || self.loading.is_reloading() || self.shutdown.is_active() || has_trouble {
-            return Err(refuse("this node is not ready for slots"));
+            return Err(refuse("this node is not ready to import slots"));
         }
         Ok(request)
     }
@@ -239,7 +239,7 @@ impl Controller {
             }
             (Stage::WaitingForPaused, b"PAUSED") => self.source_paused(number, outgoing),
             (Stage::Requested, b"FAILOVER-GRANTED") => self.take_slots(number, outgoing),
-            _ => self.fail_import(number, "the source talks out of turn", outgoing),
+            _ => self.fail_import(number, "unexpected message from the source", outgoing),
         }
     }
 

@@ -134,10 +134,7 @@ impl Job {
     fn new(name: String, is_export: bool, slots: SlotSet, source: NodeId, target: NodeId) -> Job {
         let now = seconds();
         let (state, message) = (if is_export { "connecting" } else { "waiting-for-ack" }, String::new());
-        log::info!(
-            "Slots {slots} begin to move {} this node (migration {name})",
-            if is_export { "from" } else { "to" }
-        );
+        log::info!("Migrating slots {slots} {} this node (migration {name})", if is_export { "from" } else { "to" });
         let slots = Arc::new(slots);
         Job {
             name,
@@ -271,7 +268,7 @@ impl Controller {
                 requester.answer(Answer::Reply(done.map(|()| bytes)), outgoing);
                 return true;
             }
-            _ if self.sets_moving_slot(&args) => Err(Error::new("ERR the slot is being moved as a whole")),
+            _ if self.sets_moving_slot(&args) => Err(Error::new("ERR the slot is part of an atomic slot migration")),
             _ => return false,
         };
         requester.answer(Answer::Reply(done.map(|()| b"+OK\r\n".to_vec())), outgoing);
@@ -321,7 +318,7 @@ impl Controller {
 
     fn cancel_exports(&mut self, outgoing: &mut Outgoing) -> Result<(), Error> {
         if self.slot_migrations.exports.is_empty() {
-            return Err(Error::new("ERR No slot migration is under way"));
+            return Err(Error::new("ERR No slot migration is in progress"));
         }
         self.slot_migrations.exports.truncate(1);
         if self.cluster.as_ref().is_some_and(|driver| driver.cluster.hands_over()) {

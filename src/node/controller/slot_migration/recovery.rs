@@ -13,7 +13,7 @@ use std::{fs, io};
 impl Controller {
     pub(crate) fn imports_changed(&self) {
         if let Err(error) = self.write_imports() {
-            log::warn!("The file of imports can't be written: {error}");
+            log::warn!("Writing the imports file failed: {error}");
         }
     }
 

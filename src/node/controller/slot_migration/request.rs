@@ -51,7 +51,7 @@ impl Request {
             self.missing = self.missing.saturating_sub(1);
         }
         if self.input.len() > MAX_REPLY_BYTES {
-            return Err("the source talks nonsense".into());
+            return Err("protocol error from the source".into());
         }
         if self.missing == 0 {
             self.since = now().mono_ms;
@@ -169,11 +169,11 @@ impl Controller {
         let (slots, []) = parse_ranges(ranges)? else { return Err(Error::Syntax) };
         let driver = self.cluster.as_ref().ok_or_else(|| refuse("This instance has cluster support disabled"))?;
         let owner = slots.iter().next().and_then(|slot| driver.cluster.other_owner(slot));
-        let source = owner.ok_or_else(|| refuse("the slots are not another node's"))?;
+        let source = owner.ok_or_else(|| refuse("the slots are not owned by another node"))?;
         driver
             .cluster
             .may_come_from(&slots, source)
-            .map_err(|_| refuse("the slots are not all of one other master"))?;
+            .map_err(|_| refuse("the slots must all belong to one other master"))?;
         let (host, port) =
             driver.cluster.address_of(source).ok_or_else(|| refuse("the source's address is not known"))?;
         let is_asked = |request: &Request| request.job.slots.overlaps(&slots);
@@ -204,6 +204,7 @@ impl Controller {
         let is_late = |request: &&Request| now > request.since + timeout;
         let late: Vec<LinkId> =
             self.slot_migrations.requests.iter().filter(is_late).map(|request| request.link).collect();
-        late.into_iter().for_each(|link| self.end_request(link, "failed", "the source does not send them", outgoing));
+        late.into_iter()
+            .for_each(|link| self.end_request(link, "failed", "the source did not start the migration", outgoing));
     }
 }

@@ -127,7 +127,7 @@ impl AofState {
         let free = !facts.scheduled && !facts.placing;
         if (due || must_move) && free && !self.is_limited(now) {
             match must_move {
-                true => log::info!("Starting a rewrite of the AOF, which is to be in another folder"),
+                true => log::info!("Starting an AOF rewrite to move it to the new directory"),
                 false => log::info!("Starting automatic rewriting of AOF on {grown}% growth"),
             }
             self.facts.scheduled = true;

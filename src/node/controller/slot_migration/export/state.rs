@@ -172,7 +172,7 @@ impl Export {
                 (Stage::Paused, [_, _, name]) if name.eq_ignore_ascii_case(b"REQUEST-FAILOVER") => {
                     return Ok(Some(TargetEvent::FailoverRequested));
                 }
-                _ => return Err("the target talks out of turn".into()),
+                _ => return Err("unexpected message from the target".into()),
             }
         }
         Ok(None)
@@ -189,7 +189,7 @@ impl Export {
             Parsed::Inline { consumed, args } => (consumed, args),
             Parsed::Empty { consumed } => (consumed, Vec::new()),
             Parsed::Incomplete { .. } => return Ok(None),
-            Parsed::Error(error) => return Err(format!("the target talks nonsense: {error}")),
+            Parsed::Error(error) => return Err(format!("protocol error from the target: {error}")),
         };
         self.input.drain(..consumed);
         Ok(Some(args))

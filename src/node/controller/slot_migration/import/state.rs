@@ -152,7 +152,7 @@ impl Import {
         }
         if self.next.is_none() {
             let next = self.splitter.next(|args| target(registry, owners, &self.job.slots, args));
-            self.next = next.map_err(|error| format!("the source talks nonsense: {error}"))?;
+            self.next = next.map_err(|error| format!("protocol error from the source: {error}"))?;
         }
         Ok(self.next.take_if(|window| !window.together || self.in_flight.count() == 0))
     }
@@ -185,7 +185,7 @@ impl Import {
     pub fn claim(&mut self, cluster: &mut Cluster, now: Now) -> Result<Option<Vec<Action>>, String> {
         self.stage = Stage::Granted;
         if now.mono_ms > self.requested_at + LEASE_MS {
-            return Err("the grant came too late".into());
+            return Err("the grant has expired".into());
         }
         match cluster.take(&self.job.slots, self.job.source, now) {
             Err(error) if awaits_successors(&error) && now.mono_ms < self.requested_at + LEASE_MS / 2 => Ok(None),
