@@ -29,7 +29,7 @@ use crate::data::plane::{NodeFacts, PlaneOptions};
 use crate::node::config::cluster::cluster_options;
 use crate::node::controller;
 use crate::node::controller::data_cores::CoreResizer;
-use crate::node::controller::data_cores::starter::{CoreTemplate, CoreThread, Starter};
+use crate::node::controller::data_cores::starter::{CoreTemplate, Starter};
 use crate::node::controller::{ClusterDriver, Controller, Resources};
 use crate::node::http::HttpServer;
 use crate::node::resolver::Resolver;
@@ -84,7 +84,7 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
     let settings = Arc::new(config.settings());
     let log = Directory::open(controller::log_names(&config))?;
 
-    let options = plane_options(&config, cores, owners.clone(), hasher, &mut random);
+    let options = plane_options(&config, owners.clone(), hasher, &mut random);
     let signals = signals()?;
     let (bus_cpu, (threads, started)) = (pinning.bus, mpsc::channel());
     let (group_commit, may_fall_back) = (Arc::default(), config.choice("io-backend") == "auto");
@@ -132,19 +132,21 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
     };
     // The allocator's background thread inherits the bus core's CPU affinity.
     driver::run(resources, || heap::give_back_in_background(gives_back))?;
-    join(started.try_iter().collect())
+    for thread in started.try_iter() {
+        thread.join().map_err(|_| "a data core died")??;
+    }
+    Ok(())
 }
 
 fn plane_options(
     config: &Config,
-    cores: usize,
     owners: OwnerMap,
     hasher: KeyHasher,
     random: &mut Xoshiro256PlusPlus,
 ) -> PlaneOptions {
     PlaneOptions {
         core: CoreId(0),
-        cores,
+        cores: owners.cores().count(),
         owners,
         hasher,
         seed: random.next_u64(),
@@ -154,13 +156,6 @@ fn plane_options(
         facts: Arc::new(facts(config, random)),
         common: SharedState::default(),
     }
-}
-
-fn join(threads: Vec<CoreThread>) -> Result<(), StartError> {
-    for thread in threads {
-        thread.join().map_err(|_| "a data core died")??;
-    }
-    Ok(())
 }
 
 fn identity(config: &Config) -> Result<Identity, StartError> {
@@ -223,17 +218,12 @@ fn control_plane(
 
 fn facts(config: &Config, random: &mut Xoshiro256PlusPlus) -> NodeFacts {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let words = |path: &str| read(path).trim().to_owned();
+    let kernel = |name: &str| read(&format!("/proc/sys/kernel/{name}")).trim().to_owned();
     let memory = read("/proc/meminfo");
     let kilobytes = memory.split_whitespace().nth(1).and_then(|number| number.parse::<u64>().ok()).unwrap_or(0);
     NodeFacts {
         run_id: (0..5).map(|_| format!("{:08x}", random.next_u64() as u32)).collect(),
-        os: format!(
-            "{} {} {}",
-            words("/proc/sys/kernel/ostype"),
-            words("/proc/sys/kernel/osrelease"),
-            std::env::consts::ARCH
-        ),
+        os: format!("{} {} {}", kernel("ostype"), kernel("osrelease"), std::env::consts::ARCH),
         executable: std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default(),
         config_file: config.file().map(|path| path.display().to_string()).unwrap_or_default(),
         pid: std::process::id(),

@@ -198,7 +198,7 @@ pub fn run(resources: BusResources, started: impl FnOnce()) -> io::Result<()> {
             runtime::spawn(links::accept(ListenSocket::new(socket)?, listener));
         }
         bus.borrow_mut().tick();
-        let (ticking, signalled) = (bus.clone(), bus.clone());
+        let ticking = bus.clone();
         runtime::spawn(async move {
             loop {
                 sleep(Duration::from_millis(100)).await;
@@ -206,11 +206,11 @@ pub fn run(resources: BusResources, started: impl FnOnce()) -> io::Result<()> {
             }
         });
         for (signal, stream) in resources.signals {
-            let (mut stream, signalled, waker) = (Connection::new(stream)?, Rc::clone(&signalled), Rc::clone(&waker));
+            let (mut stream, handle, waker) = (Connection::new(stream)?, bus.borrow().me.clone(), Rc::clone(&waker));
             runtime::spawn(async move {
                 let mut byte = [0; 1];
                 while stream.read_exact(&mut byte).await.is_ok() {
-                    signalled.borrow_mut().signalled(signal);
+                    handle.dispatch(|bus| bus.controller.signalled(signal, &mut bus.outgoing));
                     waker.ring();
                 }
             });
@@ -373,12 +373,6 @@ impl Bus {
         }
         let loads: Vec<(LinkId, usize)> = self.links.loads().collect();
         self.controller.tick(&loads, &mut self.outgoing);
-        self.send();
-    }
-
-    fn signalled(&mut self, signal: Signal) {
-        self.reclaim();
-        self.controller.signalled(signal, &mut self.outgoing);
         self.send();
     }
 

@@ -1,5 +1,6 @@
 //! ACL commands that change users, and the ACL file. The reply is sent once every data core has applied the change.
 
+use super::{Controller, Handled, Requester, Then, as_slices};
 use crate::base::escape;
 use crate::base::number::parse_i64;
 use crate::cores::bus::driver::Outgoing;
@@ -7,8 +8,6 @@ use crate::data::acl::{DEFAULT, Users};
 use crate::data::command::help;
 use crate::data::plane::message::query::{BusCommand, Query};
 use crate::node::config::Config;
-use crate::node::controller::requester::Requester;
-use crate::node::controller::{Controller, Handled, Then};
 use crate::resp::{Error, Proto};
 use std::io::Read;
 use std::sync::Arc;
@@ -22,7 +21,7 @@ const NO_FILE: &str = "ERR This Redis instance is not configured to use an ACL f
 
 impl Controller {
     pub(crate) fn acl(&mut self, requester: Requester, command: &BusCommand, outgoing: &mut Outgoing) -> Handled {
-        let args: Vec<&[u8]> = command.args.iter().map(Vec::as_slice).collect();
+        let args = as_slices(&command.args);
         let (users, reply) = match args[1].to_ascii_lowercase().as_slice() {
             b"setuser" => (set_user(&self.users, &self.config, args[2], &args[3..])?, "+OK\r\n".into()),
             b"deluser" => {

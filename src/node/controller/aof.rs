@@ -7,6 +7,7 @@
 
 pub(super) mod state;
 
+use super::{Controller, FOR_SLOTS, Requester, seconds};
 use crate::contract::log::{Audience, LogBatch, LogMark, LogPart};
 use crate::contract::node_state::{Disk, DiskError};
 use crate::cores::bus::driver::Outgoing;
@@ -14,8 +15,6 @@ use crate::data::plane::message::query::BusCommand;
 use crate::data::plane::message::{Message, Notice};
 use crate::node::aof::writer::Event;
 use crate::node::controller::rdb::state::{After, Purpose};
-use crate::node::controller::requester::Requester;
-use crate::node::controller::{Controller, FOR_SLOTS, seconds};
 use crate::resp::Error;
 
 impl Controller {
@@ -100,7 +99,8 @@ impl Controller {
                 Event::Failing(_) => self.publish_disk_state(outgoing),
                 Event::Started(Ok(_)) => self.reconcile_slots(outgoing),
                 Event::Started(Err(error)) => self.fatal(&error),
-                Event::Uncut(number, error) => self.fail_save(number, error, outgoing),
+                Event::Uncut(number, _) if self.rdb.current().is_none_or(|save| save.number != number) => {}
+                Event::Uncut(_, error) => self.end_save(Err(error), outgoing),
                 Event::Flushed => self.on_aof_flushed(outgoing),
                 Event::Synced(tickets, is_synced) => self.on_aof_synced(&tickets, is_synced, outgoing),
                 Event::Closed => self.exit_now(),

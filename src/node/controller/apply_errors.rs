@@ -1,10 +1,10 @@
 //! Errors while applying the primary's stream or the AOF: `propagation-error-behavior` and
 //! `replica-ignore-disk-write-errors`.
 
+use super::{Controller, FOR_SLOTS, now};
 use crate::cores::bus::driver::Outgoing;
 use crate::data::command::foreign::Foreign;
-use crate::node::controller::loading::state::FROM_DISK;
-use crate::node::controller::{Controller, FOR_SLOTS, now};
+use crate::node::controller::in_flight::FROM_DISK;
 use crate::replication::divergence::Cause;
 use crate::resp::Error;
 

@@ -10,6 +10,7 @@
 
 pub(super) mod driver;
 
+use super::{ClusterDriver, Controller, Holder, Then, as_slices, cluster_disabled, now};
 use crate::cluster::command::{Facts, awaits_confirmation};
 use crate::cluster::failover::successors::CONFIRMED_WITHIN_MS;
 use crate::cluster::gossip::LinkStats;
@@ -17,47 +18,18 @@ use crate::cluster::{Action, Cluster, LinkId, Replication};
 use crate::contract::publications::Publications;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::links::LinkCommand;
-use crate::data::plane::message::query::{Answer, BusCommand, Query, Scope, StoreQuery};
+use crate::data::plane::message::query::{Answer, Query, Scope, StoreQuery};
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::subscribers::cores_in;
 use crate::node::controller::fan_out::Answers;
-use crate::node::controller::pause::Holder;
-use crate::node::controller::requester::Requester;
-use crate::node::controller::{ClusterDriver, Controller, Then, now};
 use crate::replication::divergence::Cause;
 use crate::resp::{Error, Reply};
-use driver::{ClusterStep, Postponed};
+use driver::{ClusterCall, ClusterStep};
 use std::sync::Arc;
 
 /// The reply to a command whose write of nodes.conf failed. Later commands are rejected before they change anything.
 const NOT_SAVED: &str =
     "ERR the cluster configuration file can't be written: the change takes effect when it can; see the log";
-
-fn as_slices(args: &[Vec<u8>]) -> Vec<&[u8]> {
-    args.iter().map(Vec::as_slice).collect()
-}
-
-fn report(bytes: u64) -> LinkStats {
-    LinkStats { writing: bytes > 0, send_buffer_allocated: bytes, send_buffer_used: bytes }
-}
-
-fn state_for_cluster(
-    replication: &crate::replication::Replication,
-    writes_paused: bool,
-    manual_failover: bool,
-) -> Replication {
-    let upstream = replication.upstream();
-    // An operator who chose to skip keys and then runs CLUSTER FAILOVER accepts losing them.
-    let accepts_loss =
-        manual_failover && replication.has_data() && replication.divergence_cause() == Some(Cause::Skipped);
-    Replication {
-        offset: if accepts_loss { replication.offset() } else { replication.offset_of_data() },
-        data_missing: !replication.has_data(),
-        primary_silent_ms: upstream.and_then(|upstream| upstream.silent_for(now().mono_ms)),
-        link_up: upstream.map_or_else(|| replication.online_replicas() > 0, |upstream| upstream.is_up()),
-        writes_paused,
-    }
-}
 
 impl Controller {
     /// Passes an event to the control plane and queues its actions.
@@ -77,7 +49,8 @@ impl Controller {
     pub(crate) fn tick_cluster(&mut self, loads: &[(LinkId, usize)], outgoing: &mut Outgoing) {
         self.with_cluster(outgoing, |cluster| {
             for (link, bytes) in loads {
-                cluster.link_stats(*link, report(*bytes as u64));
+                let (writing, bytes) = (*bytes > 0, *bytes as u64);
+                cluster.link_stats(*link, LinkStats { writing, send_buffer_allocated: bytes, send_buffer_used: bytes });
             }
             cluster.tick(now())
         });
@@ -94,16 +67,28 @@ impl Controller {
         Ok(())
     }
 
+    pub(crate) fn cluster(&self) -> Option<&Cluster> {
+        self.cluster.as_ref().map(|driver| &driver.cluster)
+    }
+
     fn replication_status(&self) -> Replication {
-        let manual_failover = self.cluster.as_ref().is_some_and(|driver| driver.cluster.is_in_manual_failover());
-        let state = state_for_cluster(&self.replication, self.pause.is_drained(), manual_failover);
-        let wanted = self.cluster.as_ref().and_then(|driver| driver.cluster.primary_address());
-        if wanted.is_none() || wanted == self.current_primary() { state } else { state.without_link() }
+        let (replication, upstream) = (&self.replication, self.replication.upstream());
+        // An operator who chose to skip keys and then runs CLUSTER FAILOVER accepts losing them.
+        let has_skipped = replication.has_data() && replication.divergence_cause() == Some(Cause::Skipped);
+        let accepts_loss = has_skipped && self.cluster().is_some_and(Cluster::is_in_manual_failover);
+        let status = Replication {
+            offset: if accepts_loss { replication.offset() } else { replication.offset_of_data() },
+            data_missing: !replication.has_data(),
+            primary_silent_ms: upstream.and_then(|upstream| upstream.silent_for(now().mono_ms)),
+            link_up: upstream.map_or_else(|| replication.online_replicas() > 0, |upstream| upstream.is_up()),
+            writes_paused: self.pause.is_drained(),
+        };
+        let wanted = self.cluster().and_then(Cluster::primary_address);
+        if wanted.is_none() || wanted == self.current_primary() { status } else { status.without_link() }
     }
 
     fn current_primary(&self) -> Option<(String, u16)> {
-        let upstream = self.replication.upstream();
-        upstream.map(|upstream| (upstream.host().to_owned(), upstream.port()))
+        self.replication.upstream().map(|upstream| (upstream.host().to_owned(), upstream.port()))
     }
 
     fn replicate(&mut self, primary: Option<(String, u16)>, outgoing: &mut Outgoing) {
@@ -113,38 +98,23 @@ impl Controller {
         }
     }
 
-    /// Executes a CLUSTER command. `keys` is the key count that it depends on.
-    pub(crate) fn cluster_command(
-        &mut self,
-        requester: Requester,
-        command: &BusCommand,
-        keys: u64,
-        outgoing: &mut Outgoing,
-    ) {
-        if !self.slot_migration_command(requester, command, outgoing) {
-            self.try_cluster_command(requester, command, keys, now().mono_ms + CONFIRMED_WITHIN_MS, outgoing);
+    pub(crate) fn cluster_command(&mut self, call: ClusterCall, outgoing: &mut Outgoing) {
+        if !self.slot_migration_command(&call, outgoing) {
+            self.try_cluster_command(call, now().mono_ms + CONFIRMED_WITHIN_MS, outgoing);
         }
     }
 
     /// Executes a command, or postpones it up to `until` if other nodes must confirm something first.
-    fn try_cluster_command(
-        &mut self,
-        requester: Requester,
-        command: &BusCommand,
-        keys: u64,
-        until: u64,
-        outgoing: &mut Outgoing,
-    ) {
+    fn try_cluster_command(&mut self, call: ClusterCall, until: u64, outgoing: &mut Outgoing) {
+        let ClusterCall { requester, ref command, keys } = call;
         let followers = command.followers.iter().map(|args| as_slices(args));
-        let followers = followers.take_while(|args| !self.sets_moving_slot(args));
+        let followers = followers.take_while(|args| !self.slot_migrations.sets_moving_slot(args));
         let all: Vec<Vec<&[u8]>> = std::iter::once(as_slices(&command.args)).chain(followers).collect();
         let may_wait = now().mono_ms < until;
         let reached = command.reached.clone();
         let replication_offset = self.replication_status().offset;
         let facts = Facts { reached, tls: command.tls, keys, keys_in_slot: keys, replication_offset };
-        let Some(driver) = &mut self.cluster else {
-            return requester.fail(Error::new("ERR This instance has cluster support disabled"), outgoing);
-        };
+        let Some(driver) = &mut self.cluster else { return requester.fail(cluster_disabled(), outgoing) };
         let mut bytes = Vec::new();
         let mut reply = Reply::new(&mut bytes, command.proto);
         let done = match &all[..] {
@@ -154,7 +124,7 @@ impl Controller {
         match done {
             Ok(actions) => self.queue_actions(actions, Then::Reply(requester, bytes), outgoing),
             Err(error) if awaits_confirmation(&error) && may_wait => {
-                driver.postpone(Postponed { requester, command: command.clone(), keys, until });
+                driver.postpone(call, until);
                 self.with_cluster(outgoing, |cluster| cluster.wake(now()));
             }
             Err(error) => requester.fail(error, outgoing),
@@ -164,8 +134,8 @@ impl Controller {
     /// Retries the commands and migrations that wait for such a confirmation.
     fn retry_unconfirmed(&mut self, outgoing: &mut Outgoing) {
         let postponed = self.cluster.as_mut().map(ClusterDriver::take_postponed);
-        for Postponed { requester, command, keys, until } in postponed.unwrap_or_default() {
-            self.try_cluster_command(requester, &command, keys, until, outgoing);
+        for (call, until) in postponed.unwrap_or_default() {
+            self.try_cluster_command(call, until, outgoing);
         }
         self.advance_exports(outgoing);
         self.take_granted_slots(outgoing);
@@ -174,11 +144,10 @@ impl Controller {
     /// Queues the control plane's actions, followed by `then`.
     pub(crate) fn queue_actions(&mut self, actions: Vec<Action>, then: Then, outgoing: &mut Outgoing) {
         let Some(driver) = &mut self.cluster else { return };
-        if actions.is_empty() && matches!(then, Then::Nothing) {
-            return;
+        if !actions.is_empty() || !matches!(then, Then::Nothing) {
+            driver.add(actions, then);
+            self.run_cluster_actions(outgoing);
         }
-        driver.add(actions, then);
-        self.run_cluster_actions(outgoing);
     }
 
     /// Performs the queued actions that do not have to wait for nodes.conf.

@@ -1,5 +1,6 @@
 //! CONFIG: reads and changes directives, and puts the changes into effect.
 
+use super::{Controller, Handled, Requester, Then, as_slices, log_names, now};
 use crate::base::heap;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::links::{LinkCommand, LinkSettings};
@@ -7,8 +8,6 @@ use crate::data::plane::message::Message;
 use crate::data::plane::message::query::{BusCommand, Query};
 use crate::node::config::cluster::cluster_options;
 use crate::node::config::{Caller, Changes, Config, reply_help, set_failed};
-use crate::node::controller::requester::Requester;
-use crate::node::controller::{Controller, Handled, Then, log_names, now};
 use crate::node::start_error::StartError;
 use crate::resp::Error;
 use crate::slot::owner::OwnerMap;
@@ -19,7 +18,7 @@ impl Controller {
     /// Executes CONFIG.
     pub(crate) fn config(&mut self, requester: Requester, command: &BusCommand, outgoing: &mut Outgoing) -> Handled {
         self.follow_renamed_dir();
-        let args: Vec<&[u8]> = command.args.iter().map(Vec::as_slice).collect();
+        let args = as_slices(&command.args);
         match args[1].to_ascii_lowercase().as_slice() {
             b"get" => requester.reply_with(command.proto, outgoing, |reply| self.config.reply_get(&args[2..], reply)),
             b"help" => requester.reply_with(command.proto, outgoing, reply_help),

@@ -1,10 +1,10 @@
 //! Replication connections as CLIENT LIST and CLIENT KILL see them.
 
+use super::now;
 use crate::base::escape;
 use crate::base::ids::{ClientId, CoreId, Db};
 use crate::data::acl::{User, Users};
 use crate::data::plane::message::client_filter::{ClientFilter, ClientType, Seen};
-use crate::node::controller::now;
 use crate::replication::LinkId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,9 +44,8 @@ impl Connections {
 
     /// Returns the connections whose user was deleted.
     pub fn of_deleted_users(&self, users: &Users) -> Vec<LinkId> {
-        let lost =
-            |connection: &Connection| connection.user.as_ref().is_some_and(|user| users.successor(user).is_none());
-        self.0.iter().filter(|(_, connection)| lost(connection)).map(|(link, _)| *link).collect()
+        let is_deleted = |user: &Arc<User>| users.successor(user).is_none();
+        self.0.iter().filter(|(_, entry)| entry.user.as_ref().is_some_and(is_deleted)).map(|(link, _)| *link).collect()
     }
 
     pub fn lines(&self, filter: &ClientFilter) -> Vec<(ClientId, String)> {

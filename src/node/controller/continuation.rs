@@ -1,14 +1,13 @@
 //! Continuations: what the controller does when a barrier or a list of cluster actions completes.
 
 use super::slot_migration::{ExportStep, ImportStep};
-use super::{Controller, now};
+use super::{ClusterCall, Controller, Requester, now};
 use crate::base::ids::{ClientId, QueryId};
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::replica_links::StreamCommand;
 use crate::data::plane::message::query::{Answer, BusCommand, Query};
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::node::controller::fan_out::{Answers, BarrierStatus};
-use crate::node::controller::requester::Requester;
 use crate::node::http::Metrics;
 use crate::replication::LinkId;
 use crate::replication::primary::DiskWait;
@@ -39,8 +38,7 @@ pub(crate) enum Then {
     StateApplied,
     /// A deletion that blocks a full sync is done.
     Emptied,
-    /// Start WAIT: client, replica count, timeout in ms, and the time of the client's last reply.
-    Wait(ClientId, usize, u64, u64),
+    Wait(ClientId, DiskWait),
     WaitForDisks(ClientId, DiskWait),
     /// Fsync the AOF, which has the primary's stream up to this offset.
     SyncLog(u64),
@@ -66,7 +64,6 @@ pub(crate) enum Then {
     /// Look for keys in unowned slots after a promotion.
     Strays,
     CloseAof,
-
     Scraped(Sender<Metrics>, Metrics),
     #[default]
     Nothing,
@@ -88,7 +85,9 @@ impl Controller {
                 self.cores.ask_all(&Query::Barrier, Then::Awake, outgoing);
             }
             Then::Awake => outgoing.streams.push(StreamCommand::HoldAll(false)),
-            Then::Cluster(requester, command) => self.cluster_command(requester, &command, sum, outgoing),
+            Then::Cluster(requester, command) => {
+                self.cluster_command(ClusterCall { requester, command, keys: sum }, outgoing)
+            }
             Then::StopNoticed(core, number) => outgoing.push((core, Message::Tell(Notice::WasStopped(number)))),
             Then::WritesDrained => {
                 self.pause.mark_drained();
@@ -101,9 +100,7 @@ impl Controller {
                 self.with_replication(outgoing, |replication| replication.stood());
                 self.advance_exports(outgoing);
             }
-            Then::Wait(client, wanted, timeout, answered) => {
-                self.wait_for_replicas(client, wanted, timeout, answered, outgoing);
-            }
+            Then::Wait(client, wait) => self.wait_for_replicas(client, wait, outgoing),
             Then::WaitForDisks(client, wait) => self.begin_waitaof(client, wait, outgoing),
             Then::SyncLog(offset) => self.aof.sync_stream(offset),
             Then::SavePoint => self.check_save_points(sum, outgoing),

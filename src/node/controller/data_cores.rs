@@ -8,11 +8,11 @@ mod state;
 
 pub use state::CoreResizer;
 
+use super::Controller;
 use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::ThreadId;
 use crate::data::plane::message::reassign::Step;
 use crate::data::plane::reassign::halt::Progress;
-use crate::node::controller::Controller;
 use crate::node::controller::replication::target_by;
 
 impl Controller {
@@ -43,7 +43,7 @@ impl Controller {
                     Some(briefing) => {
                         // If file descriptors are exhausted, the next halt retries.
                         if let Some(share) = self.listeners.shares().ok().and_then(|all| all.into_iter().nth(cores)) {
-                            self.resizer.add_core(cores, &mut halted.owners, briefing, share, outgoing);
+                            self.resizer.add_core(&mut halted.owners, briefing, share, outgoing);
                             self.cores.add_core();
                             self.aof.add_core();
                         }

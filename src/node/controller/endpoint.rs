@@ -38,7 +38,7 @@ impl Controller {
                 "The replica is not in sync with its primary: see INFO replication.",
             ),
             (
-                self.cluster.as_ref().is_some_and(|driver| driver.cluster.is_down()),
+                self.cluster().is_some_and(|cluster| cluster.is_down()),
                 "The cluster is down or not created yet: see CLUSTER INFO.",
             ),
         ];

@@ -1,8 +1,8 @@
 //! Parses FAILOVER. [`replication::failover`](crate::replication::failover) implements it.
 
+use super::{Controller, parse_number};
 use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::query::BusCommand;
-use crate::node::controller::{Controller, parse_number};
 use crate::resp::Error;
 
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -4,6 +4,9 @@ use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::{Message, ThreadId};
 use std::collections::HashMap;
 
+/// Set in the numbers of windows that come from the AOF.
+pub(crate) const FROM_DISK: u64 = 1 << 63;
+
 /// For each window, the number of cores that have not finished it.
 #[derive(Default)]
 pub struct InFlightWindows(HashMap<u64, usize>);

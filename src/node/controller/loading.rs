@@ -11,6 +11,7 @@
 mod start;
 pub(super) mod state;
 
+use super::{Controller, Handled, Holder, Reload, Requester, log_names, snapshot_path};
 use crate::base::ids::QueryId;
 use crate::cores::bus::driver::Outgoing;
 use crate::data::load::Plan;
@@ -18,12 +19,9 @@ use crate::data::plane::message::{Message, Notice};
 use crate::node::aof::directory::Directory;
 use crate::node::aof::reader::{self, LogReader};
 use crate::node::config::Config;
-use crate::node::controller::loading::state::Reload;
-use crate::node::controller::pause::{Holder, INDEFINITELY};
-use crate::node::controller::rdb::state::{After, snapshot_path};
+use crate::node::controller::pause::INDEFINITELY;
+use crate::node::controller::rdb::state::After;
 use crate::node::controller::rdb::{NO_DATA_YET, plan};
-use crate::node::controller::requester::Requester;
-use crate::node::controller::{Controller, Handled, log_names};
 use crate::node::log::last_words;
 use crate::node::snapshot_file::SnapshotReader;
 use crate::resp::Error;
@@ -201,7 +199,6 @@ impl Controller {
             LoadKind::Start => {
                 if let Some(directory) = directory {
                     log::info!("DB loaded from append only file: {seconds:.3} seconds");
-
                     self.aof.adopt(directory);
                     self.aof.configure_writer(&self.config, self.is_snapshotting());
                     self.aof.open(&self.config);

@@ -54,6 +54,7 @@ use crate::data::plane::registry::Registry;
 use crate::node::aof::writer::LogWriter;
 use crate::node::config::Config;
 use crate::node::controller::aof::state::AofState;
+use crate::node::controller::cluster::driver::ClusterCall;
 use crate::node::controller::connections::Connections;
 use crate::node::controller::fan_out::FanOut;
 use crate::node::controller::in_flight::InFlightWindows;
@@ -203,13 +204,14 @@ impl Controller {
     }
 
     fn execute(&mut self, requester: Requester, command: Box<BusCommand>, outgoing: &mut Outgoing) -> Handled {
+        let keys = command.keys.unwrap_or(0);
         let name = command.args.first().map(|name| name.to_ascii_lowercase()).unwrap_or_default();
         match name.as_slice() {
             b"acl" => self.acl(requester, &command, outgoing)?,
             b"config" => self.config(requester, &command, outgoing)?,
             b"cluster" => match key_count_query(&command) {
                 Some(query) => self.cores.ask_all(&Query::Store(query), Then::Cluster(requester, command), outgoing),
-                None => self.cluster_command(requester, &command, command.keys.unwrap_or(0), outgoing),
+                None => self.cluster_command(ClusterCall { requester, keys, command }, outgoing),
             },
             b"save" | b"bgsave" => self.save_command(requester, &command, outgoing)?,
             b"lastsave" => requester.reply(format!(":{}\r\n", self.rdb.facts().last), outgoing),
@@ -363,12 +365,7 @@ impl ControlPlane for Controller {
     }
 
     fn alarm_at(&self) -> Option<u64> {
-        self.cluster
-            .as_ref()
-            .and_then(|driver| driver.cluster.wake_at())
-            .into_iter()
-            .chain(self.resizer.next_at())
-            .min()
+        self.cluster().and_then(|cluster| cluster.wake_at()).into_iter().chain(self.resizer.next_at()).min()
     }
 
     fn alarm(&mut self, outgoing: &mut Outgoing) {
@@ -516,9 +513,17 @@ fn parse_number<N: std::str::FromStr>(arg: &[u8]) -> Result<N, Error> {
     std::str::from_utf8(arg).ok().and_then(|text| text.parse().ok()).ok_or(Error::NotAnInteger)
 }
 
+fn as_slices(args: &[Vec<u8>]) -> Vec<&[u8]> {
+    args.iter().map(Vec::as_slice).collect()
+}
+
+fn cluster_disabled() -> Error {
+    Error::new("ERR This instance has cluster support disabled")
+}
+
 /// Returns the query for the key count that a CLUSTER command needs, unless its transaction has supplied the count.
 fn key_count_query(command: &BusCommand) -> Option<StoreQuery> {
-    let args: Vec<&[u8]> = command.args.iter().map(Vec::as_slice).collect();
+    let args = as_slices(&command.args);
     match command.keys.is_none().then(|| KeyCount::of(&args))? {
         KeyCount::Nothing => None,
         KeyCount::Keys => Some(StoreQuery::Size(Scope::All)),

@@ -1,9 +1,8 @@
 //! Internal write pauses. Writes resume when the last holder has released the pause.
 
+use super::{FanOut, Then, now};
 use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::query::Query;
-use crate::node::controller::fan_out::FanOut;
-use crate::node::controller::{Then, now};
 
 pub const INDEFINITELY: Option<u64> = Some(u64::MAX);
 
@@ -20,7 +19,6 @@ pub enum Holder {
 pub struct WritePause {
     /// Each holder's deadline, in Unix ms.
     deadlines: [Option<u64>; 3],
-
     is_drained: bool,
 }
 

@@ -9,6 +9,7 @@
 pub(super) mod header;
 pub(super) mod state;
 
+use super::{Controller, FOR_SLOTS, Handled, Requester, now, seconds, snapshot_path};
 use crate::base::limits;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::clock;
@@ -18,9 +19,7 @@ use crate::data::plane::message::query::BusCommand;
 use crate::data::plane::message::replication::SnapshotPart;
 use crate::data::plane::message::{Message, Notice};
 use crate::data::store::Progress;
-use crate::node::controller::rdb::state::{After, FOR_FILE, Purpose, Save, has_save_points, snapshot_path};
-use crate::node::controller::requester::Requester;
-use crate::node::controller::{Controller, FOR_SLOTS, Handled, now, seconds};
+use crate::node::controller::rdb::state::{After, FOR_FILE, Purpose, Save, has_save_points};
 use crate::node::loader::Spool;
 use crate::resp::Error;
 use crate::slot::owner::OwnerMap;
@@ -218,12 +217,6 @@ impl Controller {
         self.queue_save(then, outgoing);
     }
 
-    pub(crate) fn fail_save(&mut self, number: u64, error: String, outgoing: &mut Outgoing) {
-        if self.rdb.current().is_some_and(|save| save.number == number) {
-            self.end_save(Err(error), outgoing);
-        }
-    }
-
     pub(super) fn end_save(&mut self, result: Result<(), String>, outgoing: &mut Outgoing) {
         let Some(save) = self.cancel_save(outgoing) else { return };
         let seconds = (seconds()).saturating_sub(save.began);
@@ -268,13 +261,6 @@ impl Controller {
 
 pub fn plan(owners: OwnerMap, hasher: KeyHasher) -> Plan {
     let now = clock::unix_us();
-    Plan {
-        cores: owners.cores().count(),
-        owners,
-        hasher,
-        seed: now,
-        now: now / 1000,
-        keep_expired: false,
-        replace: false,
-    }
+    let cores = owners.cores().count();
+    Plan { cores, owners, hasher, seed: now, now: now / 1000, keep_expired: false, replace: false }
 }

@@ -7,6 +7,7 @@ mod transfer;
 mod waiting;
 pub(crate) mod windows;
 
+use super::{Controller, FOR_SLOTS, Holder, Requester, Then, now};
 use crate::base::ids::{CoreId, Db, QueryId};
 use crate::contract::node_state::NodeState;
 use crate::cores::bus::driver::Outgoing;
@@ -21,10 +22,7 @@ use crate::data::plane::registry::Registry;
 use crate::data::plane::request::Run;
 use crate::data::store::Progress;
 use crate::node::config::Config;
-use crate::node::controller::pause::Holder;
 use crate::node::controller::rdb::header::header_for_replicas;
-use crate::node::controller::requester::Requester;
-use crate::node::controller::{Controller, FOR_SLOTS, Then, now};
 use crate::node::loader::SnapshotLoader;
 use crate::replication::divergence::Cause;
 use crate::replication::options::{Load, Options};
@@ -51,7 +49,6 @@ pub type Resumption = (Facts, Vec<(Db, Vec<u8>)>);
 pub struct ReplicationDriver {
     /// A spooled snapshot, for replicas that need its length first.
     kept: Option<File>,
-
     /// Commands that are answered once the role change has completed.
     pub(crate) pending: Vec<Requester>,
     /// Replicas that connected during this node's promotion.
@@ -226,7 +223,7 @@ impl Controller {
     }
 
     pub(crate) fn starts_as_replica(&self) -> bool {
-        self.config.replica_of().is_some() || self.cluster.as_ref().is_some_and(|driver| driver.cluster.is_replica())
+        self.config.replica_of().is_some() || self.cluster().is_some_and(|cluster| cluster.is_replica())
     }
 
     /// Passes an event to replication and performs its actions.

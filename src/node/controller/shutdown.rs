@@ -10,12 +10,11 @@
 
 pub(super) mod state;
 
+use super::{Controller, Handled, Holder, Requester, Then, now};
 use crate::cores::bus::driver::{Outgoing, Signal};
 use crate::data::plane::message::query::{BusCommand, Query};
-use crate::node::controller::pause::{Holder, INDEFINITELY};
+use crate::node::controller::pause::INDEFINITELY;
 use crate::node::controller::rdb::state::has_save_points;
-use crate::node::controller::requester::Requester;
-use crate::node::controller::{Controller, Handled, Then, now};
 use crate::node::{service, snapshot_file};
 use crate::resp::Error;
 use state::{DRAIN_TIMEOUT_MS, ShutdownOptions, ShutdownStep, Stage};
@@ -29,7 +28,6 @@ impl Controller {
         }
         let name = if signal == Signal::Interrupt { "SIGINT" } else { "SIGTERM" };
         log::warn!("Received {name} scheduling shutdown...");
-
         self.process_signal(outgoing);
     }
 
@@ -87,7 +85,7 @@ impl Controller {
         if let Some(actions) = self.shutdown.step_down(cluster, timeout, now()) {
             return self.queue_actions(actions, Then::Nothing, outgoing);
         }
-        if options.safe && self.cluster.as_ref().is_some_and(|driver| driver.cluster.is_voting_primary()) {
+        if options.safe && self.cluster().is_some_and(|cluster| cluster.is_voting_primary()) {
             const UNSAFE: &str = "This is a voting primary. Shutting down may cause the cluster to go down.";
             if !options.force {
                 return self.fail_shutdown(&format!("{UNSAFE} Can't exit. Add FAILOVER or FORCE."), outgoing);

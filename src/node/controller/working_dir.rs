@@ -2,7 +2,7 @@
 //!
 //! Invariant: `dir` is the process's working directory, so the kernel knows its new name after a rename.
 
-use crate::node::controller::Controller;
+use super::Controller;
 use std::os::unix::ffi::OsStrExt;
 use std::{env, io};
 

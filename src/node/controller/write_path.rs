@@ -8,8 +8,8 @@ impl Controller {
     /// Detaches the write path, unless something here has to see each batch.
     pub(super) fn detach_write_path(&mut self, socket_of: SocketOf<'_>) -> Option<WritePath> {
         let is_busy = self.cores.needs_log() || self.shutdown.is_active() || self.loading.is_loading();
-        if is_busy || self.resizer.has_moves() || !self.confirmer.is_idle() || !self.aof.may_be_delegated(&self.config)
-        {
+        let needs_batches = self.resizer.has_moves() || !self.confirmer.is_idle();
+        if is_busy || needs_batches || !self.aof.may_be_delegated(&self.config) {
             return None;
         }
         let log = self.replication.detach_log(socket_of)?;

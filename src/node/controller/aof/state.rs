@@ -13,9 +13,8 @@ use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::node::aof::directory::{Directory, Names};
 use crate::node::aof::writer::{Event, LogWriter, Sizes, Task};
 use crate::node::config::Config;
-use crate::node::controller::fan_out::FanOut;
 use crate::node::controller::rdb::header::empty_snapshot;
-use crate::node::controller::{Then, seconds};
+use crate::node::controller::{FanOut, Then, seconds};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,7 +61,6 @@ pub struct AofState {
     retry_at: u64,
     backoff: u64,
     configured: Option<(Fsync, bool, bool)>,
-
     /// The replication offset that the last requested sync covers.
     stream_offset: Option<u64>,
     /// Whether the AOF is closed for shutdown. Later batches are never acknowledged.
@@ -93,7 +91,6 @@ impl AofState {
             retry_at: 0,
             backoff: 0,
             configured: None,
-
             stream_offset: None,
             closed: false,
         }
@@ -170,12 +167,9 @@ impl AofState {
             return;
         }
         debug_assert!(!self.is_off());
-        if stamps {
-            let now = seconds();
-            if now > self.stamp {
-                self.stamp = now;
-                self.pending.extend(format!("#TS:{now}\r\n").into_bytes());
-            }
+        if let Some(now) = stamps.then(seconds).filter(|now| *now > self.stamp) {
+            self.stamp = now;
+            self.pending.extend(format!("#TS:{now}\r\n").into_bytes());
         }
         if self.selected.replace(db) != Some(db) {
             self.pending.extend(select(db));

@@ -2,8 +2,7 @@
 
 use crate::cluster::{Action, Cluster};
 use crate::data::plane::message::query::BusCommand;
-use crate::node::controller::requester::Requester;
-use crate::node::controller::{Then, now};
+use crate::node::controller::{Requester, Then, now};
 use crate::node::saver::{Outlives, Saver};
 use std::collections::VecDeque;
 use std::io;
@@ -26,15 +25,15 @@ pub struct ClusterDriver {
     saved: u64,
     /// When a persisting write error was last logged, in ms.
     warned_at: Option<u64>,
-    /// Commands that wait for other nodes, at most one per client.
-    postponed: Vec<Postponed>,
+    /// Commands that wait for other nodes, with their deadlines. There is at most one per client.
+    postponed: Vec<(ClusterCall, u64)>,
 }
 
-pub struct Postponed {
+/// A CLUSTER command with the key count that it depends on.
+pub struct ClusterCall {
     pub requester: Requester,
-    pub command: BusCommand,
+    pub command: Box<BusCommand>,
     pub keys: u64,
-    pub until: u64,
 }
 
 /// The actions from one call into the control plane.
@@ -113,11 +112,11 @@ impl ClusterDriver {
         self.lists.pop_front_if(|list| list.number <= failed).map(|list| list.then)
     }
 
-    pub(crate) fn postpone(&mut self, command: Postponed) {
-        self.postponed.push(command);
+    pub(crate) fn postpone(&mut self, call: ClusterCall, until: u64) {
+        self.postponed.push((call, until));
     }
 
-    pub(crate) fn take_postponed(&mut self) -> Vec<Postponed> {
+    pub(crate) fn take_postponed(&mut self) -> Vec<(ClusterCall, u64)> {
         std::mem::take(&mut self.postponed)
     }
 

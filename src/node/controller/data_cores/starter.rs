@@ -23,8 +23,7 @@ use crate::slot::owner::OwnerMap;
 use crate::tls::Identity;
 use std::collections::VecDeque;
 use std::os::fd::RawFd;
-use std::sync::Arc;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
 /// The join handle of a data core.

@@ -3,7 +3,6 @@
 use super::starter::Starter;
 use crate::base::ids::CoreId;
 use crate::base::limits;
-
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::clock;
 use crate::data::plane::message::reassign::{Briefing, Step};
@@ -172,12 +171,12 @@ impl CoreResizer {
     /// Adds a core without slots.
     pub(crate) fn add_core(
         &mut self,
-        cores: usize,
         owners: &mut OwnerMap,
         briefing: Briefing,
         share: Share,
         outgoing: &mut Outgoing,
     ) {
+        let cores = owners.cores().count();
         let starter = &mut self.starter;
         let ((port, mut links), ring) = (starter.mesh.add_node(), starter.rings[cores]);
         owners.set_cores(cores + 1, owners.active());

@@ -37,7 +37,7 @@ impl Controller {
 
     /// Continues once no replica is ahead of this node, or one has replaced it.
     pub(crate) fn advance_startup(&mut self, outgoing: &mut Outgoing) {
-        let compares = self.cluster.as_ref().is_some_and(|driver| driver.cluster.compares_data());
+        let compares = self.cluster().is_some_and(|cluster| cluster.compares_data());
         if self.loading.stage() == Startup::Replicas && !compares {
             self.finish_startup(outgoing);
         }

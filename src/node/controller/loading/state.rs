@@ -10,17 +10,13 @@ use crate::data::plane::message::stats::LoadFacts;
 use crate::node::aof::directory::Directory;
 use crate::node::aof::reader;
 use crate::node::aof::reader::LogReader;
-use crate::node::controller::fan_out::FanOut;
+use crate::node::controller::in_flight::FROM_DISK;
 use crate::node::controller::replication::Resumption;
-use crate::node::controller::requester::Requester;
-use crate::node::controller::{Then, seconds};
+use crate::node::controller::{FanOut, Requester, Then, seconds};
 use crate::node::snapshot_file::{Read, SnapshotReader};
 use crate::replication::stream_splitter::Window;
 use crate::resp::Error;
 use std::collections::HashSet;
-
-/// Set in the numbers of windows that come from the AOF.
-pub(crate) const FROM_DISK: u64 = 1 << 63;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoadKind {
@@ -86,7 +82,6 @@ pub struct LoadState {
     start: Startup,
     /// Whether an AOF was loaded, which has every acknowledged write.
     has_log: bool,
-
     reloads: bool,
     /// A reload that waits for writes to drain.
     queued_reload: Option<(Reload, Requester)>,

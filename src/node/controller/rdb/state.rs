@@ -13,10 +13,8 @@ use crate::data::rdb::write;
 use crate::data::store::Progress;
 use crate::node::config::Config;
 use crate::node::config::value::Value;
-use crate::node::controller::fan_out::FanOut;
 use crate::node::controller::rdb::header::header;
-use crate::node::controller::requester::Requester;
-use crate::node::controller::{Then, seconds};
+use crate::node::controller::{FanOut, Requester, Then, seconds};
 use crate::node::snapshot_file::{Destination, Format, SnapshotWriter, Written};
 use crate::replication::SnapshotFacts;
 use crate::slot::set::SlotSet;
@@ -170,9 +168,23 @@ impl RdbState {
         cores.ask_all(&Query::Store(StoreQuery::Size(Scope::All)), Then::Keys(number), outgoing);
     }
 
+    fn find(&mut self, number: u64) -> Option<&mut Save> {
+        self.save.as_mut().filter(|save| save.number == number)
+    }
+
     /// Records the change count. Returns false if save `number` was cancelled.
     pub fn set_change_count(&mut self, number: u64, changed: u64) -> bool {
-        self.save.as_mut().filter(|save| save.number == number).map(|save| save.changed = changed).is_some()
+        self.find(number).map(|save| save.changed = changed).is_some()
+    }
+
+    pub fn set_key_count(&mut self, number: u64, keys: u64) {
+        self.find(number).into_iter().for_each(|save| save.of = keys);
+    }
+
+    pub fn set_position(&mut self, number: u64, position: Option<SnapshotFacts>) {
+        if let Some(save) = self.find(number) {
+            save.position = position;
+        }
     }
 
     /// Starts the writer thread with the file header. `imports` are the slots that are only partly present.
@@ -201,7 +213,7 @@ impl RdbState {
 
     /// Writes a chunk. Returns its core's progress, or `None` if the chunk belongs to a cancelled save.
     pub fn write(&mut self, chunk: SnapshotPart) -> Option<Progress> {
-        let save = self.save.as_mut().filter(|save| save.number == chunk.number)?;
+        let save = self.find(chunk.number)?;
         let (writer, progress) = (save.writer.as_ref()?, chunk.step.progress);
         if progress != Progress::Lost {
             writer.push(chunk.bytes);
@@ -289,18 +301,6 @@ impl RdbState {
 
     pub fn is_rewriting(&self) -> bool {
         self.save.as_ref().is_some_and(|save| save.purpose == Purpose::Base)
-    }
-
-    pub fn set_key_count(&mut self, number: u64, keys: u64) {
-        if let Some(save) = self.save.as_mut().filter(|save| save.number == number) {
-            save.of = keys;
-        }
-    }
-
-    pub fn set_position(&mut self, number: u64, position: Option<SnapshotFacts>) {
-        if let Some(save) = self.save.as_mut().filter(|save| save.number == number) {
-            save.position = position;
-        }
     }
 
     fn destination(&self, config: &Config, hasher: KeyHasher, base: bool) -> Destination {

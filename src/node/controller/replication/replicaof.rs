@@ -3,8 +3,7 @@
 use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::query::BusCommand;
 use crate::data::plane::message::{Message, Notice};
-use crate::node::controller::requester::Requester;
-use crate::node::controller::{Controller, Handled, parse_number};
+use crate::node::controller::{Controller, Handled, Requester, parse_number};
 use crate::resp::Error;
 
 impl Controller {

@@ -8,8 +8,7 @@ use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::ThreadId;
 use crate::data::plane::message::query::{BusCommand, Query};
 use crate::node::controller::aof::state::OWN_STREAM;
-use crate::node::controller::requester::Requester;
-use crate::node::controller::{Controller, Then, now, parse_number};
+use crate::node::controller::{Controller, Requester, Then, now, parse_number};
 use crate::replication::primary::{DiskWait, OwnDisk};
 use crate::resp::Error;
 
@@ -17,11 +16,11 @@ const NO_LOG: &str = "ERR WAITAOF cannot be used when numlocal is set but append
 
 impl Controller {
     pub(crate) fn wait(&mut self, requester: Requester, command: &BusCommand, outgoing: &mut Outgoing) {
-        let integer = |index: usize| parse_number::<i64>(&command.args[index]);
-        let (wanted, timeout): (i64, u64) = (integer(1).unwrap_or(0), integer(2).unwrap_or(0) as u64);
-        let wanted = usize::try_from(wanted).unwrap_or(0);
+        let [replicas, timeout] = [1, 2].map(|index| parse_number::<i64>(&command.args[index]).unwrap_or(0));
+        let replicas = usize::try_from(replicas).unwrap_or(0);
+        let wait = DiskWait { own: false, replicas, timeout: timeout as u64, answered: command.answered_ns };
         self.replication_driver.waiting.insert(command.client.0, requester);
-        self.after_writes_of(command, Then::Wait(command.client, wanted, timeout, command.answered_ns), outgoing);
+        self.after_writes_of(command, Then::Wait(command.client, wait), outgoing);
     }
 
     /// `WAITAOF own replicas timeout`
@@ -98,16 +97,10 @@ impl Controller {
         }
     }
 
-    pub(crate) fn wait_for_replicas(
-        &mut self,
-        client: ClientId,
-        wanted: usize,
-        timeout: u64,
-        answered: u64,
-        outgoing: &mut Outgoing,
-    ) {
+    pub(crate) fn wait_for_replicas(&mut self, client: ClientId, wait: DiskWait, outgoing: &mut Outgoing) {
+        let DiskWait { replicas, timeout, answered, .. } = wait;
         if self.replication_driver.waiting.contains_key(&client.0) {
-            self.with_replication(outgoing, |replication| replication.wait(client.0, wanted, timeout, answered));
+            self.with_replication(outgoing, |replication| replication.wait(client.0, replicas, timeout, answered));
         }
     }
 

@@ -6,7 +6,7 @@ use crate::cores::bus::driver::Outgoing;
 use crate::cores::clock;
 use crate::data::plane::message::replication::ApplyBatch;
 use crate::data::plane::message::{GlobalOp, Message, ThreadId};
-use crate::node::controller::loading::state::FROM_DISK;
+use crate::node::controller::in_flight::FROM_DISK;
 use crate::node::controller::{Controller, FOR_SLOTS};
 use crate::replication::stream_splitter::{Target, Window};
 

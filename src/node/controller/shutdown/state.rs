@@ -4,7 +4,7 @@ use crate::cluster::failover::step_down::StepDown;
 use crate::cluster::now::Now;
 use crate::cluster::{Action, Cluster};
 use crate::cores::bus::driver::Signal;
-use crate::node::controller::requester::Requester;
+use crate::node::controller::Requester;
 use crate::resp::Error;
 
 /// How long a shutdown without a save waits for in-flight writes: a script may never finish.

@@ -1,9 +1,8 @@
 //! Makes imported data durable on the replicas and in the AOF before the source deletes its copy, using the mechanisms of
 //! WAIT and WAITAOF. The last changes replicate asynchronously, unless the source has clients with an `ack-policy`.
 
-use super::FOR_SLOTS;
 use crate::cores::bus::driver::Outgoing;
-use crate::node::controller::Controller;
+use crate::node::controller::{Controller, FOR_SLOTS};
 use crate::replication::primary::DiskWait;
 
 /// The interval at which the number of online replicas is rechecked.

@@ -6,37 +6,22 @@
 mod changes;
 pub(super) mod state;
 
-use super::FOR_SLOTS;
 use crate::contract::log::{Audience, LogBatch, LogPart};
 use crate::contract::replica_info::snapshot_kind;
 use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::Notice;
 use crate::data::plane::message::query::Query;
-use crate::node::controller::slot_migration::SlotMigrations;
-use crate::node::controller::{Controller, Then, now};
+use crate::node::controller::{Controller, FOR_SLOTS, Then, now};
 use crate::node::slot_commands::SlotRewriter;
 use crate::replication::LinkId;
-use crate::slot::set::SlotSet;
 use state::{Export, Stage, TargetEvent};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ExportStep {
     /// The offer is in nodes.conf. If the write failed, the grant is refused later.
     Offered,
-
     /// Writes to the slots are paused, and earlier ones are sequenced.
     Drained,
-}
-
-impl SlotMigrations {
-    pub(crate) fn is_exporting_snapshot(&self) -> bool {
-        self.exports.front().is_some_and(|export| export.stage() == Stage::Snapshotting)
-    }
-
-    pub(crate) fn slots_of_snapshot(&self, number: u64) -> Option<std::sync::Arc<SlotSet>> {
-        let export = self.exports.front()?;
-        (export.number() == number).then(|| export.job.slots.clone())
-    }
 }
 
 impl Controller {
@@ -222,7 +207,6 @@ impl Controller {
     /// Finishes the current export. A failure loses nothing: the keys are still here.
     pub(crate) fn end_export(&mut self, state: &'static str, message: &str, outgoing: &mut Outgoing) {
         let Some(mut export) = self.slot_migrations.exports.pop_front() else { return };
-
         if let Some(driver) = &mut self.cluster {
             driver.cluster.withdraw();
         }

@@ -6,7 +6,7 @@
 
 pub(super) mod state;
 
-use super::{FOR_SLOTS, Job, parse_ranges, seconds, syncslots};
+use super::{Job, parse_ranges, seconds, syncslots};
 use crate::contract::topology::NodeId;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::replica_links::StreamCommand;
@@ -15,8 +15,7 @@ use crate::data::plane::message::replication::ReplicaHandoff;
 use crate::data::rdb::shown;
 use crate::node::controller::replication::refuse;
 use crate::node::controller::replication::windows::spread;
-use crate::node::controller::slot_migration::SlotMigrations;
-use crate::node::controller::{ClusterDriver, Controller, Then, now};
+use crate::node::controller::{ClusterDriver, Controller, FOR_SLOTS, SlotMigrations, Then, cluster_disabled, now};
 use crate::replication::LinkId;
 use crate::replication::stream_splitter::Window;
 use crate::resp::Error;
@@ -100,7 +99,6 @@ impl Controller {
         let Some(driver) = &mut self.cluster else { return };
         driver.cluster.expect_slots(&slots);
         let target = driver.cluster.my_id();
-
         let task = self.slot_migrations.requested(&slots, source);
         let job = Job { task, ..Job::new(name, false, slots, source, target) };
         let number = self.slot_migrations.add_import(job, Some(link), &said);
@@ -121,7 +119,7 @@ impl Controller {
     fn check_import(&self, args: &[&[u8]]) -> Result<Establish, Error> {
         let refuse = |reason: &str| Error::new(format!("ERR {reason}"));
         let request = parse_establish(args)?;
-        let driver = self.cluster.as_ref().ok_or_else(|| refuse("This instance has cluster support disabled"))?;
+        let driver = self.cluster.as_ref().ok_or_else(cluster_disabled)?;
         driver.cluster.may_come_from(&request.slots, request.source).map_err(refuse)?;
         if self.slot_migrations.has_job(&request.slots) {
             return Err(refuse("a slot is being moved already"));
@@ -145,7 +143,7 @@ impl Controller {
     /// Advances the imports whose slots have been emptied.
     pub(super) fn advance_imports(&mut self, outgoing: &mut Outgoing) {
         // Clients redirected to a joining node would get CLUSTERDOWN.
-        let may_begin = !self.cluster.as_ref().is_some_and(|driver| driver.cluster.is_joining());
+        let may_begin = !self.cluster().is_some_and(|cluster| cluster.is_joining());
         let lost = &self.slot_migrations.lost;
         let is_clean = |import: &Import| import.awaits_deletion(may_begin) && !lost.overlaps(&import.job.slots);
         for number in self.slot_migrations.imports_where(is_clean) {
@@ -316,7 +314,7 @@ impl Controller {
     }
 
     fn delete_slot_batch(&mut self, limit: Option<usize>, outgoing: &mut Outgoing) {
-        let is_replica = self.cluster.as_ref().is_some_and(|driver| driver.cluster.is_replica());
+        let is_replica = self.cluster().is_some_and(|cluster| cluster.is_replica());
         if let Some(slots) = limit.and_then(|limit| self.slot_migrations.lost.next_batch(limit, is_replica)) {
             self.full_sync.delete(
                 StoreQuery::DropSlots(slots.into()),
@@ -375,8 +373,7 @@ impl Controller {
     pub(super) fn tick_imports(&mut self, outgoing: &mut Outgoing) {
         let (now, timeout) = (now().mono_ms, self.config.number::<u64>("repl-timeout") * 1000);
         outgoing.streams.extend(self.slot_migrations.rejections.expire(now));
-        let is_primary = self.cluster.as_ref().is_some_and(|driver| !driver.cluster.is_replica());
-        if !is_primary {
+        if self.cluster().is_none_or(|cluster| cluster.is_replica()) {
             self.fail_imports("this node is a replica now", outgoing);
         }
         if std::mem::take(&mut self.slot_migrations.is_file_stale) {

@@ -25,13 +25,12 @@ mod recovery;
 mod rejection;
 mod request;
 
+use super::{ClusterCall, Controller, Then, as_slices, cluster_disabled, now, parse_number, seconds};
 use crate::cluster::handover::ASK_AFTER_MS;
 use crate::contract::topology::NodeId;
 use crate::cores::bus::driver::Outgoing;
-use crate::data::plane::message::query::{Answer, BusCommand, Query, StoreQuery};
+use crate::data::plane::message::query::{Answer, Query, StoreQuery};
 use crate::node::config::Config;
-use crate::node::controller::requester::Requester;
-use crate::node::controller::{Controller, Then, now, seconds};
 use crate::replication::LinkId;
 use crate::resp::{Error, Proto, Reply};
 use crate::slot::Slot;
@@ -103,6 +102,30 @@ impl SlotMigrations {
         (!slots.is_empty()).then_some(slots)
     }
 
+    /// Writes the reply to GETSLOTMIGRATIONS, latest first.
+    fn write(&self, reply: &mut Reply<'_>) {
+        reply.array(self.exports.len() + self.imports.len() + self.arrived.len() + self.history.len());
+        self.exports.iter().rev().for_each(|export| export.job.write(reply, export.waiting()));
+        self.imports.iter().rev().for_each(|import| import.job.write(reply, 0));
+        self.history.iter().chain(&self.arrived).rev().for_each(|job| job.write(reply, 0));
+    }
+
+    pub(crate) fn is_exporting_snapshot(&self) -> bool {
+        self.exports.front().is_some_and(|export| export.stage() == export::state::Stage::Snapshotting)
+    }
+
+    pub(crate) fn slots_of_snapshot(&self, number: u64) -> Option<Arc<SlotSet>> {
+        let export = self.exports.front()?;
+        (export.number() == number).then(|| export.job.slots.clone())
+    }
+
+    /// Returns whether the command is SETSLOT for a slot in an atomic migration.
+    pub(crate) fn sets_moving_slot(&self, args: &[&[u8]]) -> bool {
+        let [_, name, slot, ..] = args else { return false };
+        let slot = std::str::from_utf8(slot).ok().and_then(|slot| Slot::new(slot.parse().ok()?));
+        is_keyword(name, b"setslot") && self.has_job(&slot.into_iter().collect())
+    }
+
     pub fn check_invariants(&self) {
         self.exports.iter().enumerate().for_each(|(index, export)| export.check_invariants(index == 0));
         for (index, import) in self.imports.iter().enumerate() {
@@ -132,7 +155,7 @@ pub struct Job {
 
 impl Job {
     fn new(name: String, is_export: bool, slots: SlotSet, source: NodeId, target: NodeId) -> Job {
-        let now = seconds();
+        let [created, updated, acked] = [seconds(); 3];
         let (state, message) = (if is_export { "connecting" } else { "waiting-for-ack" }, String::new());
         log::info!("Migrating slots {slots} {} this node (migration {name})", if is_export { "from" } else { "to" });
         let slots = Arc::new(slots);
@@ -142,9 +165,9 @@ impl Job {
             slots,
             source,
             target,
-            created: now,
-            updated: now,
-            acked: now,
+            created,
+            updated,
+            acked,
             state,
             message,
             task: None,
@@ -166,32 +189,20 @@ impl Job {
     fn write(&self, reply: &mut Reply<'_>, waiting: usize) {
         let operation = if self.is_export { "EXPORT" } else { "IMPORT" };
         reply.map(12);
-        let mut text = |name: &str, value: &str| {
-            reply.bulk(name.as_bytes());
-            reply.bulk(value.as_bytes());
-        };
-        text("name", &self.name);
-        text("operation", operation);
-        text("slot_ranges", &self.slots.to_string());
-        text("target_node", self.target.as_str());
-        text("source_node", self.source.as_str());
-        for (name, time) in
-            [("create_time", self.created), ("last_update_time", self.updated), ("last_ack_time", self.acked)]
-        {
-            reply.bulk(name.as_bytes());
-            reply.int(time as i64);
-        }
-        let mut text = |name: &str, value: &str| {
-            reply.bulk(name.as_bytes());
-            reply.bulk(value.as_bytes());
-        };
-        text("state", self.state);
-        text("message", &self.message);
-        // Nothing forks here.
-        reply.bulk(b"cow_size");
-        reply.int(0);
-        reply.bulk(b"remaining_repl_size");
-        reply.int(waiting as i64);
+        let texts = [("name", self.name.as_str()), ("operation", operation), ("slot_ranges", &self.slots.to_string())];
+        write_fields(reply, &texts, &[]);
+        let times = [("create_time", self.created), ("last_update_time", self.updated), ("last_ack_time", self.acked)];
+        write_fields(reply, &[("target_node", self.target.as_str()), ("source_node", self.source.as_str())], &times);
+        let sizes = [("cow_size", 0), ("remaining_repl_size", waiting as u64)];
+        write_fields(reply, &[("state", self.state), ("message", &self.message)], &sizes);
+    }
+}
+
+fn write_fields(reply: &mut Reply<'_>, texts: &[(&str, &str)], numbers: &[(&str, u64)]) {
+    texts.iter().flat_map(|(name, text)| [name, text]).for_each(|text| reply.bulk(text.as_bytes()));
+    for (name, number) in numbers {
+        reply.bulk(name.as_bytes());
+        reply.int(*number as i64);
     }
 }
 
@@ -223,10 +234,8 @@ fn is_keyword(arg: &[u8], keyword: &[u8]) -> bool {
 
 /// Parses `first last ...`, and returns the slots and the remaining arguments.
 fn parse_ranges<'a>(args: &'a [&'a [u8]]) -> Result<(SlotSet, &'a [&'a [u8]]), Error> {
-    let slot = |text: &[u8]| {
-        let number = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
-        number.and_then(Slot::new).ok_or_else(|| Error::new("ERR Invalid or out of range slot"))
-    };
+    let invalid = || Error::new("ERR Invalid or out of range slot");
+    let slot = |text: &[u8]| parse_number(text).ok().and_then(Slot::new).ok_or_else(invalid);
     let is_number = |text: &&[u8]| text.first().is_some_and(|byte| byte.is_ascii_digit() || *byte == b'-');
     let (mut slots, mut rest) = (SlotSet::default(), args);
     while let Some(first) = rest.first().filter(|text| is_number(text)) {
@@ -248,13 +257,9 @@ fn parse_ranges<'a>(args: &'a [&'a [u8]]) -> Result<(SlotSet, &'a [&'a [u8]]), E
 
 impl Controller {
     /// Executes an atomic slot migration subcommand. Returns false for any other.
-    pub(crate) fn slot_migration_command(
-        &mut self,
-        requester: Requester,
-        command: &BusCommand,
-        outgoing: &mut Outgoing,
-    ) -> bool {
-        let args: Vec<&[u8]> = command.args.iter().map(Vec::as_slice).collect();
+    pub(crate) fn slot_migration_command(&mut self, call: &ClusterCall, outgoing: &mut Outgoing) -> bool {
+        let ClusterCall { requester, command, .. } = call;
+        let args = as_slices(&command.args);
         let done = match args.get(1).map(|name| name.to_ascii_lowercase()).as_deref() {
             Some(b"migrateslots") => self.migrate_slots(&args[2..]),
             Some(b"cancelslotmigrations") => self.cancel_exports(outgoing),
@@ -268,7 +273,9 @@ impl Controller {
                 requester.answer(Answer::Reply(done.map(|()| bytes)), outgoing);
                 return true;
             }
-            _ if self.sets_moving_slot(&args) => Err(Error::new("ERR the slot is part of an atomic slot migration")),
+            _ if self.slot_migrations.sets_moving_slot(&args) => {
+                Err(Error::new("ERR the slot is part of an atomic slot migration"))
+            }
             _ => return false,
         };
         requester.answer(Answer::Reply(done.map(|()| b"+OK\r\n".to_vec())), outgoing);
@@ -276,19 +283,9 @@ impl Controller {
         true
     }
 
-    /// Returns whether the command is SETSLOT for a slot in an atomic migration.
-    pub(crate) fn sets_moving_slot(&self, args: &[&[u8]]) -> bool {
-        let [_, name, slot, ..] = args else { return false };
-        let slot = std::str::from_utf8(slot).ok().and_then(|slot| Slot::new(slot.parse().ok()?));
-        is_keyword(name, b"setslot") && self.slot_migrations.has_job(&slot.into_iter().collect())
-    }
-
     /// `MIGRATESLOTS SLOTSRANGE first last [first last ...] NODE id [SLOTSRANGE ...]`
     fn migrate_slots<'a>(&mut self, mut args: &'a [&'a [u8]]) -> Result<(), Error> {
-        let Some(driver) = &self.cluster else {
-            return Err(Error::new("ERR This instance has cluster support disabled"));
-        };
-        let (cluster, mut wanted) = (&driver.cluster, Vec::<(SlotSet, NodeId)>::new());
+        let (cluster, mut wanted) = (self.cluster().ok_or_else(cluster_disabled)?, Vec::<(SlotSet, NodeId)>::new());
         while let [arg, rest @ ..] = args {
             if !is_keyword(arg, b"slotsrange") {
                 return Err(Error::Syntax);
@@ -321,7 +318,7 @@ impl Controller {
             return Err(Error::new("ERR No slot migration is in progress"));
         }
         self.slot_migrations.exports.truncate(1);
-        if self.cluster.as_ref().is_some_and(|driver| driver.cluster.hands_over()) {
+        if self.cluster().is_some_and(|cluster| cluster.hands_over()) {
             // The other node may have the slots already.
             let taken_back = self.cluster.as_mut().and_then(|driver| driver.cluster.take_back(now()));
             let Some(actions) = taken_back else {
@@ -338,7 +335,7 @@ impl Controller {
 
     pub(crate) fn tick_slot_migrations(&mut self, outgoing: &mut Outgoing) {
         self.tick_imports(outgoing);
-        let is_replica = self.cluster.as_ref().is_some_and(|driver| driver.cluster.is_replica());
+        let is_replica = self.cluster().is_some_and(|cluster| cluster.is_replica());
         if is_replica {
             self.fail_exports("this node is a replica now", outgoing);
         }
@@ -371,16 +368,6 @@ impl Controller {
     fn imports_file(&self) -> PathBuf {
         let name = String::from_utf8_lossy(self.config.text("cluster-config-file")).into_owned();
         self.config.dir().join(format!("{name}.imports"))
-    }
-}
-
-impl SlotMigrations {
-    fn write(&self, reply: &mut Reply<'_>) {
-        reply.array(self.exports.len() + self.imports.len() + self.arrived.len() + self.history.len());
-        // The latest first.
-        self.exports.iter().rev().for_each(|export| export.job.write(reply, export.waiting()));
-        self.imports.iter().rev().for_each(|import| import.job.write(reply, 0));
-        self.history.iter().chain(&self.arrived).rev().for_each(|job| job.write(reply, 0));
     }
 }
 

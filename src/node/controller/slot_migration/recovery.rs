@@ -18,12 +18,11 @@ impl Controller {
     }
 
     pub(super) fn write_imports(&self) -> io::Result<()> {
-        let (path, imports) = (self.imports_file(), &self.slot_migrations.imports);
-        if imports.is_empty() {
+        let path = self.imports_file();
+        let Some(slots) = self.slot_migrations.importing_slots() else {
             return fs::remove_file(path)
                 .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) });
-        }
-        let slots: SlotSet = imports.iter().flat_map(|import| import.job.slots.iter()).collect();
+        };
         let unfinished = path.with_extension("imports.tmp");
         fs::write(&unfinished, slots.to_string())?;
         fs::rename(unfinished, &path)?;

@@ -3,13 +3,12 @@
 //! The target sends MIGRATESLOTS to the source over a separate connection. The resulting import is reported under the task
 //! id that the operator received.
 
-use super::{Job, SlotMigrations, parse_ranges};
+use super::{Job, encode, parse_ranges, write_fields};
 use crate::cluster::handover::LEASE_MS;
 use crate::contract::topology::NodeId;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::replica_links::StreamCommand;
-use crate::node::controller::slot_migration::encode;
-use crate::node::controller::{Controller, now};
+use crate::node::controller::{Controller, SlotMigrations, cluster_disabled, now};
 use crate::replication::LinkId;
 use crate::resp::{Error, Reply};
 use crate::slot::set::SlotSet;
@@ -107,14 +106,7 @@ impl Job {
             ("write_pause_ms", self.paused_us / 1000),
         ];
         reply.map(texts.len() + numbers.len());
-        for (name, text) in texts {
-            reply.bulk(name.as_bytes());
-            reply.bulk(text.as_bytes());
-        }
-        for (name, number) in numbers {
-            reply.bulk(name.as_bytes());
-            reply.int(number as i64);
-        }
+        write_fields(reply, &texts, &numbers);
     }
 }
 
@@ -136,10 +128,7 @@ impl Controller {
         };
         let is_wanted = |job: &Job| task.is_none_or(|task| job.task().as_bytes() == task);
         match keyword.to_ascii_lowercase().as_slice() {
-            b"import" => {
-                let name = self.request_slots(rest, outgoing)?;
-                reply.bulk(name.as_bytes());
-            }
+            b"import" => reply.bulk(self.request_slots(rest, outgoing)?.as_bytes()),
             b"status" => {
                 let tasks: Vec<&Job> = self.slot_migrations.tasks().filter(|job| is_wanted(job)).collect();
                 reply.array(tasks.len());
@@ -167,7 +156,7 @@ impl Controller {
     fn request_slots(&mut self, ranges: &[&[u8]], outgoing: &mut Outgoing) -> Result<String, Error> {
         let refuse = |reason: &str| Error::new(format!("ERR {reason}"));
         let (slots, []) = parse_ranges(ranges)? else { return Err(Error::Syntax) };
-        let driver = self.cluster.as_ref().ok_or_else(|| refuse("This instance has cluster support disabled"))?;
+        let driver = self.cluster.as_ref().ok_or_else(cluster_disabled)?;
         let owner = slots.iter().next().and_then(|slot| driver.cluster.other_owner(slot));
         let source = owner.ok_or_else(|| refuse("the slots are not owned by another node"))?;
         driver
