@@ -12,6 +12,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -47,7 +48,7 @@ RACES += [
 ]
 
 
-def apt_install(*packages):
+def apt_install(*packages: str) -> None:
     """Installs what is missing of `packages`."""
     if subprocess.run(["bash", "-c", 'source "$0" && apt_install "$@"', ROOT / "scripts/lib/shell.sh", *packages]).returncode:
         sys.exit(1)
@@ -100,7 +101,7 @@ def run_suite(command: list[str], folder: Path, scratch: Path, seconds: int) -> 
         return COLOUR.sub("", output.read().decode(errors="replace")), status
 
 
-def fetch_source(work, newer=False):
+def fetch_source(work: Path, newer: bool = False, package: str = "redis") -> Path:
     """Downloads and unpacks Debian's source package with package lists of its own: the machine's stay as they are. `newer`: that
     of the unstable suite."""
     lists, parts, cache = work / "lists", work / "parts", work / "cache"
@@ -120,13 +121,13 @@ def fetch_source(work, newer=False):
     apt = ["apt-get", "-oDir::Etc::SourceList=/dev/null", f"-oDir::Etc::SourceParts={parts}"]
     apt += [f"-oDir::State::Lists={lists}", f"-oDir::Cache={cache}"]
     subprocess.run([*apt, "update", "-qq"], check=True, stdout=sys.stderr)
-    subprocess.run([*apt, "source", "-qq", "--download-only", "redis"], check=True, cwd=work, stdout=sys.stderr)
-    description = next(work.glob("redis_*.dsc"))
+    subprocess.run([*apt, "source", "-qq", "--download-only", package], check=True, cwd=work, stdout=sys.stderr)
+    description = next(work.glob(f"{package}_*.dsc"))
     subprocess.run(["dpkg-source", "-x", description.name, "suite"], check=True, cwd=work, stdout=sys.stderr)
     return work / "suite"
 
 
-def suite_folder():
+def suite_folder() -> Path:
     """The suite, ready to run, in target/redis-suite; unpacked on first use."""
     folder = target_dir() / "redis-suite"
     if not ((folder / "ready").exists() and (folder / CERTIFICATES).exists()):
@@ -159,11 +160,11 @@ def suite_folder():
     for tool in ("redis-server", "redis-cli", "redis-benchmark", "redis-check-aof", "redis-check-rdb"):
         link = folder / "src" / tool
         link.unlink(missing_ok=True)
-        link.symlink_to(shutil.which(tool))
+        link.symlink_to(shutil.which(tool) or sys.exit(f"{tool} is not installed"))
     return folder
 
 
-def newer_suite_folder(servers):
+def newer_suite_folder(servers: Path) -> Path:
     """The suite of the newest Redis in Debian, ready to run, in target/newer-suite. `servers`: where its programs are."""
     folder = target_dir() / "newer-suite"
     if not (folder / "ready").exists():
@@ -190,7 +191,7 @@ def newer_suite_folder(servers):
     return folder
 
 
-def tls_directives(suite):
+def tls_directives(suite: Path) -> list[str]:
     """What a server needs to speak TLS with the suite, as options; its certificates are made on first use."""
     apt_install("tcl-tls", "openssl")
     files = suite / "tests" / "tls"
@@ -201,12 +202,12 @@ def tls_directives(suite):
     return [word for directive, name in names.items() for word in (f"--{directive}", str(files / name))]
 
 
-def run_as_redis_server(suite, program, directives=()):
-    """Makes `program` what the suite starts as src/redis-server, with `directives` added to the files it is given."""
-    server = suite / "src" / "redis-server"
+def run_as_redis_server(suite: Path, program: str, directives: Sequence[str] = (), name: str = "redis-server") -> None:
+    """Makes `program` what the suite starts as src/`name`, with `directives` added to the files it is given."""
+    server = suite / "src" / name
     server.unlink(missing_ok=True)
     if not directives:
-        server.symlink_to(shutil.which(program))
+        server.symlink_to(shutil.which(program) or sys.exit(f"{program} is not installed"))
         return
     first = directives[0].split()[0]
     lines = "\n".join(f"echo {shlex.quote(line)}" for line in directives)

@@ -5,5 +5,6 @@ pub mod log;
 pub mod node_state;
 pub mod publications;
 pub mod replica_info;
+pub mod server_settings;
 pub mod settings;
 pub mod topology;

@@ -57,6 +57,7 @@ install_for() {
       install_pip
       install_nextest
       ;;
+    valkey) install_pip ;;
     fuzz) cargo fuzz --version >/dev/null 2>&1 || cargo install --locked --root "$tools" cargo-fuzz ;;
     clients)
       install_pip

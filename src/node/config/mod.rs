@@ -29,6 +29,7 @@ mod machine;
 mod manual;
 mod reference;
 mod rewrite;
+mod server;
 mod set;
 mod snapshot;
 mod tls;
