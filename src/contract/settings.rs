@@ -6,6 +6,7 @@
 //! table's rows say what each directive means.
 
 use super::ack_policy::AckPolicy;
+use super::server_settings::ServerSettings;
 use crate::base::notify::Class;
 
 /// How a victim is chosen when memory is full. Source: redis.conf, `maxmemory-policy`.
@@ -171,6 +172,8 @@ pub struct Settings {
     pub rdb_checksum: bool,
     /// The version that snapshots are written for; 0: the first one that can hold the data.
     pub rdb_version: u16,
+    /// Options of logging, diagnostics and data import.
+    pub server: ServerSettings,
     /// Snapshots of unknown versions are read as far as they can be.
     pub rdb_any_version: bool,
     /// Keys of types that are not there are left out of what is loaded, instead of being an error.
@@ -316,6 +319,7 @@ impl Default for Settings {
             enable_debug_command: 0,
             rdb_compression: true,
             rdb_version: 0,
+            server: ServerSettings::default(),
             rdb_any_version: false,
             rdb_skip_unsupported_keys: false,
             rdb_checksum: true,

@@ -59,6 +59,7 @@ impl Config {
             rdb_compression: self.flag("rdbcompression"),
             rdb_checksum: self.flag("rdbchecksum"),
             rdb_version: self.rdb_version(),
+            server: self.server_settings(),
             rdb_any_version: self.choice("rdb-version-check") == "relaxed",
             rdb_skip_unsupported_keys: self.flag("rdb-skip-unsupported-keys"),
             key_load_delay: self.number("key-load-delay"),
