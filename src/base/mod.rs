@@ -21,3 +21,4 @@ pub mod random;
 pub mod shared_map;
 pub mod shared_vec;
 pub mod text_file;
+pub mod user_data;

@@ -1,6 +1,7 @@
 //! A command that waits for a key: all that it takes to run it again, wherever that is.
 
 use crate::base::ids::{ClientRef, CoreId, Db};
+use crate::data::acl::DbContext;
 use crate::resp::Proto;
 use crate::slot::Slot;
 
@@ -22,6 +23,8 @@ pub struct Grant {
     pub user: u64,
     /// The version of the user table that was checked.
     pub users_number: u64,
+    /// The database that was checked.
+    pub db: DbContext,
 }
 
 /// A command that waits.

@@ -79,7 +79,7 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
     let users = Arc::new(config.initial_users()?);
     greeting::log(&config, &users, cores, cpus.len().max(1));
     let pinning = Pinning::choose(&config, &cpus, cores);
-    let hasher = KeyHasher::new(random.next_u64());
+    let hasher = KeyHasher::new(config.hash_seed().unwrap_or_else(|| random.next_u64()));
     let registry = registry(&config);
     let settings = Arc::new(config.settings());
     let log = Directory::open(controller::log_names(&config))?;

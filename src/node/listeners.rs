@@ -52,7 +52,7 @@ impl Listeners {
         for (name, is_proxied) in [("unixsocket", false), ("proxy-unixsocket", true)] {
             let Some(path) = config.path(name) else { continue };
             unix.push((
-                bind_unix(&path, config.number("unixsocketperm"))?,
+                bind_unix(&path, config.number("unixsocketperm"), group_id(config.text("unixsocketgroup"))?)?,
                 path,
                 Way { handed_out: true, tls: false, is_proxied },
             ));
@@ -264,12 +264,28 @@ pub fn bind_bus(config: &Config, port: u16) -> Result<Vec<TcpListener>, StartErr
     Ok(listeners)
 }
 
+/// Resolves `unixsocketgroup`.
+fn group_id(group: &[u8]) -> Result<Option<u32>, StartError> {
+    if group.is_empty() {
+        return Ok(None);
+    }
+    let group = String::from_utf8_lossy(group);
+    let groups = std::fs::read_to_string("/etc/group").unwrap_or_default();
+    let listed = groups.lines().find_map(|line| line.strip_prefix(&*group)?.strip_prefix(':')?.split(':').nth(1));
+    let id = listed.unwrap_or(&group).parse();
+    id.map(Some).map_err(|_| format!("unixsocketgroup '{group}' is not in /etc/group. Use its numeric ID.").into())
+}
+
 /// The Unix socket. A file that is in the way is taken for a dead node's, as Redis does.
-fn bind_unix(path: &Path, mode: u32) -> Result<UnixListener, StartError> {
+fn bind_unix(path: &Path, mode: u32, group: Option<u32>) -> Result<UnixListener, StartError> {
     let refused = |error| format!("Failed opening Unix socket {}: bind: {error}", path.display());
     let _ = std::fs::remove_file(path);
     let socket = socket2::Socket::new(socket2::Domain::UNIX, socket2::Type::STREAM, None).map_err(refused)?;
     socket2::SockAddr::unix(path).and_then(|address| socket.bind(&address)).map_err(refused)?;
+    if group.is_some() {
+        std::os::unix::fs::lchown(path, None, group)
+            .map_err(|error| format!("Cannot apply unixsocketgroup to {}: {error}", path.display()))?;
+    }
     if mode != 0 {
         std::fs::set_permissions(path, PermissionsExt::from_mode(mode)).map_err(refused)?;
     }

@@ -21,6 +21,7 @@ use self::line::LineForm;
 use super::config::Config;
 use super::syslog::Syslog;
 use crate::base::escape;
+use crate::base::user_data;
 use crate::cores::log_barrier;
 use crate::cores::wake::Waker;
 use jiff::Timestamp;
@@ -117,7 +118,12 @@ pub fn recent() -> Vec<(i64, String)> {
 fn tell_panic(panic: &PanicHookInfo<'_>) {
     let backtrace = Backtrace::force_capture();
     let thread = std::thread::current();
-    last_words(&format!("thread '{}': {panic}\n{backtrace}", thread.name().unwrap_or("?")));
+    // A formatted message may quote data.
+    let message = match panic.payload().downcast_ref::<String>().zip(panic.location()) {
+        Some((text, location)) => format!("panicked at {location}:\n{}", user_data::show(text)),
+        None => panic.to_string(),
+    };
+    last_words(&format!("thread '{}': {message}\n{backtrace}", thread.name().unwrap_or("?")));
 }
 
 /// The end of the queue that every thread has.
@@ -195,6 +201,7 @@ impl LogDrain {
     /// Goes by `loglevel`, `logfile` and the form of lines from now on.
     pub fn configure(&self, config: &Config) {
         log::set_max_level(filter(config.choice("loglevel")));
+        user_data::set_hidden(config.flag("hide-user-data-from-log"));
         self.sink().form = LineForm::of(config);
         self.sink().logs_crashes = config.flag("crash-log-enabled");
         self.set_file(config.path("logfile"));

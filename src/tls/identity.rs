@@ -4,6 +4,7 @@
 //! Every thread has a clone of the one identity. The bus core loads it, at the start and on CONFIG SET; connections made
 //! from then on follow the new one, earlier ones keep what they have. Invariant: one that can't be loaded changes nothing.
 
+use super::certificate::CertificateInfo;
 use super::native;
 use super::session::{Error, Session, words};
 use openssl::dh::Dh;
@@ -13,7 +14,8 @@ use openssl::ssl::{
     Ssl, SslContext, SslContextBuilder, SslMethod, SslMode, SslOptions, SslSessionCacheMode, SslVerifyMode,
 };
 use std::fs;
-use std::path::Path;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
 
 /// What the directives say. Texts that are not given are none, also where the file has an empty one.
@@ -83,7 +85,17 @@ struct Contexts {
     bus: SslContext,
     client: SslContext,
     client_auth: ClientAuth,
+    files: Arc<LoadedFiles>,
 }
+
+#[derive(Debug)]
+struct LoadedFiles {
+    versions: Vec<FileVersion>,
+    certificates: [Option<CertificateInfo>; 3],
+}
+
+/// A file's inode, size and change time, or `None` if it is missing.
+type FileVersion = Option<(u64, u64, i64, i64)>;
 
 impl Identity {
     /// Takes what `options` say for all connections from now on.
@@ -94,6 +106,16 @@ impl Identity {
         let contexts = Contexts::new(options)?;
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = Some(contexts);
         Ok(())
+    }
+
+    /// Returns whether a file has changed since it was loaded.
+    pub fn is_outdated(&self, options: &Options) -> bool {
+        self.contexts().is_some_and(|contexts| contexts.files.versions != options.file_versions())
+    }
+
+    /// The server certificate, the client certificate, and the CA certificate that expires first.
+    pub fn certificates(&self) -> [Option<CertificateInfo>; 3] {
+        self.contexts().map(|contexts| contexts.files.certificates.clone()).unwrap_or_default()
     }
 
     /// Becomes, in all its clones, what `other` is.
@@ -155,13 +177,18 @@ fn accept(context: &SslContext, client_auth: ClientAuth) -> Result<Session, Erro
 impl Contexts {
     fn new(options: &Options) -> Result<Contexts, String> {
         options.check()?;
+        // Taken first, so that a file replaced during loading is loaded again.
+        let versions = options.file_versions();
         let server = incoming(options, options.session_caching)?;
-        let client = if options.client.cert_file.is_some() && options.client.key_file.is_some() {
-            context(options, &options.client)?.build()
-        } else {
-            server.clone()
-        };
-        Ok(Contexts { server, bus: incoming(options, false)?, client, client_auth: options.client_auth })
+        let has_client_pair = options.client.cert_file.is_some() && options.client.key_file.is_some();
+        let client = if has_client_pair { context(options, &options.client)?.build() } else { server.clone() };
+        let certificates = [
+            server.certificate().and_then(CertificateInfo::of),
+            client.certificate().filter(|_| has_client_pair).and_then(CertificateInfo::of),
+            options.ca_files().iter().filter_map(|path| CertificateInfo::earliest_in(path)).min(),
+        ];
+        let files = Arc::new(LoadedFiles { versions, certificates });
+        Ok(Contexts { server, bus: incoming(options, false)?, client, client_auth: options.client_auth, files })
     }
 }
 
@@ -190,6 +217,24 @@ fn incoming(options: &Options, session_caching: bool) -> Result<SslContext, Stri
 }
 
 impl Options {
+    fn ca_files(&self) -> Vec<PathBuf> {
+        let entries = self.ca_folder.iter().flat_map(fs::read_dir).flatten().flatten();
+        let mut paths: Vec<PathBuf> =
+            entries.map(|entry| entry.path()).chain(self.ca_file.iter().map(PathBuf::from)).collect();
+        paths.retain(|path| path.is_file());
+        paths.sort();
+        paths
+    }
+
+    fn file_versions(&self) -> Vec<FileVersion> {
+        let Options { own, client, .. } = self;
+        let named = [&own.cert_file, &own.key_file, &client.cert_file, &client.key_file, &self.dh_params_file];
+        let paths = named.into_iter().flatten().map(PathBuf::from).chain(self.ca_files());
+        paths
+            .map(|path| fs::metadata(path).ok().map(|file| (file.ino(), file.len(), file.ctime(), file.ctime_nsec())))
+            .collect()
+    }
+
     /// Refuses what no file can mend.
     fn check(&self) -> Result<(), String> {
         if self.own.cert_file.is_none() {

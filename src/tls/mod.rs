@@ -5,6 +5,7 @@
 //! Nothing here names a socket. The library is OpenSSL, since the directives (`tls-ciphers`, `tls-ca-cert-dir`) mean what
 //! they mean there; only this module names it.
 
+mod certificate;
 mod client;
 mod identity;
 mod native;
@@ -14,6 +15,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
+pub use certificate::{CertificateInfo, NameField};
 pub use client::ClientOptions;
 pub use identity::{ClientAuth, Identity, Options, Pair};
 pub use session::{Error, Session};

@@ -3,8 +3,10 @@
 //! Owned by the thread that has the connection. OpenSSL reads and writes a [`Wire`], which is memory. Invariant: between two
 //! calls nothing waits in the wire to be read, and what is to leave waits there until it is taken.
 
+use super::certificate::NameField;
 use openssl::error::ErrorStack;
 use openssl::ssl::{ErrorCode, Ssl, SslStream};
+use openssl::x509::X509VerifyResult;
 use std::fmt;
 use std::io::{self, Read, Write};
 
@@ -115,6 +117,13 @@ impl Session {
     /// Returns whether the other side has said that it sends nothing more.
     pub fn is_closed(&self) -> bool {
         self.closed
+    }
+
+    /// Returns the names in the peer's certificate, if it presented a trusted one.
+    pub fn peer_names(&self, field: NameField) -> Vec<Vec<u8>> {
+        let ssl = self.stream.ssl();
+        let trusted = ssl.peer_certificate().filter(|_| ssl.verify_result() == X509VerifyResult::OK);
+        trusted.map(|certificate| field.read(&certificate)).unwrap_or_default()
     }
 
     fn shake_hands(&mut self) -> Result<(), Error> {

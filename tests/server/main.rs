@@ -5,6 +5,7 @@
 mod common;
 
 mod ack_policy;
+mod acl_databases;
 mod acl_in_cluster;
 mod advisories;
 mod clients;
@@ -32,7 +33,9 @@ mod memory;
 mod moving_in;
 mod newer_commands;
 mod newer_formats;
+mod newer_scripts;
 mod newer_servers;
+mod newer_settings;
 mod one_node_cluster;
 mod other_settings;
 mod paused_replica;

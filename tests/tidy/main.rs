@@ -44,8 +44,10 @@ const OWNED: &[Owned] = &[
 ];
 
 /// Files outside `mesh` that need an atomic, each with its reason.
-const ATOMICS_TOO: &[(&str, &str)] =
-    &[("src/ring/buffers.rs", "the tail of a buffer ring is shared with the kernel, not with a core")];
+const ATOMICS_TOO: &[(&str, &str)] = &[
+    ("src/ring/buffers.rs", "the tail of a buffer ring is shared with the kernel, not with a core"),
+    ("src/base/user_data.rs", "a process-wide switch of the log"),
+];
 
 /// The most lines a file has: one can still be read in one go.
 const MAX_LINES: usize = 620;

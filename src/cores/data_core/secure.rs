@@ -113,6 +113,13 @@ impl DataCore {
         if session.has_output() {
             self.secure.pending_output.push(socket);
         }
+        if was_greeting
+            && !is_greeting
+            && let Some(field) = self.plane.settings.server.certificate_user
+            && self.plane.clients.get(client_of(socket)).is_some()
+        {
+            self.plane.authenticate_by_certificate(client_of(socket).index, &session.peer_names(field));
+        }
         if was_greeting && !is_greeting && self.denies(socket) {
             return;
         }
@@ -129,7 +136,7 @@ impl DataCore {
             if is_greeting {
                 log::warn!(
                     "Error accepting a client connection: {error} ({})",
-                    self.plane.client_line(client_of(socket).index)
+                    self.plane.client_log_line(client_of(socket).index)
                 );
             }
             self.peer_is_gone(socket);

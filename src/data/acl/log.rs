@@ -2,6 +2,7 @@
 //!
 //! Each core keeps its own log; whoever is asked merges them.
 
+use crate::mesh::shared_stats::Sequence;
 use crate::resp::Reply;
 use std::collections::VecDeque;
 
@@ -25,6 +26,10 @@ pub enum Reason {
     Channel,
     /// A password.
     Auth,
+    /// A database.
+    Database,
+    /// A client certificate that names no enabled user.
+    Certificate,
 }
 
 /// Where.
@@ -41,6 +46,10 @@ pub enum Context {
 /// Denials that are alike.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
+    /// Its node-wide number, assigned when it is recorded.
+    pub id: u64,
+    /// The Unix time in milliseconds of the first denial.
+    pub created: u64,
     /// How many.
     pub count: u64,
     /// What was denied.
@@ -75,11 +84,18 @@ pub struct DenialLog {
 
 impl DenialLog {
     /// Adds a denial, and forgets the oldest entries beyond `limit`.
-    pub fn record(&mut self, mut entry: Entry, limit: usize) {
+    pub fn record(&mut self, entry: Entry, limit: usize, ids: &Sequence) {
+        self.add(Entry { id: u64::MAX, ..entry }, limit, |_| ids.take());
+    }
+
+    fn add(&mut self, mut entry: Entry, limit: usize, new_id: impl FnOnce(&Entry) -> u64) {
         entry.object.truncate(MAX_OBJECT);
         let alike = self.newest_first.iter().take(LOOKED_AT).position(|known| known.is_like(&entry));
         if let Some(known) = alike.and_then(|place| self.newest_first.remove(place)) {
             entry.count += known.count;
+            (entry.id, entry.created) = (entry.id, entry.created).min((known.id, known.created));
+        } else {
+            entry.id = new_id(&entry);
         }
         self.newest_first.push_front(entry);
         self.newest_first.truncate(limit);
@@ -100,7 +116,7 @@ impl DenialLog {
         let mut entries: Vec<Entry> = logs.into_iter().flat_map(|log| log.into_iter().rev()).collect();
         entries.sort_by_key(|entry| entry.at);
         let mut merged = DenialLog::default();
-        entries.into_iter().for_each(|entry| merged.record(entry, limit));
+        entries.into_iter().for_each(|entry| merged.add(entry, limit, |entry| entry.id));
         merged
     }
 
@@ -108,7 +124,7 @@ impl DenialLog {
     pub fn write(&self, count: usize, now: u64, reply: &mut Reply<'_>) {
         reply.array(count.min(self.newest_first.len()));
         for entry in self.newest_first.iter().take(count) {
-            reply.map(7);
+            reply.map(10);
             reply.bulk(b"count");
             reply.int(entry.count as i64);
             reply.bulk(b"reason");
@@ -117,6 +133,8 @@ impl DenialLog {
                 Reason::Key => b"key",
                 Reason::Channel => b"channel",
                 Reason::Auth => b"auth",
+                Reason::Database => b"database",
+                Reason::Certificate => b"tls-cert",
             });
             reply.bulk(b"context");
             reply.bulk(match entry.context {
@@ -132,6 +150,12 @@ impl DenialLog {
             reply.double(now.saturating_sub(entry.at) as f64 / 1000.0);
             reply.bulk(b"client-info");
             reply.bulk(entry.client.as_bytes());
+            for (name, value) in
+                [("entry-id", entry.id), ("timestamp-created", entry.created), ("timestamp-last-updated", entry.at)]
+            {
+                reply.bulk(name.as_bytes());
+                reply.int(value as i64);
+            }
         }
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! Users -> User: on/off, passwords
-//!            -> Selector (the root): commands, key patterns, channel patterns
+//!            -> Selector (the root): commands, key patterns, channel patterns, databases
 //!            -> Selector "(...)": the same again; a command needs one selector that allows all of it
 //! ```
 //!
@@ -13,6 +13,7 @@
 
 mod check;
 mod commands;
+mod databases;
 mod log;
 mod selector;
 mod stored;
@@ -24,6 +25,7 @@ mod tests;
 
 pub use check::{Denied, sort_refusal};
 pub use commands::Commands;
+pub use databases::DbContext;
 pub use log::{Context, DenialLog, Entry, Reason};
 pub use selector::{RuleError, Selector};
 pub use user::{DEFAULT, User};

@@ -1,7 +1,9 @@
 //! A selector: commands, key patterns and channel patterns that go together.
 
 use super::commands::Commands;
+use super::databases::Databases;
 use crate::base::glob::{self, Case};
+use crate::base::number::parse_i64;
 use crate::data::command::spec::{self, access, acl};
 use crate::resp::inline::split_args;
 use indexmap::{IndexMap, IndexSet};
@@ -27,6 +29,9 @@ pub enum RuleError {
          Try 'resetchannels' to start with an empty list of channels"
     )]
     ChannelsAfterAll,
+    /// A negative or too large number in `db=`.
+    #[error("The provided database ID is out of range")]
+    DatabaseRange,
     /// No policy.
     #[error("The policy must be memory, disk, replicas:N, replicas-disk:N or default")]
     AckPolicy,
@@ -56,6 +61,7 @@ struct KeyPermissions {
 pub struct Selector {
     /// The commands.
     pub commands: Commands,
+    pub(super) databases: Databases,
     all_keys: bool,
     all_channels: bool,
     keys: IndexMap<Box<[u8]>, KeyPermissions>,
@@ -68,7 +74,15 @@ impl Selector {
     /// One that allows nothing, but for all channels if `all_channels`.
     pub fn new(all_channels: bool) -> Selector {
         let (commands, rules) = (Commands::new(false), Vec::new());
-        Selector { commands, all_keys: false, all_channels, keys: IndexMap::new(), channels: IndexSet::new(), rules }
+        Selector {
+            commands,
+            databases: Databases::Unspecified,
+            all_keys: false,
+            all_channels,
+            keys: IndexMap::new(),
+            channels: IndexSet::new(),
+            rules,
+        }
     }
 
     /// Returns what `(...)` says, `text` being what is between the parentheses.
@@ -87,6 +101,12 @@ impl Selector {
             (b"resetkeys", _) => self.reset_keys(false),
             (b"allchannels" | b"&*", _) => self.reset_channels(true),
             (b"resetchannels", _) => self.reset_channels(false),
+            (b"alldbs", _) => self.databases = Databases::All,
+            (b"resetdbs", _) => self.databases = Databases::Only([].into()),
+            ([b'd', b'b', b'=', list @ ..], _) => {
+                self.databases =
+                    Databases::Only(list.split(|byte| *byte == b',').map(database_id).collect::<Result<_, _>>()?);
+            }
             (b"allcommands" | b"+@all", _) => self.commands = Commands::new(true),
             (b"nocommands" | b"-@all", _) => self.commands = Commands::new(false),
             (_, [b'~', pattern @ ..]) => self.add_key_pattern(pattern, true, true)?,
@@ -201,7 +221,7 @@ impl Selector {
 
     /// Returns whether it forbids nothing.
     pub fn is_unrestricted(&self) -> bool {
-        self.commands.are_all() && self.all_keys && self.all_channels
+        self.commands.are_all() && self.all_keys && self.all_channels && !matches!(self.databases, Databases::Only(_))
     }
 
     /// Returns whether all channels are allowed.
@@ -275,14 +295,29 @@ impl Selector {
         self.channels.iter().map(|channel| [b"&", &**channel].concat()).collect::<Vec<_>>().join(&b' ')
     }
 
+    /// The `databases` field of ACL GETUSER. Without a database rule there is none, as in Redis.
+    pub fn database_rules(&self) -> Option<Vec<u8>> {
+        match &self.databases {
+            Databases::Unspecified => None,
+            Databases::All => Some(b"alldbs".to_vec()),
+            Databases::Only(allowed) if allowed.is_empty() => Some(Vec::new()),
+            only @ Databases::Only(_) => only.rule(),
+        }
+    }
+
     /// All of its rules, as a line in a file has them.
     pub fn describe(&self) -> Vec<u8> {
         let mut parts = vec![self.key_rules()];
         parts.extend((!self.all_channels).then(|| b"resetchannels".to_vec()));
-        parts.extend([self.channel_rules(), self.rules.clone()]);
+        parts.extend([self.channel_rules(), self.databases.rule().unwrap_or_default(), self.rules.clone()]);
         parts.retain(|part| !part.is_empty());
         parts.join(&b' ')
     }
+}
+
+fn database_id(text: &[u8]) -> Result<usize, RuleError> {
+    let id = parse_i64(text).ok_or(RuleError::Syntax)?;
+    i32::try_from(id).and_then(usize::try_from).map_err(|_| RuleError::DatabaseRange)
 }
 
 /// Returns whether a name or pattern could not be told from two words in a file.

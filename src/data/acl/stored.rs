@@ -46,6 +46,7 @@ fn rules(selector: &Selector) -> Vec<Vec<u8>> {
     }
     rules.extend((!selector.allows_all_channels()).then(|| b"resetchannels".to_vec()));
     rules.extend(split(&selector.channel_rules()));
+    rules.extend(selector.databases.rule());
     // First arguments may contain spaces, so they must not be split.
     let (commands, first_args) = selector.commands.split_first_args();
     rules.extend(split(&commands.describe()));

@@ -25,7 +25,7 @@ fn line(user: &User) -> String {
 
 fn check(user: &User, command: &str) -> Result<(), Denied> {
     let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-    user.check(spec::lookup(&args).expect(command), &args)
+    user.check(spec::lookup(&args).expect(command), &args, DbContext::default())
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn sort_needs_all_keys_for_patterns() {
     let refused = |rules: &str, command: &str| {
         let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
         let spec = spec::lookup(&args).expect(command);
-        sort_refusal(&user(rules), spec, &args).map_err(|error| error.to_string()).err()
+        sort_refusal(&user(rules), spec, &args, DbContext::default()).map_err(|error| error.to_string()).err()
     };
     let denied =
         |option: &str| Some(format!("ERR {option} option of SORT denied due to insufficient ACL permissions."));
@@ -178,13 +178,15 @@ fn who_has_the_name_of_a_deleted_user_is_another_user() {
     users.set(b"u", &[], false).unwrap();
     assert!(users.successor(&first).is_none());
     let loaded = users.read("f", b"user u on", false).unwrap();
-    assert!(loaded.successor(users.get(b"u").unwrap()).is_none(), "a file makes new users");
+    assert!(loaded.successor(users.get(b"u").unwrap()).is_none(), "a disabled user loses its connections");
     assert!(loaded.successor(users.default_user()).is_some(), "but for the default user");
 }
 
 #[test]
 fn denials_that_are_alike_are_one_entry() {
     let entry = |object: &str, at: u64| Entry {
+        id: 0,
+        created: at,
         count: 1,
         reason: Reason::Key,
         context: Context::TopLevel,
@@ -195,7 +197,7 @@ fn denials_that_are_alike_are_one_entry() {
     };
     let mut log = DenialLog::default();
     for (object, at) in [("a", 1), ("b", 2), ("a", 3), ("a", 100_000), ("c", 100_001)] {
-        log.record(entry(object, at), 3);
+        log.record(entry(object, at), 3, &Default::default());
     }
     let told = |log: &DenialLog| {
         let entries = log.entries();
@@ -305,7 +307,7 @@ proptest! {
         let user = users.get(b"u").unwrap();
         for spec in spec::all() {
             let allowed = model[spec.id()] || spec.is(spec::flag::NO_AUTH);
-            prop_assert_eq!(user.check(spec, &[b"x"]).is_ok(), allowed, "{}", spec.full_name());
+            prop_assert_eq!(user.check(spec, &[b"x"], DbContext::default()).is_ok(), allowed, "{}", spec.full_name());
         }
     }
 }

@@ -144,6 +144,12 @@ impl User {
         self.passwords.iter().any(|known| !differs(known))
     }
 
+    /// Returns whether every login that `before` accepted still works.
+    pub(super) fn keeps_credentials_of(&self, before: &User) -> bool {
+        self.enabled
+            && (self.without_password || !before.without_password && before.passwords.is_subset(&self.passwords))
+    }
+
     /// Returns whether a connection is this user without saying anything.
     pub fn is_open(&self) -> bool {
         self.enabled && self.without_password

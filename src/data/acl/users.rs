@@ -3,6 +3,7 @@
 use super::selector::{RuleError, has_blanks};
 use super::user::{DEFAULT, User};
 use crate::base::shared_map::SharedMap;
+use crate::base::user_data;
 use std::sync::Arc;
 
 /// See the module's header.
@@ -98,6 +99,7 @@ impl Users {
                 })?;
             }
             if !user.is_enabled() {
+                let told = user_data::show(&told);
                 log::info!(
                     "The user '{told}' is disabled (there is no 'on' modifier in the user description). Make sure this \
                      is not a configuration error."
@@ -109,7 +111,7 @@ impl Users {
     }
 
     /// The users that the text of an ACL file called `file` defines, in the place of these; or all that is wrong with
-    /// it. All but the default user are other users than those who had their names before.
+    /// it. A user keeps its identity, and so its connections, unless it loses a credential.
     pub fn read(&self, file: &str, text: &[u8], all_channels: bool) -> Result<Users, String> {
         let mut users = Users { by_name: SharedMap::default(), next_birth: self.next_birth };
         let mut errors = String::new();
@@ -123,6 +125,13 @@ impl Users {
         if !errors.is_empty() {
             errors.push_str("WARNING: ACL errors detected, no change to the previously active ACL rules was performed");
             return Err(errors);
+        }
+        for before in self.iter() {
+            if let Some(user) = users.get(&before.name).filter(|user| user.keeps_credentials_of(before)) {
+                let mut user = User::clone(user);
+                user.born = before.born;
+                users.put(user);
+            }
         }
         if users.get(DEFAULT).is_none() {
             users.put(User::default_user(b""));

@@ -6,14 +6,21 @@ use super::spec::Spec;
 const HIDDEN: &[u8] = b"(redacted)";
 
 /// Directives whose values are secrets. Source: Redis 7.0 `SENSITIVE_CONFIG`.
-const SECRET_DIRECTIVES: &[&str] =
-    &["requirepass", "masterauth", "masteruser", "tls-key-file-pass", "tls-client-key-file-pass"];
+const SECRET_DIRECTIVES: &[&str] = &[
+    "requirepass",
+    "masterauth",
+    "masteruser",
+    "primaryauth",
+    "primaryuser",
+    "tls-key-file-pass",
+    "tls-client-key-file-pass",
+];
 
 /// The arguments as they may be shown; none: as they are.
 pub fn redacted<'a>(spec: &Spec, args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
     let is_secret: fn(&[&[u8]], usize) -> bool = match spec.full_name() {
         "auth" => |_, _| true,
-        "acl|setuser" => |_, at| at >= 2,
+        "acl|setuser" | "acl|getuser" | "acl|deluser" => |_, at| at >= 2,
         "hello" => |args, at| follows(args, at, b"auth", 2, 2),
         "config|set" => |args, at| at % 2 == 1 && at >= 3 && is_secret_directive(args[at - 1]),
         "migrate" => |args, at| follows(args, at, b"auth", 1, 6) || follows(args, at, b"auth2", 2, 6),
@@ -48,7 +55,7 @@ mod tests {
         assert_eq!(shown("AUTH pw"), "AUTH (redacted)");
         assert_eq!(shown("AUTH user pw"), "AUTH (redacted) (redacted)");
         assert_eq!(shown("ACL SETUSER u >pw on"), "ACL SETUSER (redacted) (redacted) (redacted)");
-        assert_eq!(shown("ACL GETUSER u"), "ACL GETUSER u");
+        assert_eq!(shown("ACL GETUSER u"), "ACL GETUSER (redacted)");
         assert_eq!(shown("HELLO 2 AUTH user pw SETNAME n"), "HELLO 2 AUTH (redacted) (redacted) SETNAME n");
         assert_eq!(shown("CONFIG SET hz 10 RequirePass pw"), "CONFIG SET hz 10 RequirePass (redacted)");
         assert_eq!(shown("MIGRATE h 1 auth 0 9 AUTH pw"), "MIGRATE h 1 auth 0 9 AUTH (redacted)");

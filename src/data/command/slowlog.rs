@@ -6,17 +6,11 @@
 
 use super::help;
 use crate::base::number::parse_i64;
+use crate::contract::server_settings::EntryLimits;
 use crate::contract::settings::Settings;
 use crate::mesh::shared_stats::Sequence;
 use crate::resp::{Error, Reply};
 use std::collections::VecDeque;
-
-/// The most arguments an entry keeps; the last of them then says how many more there were.
-/// Source: Redis 7.0 `SLOWLOG_ENTRY_MAX_ARGC`.
-pub const MAX_ARGS: usize = 32;
-
-/// The most bytes of an argument an entry keeps. Source: Redis 7.0 `SLOWLOG_ENTRY_MAX_STRING`.
-pub const MAX_ARG_BYTES: usize = 128;
 
 /// One slow command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,8 +47,16 @@ impl SlowLog {
     }
 
     /// Logs a command of the client at `peer`, and forgets the oldest entries beyond `most`.
-    pub fn record(&mut self, args: &[&[u8]], amount: u64, (peer, name): (&str, &[u8]), now: u64, most: usize) {
-        let (args, id) = (shorten(args), self.numbers.take());
+    pub fn record(
+        &mut self,
+        args: &[&[u8]],
+        amount: u64,
+        (peer, name): (&str, &[u8]),
+        now: u64,
+        most: usize,
+        limits: EntryLimits,
+    ) {
+        let (args, id) = (shorten(args, limits), self.numbers.take());
         self.newest_first.push_front(Entry { id, at: now, amount, args, peer: peer.into(), name: name.into() });
         self.newest_first.truncate(most);
     }
@@ -70,21 +72,21 @@ impl SlowLog {
     }
 }
 
-fn shorten(args: &[&[u8]]) -> Box<[Box<[u8]>]> {
-    if args.len() <= MAX_ARGS {
-        return args.iter().map(|arg| shorten_arg(arg)).collect();
+fn shorten(args: &[&[u8]], limits: EntryLimits) -> Box<[Box<[u8]>]> {
+    if args.len() <= limits.args {
+        return args.iter().map(|arg| shorten_arg(arg, limits.arg_bytes)).collect();
     }
-    let kept = MAX_ARGS - 1;
+    let kept = limits.args - 1;
     let rest = format!("... ({} more arguments)", args.len() - kept).into_bytes().into_boxed_slice();
-    args[..kept].iter().map(|arg| shorten_arg(arg)).chain([rest]).collect()
+    args[..kept].iter().map(|arg| shorten_arg(arg, limits.arg_bytes)).chain([rest]).collect()
 }
 
-fn shorten_arg(arg: &[u8]) -> Box<[u8]> {
-    if arg.len() <= MAX_ARG_BYTES {
+fn shorten_arg(arg: &[u8], most: usize) -> Box<[u8]> {
+    if arg.len() <= most {
         return arg.into();
     }
-    let rest = format!("... ({} more bytes)", arg.len() - MAX_ARG_BYTES);
-    [&arg[..MAX_ARG_BYTES], rest.as_bytes()].concat().into()
+    let rest = format!("... ({} more bytes)", arg.len() - most);
+    [&arg[..most], rest.as_bytes()].concat().into()
 }
 
 /// The logs of all cores as one, newest first, no longer than `most`.
@@ -211,14 +213,15 @@ mod tests {
     #[test]
     fn the_oldest_entries_go_when_the_log_is_full() {
         let mut log = SlowLog::new(Sequence::default());
-        (0..5).for_each(|time| log.record(&[b"GET"], 1, CLIENT, time, 3));
+        (0..5).for_each(|time| log.record(&[b"GET"], 1, CLIENT, time, 3, EntryLimits::default()));
         assert_eq!(ids(&log.entries(9).cloned().collect::<Vec<_>>()), [4, 3, 2]);
-        log.record(&[b"GET"], 1, CLIENT, 9, 0);
+        log.record(&[b"GET"], 1, CLIENT, 9, 0, EntryLimits::default());
         assert_eq!(log.entries(9).count(), 0);
     }
 
     #[test]
     fn long_commands_are_shortened_as_in_redis() {
+        let shorten = |args: &[&[u8]]| shorten(args, EntryLimits::default());
         let long = vec![b'x'; 129];
         assert_eq!(&shorten(&[&long])[0][120..], b"xxxxxxxx... (1 more bytes)");
         assert_eq!(shorten(&[&long[..128]])[0].len(), 128);
@@ -232,7 +235,7 @@ mod tests {
         let numbers = Sequence::default();
         let mut logs = [SlowLog::new(numbers.clone()), SlowLog::new(numbers)];
         for (core, time) in [(0, 10), (1, 20), (1, 20), (0, 20)] {
-            logs[core].record(&[b"GET"], 1, CLIENT, time, 9);
+            logs[core].record(&[b"GET"], 1, CLIENT, time, 9, EntryLimits::default());
         }
         let parts = || logs.iter().map(|log| log.entries(9).cloned().collect());
         assert_eq!(ids(&merge(parts(), 9)), [3, 2, 1, 0]);
@@ -255,7 +258,7 @@ mod tests {
     #[test]
     fn an_entry_is_written_as_six_fields() {
         let mut log = SlowLog::new(Sequence::default());
-        log.record(&[b"GET", b"k"], 7, CLIENT, 1_700_000_000_999, 9);
+        log.record(&[b"GET", b"k"], 7, CLIENT, 1_700_000_000_999, 9, EntryLimits::default());
         let mut out = Vec::new();
         write(&merge([log.entries(10).cloned().collect()], 9), &mut Reply::new(&mut out, Proto::Resp2));
         let expected = "*1 *6 :0 :1700000000 :7 *2 $3 GET $1 k $11 127.0.0.1:5 $2 me ";

@@ -108,6 +108,7 @@ impl Plane {
                 peer,
                 self.now.unix_ms,
                 most,
+                self.settings.server.log_entry,
             );
         }
     }

@@ -6,6 +6,7 @@
 use crate::base::ids::ClientSlot;
 use crate::base::limits;
 use crate::base::notify::Class;
+use crate::base::user_data;
 use crate::data::exec::Event;
 use crate::data::plane::Plane;
 use crate::data::plane::holds::{self, Reason};
@@ -282,7 +283,7 @@ impl Plane {
         if over_hard || too_long {
             client.backlog.in_flight += fresh;
             self.stats.counters.output_buffer_limit_disconnections += 1;
-            let line = self.client_line(at);
+            let line = self.client_log_line(at);
             log::warn!("Client {line} scheduled to be closed ASAP for overcoming of output buffer limits.");
         }
         over_hard || too_long
@@ -295,8 +296,8 @@ impl Plane {
         let beginning = quote(&input[..input.len().min(SHOWN)]);
         log::warn!(
             "Closing client that reached max query buffer length: {} (qbuf initial bytes: {})",
-            self.client_line(at),
-            String::from_utf8_lossy(&beginning)
+            self.client_log_line(at),
+            user_data::show(String::from_utf8_lossy(&beginning))
         );
     }
 
@@ -307,7 +308,7 @@ impl Plane {
         if !log::log_enabled!(log::Level::Debug) {
             return;
         }
-        let shown = |part: &[u8]| String::from_utf8_lossy(&quote(part)).into_owned();
+        let shown = |part: &[u8]| user_data::show(String::from_utf8_lossy(&quote(part)));
         let sample = match input.len().checked_sub(2 * SHOWN) {
             None | Some(0) => shown(input),
             Some(left_out) => {
@@ -315,7 +316,7 @@ impl Plane {
                 format!("{} (... more {left_out} bytes ...) {}", shown(first), shown(last))
             }
         };
-        let (reason, line) = (error.to_string(), self.client_line(at));
+        let (reason, line) = (error.to_string(), self.client_log_line(at));
         let reason = reason.trim_start_matches("ERR Protocol error: ");
         log::debug!("Protocol error ({reason}) from client: {line}. Query buffer during protocol error: {sample}");
     }

@@ -251,6 +251,7 @@ impl Plane {
             {
                 self.span(at, request, self.all_cores())
             }
+            Run::Keyed(_) if self.is_import_source(at) => self.span(at, request, self.all_cores()),
             Run::Keyed(handler) => self.keyed(at, request, command, *handler),
             Run::Script => {
                 self.note_store();
@@ -437,6 +438,7 @@ impl Plane {
     pub(super) fn execute(&mut self, at: ClientSlot, request: &Request<'_>, handler: Handler) -> Flow {
         match request.command.map(|command| self.admit_again(at, request, command)) {
             Some(Err(error)) => self.refuse(at, request, error),
+            _ if self.is_import_source(at) => self.ignoring_expiry(|plane| plane.execute_at_once(at, request, handler)),
             _ => self.execute_at_once(at, request, handler),
         }
     }

@@ -29,6 +29,8 @@ pub enum Reason {
     Eviction,
     /// The node rejects some commands: it is a replica, is loading, cannot persist, or has too few replicas.
     Restricted,
+    /// `import-mode` retains expired keys.
+    Import,
     /// A client runs MONITOR.
     Monitor,
     /// A script has exceeded `busy-reply-threshold`.

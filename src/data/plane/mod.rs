@@ -281,6 +281,7 @@ impl Plane {
         self.replication.lacks_replicas = !replica && good_replicas < wanted;
         self.holds.set_check(Reason::Restricted, self.replication.lacks_replicas || self.replication.state.restricts());
         self.holds.set_check(Reason::Confirmation, settings.ack_policy.is_strict() || settings.reads_need_lease);
+        self.holds.set_check(Reason::Import, self.is_in_import_mode());
         self.memory.clients.matter = settings.maxmemory_clients != 0 || settings.maxmemory != 0;
         self.replication.log.set_on(log);
         self.replication.log.set_of_replica(replica);
@@ -295,16 +296,20 @@ impl Plane {
 
     /// Returns whether expired keys stay. A node that is loading does not know yet whether it is a replica.
     fn keeps_expired(&self) -> bool {
-        self.holds.is_paused() || self.replication.state.replica || self.replication.state.loading
+        self.holds.is_paused()
+            || self.replication.state.replica
+            || self.replication.state.loading
+            || self.is_in_import_mode()
     }
 
     /// Brings this core's store up to date. A store that is away is updated when it returns.
     fn sync_store(&mut self) {
-        let keeps_expired = self.keeps_expired();
+        let (keeps_expired, imports) = (self.keeps_expired(), self.is_in_import_mode());
         if let Some(store) = self.stores.at(self.options.core) {
             store.configure(&self.settings);
             store.policy.record_removed |= self.replication.state.log;
             store.policy.keep_expired = keeps_expired;
+            store.policy.forbid_eviction = imports;
             store.set_heard_prefixes(self.push.invalidations.every_prefix());
             self.holds.set_check(Reason::MultiCoreWaiter, store.has_multi_core_waiters());
         }

@@ -41,6 +41,7 @@ pub fn native(lua: &Lua, bridge: &Rc<Bridge>, registering: &Registering, depreca
     let functions = lua.create_table()?;
     functions.set("redis", redis(lua, bridge)?)?;
     functions.set("math", random(lua, bridge)?)?;
+    functions.set("os", os(lua, bridge.clock)?)?;
     let inner = registering.clone();
     let register = lua.create_function(move |lua, args: MultiValue| registration::register(lua, &inner, &args))?;
     native.set("register_function", register)?;
@@ -136,7 +137,15 @@ fn error_text(text: &[u8]) -> Vec<u8> {
     if memchr::memchr(b' ', text).is_some() { text.to_vec() } else { [b"ERR ", text].concat() }
 }
 
+/// `os.clock`, the only function of `os`. It is monotonic time, because the process's CPU time includes other cores.
+fn os(lua: &Lua, clock: fn() -> u64) -> Result<Table> {
+    let table = lua.create_table()?;
+    add(lua, &table, "clock", move |_, _: MultiValue| Ok(Value::Number(clock() as f64 / 1e9)))?;
+    Ok(table)
+}
+
 fn constants(lua: &Lua) -> Result<Table> {
+    const VERSION_NUM: i32 = 0x0007_0400;
     let table = lua.create_table()?;
     for (name, value) in [
         ("LOG_DEBUG", 0),
@@ -148,11 +157,15 @@ fn constants(lua: &Lua) -> Result<Table> {
         ("REPL_SLAVE", 2),
         ("REPL_REPLICA", 2),
         ("REPL_ALL", 3),
-        ("REDIS_VERSION_NUM", 0x0007_0400),
+        ("REDIS_VERSION_NUM", VERSION_NUM),
+        ("VALKEY_VERSION_NUM", VERSION_NUM),
     ] {
         table.set(name, value)?;
     }
     table.set("REDIS_VERSION", limits::REDIS_VERSION)?;
+    // Valkey's constants report the same identity as HELLO.
+    table.set("VALKEY_VERSION", limits::REDIS_VERSION)?;
+    table.set("SERVER_NAME", "redis")?;
     Ok(table)
 }
 

@@ -98,6 +98,7 @@ pub struct Engine {
     /// Memory for its reply.
     spare: Vec<u8>,
     runs: u32,
+    deprecated: bool,
 }
 
 impl Engine {
@@ -134,6 +135,7 @@ impl Engine {
             stack: None,
             spare: Vec::new(),
             runs: 0,
+            deprecated,
             lua,
         };
         engine.watch()?;
@@ -186,6 +188,11 @@ impl Engine {
     pub fn compile_and_keep(&self, text: &[u8], source: &str) -> Result<Kept, Vec<u8>> {
         let function = self.compile(text, source)?;
         keep(&self.lua, &function).map_err(|error| native::message(&error).into_bytes())
+    }
+
+    /// Returns whether scripts see the deprecated API.
+    pub fn has_deprecated_api(&self) -> bool {
+        self.deprecated
     }
 
     /// Bytes of memory that Lua has.

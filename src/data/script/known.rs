@@ -114,6 +114,11 @@ impl Known {
         Ok((function.clone(), script.flags))
     }
 
+    /// Drops the compiled functions, which belong to an interpreter that is being replaced.
+    pub fn forget_compiled(&mut self) {
+        self.scripts.values_mut().for_each(|script| script.function = None);
+    }
+
     fn insert(&mut self, sha: Sha, script: Script) {
         let bytes = script.body.len() + size_of::<Script>() + size_of::<Sha>() + size_of::<(Arc<[u8]>, Sha)>();
         self.names.insert(script.body.clone(), sha);

@@ -223,6 +223,7 @@ for library, values in next, native.values do
     for name, value in next, values do libraries[library][name] = value end
 end
 for name, library in next, libraries do G[name] = protect(library) end
+G.server = G.redis
 string_metatable = protect({ __index = G.string })
 getmetatable("").__index = G.string
 
@@ -238,7 +239,8 @@ rawset(G, "_G", globals)
 -- What a library sees while it is loaded.
 local registrar = setmetatable({ register_function = native.register_function, log = libraries.redis.log }, strict)
 for name, value in next, native.values.redis do registrar[name] = value end
-local loading = setmetatable({ redis = protect(registrar) }, strict)
+registrar = protect(registrar)
+local loading = setmetatable({ redis = registrar, server = registrar }, strict)
 local locked = setmetatable({}, { __newindex = refuse_write, __metatable = false })
 local seen = { __index = G, __newindex = refuse_write, __metatable = locked }
 libraries_see = setmetatable({}, seen)

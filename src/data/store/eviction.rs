@@ -34,6 +34,7 @@ impl Store {
     pub fn evict_one(&mut self, policy: EvictionPolicy, samples: usize, now: u64) -> bool {
         use EvictionPolicy::*;
         let victim = match policy {
+            _ if self.policy.forbid_eviction => None,
             NoEviction => None,
             AllKeysRandom | VolatileRandom => self.random_victim(policy == VolatileRandom),
             AllKeysLru | AllKeysLfu | VolatileLru | VolatileLfu | VolatileTtl => {
@@ -48,10 +49,12 @@ impl Store {
 
     /// Returns whether there is, about, a key that this policy may delete.
     pub fn has_victims(&self, policy: EvictionPolicy) -> bool {
-        self.databases.iter().any(|database| match needs_deadline(policy) {
-            true => !database.volatile.is_empty(),
-            false => policy != EvictionPolicy::NoEviction && database.len() > 0,
-        }) && Db::all(self.databases.len()).any(|db| !self.is_empty(db))
+        !self.policy.forbid_eviction
+            && self.databases.iter().any(|database| match needs_deadline(policy) {
+                true => !database.volatile.is_empty(),
+                false => policy != EvictionPolicy::NoEviction && database.len() > 0,
+            })
+            && Db::all(self.databases.len()).any(|db| !self.is_empty(db))
     }
 
     /// Any key of the next database that has one.

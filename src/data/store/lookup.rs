@@ -72,7 +72,7 @@ impl Store {
     /// Returns whether an entry with a deadline is past it.
     #[inline]
     pub(super) fn is_past(&self, handle: u32, now: u64) -> bool {
-        now > entry::deadline(self.arena.memory(), handle)
+        now > entry::deadline(self.arena.memory(), handle) && !self.policy.ignore_expiry
     }
 
     /// Returns whether an entry is not past its deadline, should it have one.

@@ -176,6 +176,10 @@ struct Used {
 pub struct StorePolicy {
     /// Keys past their deadline are only treated as absent, not deleted: for replicas, and while clients are paused.
     pub keep_expired: bool,
+    /// Expired keys count as live. Set during a command of an import source.
+    pub ignore_expiry: bool,
+    /// No key is evicted, whatever `maxmemory-policy` says.
+    pub forbid_eviction: bool,
     /// Whether [`take_removed`](Store::take_removed) is wanted.
     pub record_removed: bool,
     /// The shortest element of a list that gets a node of its own. DEBUG QUICKLIST-PACKED-THRESHOLD changes it.
@@ -187,7 +191,14 @@ pub struct StorePolicy {
 impl Default for StorePolicy {
     fn default() -> Self {
         let large_element = crate::data::types::list::LARGE;
-        StorePolicy { keep_expired: false, record_removed: false, large_element, trusts_checksums: false }
+        StorePolicy {
+            keep_expired: false,
+            ignore_expiry: false,
+            forbid_eviction: false,
+            record_removed: false,
+            large_element,
+            trusts_checksums: false,
+        }
     }
 }
 

@@ -57,6 +57,8 @@ pub struct Request {
     pub settings: Arc<Settings>,
     /// `aof-load-truncated`.
     pub may_truncate: bool,
+    /// `aof-load-corrupt-tail-max-size`.
+    pub max_corrupt_tail: u64,
     /// The commands there are.
     pub registry: &'static Registry,
     /// Who executes a command.
@@ -169,11 +171,23 @@ impl LogFile<'_> {
         let ended = self.commands(&mut scan);
         self.before += scan.valid();
         let (Err(fault), valid) = (ended, scan.valid()) else { return Ok(()) };
+        let truncate = || {
+            log::warn!("!!! Truncating the AOF {name} at offset {valid} !!!");
+            let cut = OpenOptions::new().write(true).open(&path).and_then(|file| file.set_len(valid));
+            cut.map_err(|error| format!("Error truncating the AOF file {name}: {error}"))
+        };
         match fault {
             Fault::Unreadable(error) => return Err(unreadable(error)),
             Fault::Unknown(command, why) => {
                 let command = String::from_utf8_lossy(&command).into_owned();
                 return Err(format!("Unknown command '{command}' reading the append only file {name}{why}"));
+            }
+            Fault::Format
+                if is_last
+                    && (1..=self.request.max_corrupt_tail).contains(&directory.size(name)?.saturating_sub(valid)) =>
+            {
+                log::warn!("Discarding the corrupt tail of the AOF {name}, as aof-load-corrupt-tail-max-size allows");
+                return truncate();
             }
             Fault::Format => {
                 return Err(format!(
@@ -196,9 +210,7 @@ impl LogFile<'_> {
             return Err(format!("Fatal error: the truncated file is not the last file, but {name}"));
         }
         log::warn!("!!! Warning: short read while loading the AOF file {name}!!!");
-        log::warn!("!!! Truncating the AOF {name} at offset {valid} !!!");
-        let cut = OpenOptions::new().write(true).open(path).and_then(|file| file.set_len(valid));
-        cut.map_err(|error| format!("Error truncating the AOF file {name}: {error}"))?;
+        truncate()?;
         log::warn!("AOF {name} loaded anyway because aof-load-truncated is enabled");
         Ok(())
     }

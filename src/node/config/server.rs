@@ -1,11 +1,31 @@
 //! Builds [`ServerSettings`] from the configuration.
 
 use super::Config;
-use crate::contract::server_settings::ServerSettings;
+use crate::contract::server_settings::{EntryLimits, ServerSettings};
+use crate::tls::NameField;
+use sha2::{Digest, Sha256};
 
 impl Config {
-    /// Returns the options of logging, diagnostics and data import.
+    /// Returns the seed of the key hash, if `hash-seed` fixes it.
+    pub fn hash_seed(&self) -> Option<u64> {
+        let digest = Sha256::digest(Some(self.text("hash-seed")).filter(|text| !text.is_empty())?);
+        Some(u64::from_le_bytes(std::array::from_fn(|at| digest[at])))
+    }
+
+    /// Returns the options of authentication, diagnostics and data import.
     pub fn server_settings(&self) -> ServerSettings {
-        ServerSettings { import_mode: self.text("import-mode") == b"yes" }
+        ServerSettings {
+            import_mode: self.flag("import-mode"),
+            availability_zone: String::from_utf8_lossy(self.text("availability-zone")).into_owned(),
+            certificate_user: match self.choice("tls-auth-clients-user") {
+                "CN" => Some(NameField::CommonName),
+                "URI" => Some(NameField::Uri),
+                _ => None,
+            },
+            log_entry: EntryLimits {
+                args: self.number("slowlog-entry-max-argc"),
+                arg_bytes: self.number("slowlog-entry-max-string-len"),
+            },
+        }
     }
 }

@@ -91,7 +91,7 @@ impl Connection {
         format!(
             "id={} addr={} laddr={} fd=-1 name= age={age} idle=0 flags={flags} db=0 sub=0 psub=0 ssub=0 multi=-1 qbuf=0 \
              qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r cmd={command} \
-             user={} redir=-1 resp=2 lib-name= lib-ver=",
+             user={} redir=-1 resp=2 lib-name= lib-ver= watch=0",
             self.id.0,
             escape::field(&self.addr, &[' ']),
             escape::line(&self.laddr),

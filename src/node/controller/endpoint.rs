@@ -3,6 +3,7 @@
 use super::{Controller, Then, now};
 use crate::cluster::command::Facts;
 use crate::cores::bus::driver::Outgoing;
+use crate::data::acl::DbContext;
 use crate::data::acl::User;
 use crate::data::command::spec;
 use crate::data::plane::message::query::{Answer, Query, StatsQuery};
@@ -79,6 +80,7 @@ impl Controller {
             own_memory,
             peak_buffers,
             process: process_facts(),
+            certificates: if self.config.uses_tls() { self.identity.certificates() } else { Default::default() },
         }
     }
 
@@ -98,7 +100,9 @@ impl Controller {
     fn scrape(&mut self, scrape: Scrape, outgoing: &mut Outgoing) {
         const CLUSTER_INFO: &[&[u8]] = &[b"cluster", b"info"];
         let Some(user) = self.authenticate(&scrape) else { return };
-        let may = |args: &[&[u8]]| spec::lookup(args).is_some_and(|spec| user.check(spec, args).is_ok());
+        let may = |args: &[&[u8]]| {
+            spec::lookup(args).is_some_and(|spec| user.check(spec, args, DbContext::default()).is_ok())
+        };
         if !may(&[b"info", b"everything"]) {
             return;
         }

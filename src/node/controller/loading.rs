@@ -155,6 +155,7 @@ impl Controller {
             plan,
             settings,
             may_truncate: self.config.flag("aof-load-truncated"),
+            max_corrupt_tail: self.config.number("aof-load-corrupt-tail-max-size"),
             registry,
             target: Box::new(move |args| crate::node::controller::replication::target(registry, &owners, args)),
         };

@@ -32,6 +32,7 @@ mod replication;
 mod requester;
 mod shutdown;
 mod slot_migration;
+mod tls_reload;
 mod working_dir;
 mod write_path;
 
@@ -134,6 +135,7 @@ pub struct Controller {
     http: HttpServer,
     slot_migrations: SlotMigrations,
     identity: Identity,
+    tls_reloader: tls_reload::TlsReloader,
     listeners: Listeners,
     /// Which data core owns which slots.
     owners: OwnerMap,
@@ -185,6 +187,7 @@ impl Controller {
             http: resources.http,
             slot_migrations: SlotMigrations::default(),
             identity: resources.identity,
+            tls_reloader: Default::default(),
             listeners,
             cores: FanOut::new(cores),
             owners,
@@ -348,6 +351,7 @@ impl ControlPlane for Controller {
         self.dispatch_chunks(outgoing);
         self.tick_loading(outgoing);
         self.tick_rdb(outgoing);
+        self.tls_reloader.tick(&self.config, &self.identity, now().mono_ms);
         self.advance_client_pause(outgoing);
         self.tick_replication(outgoing);
         self.poll_sequencer(outgoing);

@@ -40,6 +40,7 @@ impl Controller {
             (b"save", _) => (After::Answer(requester), true),
             (_, []) => (After::Nothing, false),
             (_, [arg]) if arg.eq_ignore_ascii_case(b"schedule") => (After::Nothing, true),
+            (_, [arg]) if arg.eq_ignore_ascii_case(b"cancel") => return self.cancel_bgsave(requester, outgoing),
             _ => return Err(Error::Syntax),
         };
         if self.replication.is_emptied() {
@@ -68,6 +69,27 @@ impl Controller {
             let status = if begins { "started" } else { "scheduled" };
             requester.reply(format!("+Background saving {status}\r\n"), outgoing);
         }
+        Ok(())
+    }
+
+    /// BGSAVE CANCEL. Saves that a command or a shutdown waits for are not affected.
+    fn cancel_bgsave(&mut self, requester: Requester, outgoing: &mut Outgoing) -> Handled {
+        let was_scheduled = self.rdb.unschedule_bgsave();
+        let status = if self
+            .rdb
+            .current()
+            .is_some_and(|save| save.purpose == Purpose::Snapshot && save.then == After::Nothing)
+        {
+            self.cancel_save(outgoing);
+            "Background saving cancelled"
+        } else if was_scheduled {
+            self.rdb.reply_to_bgsave(outgoing);
+            "Scheduled background saving cancelled"
+        } else {
+            return Err(Error::new("ERR Background saving is currently not in progress or scheduled"));
+        };
+        log::info!("{status} by user request");
+        requester.reply(format!("+{status}\r\n"), outgoing);
         Ok(())
     }
 

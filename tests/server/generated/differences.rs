@@ -19,8 +19,6 @@ const NOT_IMPLEMENTED: &[&str] = &[
     "xidmprecord",
     "xadd IDMP",
     "xadd IDMPAUTO",
-    "bgsave CANCEL",
-    "client|import-source",
     "cluster|setslot TIMEOUT",
     "cluster|replicate NO",
     "cluster|replicate ONE",

@@ -44,10 +44,10 @@ fn run(exec: &mut Exec<'_>, args: &[&[u8]], unit: Unit, base: Base, name: &'stat
     if !allowed {
         return Ok(());
     }
-    if deadline <= now as i64 {
+    if deadline <= now as i64 && !exec.settings.server.import_mode {
         remove(exec, &key);
     } else {
-        set(exec, &key, deadline as u64, &args[3..]);
+        set(exec, &key, deadline.max(1) as u64, &args[3..]);
     }
     exec.changed(1);
     Ok(())

@@ -207,7 +207,7 @@ mod tests {
         // On deadlines of fields, on strings, on streams, CLUSTERSCAN, COMMANDLOG, HOTKEYS, TRIMSLOTS, WAITAOF.
         let newer = 12 + 5 + 3 + 5;
         // Of CLIENT, CLUSTER, COMMANDLOG, HOTKEYS and SCRIPT.
-        let subcommands = 5 + 8 + 4 + 5 + 1;
+        let subcommands = 6 + 8 + 4 + 5 + 1;
         assert_eq!((TOP_LEVEL, COUNT), (240 + newer, 366 + newer + subcommands));
     }
 

@@ -86,6 +86,8 @@ pub struct Library {
     pub redirects: bool,
     /// NO-TOUCH: its commands do not count as uses of their keys.
     pub no_touch: bool,
+    /// IMPORT-SOURCE.
+    pub import_source: bool,
     /// ACK-POLICY.
     pub ack_policy: Option<AckPolicy>,
     /// ROUTE REPLICA: the maximum replica lag for reads, in milliseconds.
@@ -98,6 +100,7 @@ pub static UNKNOWN: Library = Library {
     version: Vec::new(),
     redirects: false,
     no_touch: false,
+    import_source: false,
     ack_policy: None,
     max_lag_ms: None,
 };

@@ -22,6 +22,8 @@ pub struct Transaction {
     pub flags: u32,
     /// Whether a command was rejected while queueing, which aborts EXEC.
     pub broken: bool,
+    /// The database of the last queued SELECT, in which later commands are authorized.
+    pub queued_db: Option<Db>,
     /// Its slot, from EXEC on, in a cluster and if it has keys.
     pub slot: Option<Slot>,
     /// The shards that it needs while executing. They are locked unless temporarily released.

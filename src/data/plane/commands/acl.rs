@@ -2,9 +2,9 @@
 //! produces.
 
 use crate::base::ids::ClientRef;
-use crate::base::ids::{ClientId, ClientSlot};
+use crate::base::ids::{ClientId, ClientSlot, Db};
 use crate::base::number;
-use crate::data::acl::{Context, DenialLog, Denied, Entry, Reason, Selector, User, Users, sort_refusal};
+use crate::data::acl::{Context, DbContext, DenialLog, Denied, Entry, Reason, Selector, User, Users, sort_refusal};
 use crate::data::command::help;
 use crate::data::command::spec::{acl, all, flag};
 use crate::data::plane::Plane;
@@ -109,7 +109,7 @@ fn get_user(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         reply.null();
         return Ok(Flow::Done);
     };
-    reply.map(6);
+    reply.map(6 + usize::from(user.root().database_rules().is_some()));
     reply.bulk(b"flags");
     reply.set(user.flags().count());
     user.flags().for_each(|flag| reply.bulk(flag.as_bytes()));
@@ -120,7 +120,7 @@ fn get_user(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     reply.bulk(b"selectors");
     reply.array(user.others().len());
     for selector in user.others() {
-        reply.map(3);
+        reply.map(3 + usize::from(selector.database_rules().is_some()));
         write_selector(selector, &mut reply);
     }
     Ok(Flow::Done)
@@ -133,6 +133,10 @@ fn write_selector(selector: &Selector, reply: &mut Reply<'_>) {
     reply.bulk(&selector.key_rules());
     reply.bulk(b"channels");
     reply.bulk(&selector.channel_rules());
+    if let Some(rules) = selector.database_rules() {
+        reply.bulk(b"databases");
+        reply.bulk(&rules);
+    }
 }
 
 fn dry_run(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
@@ -143,13 +147,18 @@ fn dry_run(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let unknown = || Error::new(format!("ERR Command '{}' not found", shown(args[0])));
     let spec = plane.registry.find(args).ok_or_else(unknown)?.spec;
     spec.check_arity(args.len())?;
-    let (kind, what) = match user.check(spec, args) {
+    let (kind, what) = match user.check(spec, args, plane.client_db_context(at)) {
         Ok(()) => {
             plane.reply(at).ok();
             return Ok(Flow::Done);
         }
         Err(Denied::Command) => {
             let text = format!("This user has no permissions to run the '{}' command", spec.full_name());
+            plane.reply(at).bulk(text.as_bytes());
+            return Ok(Flow::Done);
+        }
+        Err(Denied::Database(place)) => {
+            let text = format!("This user has no permissions to access database {}", shown(args[place]));
             plane.reply(at).bulk(text.as_bytes());
             return Ok(Flow::Done);
         }
@@ -199,6 +208,21 @@ impl Plane {
         client.session.login.password = self.settings.cluster_enabled.then(|| password.into());
         client.refresh_fast_path();
         Ok(())
+    }
+
+    /// Authenticates a new TLS client as the first enabled user among the `names` in its verified certificate.
+    pub fn authenticate_by_certificate(&mut self, at: ClientSlot, names: &[Vec<u8>]) {
+        let user = names.iter().filter_map(|name| self.access.users.get(name)).find(|user| user.is_enabled());
+        if let Some(user) = user {
+            let client = &mut self.clients[at];
+            client.session.become_user(user.clone());
+            // The proxy's links must authenticate as this user or fail, and never run as the default user.
+            client.session.login.password = Some(Arc::default());
+            client.refresh_fast_path();
+        } else if let Some(name) = names.last() {
+            self.stats.counters.denied[Reason::Certificate as usize] += 1;
+            self.record_denial(self.denial(at, Reason::Certificate, b"", name));
+        }
     }
 
     /// Checks a command against the client's ACL permissions.
@@ -265,7 +289,22 @@ impl Plane {
         if user.is_unrestricted() || self.settings.cluster_enabled {
             return Ok(());
         }
-        sort_refusal(user, command.spec, request.args)
+        sort_refusal(user, command.spec, request.args, self.client_db_context(at))
+    }
+
+    pub(crate) fn db_context(&self, selected: Db) -> DbContext {
+        DbContext { selected, count: self.settings.databases }
+    }
+
+    /// Returns the database in which the client's next command will run.
+    fn client_db_context(&self, at: ClientSlot) -> DbContext {
+        let session = &self.clients[at].session;
+        let queueing = session.multi.as_ref().filter(|transaction| transaction.running.is_none());
+        self.db_context(queueing.and_then(|transaction| transaction.queued_db).unwrap_or(session.db))
+    }
+
+    fn script_db_context(&self) -> DbContext {
+        self.db_context(self.scripts.job.as_ref().map_or(Db(0), |job| job.db))
     }
 
     fn check_user(&mut self, at: ClientSlot, args: &[&[u8]], command: &Command) -> Result<(), Denied> {
@@ -273,7 +312,13 @@ impl Plane {
         if user.is_unrestricted() {
             return Ok(());
         }
-        let Err(denied) = user.check(command.spec, args) else { return Ok(()) };
+        let Err(denied) = user.check(command.spec, args, self.client_db_context(at)) else {
+            if let (Some(transaction), "select") = (&mut self.clients[at].session.multi, command.spec.full_name()) {
+                let db = number::parse_i64(args[1]).and_then(|index| Db::named(index, self.settings.databases));
+                transaction.queued_db = db.or(transaction.queued_db);
+            }
+            return Ok(());
+        };
         self.log_denial(at, denied, args, command);
         Err(denied)
     }
@@ -286,30 +331,34 @@ impl Plane {
     }
 
     fn count_denial<'a>(&mut self, denied: Denied, args: &[&'a [u8]], command: &Command) -> (Reason, &'a [u8]) {
-        match denied {
-            Denied::Command => {
-                self.stats.counters.denied[Reason::Command as usize] += 1;
-                (Reason::Command, command.spec.full_name().as_bytes())
-            }
-            Denied::Key(place) => {
-                self.stats.counters.denied[Reason::Key as usize] += 1;
-                (Reason::Key, args[place])
-            }
-            Denied::Channel(place) => {
-                self.stats.counters.denied[Reason::Channel as usize] += 1;
-                (Reason::Channel, args[place])
-            }
-        }
+        let (reason, place) = match denied {
+            Denied::Command => (Reason::Command, 0),
+            Denied::Database(place) => (Reason::Database, place),
+            Denied::Key(place) => (Reason::Key, place),
+            Denied::Channel(place) => (Reason::Channel, place),
+        };
+        self.stats.counters.denied[reason as usize] += 1;
+        (reason, if place == 0 { command.spec.full_name().as_bytes() } else { args[place] })
     }
 
     fn denial(&self, at: ClientSlot, reason: Reason, object: &[u8], user: &[u8]) -> Entry {
         let context = if self.clients[at].session.multi.is_some() { Context::Multi } else { Context::TopLevel };
         let (object, user, client) = (object.to_vec(), user.into(), self.client_line(at));
-        Entry { count: 1, reason, context, object, user, at: self.now.unix_ms, client }
+        Entry {
+            id: 0,
+            created: self.now.unix_ms,
+            count: 1,
+            reason,
+            context,
+            object,
+            user,
+            at: self.now.unix_ms,
+            client,
+        }
     }
 
     fn record_denial(&mut self, entry: Entry) {
-        self.access.denials.record(entry, self.settings.acllog_max_len);
+        self.access.denials.record(entry, self.settings.acllog_max_len, &self.options.common.denial_numbers);
     }
 
     /// Returns the ACL identity for a client's script, or `None` if unrestricted.
@@ -321,18 +370,28 @@ impl Plane {
     /// Returns whether the running script may call a command.
     pub(crate) fn admit_in_script(&mut self, request: &Request<'_>, command: &Command) -> Result<(), Error> {
         let Some(run_as) = self.scripts.job.as_ref().and_then(|job| job.run_as.clone()) else { return Ok(()) };
-        let Err(denied) = run_as.user.check(command.spec, request.args) else {
+        let Err(denied) = run_as.user.check(command.spec, request.args, self.script_db_context()) else {
             return if self.settings.cluster_enabled {
                 Ok(())
             } else {
-                sort_refusal(&run_as.user, command.spec, request.args)
+                sort_refusal(&run_as.user, command.spec, request.args, self.script_db_context())
             };
         };
         let (reason, object) = self.count_denial(denied, request.args, command);
         let (user, client, at) = (run_as.user.name.clone(), run_as.client, self.now.unix_ms);
-        let entry = Entry { count: 1, reason, context: Context::Lua, object: object.to_vec(), user, at, client };
+        let entry = Entry {
+            id: 0,
+            created: self.now.unix_ms,
+            count: 1,
+            reason,
+            context: Context::Lua,
+            object: object.to_vec(),
+            user,
+            at,
+            client,
+        };
         self.record_denial(entry);
-        Err(Error::new(format!("ERR The user executing the script {}", denied.in_script())))
+        Err(Error::new(format!("ERR {}", denied.in_script())))
     }
 
     /// `redis.acl_check_cmd`: 1 or 0, or that there is no such command.
@@ -341,7 +400,8 @@ impl Plane {
             return b"-ERR Invalid command passed to redis.acl_check_cmd()\r\n".to_vec();
         };
         let run_as = self.scripts.job.as_ref().and_then(|job| job.run_as.as_ref());
-        let allowed = run_as.is_none_or(|run_as| run_as.user.check(command.spec, args).is_ok());
+        let allowed =
+            run_as.is_none_or(|run_as| run_as.user.check(command.spec, args, self.script_db_context()).is_ok());
         if allowed { b":1\r\n".to_vec() } else { b":0\r\n".to_vec() }
     }
 
@@ -427,148 +487,4 @@ fn acl_help(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::contract::settings::Settings;
-    use crate::data::plane::testing::{Connection, Node, encode};
-
-    /// Changes a user as the bus core does.
-    fn set(node: &mut Node, name: &str, rules: &str) {
-        let mut users = Users::clone(&node.planes[0].access.users);
-        let rules: Vec<&[u8]> = rules.split(' ').map(str::as_bytes).collect();
-        users.set(name.as_bytes(), &rules, false).unwrap_or_else(|error| panic!("{error}"));
-        adopt(node, users);
-    }
-
-    fn adopt(node: &mut Node, users: Users) {
-        let users = Arc::new(users);
-        node.planes.iter_mut().for_each(|plane| plane.adopt_users(users.clone(), None));
-    }
-
-    fn lives(node: &Node, who: Connection) -> bool {
-        node.planes[who.core].clients.get(who.client).is_some()
-    }
-
-    const EXEC_REFUSED: &str = "-NOPERM ACLs rules changed between the moment the transaction was accumulated and the \
-                                EXEC call. This command is no longer allowed for the following reason: no permission \
-                                to touch the specified keys\r\n";
-
-    #[test]
-    fn rights_hold_wherever_a_command_is_executed() {
-        for cores in [1, 3] {
-            let mut node = Node::new(cores, 7, Settings::default());
-            set(&mut node, "u", "on nopass +@all -get ~a* (+get ~b*)");
-            let (admin, who) = (node.connect(0), node.connect(cores - 1));
-            assert_eq!(node.call(who, "AUTH u x"), "+OK\r\n");
-            assert_eq!(node.call(who, "ACL WHOAMI"), "$1\r\nu\r\n");
-            assert_eq!(node.call(who, "SET a1 1"), "+OK\r\n");
-            assert_eq!(
-                node.call(who, "GET a1"),
-                "-NOPERM this user has no permissions to access one of the keys used as arguments\r\n"
-            );
-            assert_eq!(node.call(who, "GET b1"), "$-1\r\n");
-            assert!(node.call(who, "SUBSCRIBE c").contains("one of the channels used as arguments"));
-            let script = "EVAL return(redis.call('set','x','1')) 0";
-            assert!(node.call(who, script).starts_with("-ERR The user executing the script can't access at least one"));
-            assert_eq!(node.call(who, "EVAL return(redis.acl_check_cmd('get','b')) 0"), ":1\r\n");
-            assert_eq!(node.call(who, "EVAL return(redis.acl_check_cmd('get','a')) 0"), "$-1\r\n");
-            node.call(who, "MULTI");
-            assert_eq!(node.call(who, "SET a2 1"), "+QUEUED\r\n");
-            set(&mut node, "u", "resetkeys ~z");
-            assert_eq!(node.call(who, "EXEC"), format!("*1\r\n{EXEC_REFUSED}"));
-            let log = node.call(admin, "ACL LOG");
-            for word in ["\r\nlua\r\n", "\r\nmulti\r\n", "\r\ntoplevel\r\n", "\r\nchannel\r\n"] {
-                assert!(log.contains(word), "{word:?} is not in {log:?}");
-            }
-            assert_eq!(node.call(admin, "ACL LOG RESET"), "+OK\r\n");
-            assert_eq!(node.call(admin, "ACL LOG"), "*0\r\n");
-        }
-    }
-
-    /// Commands that have to wait for another core, wherever they come from or from some cores.
-    const UNDER_WAY: [&str; 6] = [
-        "SET b0 1",
-        "MSET a0 1 b0 1 c1 1",
-        "SORT a0 STORE c1",
-        "FLUSHALL",
-        "SWAPDB 0 1",
-        "EVAL return(redis.call('set',KEYS[1],'1')) 1 b0",
-    ];
-
-    #[test]
-    fn a_right_that_is_gone_is_gone_for_commands_on_their_way_too() {
-        for line in UNDER_WAY {
-            let mut late = 0;
-            for (seed, core) in (0..5).flat_map(|seed| (0..3).map(move |core| (seed, core))) {
-                let mut node = Node::new(3, seed, Settings::default());
-                let (admin, who) = (node.connect(1), node.connect(core));
-                node.call(admin, "SET kept 1");
-                // Some may do everything, others nearly that.
-                set(&mut node, "u", if seed % 2 == 0 { "on nopass +@all ~* &*" } else { "on nopass +@all -get ~*" });
-                assert_eq!(node.call(who, "AUTH u x"), "+OK\r\n");
-                node.send(who, &encode(line));
-                if !node.take_replies(who).is_empty() {
-                    continue; // It was done before the right was taken away.
-                }
-                late += 1;
-                set(&mut node, "u", "-@all +ping");
-                node.settle();
-                let reply = String::from_utf8(node.take_replies(who)).unwrap();
-                assert!(reply.starts_with('-'), "{line}, core {core}, seed {seed}: {reply}");
-                assert_eq!(node.call(admin, "KEYS *"), "*1\r\n$4\r\nkept\r\n", "{line}, core {core}, seed {seed}");
-                assert_eq!(node.call(who, "PING"), "+PONG\r\n");
-                node.assert_at_rest();
-            }
-            assert!(late > 0, "{line}");
-        }
-    }
-
-    #[test]
-    fn a_script_that_was_asked_about_again_keeps_nobody_behind_it_waiting() {
-        for (seed, core) in (0..10).flat_map(|seed| (0..3).map(move |core| (seed, core))) {
-            let mut node = Node::new(3, seed, Settings { cluster_enabled: true, ..Settings::default() });
-            let who = node.connect(core);
-            for change in ["on nopass +@all ~* &*", "-info", "+info"] {
-                node.send(who, &encode("EVAL return(redis.call('incr',KEYS[1])) 1 b0"));
-                set(&mut node, "u", change);
-                node.send(who, &encode("INCR b0"));
-            }
-            node.settle();
-            assert_eq!(node.take_replies(who), b":1\r\n:2\r\n:3\r\n:4\r\n:5\r\n:6\r\n", "core {core}, seed {seed}");
-            node.assert_at_rest();
-        }
-    }
-
-    #[test]
-    fn who_loses_its_user_or_a_channel_is_closed() {
-        let mut node = Node::new(2, 3, Settings::default());
-        set(&mut node, "u", "on nopass +@all allchannels");
-        let connections: Vec<Connection> = (0..4).map(|number| node.connect(number % 2)).collect();
-        let [stranger, hears, silent, hears_other] = connections[..] else { panic!("four") };
-        for who in [hears, silent, hears_other] {
-            node.call(who, "AUTH u x");
-        }
-        node.call(hears, "SUBSCRIBE kept");
-        node.call(hears_other, "PSUBSCRIBE kept*");
-        set(&mut node, "u", "resetchannels &kept");
-        assert!(lives(&node, hears) && lives(&node, silent) && !lives(&node, hears_other));
-        let mut users = Users::clone(&node.planes[0].access.users);
-        users.remove(b"u");
-        adopt(&mut node, users);
-        assert!(lives(&node, stranger) && !lives(&node, hears) && !lives(&node, silent));
-    }
-
-    #[test]
-    fn a_default_user_with_a_password_shuts_out_who_has_not_said_it() {
-        let mut node = Node::new(1, 0, Settings::default());
-        let before = node.connect(0);
-        set(&mut node, "default", ">secret");
-        let after = node.connect(0);
-        assert_eq!(node.call(before, "PING"), "+PONG\r\n", "it came when none was needed");
-        assert_eq!(node.call(after, "PING"), "-NOAUTH Authentication required.\r\n");
-        set(&mut node, "default", "nopass");
-        assert_eq!(node.call(after, "PING"), "+PONG\r\n");
-        set(&mut node, "default", "off");
-        assert_eq!(node.call(after, "PING"), "-NOAUTH Authentication required.\r\n");
-    }
-}
+mod tests;

@@ -18,7 +18,8 @@ pub const HANDLERS: &[(&str, SessionHandler)] = &[
 ];
 
 /// Handlers that wait for all earlier replies of their client.
-pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[("client|route", route)];
+pub const NODE_HANDLERS: &[(&str, SessionHandler)] =
+    &[("client|route", route), ("client|import-source", super::import::import_source)];
 
 type Done = Result<Flow, Error>;
 

@@ -1,20 +1,17 @@
 //! Commands about the connection itself: PING, HELLO, AUTH, SELECT, CLIENT ... Run on the core that has
 //! the connection.
 
-use crate::base::escape;
 use crate::base::ids::{ClientId, ClientSlot, Db};
 use crate::base::{limits, number};
 use crate::data::acl::DEFAULT;
 use crate::data::command::generic;
 use crate::data::command::help;
 use crate::data::plane::Plane;
-use crate::data::plane::client::Client;
 use crate::data::plane::client::session::{Login, ReplyMode};
-use crate::data::plane::client::tracking::Mode;
 use crate::data::plane::holds;
-use crate::data::plane::message::client_filter::{Asker, ClientFilter, ClientType, Seen};
+use crate::data::plane::message::client_filter::{Asker, ClientFilter};
 use crate::data::plane::message::query::{Answer, Pause, Query};
-use crate::data::plane::request::{Finish, Flow, Next, Request, SessionHandler, StallReason};
+use crate::data::plane::request::{Finish, Flow, Next, Request, SessionHandler};
 use crate::resp::{Error, Proto};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -142,8 +139,9 @@ fn hello(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let id = session.id;
     let mode = if plane.settings.cluster_enabled && !session.ends.is_proxied { "cluster" } else { "standalone" };
     let role = if plane.replication.state.replica && !session.ends.is_proxied { "replica" } else { "master" };
+    let zone = plane.settings.server.availability_zone.clone();
     let mut reply = plane.reply(at);
-    reply.map(7);
+    reply.map(7 + usize::from(!zone.is_empty()));
     reply.bulk(b"server");
     reply.bulk(b"redis");
     reply.bulk(b"version");
@@ -158,6 +156,10 @@ fn hello(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     reply.bulk(role.as_bytes());
     reply.bulk(b"modules");
     reply.array(0);
+    if !zone.is_empty() {
+        reply.bulk(b"availability_zone");
+        reply.bulk(zone.as_bytes());
+    }
     Ok(Flow::Done)
 }
 
@@ -215,6 +217,7 @@ fn reset(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     session.no_evict = false;
     if let Some(library) = &mut session.library {
         (library.no_touch, library.ack_policy, library.max_lag_ms) = (false, None, None);
+        library.import_source = false;
     }
     let open = user.is_open();
     session.login = Login { user, identified: open, authenticated: open, password: None };
@@ -452,6 +455,8 @@ fn client_help(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
             "    Set or return who has a write of this connection before it is answered.",
             "ROUTE (DIRECT|PROXY|REPLICA <max-lag-ms>)",
             "    Be redirected to other nodes, have commands sent on to them, or read at this replica.",
+            "IMPORT-SOURCE (ON|OFF)",
+            "    In import-mode, let this connection access expired keys.",
             "NO-TOUCH (ON|OFF)",
             "    Have commands of this connection not count as uses of their keys.",
         ],
@@ -478,108 +483,4 @@ impl Plane {
         let (users, databases) = (&self.access.users, self.settings.databases);
         Asker { me: self.clients[at].session.id, users, databases }
     }
-
-    /// One line of CLIENT LIST.
-    pub(crate) fn client_line(&self, at: ClientSlot) -> String {
-        let client = &self.clients[at];
-        let (session, flags) = (&client.session, flags(client));
-        let (sub, psub, ssub) =
-            session.subscriptions.as_ref().map_or((0, 0, 0), |subscriptions| subscriptions.counts());
-        let multi = session.multi.as_ref().map_or(-1, |transaction| transaction.commands.len() as i64);
-        let now = self.now.unix_ms;
-        let (memory, long) = (client.memory(), client.long_argument.as_deref());
-        // As in Redis, what came before a large argument is not shown as input any more.
-        let large = long.map(|long| long.place).or(client.parse.large_argument());
-        format!(
-            "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={flags} db={} sub={sub} psub={psub} ssub={ssub} \
-             multi={multi} qbuf={} qbuf-free={} argv-mem=0 multi-mem={} rbs=0 rbp=0 obl=0 oll={} omem={} tot-mem={memory} \
-             events=r cmd={} user={} redir={} resp={} lib-name={} lib-ver={}{}",
-            session.id.0,
-            escape::line(&session.ends.addr),
-            escape::line(&session.ends.laddr),
-            session.activity.fd,
-            String::from_utf8_lossy(&session.name),
-            now.saturating_sub(session.activity.created) / 1000,
-            now.saturating_sub(session.activity.active) / 1000,
-            session.db,
-            (client.input_bytes() + client.reading.bytes).saturating_sub(large.map_or(0, |large| large.start)),
-            client.input.capacity() - client.input.len()
-                + long.map_or(0, |long| long.bytes.capacity() - long.bytes.len()),
-            session.multi.as_ref().map_or(0, |transaction| transaction.bytes),
-            client.queue.len(),
-            client.output_bytes(),
-            session.activity.last.map_or("NULL", |spec| spec.full_name()),
-            escape::line(&session.login.user.name),
-            session.redirection(),
-            if session.proto == Proto::Resp3 { 3 } else { 2 },
-            String::from_utf8_lossy(&session.library().name),
-            String::from_utf8_lossy(&session.library().version),
-            if session.library().redirects { " capa=r" } else { "" },
-        )
-    }
-
-    fn matches(&self, filter: &ClientFilter, client: &Client) -> bool {
-        let (session, library, now) = (&client.session, client.session.library(), self.now.unix_ms);
-        filter.matches(&Seen {
-            id: session.id,
-            kind: if session.subscriptions.is_some() { ClientType::PubSub } else { ClientType::Normal },
-            addr: &session.ends.addr,
-            laddr: &session.ends.laddr,
-            user: &session.login.user.name,
-            name: &session.name,
-            library: &library.name,
-            version: &library.version,
-            db: session.db,
-            age: now.saturating_sub(session.activity.created) / 1000,
-            idle: now.saturating_sub(session.activity.active) / 1000,
-            flags: &flags(client),
-            capabilities: if library.redirects { "r" } else { "" },
-        })
-    }
-
-    pub(crate) fn client_lines(&self, filter: &ClientFilter) -> Vec<(ClientId, String)> {
-        self.clients
-            .iter()
-            .filter(|client| self.matches(filter, client))
-            .map(|client| (client.session.id, self.client_line(client.reference.index)))
-            .collect()
-    }
-
-    /// Closes the clients that match. Returns their ids.
-    pub(crate) fn kill_clients(&mut self, filter: &ClientFilter) -> Vec<u64> {
-        let victims: Vec<_> =
-            self.clients.iter().filter(|client| self.matches(filter, client)).map(|client| client.reference).collect();
-        let ids = victims.iter().map(|victim| self.clients[victim.index].session.id.0).collect();
-        for victim in &victims {
-            if filter.asked_by == Some(self.clients[victim.index].session.id) {
-                // A client that kills itself gets its reply first.
-                self.close_after_reply(victim.index);
-            } else {
-                self.close(victim.index);
-            }
-        }
-        ids
-    }
-}
-
-/// Returns a client's CLIENT LIST flags.
-fn flags(client: &Client) -> String {
-    let session = &client.session;
-    let tracking = session.tracking.as_deref();
-    let is_waiting = client.waiting.is_some() || client.stall == Some(StallReason::Pause);
-    let letters = [
-        (session.subscriptions.is_some(), 'P'),
-        (session.monitors, 'O'),
-        (session.multi.is_some(), 'x'),
-        (tracking.is_some(), 't'),
-        (tracking.and_then(|tracking| tracking.redirect.as_ref()).is_some_and(|redirect| redirect.broken), 'R'),
-        (tracking.is_some_and(|tracking| matches!(tracking.mode, Mode::Broadcast(_))), 'B'),
-        (is_waiting, 'b'),
-        (session.closing, 'c'),
-        (session.readonly, 'r'),
-        (session.no_evict, 'e'),
-        (session.library().no_touch, 'T'),
-    ];
-    let flags: String = letters.iter().filter(|(is_set, _)| *is_set).map(|(_, letter)| letter).collect();
-    if flags.is_empty() { "N".to_owned() } else { flags }
 }

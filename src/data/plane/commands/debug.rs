@@ -2,6 +2,7 @@
 
 use crate::base::ids::{ClientSlot, Db};
 use crate::base::number;
+use crate::base::user_data;
 use crate::data::command::{digest, help};
 use crate::data::plane::Plane;
 use crate::data::plane::message::query::{Answer, DebugAction, Populate, Query, StoreDebug, StoreQuery};
@@ -196,7 +197,7 @@ fn listpack(plane: &mut Plane, at: ClientSlot, key: &[u8]) -> Result<Flow, Error
     let owner = plane.routes.owners().of(Slot::of_key(key));
     let next: Next = Box::new(|plane, at, answers| {
         if let Some(Answer::Reply(text)) = answers.into_iter().next() {
-            String::from_utf8_lossy(&text?).lines().for_each(|line| log::warn!("{line}"));
+            String::from_utf8_lossy(&text?).lines().for_each(|line| log::warn!("{}", user_data::show(line)));
             plane.reply(at).simple("Listpack structure printed in the log");
         }
         Ok(Flow::Done)

@@ -7,6 +7,7 @@ use crate::data::acl::Reason;
 use crate::data::command::spec;
 use crate::data::plane::commands::memory;
 use crate::data::plane::commands::stats::field;
+use crate::data::plane::holds::{self, Scope};
 use crate::data::plane::message::stats::{CoreShare, NodeState, ProcessFacts, StatsReport};
 use crate::slot::Slot;
 use std::fmt::Write;
@@ -28,7 +29,7 @@ const DEFAULT: &[&str] = &[
     "keyspace",
     "coreslot",
 ];
-const MORE: &[&str] = &["commandstats", "latencystats"];
+const MORE: &[&str] = &["commandstats", "latencystats", "tls"];
 
 impl Sections {
     /// The arguments of INFO.
@@ -69,6 +70,7 @@ const SECTIONS: &[(&str, &str, Section)] = &[
     ("latencystats", "Latencystats", |out, node, report| {
         report.commands.info_latency(&node.settings.latency_percentiles, command_name, out);
     }),
+    ("tls", "TLS", tls),
     ("cluster", "Cluster", |out, node, _| field(out, "cluster_enabled", u8::from(node.settings.cluster_enabled))),
     ("keyspace", "Keyspace", keyspace),
     ("coreslot", "Coreslot", coreslot),
@@ -120,6 +122,7 @@ fn server(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "executable", &facts.executable);
     field(out, "config_file", &facts.config_file);
     field(out, "io_threads_active", 0);
+    field(out, "availability_zone", &node.settings.server.availability_zone);
     if let Some(milliseconds) = report.node.ends_in {
         field(out, "shutdown_in_milliseconds", milliseconds);
     }
@@ -134,6 +137,33 @@ fn clients(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "blocked_clients", report.census.blocked + report.node.waiting);
     field(out, "tracking_clients", report.trackers);
     field(out, "clients_in_timeout_table", 0);
+    field(out, "pubsub_clients", report.census.subscribed);
+    field(out, "watching_clients", report.census.watching);
+    field(out, "total_watched_keys", report.store.watched);
+    field(out, "total_blocking_keys", report.store.awaited.0);
+    field(out, "total_blocking_keys_on_nokey", report.store.awaited.1);
+    let pause = node.pause.as_ref();
+    let reason = pause.map(|pause| match pause.reason {
+        holds::Reason::ClientPause => "client_pause",
+        holds::Reason::SlotMigration => "slot_migration_in_progress",
+        _ if report.node.ends_in.is_some() => "shutdown_in_progress",
+        _ => "failover_in_progress",
+    });
+    let actions =
+        pause.map(|pause| if matches!(pause.scope, Scope::Input | Scope::Commands) { "all" } else { "write" });
+    field(out, "paused_reason", reason.unwrap_or("none"));
+    field(out, "paused_actions", actions.unwrap_or("none"));
+    let until = pause.map_or(0, |pause| pause.until.min(i64::MAX as u64));
+    field(out, "paused_timeout_milliseconds", until.saturating_sub(node.unix_us / 1000));
+}
+
+fn tls(out: &mut String, node: &NodeState, report: &StatsReport) {
+    let now = (node.unix_us / 1_000_000) as i64;
+    for (role, certificate) in ["server", "client", "ca"].iter().zip(&report.node.certificates) {
+        let (serial, expires_at) = certificate.as_ref().map_or(("none", 0), |info| (&info.serial, info.expires_at));
+        field(out, &format!("tls_{role}_cert_serial"), serial);
+        field(out, &format!("tls_{role}_cert_expires_in_seconds"), (expires_at - now).max(0));
+    }
 }
 
 fn persistence(out: &mut String, node: &NodeState, report: &StatsReport) {
@@ -214,6 +244,7 @@ fn stats(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "sync_partial_err", report.node.syncs[2]);
     field(out, "expired_keys", report.store.stats.expired);
     field(out, "expired_subkeys", report.store.stats.expired_fields);
+    field(out, "expired_fields", report.store.stats.expired_fields);
     field(out, "expired_stale_perc", "0.00");
     field(out, "expired_time_cap_reached_count", 0);
     field(out, "expire_cycle_cpu_milliseconds", 0);
@@ -250,6 +281,8 @@ fn stats(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "acl_access_denied_cmd", counters.denied[Reason::Command as usize]);
     field(out, "acl_access_denied_key", counters.denied[Reason::Key as usize]);
     field(out, "acl_access_denied_channel", counters.denied[Reason::Channel as usize]);
+    field(out, "acl_access_denied_tls_cert", counters.denied[Reason::Certificate as usize]);
+    field(out, "acl_access_denied_db", counters.denied[Reason::Database as usize]);
     field(out, "client_query_buffer_limit_disconnections", counters.query_buffer_limit_disconnections);
     field(out, "client_output_buffer_limit_disconnections", counters.output_buffer_limit_disconnections);
     field(out, "reply_buffer_shrinks", 0);

@@ -5,10 +5,12 @@
 
 pub mod acl;
 pub mod client_library;
+mod client_list;
 pub mod connection;
 mod core_port;
 pub mod debug;
 pub mod function;
+mod import;
 pub mod info;
 pub mod introspection;
 pub mod memory;

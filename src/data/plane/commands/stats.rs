@@ -6,6 +6,7 @@ use crate::data::command::latency;
 use crate::data::command::slowlog::{Kind, SlowLog};
 use crate::data::command::stats::{CommandStats, ErrorStats};
 use crate::data::plane::Plane;
+use crate::data::plane::holds::Reason;
 use crate::data::plane::message::query::Answer;
 use crate::data::plane::message::stats::{
     Census, CoreShare, Counters, NodeReport, NodeState, Rates, SaveFacts, ScriptFacts, StatsReport, StoreReport,
@@ -134,6 +135,8 @@ impl Plane {
         for client in self.clients.iter() {
             self.stats.census.add(Census {
                 blocked: u64::from(client.stall == Some(StallReason::Pause) || client.waiting.is_some()),
+                subscribed: u64::from(client.session.subscriptions.is_some()),
+                watching: u64::from(!client.session.watches.is_empty()),
                 bytes: client.memory() as u64,
                 longest_input: client.input_bytes() as u64,
                 longest_output: client.output_bytes() as u64,
@@ -184,6 +187,10 @@ impl Plane {
                 unix_us: (self.options.wall_clock)(),
                 loading: self.replication.state.loading,
                 loading_beside: self.replication.state.loading_beside,
+                pause: [Reason::ClientPause, Reason::Failover, Reason::SlotMigration]
+                    .into_iter()
+                    .find_map(|reason| self.holds.get(reason))
+                    .cloned(),
                 prefixes: self.push.invalidations.every_prefix().len(),
             },
         };

@@ -164,6 +164,9 @@ impl Plane {
                 self.drop_slots(core, slots);
                 return Answer::Done;
             }
+            StoreQuery::IgnoringExpiry(query) => {
+                return self.ignoring_expiry(|plane| plane.answer_from_store(core, query));
+            }
             StoreQuery::SlotStats => return self.report_slot_stats(core),
             StoreQuery::Debug(query) => return self.debug_store(core, query),
             _ => self.stores.at(core),
@@ -211,6 +214,7 @@ impl Plane {
                 Answer::Counts(populated.map(|slot| u64::from(slot.number())).collect())
             }
             StoreQuery::SlotStats
+            | StoreQuery::IgnoringExpiry(_)
             | StoreQuery::CheckKeys(..)
             | StoreQuery::Watch(..)
             | StoreQuery::DropSlots(_)

@@ -494,7 +494,13 @@ impl Plane {
             }
             let (at, command) = (entry.client.index, self.registry.by_id(entry.command));
             let request = self.request(Some(command), args, bump);
-            match self.admit_again(at, &request, command) {
+            // The rest of its pipeline may have selected another database or started a transaction since.
+            let session = &mut self.clients[at].session;
+            let current = (std::mem::replace(&mut session.db, entry.db), session.multi.take());
+            let admitted = self.admit_again(at, &request, command);
+            let session = &mut self.clients[at].session;
+            (session.db, session.multi) = current;
+            match admitted {
                 Ok(()) => {
                     allowed.push(*entry, args);
                     allowed.grants.extend(self.grant_to_block(entry));

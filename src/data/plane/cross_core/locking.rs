@@ -261,7 +261,12 @@ impl Plane {
                 self.refuse(at, &request, Error::OutOfMemory);
             }
             Some((Run::Keyed(handler), _)) => {
-                flow = self.execute(at, &request, *handler);
+                // In a cluster, only an import source's commands get here, and they have not been routed.
+                let unrouted = request.command.filter(|_| self.settings.cluster_enabled);
+                flow = match unrouted.map(|command| self.admit_slot(at, &request, command)) {
+                    Some(Err(error)) => self.refuse(at, &request, error),
+                    _ => self.execute(at, &request, *handler),
+                };
                 self.remember_read(at, &request);
             }
             Some((Run::Script, _)) => {

@@ -79,6 +79,7 @@ impl Plane {
         query: Query,
         next: Next,
     ) -> Result<Flow, Error> {
+        let query = self.widen_for_import(at, query);
         let mut asked: Vec<ThreadId> = whom.collect();
         if query.is_for_store() && self.transacting(at) {
             // A transaction holds every store it needs.

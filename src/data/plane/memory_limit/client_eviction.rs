@@ -122,7 +122,7 @@ impl Plane {
             if !self.goes_first(class(bytes)) {
                 break;
             }
-            log::info!("Evicting client: {}", self.client_line(at));
+            log::info!("Evicting client: {}", self.client_log_line(at));
             self.stats.counters.evicted_clients += 1;
             self.close(at);
         }

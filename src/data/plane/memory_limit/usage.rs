@@ -17,6 +17,8 @@ use std::ops::Add;
 pub struct SharedState {
     /// ID sequences for the command logs.
     pub log_numbers: [Sequence; 3],
+    /// IDs of ACL LOG entries.
+    pub denial_numbers: Sequence,
     /// Orders blocked commands.
     pub waiters: Sequence,
     /// Slots with multi-core waiters.
@@ -36,6 +38,7 @@ impl Default for SharedState {
         let (log_numbers, waiters, awaited) = Default::default();
         SharedState {
             log_numbers,
+            denial_numbers: Sequence::default(),
             waiters,
             awaited,
             script_permit: Permit::default(),

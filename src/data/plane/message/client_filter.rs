@@ -80,7 +80,10 @@ impl Condition {
             Condition::Kind(kind) => client.kind == *kind,
             Condition::Addr(addr) => client.addr.as_bytes() == addr,
             Condition::Laddr(addr) => client.laddr.as_bytes() == addr,
-            Condition::Ip(ip) => client.addr.rsplit_once(':').is_some_and(|(own, _)| own.as_bytes() == ip),
+            Condition::Ip(ip) => client
+                .addr
+                .rsplit_once(':')
+                .is_some_and(|(own, _)| [own, own.trim_matches(['[', ']'])].iter().any(|own| own.as_bytes() == ip)),
             Condition::User(name) => client.user == name,
             Condition::Name(name) => client.name == name,
             Condition::Library(name) => client.library == name,

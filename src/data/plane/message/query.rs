@@ -99,6 +99,8 @@ pub enum Query {
 pub enum StoreQuery {
     /// DEBUG.
     Debug(StoreDebug),
+    /// Another query, for which no key counts as expired.
+    IgnoringExpiry(Box<StoreQuery>),
     /// DBSIZE.
     Size(Scope),
     /// KEYS.

@@ -5,6 +5,7 @@ use crate::contract::settings::Settings;
 use crate::contract::topology::Topology;
 use crate::data::command::keyspace::KeyspaceCounts;
 use crate::data::command::stats::{CommandStats, ErrorStats};
+use crate::data::plane::holds::Hold;
 use crate::data::store::{Store, StoreStats};
 use crate::slot::owner::OwnerMap;
 use std::sync::Arc;
@@ -33,7 +34,7 @@ pub struct Counters {
     /// Changes to the data set.
     pub changed: u64,
     /// ACL denials by reason.
-    pub denied: [u64; 4],
+    pub denied: [u64; 6],
     /// Clients closed for `client-query-buffer-limit`.
     pub query_buffer_limit_disconnections: u64,
     /// Clients closed for `client-output-buffer-limit`.
@@ -150,7 +151,11 @@ pub struct StatsReport {
 pub struct Census {
     /// Blocked or paused clients.
     pub blocked: u64,
-    /// Bytes of their buffers.
+    /// Clients with subscriptions.
+    pub subscribed: u64,
+    /// Clients that watch keys.
+    pub watching: u64,
+    /// Bytes of client buffers.
     pub bytes: u64,
     /// The largest input buffer.
     pub longest_input: u64,
@@ -161,6 +166,8 @@ pub struct Census {
 impl Census {
     pub(crate) fn add(&mut self, other: Census) {
         self.blocked += other.blocked;
+        self.subscribed += other.subscribed;
+        self.watching += other.watching;
         self.bytes += other.bytes;
         self.longest_input = self.longest_input.max(other.longest_input);
         self.longest_output = self.longest_output.max(other.longest_output);
@@ -184,6 +191,8 @@ pub struct NodeState {
     pub loading: bool,
     /// Whether the old data set is served during loading.
     pub loading_beside: bool,
+    /// The strongest pause that clients can notice.
+    pub pause: Option<Hold>,
     /// Prefixes that clients track.
     pub prefixes: usize,
 }
@@ -274,6 +283,10 @@ pub struct StoreReport {
     pub read: (usize, usize),
     /// Large values that wait to be freed, and those that were.
     pub freed_later: (usize, u64),
+    /// Keys that are watched.
+    pub watched: usize,
+    /// Keys with blocked clients, and those among them whose deletion unblocks a client.
+    pub awaited: (usize, usize),
     /// Sizes of the databases.
     pub databases: Vec<KeyspaceCounts>,
 }
@@ -284,6 +297,8 @@ impl StoreReport {
         self.used_bytes = store.used_bytes() as u64;
         self.stats = store.stats;
         self.read = store.read_counts();
+        self.watched = store.watched_keys();
+        self.awaited = store.awaited_keys();
         self.freed_later = store.freed_later();
         self.databases.resize_with(store.databases(), KeyspaceCounts::default);
         for (db, counts) in Db::all(databases).zip(&mut self.databases) {
@@ -297,6 +312,8 @@ impl StoreReport {
 impl StoreReport {
     pub(crate) fn add(&mut self, other: &StoreReport) {
         self.used_bytes += other.used_bytes;
+        self.watched += other.watched;
+        self.awaited = (self.awaited.0 + other.awaited.0, self.awaited.1 + other.awaited.1);
         self.read = (self.read.0 + other.read.0, self.read.1 + other.read.1);
         let (waiting, freed) = other.freed_later;
         self.freed_later = (self.freed_later.0 + waiting, self.freed_later.1 + freed);
@@ -359,6 +376,8 @@ pub struct NodeReport {
     pub own_memory: u64,
     /// Peak size of the bus core's buffers.
     pub peak_buffers: u64,
+    /// The server, client and CA certificates.
+    pub certificates: [Option<crate::tls::CertificateInfo>; 3],
     /// Process resource usage.
     pub process: ProcessFacts,
 }

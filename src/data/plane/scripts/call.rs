@@ -6,7 +6,6 @@
 use crate::base::ids::{ClientId, ClientRef, ClientSlot, Db};
 use crate::contract::log::Audience;
 use crate::data::command::spec::flag;
-use crate::data::command::spec::options::xread_blocks;
 use crate::data::exec::Handler;
 use crate::data::plane::Plane;
 use crate::data::plane::client::session::Session;
@@ -15,7 +14,7 @@ use crate::data::plane::client::{Client, PendingReply, SCRIPT_CLIENT};
 use crate::data::plane::execute::Call;
 use crate::data::plane::push::tracking::reads;
 use crate::data::plane::request::{Command, Flow, Outcome, Request, Run, command_keys};
-use crate::data::plane::scripts::job::NO_ENGINE;
+use crate::data::plane::scripts::job::{Caller, NO_ENGINE};
 use crate::data::plane::scripts::late_lock::restart_reply;
 use crate::data::route::SlotAccess;
 use crate::data::script::Engine;
@@ -137,7 +136,12 @@ impl Plane {
             woken: None,
             deletes_expired,
         };
-        let result = self.run_handler(handler, request.args, call, &mut reply);
+        let result = match self.scripts.job.as_ref().map(|job| &job.caller) {
+            Some(Caller::Client(client)) if self.is_import_source(client.index) => {
+                self.ignoring_expiry(|plane| plane.run_handler(handler, request.args, call, &mut reply))
+            }
+            _ => self.run_handler(handler, request.args, call, &mut reply),
+        };
         if let Err(error) = &result {
             self.stats.errors.replied(error.to_string().as_bytes());
         }
@@ -146,7 +150,7 @@ impl Plane {
         }
         self.propagate_call(db, request.args, audience);
         if reads(command) {
-            self.remember_script_keys();
+            self.remember_script_keys(command, request.args);
         }
         Some((reply, result.is_err()))
     }
@@ -164,12 +168,12 @@ impl Plane {
         self.replication.log.set_audience(Audience::All);
     }
 
-    /// Tracks all declared keys after a script's read, as Redis does.
-    fn remember_script_keys(&mut self) {
+    /// Tracks the keys that a script has read, as Redis 7.2 does, and its declared keys, as Redis 7.0 does.
+    fn remember_script_keys(&mut self, command: &Command, args: &[&[u8]]) {
         let Some(job) = &mut self.scripts.job else { return };
         let Some(keys) = job.tracked.take() else { return };
         let origin = job.origin;
-        self.remember_reader(origin, keys.iter().map(|key| &**key));
+        self.remember_reader(origin, keys.iter().map(|key| &**key).chain(command_keys(command, args)));
         if let Some(job) = &mut self.scripts.job {
             job.tracked = Some(keys);
         }
@@ -185,10 +189,6 @@ impl Plane {
         }
         if command.spec.is(flag::NOSCRIPT) && !self.scripts.may_all {
             return Err(Error::new(NOT_FROM_SCRIPT));
-        }
-        if command.spec.name().starts_with("xread") && xread_blocks(request.args) {
-            let name = command.spec.name();
-            return Err(Error::new(format!("ERR {name} command is not allowed with BLOCK option from scripts")));
         }
         let stale = self.replication.state.replica
             && !self.replication.state.link_up

@@ -27,6 +27,7 @@ use crate::data::plane::scripts::lookup::Prepared;
 use crate::data::plane::shard_lock::Holder;
 use crate::data::plane::shard_lock::Purpose;
 use crate::data::route::{Route, SlotAccess, SlotService};
+use crate::data::script::functions::Policy;
 use crate::data::script::registration::Flags;
 use crate::data::script::{Engine, Invocation, Step, engine};
 use crate::data::write_log::Unit;
@@ -50,7 +51,9 @@ impl Plane {
         let route = match self.routes.route(command.spec, request.args, request.key, slot_access, here, &self.topology)
         {
             Route::Rejected(error) => Route::Rejected(error),
-            _ if cores > 1 && (debugged || self.is_multi_core_script(request.args, command)) => {
+            _ if cores > 1
+                && (debugged || self.is_import_source(at) || self.is_multi_core_script(request.args, command)) =>
+            {
                 Route::MultiCore(self.all_cores())
             }
             route => route,
@@ -328,13 +331,22 @@ impl Plane {
         self.check_shortages(lacks_room)
     }
 
-    /// Returns the interpreter, creating it on first use.
+    /// Returns the interpreter, creating it on first use and after `lua-enable-deprecated-api` has changed.
     pub(crate) fn engine(&mut self) -> Result<&mut Engine, Error> {
-        if self.scripts.engine.is_none() {
-            let made = Engine::new(self.options.clock, self.settings.lua_enable_deprecated_api);
-            self.scripts.engine = Some(Box::new(made.map_err(|error| Error::new(format!("ERR {error}")))?));
+        let (scripts, deprecated) = (&mut self.scripts, self.settings.lua_enable_deprecated_api);
+        if scripts
+            .engine
+            .as_ref()
+            .is_none_or(|engine| engine.has_deprecated_api() != deprecated && !engine.is_running())
+        {
+            let engine =
+                Engine::new(self.options.clock, deprecated).map_err(|error| Error::new(format!("ERR {error}")))?;
+            let codes: Vec<_> = scripts.libraries.libraries.values().map(|library| library.code.to_vec()).collect();
+            scripts.libraries.restore(&engine, &codes, Policy::Flush)?;
+            scripts.known.forget_compiled();
+            scripts.engine = Some(Box::new(engine));
         }
-        self.scripts.engine.as_deref_mut().ok_or(Error::new(NO_ENGINE))
+        scripts.engine.as_deref_mut().ok_or(Error::new(NO_ENGINE))
     }
 
     /// Drives the script until it finishes or suspends.

@@ -248,7 +248,7 @@ local function obey(words)
         for index = 2, #words do set_breakpoint(words[index]) end
     elseif is("eval") then
         evaluate(concat(words, " ", 2))
-    elseif is("redis") and words[2] then
+    elseif (is("redis") or is("valkey") or name == "server") and words[2] then
         step = true
         run(redis.call, unpack(words, 2))
         step = false

@@ -8,6 +8,9 @@ use mlua::{Lua, MultiValue, Result, Table, Value};
 use std::cell::Cell;
 use std::rc::Rc;
 
+/// The metatable field that makes a table encode as an array, even if it is empty.
+const ARRAY_MARK: &str = "__is_cjson_array";
+
 /// What scripts can adjust.
 #[derive(Clone, Copy)]
 struct Options {
@@ -17,6 +20,8 @@ struct Options {
     /// Arrays with gaps: whether they become objects, from how many gaps for each element, from what length.
     sparse: (bool, f64, f64),
     invalid_numbers: bool,
+    /// Whether decoded arrays get a metatable with [`ARRAY_MARK`].
+    marks_arrays: bool,
 }
 
 impl Default for Options {
@@ -27,6 +32,7 @@ impl Default for Options {
             precision: 14,
             sparse: (false, 2.0, 10.0),
             invalid_numbers: false,
+            marks_arrays: false,
         }
     }
 }
@@ -68,18 +74,30 @@ pub fn functions(lua: &Lua) -> Result<Table> {
         own.set(options);
         Ok(Value::Boolean(options.sparse.0))
     })?;
-    let own = options.clone();
-    native::add(lua, &table, "encode_invalid_numbers", move |_, args: MultiValue| {
-        let mut options = own.get();
-        if let Some(Value::Boolean(on)) = args.front() {
-            options.invalid_numbers = *on;
-        }
-        own.set(options);
-        Ok(Value::Boolean(options.invalid_numbers))
-    })?;
+    switch(lua, &table, "encode_invalid_numbers", &options, |options| &mut options.invalid_numbers)?;
+    switch(lua, &table, "decode_array_with_array_mt", &options, |options| &mut options.marks_arrays)?;
     native::add(lua, &table, "decode_invalid_numbers", |_, _: MultiValue| Ok(Value::Boolean(true)))?;
     native::add(lua, &table, "encode_keep_buffer", |_, _: MultiValue| Ok(Value::Boolean(true)))?;
     Ok(table)
+}
+
+/// Adds a function that sets a boolean option, if it has an argument, and returns it.
+fn switch(
+    lua: &Lua,
+    table: &Table,
+    name: &'static str,
+    options: &Rc<Cell<Options>>,
+    field: fn(&mut Options) -> &mut bool,
+) -> Result<()> {
+    let own = options.clone();
+    native::add(lua, table, name, move |_, args: MultiValue| {
+        let mut options = own.get();
+        if let Some(Value::Boolean(on)) = args.front() {
+            *field(&mut options) = *on;
+        }
+        own.set(options);
+        Ok(Value::Boolean(*field(&mut options)))
+    })
 }
 
 /// The constants.
@@ -147,8 +165,10 @@ impl Encoder<'_> {
         if depth > self.options.encode_depth.min(limits::SCRIPT_NESTING) {
             return native::failure(format!("Cannot serialise, excessive depth ({depth})"));
         }
-        match self.array_length(table)? {
-            Some(length) if length > 0 => {
+        let is_marked = table.metatable().map_or(Ok(false), |meta| meta.raw_get::<bool>(ARRAY_MARK))?;
+        let length = if is_marked { Some(table.raw_len()) } else { self.array_length(table)? };
+        match length {
+            Some(length) if length > 0 || is_marked => {
                 self.out.push(b'[');
                 for index in 1..=length {
                     if index > 1 {
@@ -329,6 +349,9 @@ impl Decoder<'_> {
         self.descend(depth)?;
         self.at += 1;
         let table = self.lua.create_table()?;
+        if self.options.marks_arrays {
+            table.set_metatable(Some(self.lua.create_table_from([(ARRAY_MARK, true)])?))?;
+        }
         if self.peek() == Some(b']') {
             self.at += 1;
             return Ok(Value::Table(table));

@@ -22,6 +22,8 @@ pub struct Waits {
     waiters: HashMap<WaiterId, Arc<Waiter>>,
     /// How many of them need the stores of several cores.
     multi_core: usize,
+    /// How many keys have a waiter that their deletion wakes.
+    woken_by_deletion: usize,
     ready: VecDeque<Ready>,
     moment: u64,
     /// The keys that have a timer, the earliest first.
@@ -95,6 +97,7 @@ impl Waits {
             Entry::Vacant(entry) => entry.insert(Awaited::new(db, key)).into_mut(),
         };
         if awaited.queue.insert(place, waiter.clone()).is_none() {
+            self.woken_by_deletion += usize::from(waiter.on_deletion && awaited.on_deletion == 0);
             awaited.on_deletion += usize::from(waiter.on_deletion);
             awaited.multi_core += usize::from(waiter.is_multi_core());
         }
@@ -107,6 +110,7 @@ impl Waits {
             return;
         }
         awaited.on_deletion -= usize::from(waiter.on_deletion);
+        self.woken_by_deletion -= usize::from(waiter.on_deletion && awaited.on_deletion == 0);
         awaited.multi_core -= usize::from(waiter.is_multi_core());
         if awaited.queue.is_empty() {
             let (Awaited { timer, db, key, .. }, _) = entry.remove();
@@ -152,6 +156,11 @@ impl Awaited {
 }
 
 impl Store {
+    /// Counts the keys with blocked clients, and those among them whose deletion unblocks a client.
+    pub fn awaited_keys(&self) -> (usize, usize) {
+        (self.waits.keys.len(), self.waits.woken_by_deletion)
+    }
+
     /// Notes that those who wait for `key` may find something there now.
     #[inline]
     pub fn mark_ready(&mut self, db: Db, key: &Key<'_>) {

@@ -21,6 +21,13 @@ struct Watch {
     writes: u64,
 }
 
+impl crate::data::store::Store {
+    /// Returns how many keys are watched.
+    pub fn watched_keys(&self) -> usize {
+        self.watches.0.len()
+    }
+}
+
 impl Watches {
     /// Returns whether nobody watches anything.
     #[inline(always)]

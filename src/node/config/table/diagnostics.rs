@@ -1,7 +1,7 @@
 //! Slow log and latency.
 
-use super::LONG;
-use crate::node::config::directive::{Directive, flag, number, special};
+use super::{INT, LONG};
+use crate::node::config::directive::{Directive, flag, memory, number, special};
 use crate::node::config::value::Kind;
 
 pub(super) const ROWS: &[Directive] = &[
@@ -33,4 +33,6 @@ pub(super) const ROWS: &[Directive] = &[
         "50 99 99.9",
         "Percentiles reported by INFO latencystats.",
     ),
+    number("slowlog-entry-max-argc", 2, INT, "32", "Arguments kept per slow log entry."),
+    memory("slowlog-entry-max-string-len", 1, LONG, "128", "Bytes kept per argument of a slow log entry."),
 ];

@@ -14,6 +14,7 @@ pub(super) const ROWS: &[Directive] = &[
     number("timeout", 0, INT, "0", "Idle timeout for clients in seconds; 0 is off."),
     text("unixsocket", "", "The path of a Unix socket to listen on as well.").immutable(),
     special("unixsocketperm", Kind::Octal(0, 0o777), "0", "The mode of the Unix socket, in octal.").immutable(),
+    text("unixsocketgroup", "", "Group of the Unix sockets: a name in /etc/group, or an ID.").immutable(),
     number("proxy-port", 0, PORT, "0", "A port at which the whole cluster looks like one server; 0 means none."),
     number("proxy-tls-port", 0, PORT, "0", "Like proxy-port, for TLS.").immutable(),
     text("proxy-unixsocket", "", "Like proxy-port, for a Unix socket.").immutable(),

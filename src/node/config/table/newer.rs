@@ -1,39 +1,48 @@
-//! Directives of Redis and Valkey since 7.2 that have no effect here: whoever comes from there keeps his file.
+//! Directives of Valkey and of Redis since 7.2 that have no effect here. They are accepted so that existing files load.
 
+use super::{OWN_TABLES, OWN_THREADS};
 use crate::node::config::directive::{Directive, text};
 
+const OWN_IO: &str = "coreslot sizes its own I/O batches and buffers";
+const ONE_LINK: &str = "a full synchronization uses one connection";
+const NO_TYPE: &str = "coreslot has no arrays or vector sets";
+const TCP_ONLY: &str = "coreslot supports neither Multipath TCP nor RDMA";
+
 pub(super) const ROWS: &[Directive] = &[
-    newer("hide-user-data-from-log", "yes", "Keep keys and values out of crash reports."),
-    newer("dual-channel-replication-enabled", "no", "Send snapshot and stream over two connections."),
-    newer("max-new-connections-per-cycle", "10", "Connections taken between two turns of the loop."),
-    newer("max-new-tls-connections-per-cycle", "1", "The same for those with TLS."),
-    newer("replica-full-sync-buffer-limit", "0", "Bytes of the stream a replica keeps during a full synchronisation."),
-    newer("aof-load-corrupt-tail-max-size", "0", "Bytes of a damaged end of the append-only file that are cut off."),
-    newer("array-slice-size", "4096", "Elements in a piece of an array."),
-    newer("array-sparse-kmax", "10", "Elements from which such a piece is dense."),
-    newer("array-sparse-kmin", "5", "Elements below which it is sparse again."),
-    newer("key-memory-histograms", "no", "Count keys by their memory."),
-    newer("lookahead", "16", "Commands that are parsed ahead."),
-    newer("slowlog-entry-max-argc", "32", "Arguments that an entry of the slow log keeps."),
-    newer("slowlog-entry-max-string-len", "128", "Bytes that it keeps of each."),
-    newer("vset-force-single-threaded-execution", "no", "Search vector sets without other threads."),
-    newer("events-per-io-thread", "2", "Events for which one more thread is woken."),
-    newer("prefetch-batch-max-size", "16", "Keys that are fetched from memory ahead."),
-    newer("extended-redis-compatibility", "no", "Give Redis's name where clients look for it."),
-    newer("hash-seed", "", "What the hashes of keys depend on."),
-    newer("import-mode", "no", "Keep keys that are past their deadline during an import."),
-    newer("mptcp", "no", "Accept connections over several paths."),
-    newer("repl-mptcp", "no", "Replicate over several paths."),
-    newer("rdma-port", "0", "The port for clients with RDMA."),
-    newer("rdma-bind", "", "The addresses for clients with RDMA."),
-    newer("rdma-rx-size", "1048576", "Bytes of buffer of a connection with RDMA."),
-    newer("rdma-completion-vector", "-1", "Which interrupts serve RDMA."),
-    newer("tls-auth-clients-user", "off", "Take the user's name from the client's certificate."),
-    newer("tls-auto-reload-interval", "0", "Seconds after which certificates are read again."),
-    newer("unixsocketgroup", "", "The group that the Unix socket belongs to."),
+    newer("dual-channel-replication-enabled", "no", "Send the snapshot and the stream over separate connections.")
+        .without_effect(ONE_LINK),
+    newer("replica-full-sync-buffer-limit", "0", "Stream bytes buffered during a full synchronization.")
+        .without_effect(ONE_LINK),
+    newer("max-new-connections-per-cycle", "10", "Connections accepted per event loop iteration.")
+        .without_effect(OWN_TABLES),
+    newer("max-new-tls-connections-per-cycle", "1", "TLS connections accepted per event loop iteration.")
+        .without_effect(OWN_TABLES),
+    newer("array-slice-size", "4096", "Elements per array slice.").without_effect(NO_TYPE),
+    newer("array-sparse-kmax", "10", "Size at which an array slice becomes dense.").without_effect(NO_TYPE),
+    newer("array-sparse-kmin", "5", "Size at which an array slice becomes sparse.").without_effect(NO_TYPE),
+    newer("vset-force-single-threaded-execution", "no", "Search vector sets on the main thread.")
+        .without_effect(NO_TYPE),
+    newer("key-memory-histograms", "no", "Keep histograms of key memory usage.")
+        .without_effect("INFO has no keysizes section"),
+    newer("lookahead", "16", "Commands parsed ahead of execution.").without_effect(OWN_IO),
+    newer("prefetch-batch-max-size", "16", "Keys prefetched per batch.").without_effect(OWN_IO),
+    newer("min-io-threads-avoid-copy-reply", "7", "I/O threads needed for zero-copy replies.").without_effect(OWN_IO),
+    newer("min-string-size-avoid-copy-reply", "16384", "Minimum size of a zero-copy reply.").without_effect(OWN_IO),
+    newer("min-string-size-avoid-copy-reply-threaded", "65536", "Minimum size of a zero-copy reply with I/O threads.")
+        .without_effect(OWN_IO),
+    newer("events-per-io-thread", "2", "Pending events per active I/O thread.").without_effect(OWN_THREADS),
+    newer("io-threads-always-active", "no", "Keep idle I/O threads running.").without_effect(OWN_THREADS),
+    newer("mptcp", "no", "Accept Multipath TCP connections.").without_effect(TCP_ONLY),
+    newer("repl-mptcp", "no", "Replicate over Multipath TCP.").without_effect(TCP_ONLY),
+    newer("rdma-port", "0", "The port for RDMA clients.").without_effect(TCP_ONLY),
+    newer("rdma-bind", "", "Addresses for RDMA clients.").without_effect(TCP_ONLY),
+    newer("rdma-rx-size", "1048576", "Receive buffer size of an RDMA connection.").without_effect(TCP_ONLY),
+    newer("rdma-completion-vector", "-1", "The RDMA completion vector.").without_effect(TCP_ONLY),
+    newer("extended-redis-compatibility", "no", "Identify as Redis to clients.")
+        .always("coreslot always identifies as Redis"),
 ];
 
-/// A directive that is taken whatever it says.
+/// A directive that accepts any value.
 pub(super) const fn newer(name: &'static str, default: &'static str, doc: &'static str) -> Directive {
     text(name, default, doc).hidden().without_effect("it belongs to a version after Redis 7.0")
 }

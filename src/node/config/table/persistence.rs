@@ -43,6 +43,13 @@ pub(super) const ROWS: &[Directive] = &[
     number("auto-aof-rewrite-percentage", 0, INT, "100", "Rewrite the AOF when it has grown by this percentage."),
     memory("auto-aof-rewrite-min-size", 0, LONG, "64mb", "Minimum AOF size for an automatic rewrite."),
     flag("aof-load-truncated", "yes", "Load an AOF whose last command is truncated."),
+    memory(
+        "aof-load-corrupt-tail-max-size",
+        0,
+        LONG,
+        "0",
+        "Truncate a corrupt AOF tail of up to this size at startup.",
+    ),
     flag("aof-use-rdb-preamble", "yes", "Write the AOF base file in RDB format."),
     flag("aof-timestamp-enabled", "no", "Write timestamp annotations to the AOF."),
     flag("aof-rewrite-incremental-fsync", "yes", "Call fsync incrementally during an AOF rewrite."),

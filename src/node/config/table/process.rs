@@ -11,6 +11,9 @@ pub(super) const ROWS: &[Directive] = &[
     special("dir", Kind::Directory, ".", "Working directory, for data files and relative paths.")
         .protected()
         .not_while_loading(),
+    text("hash-seed", "", "Fixed seed of the key hash, which determines the SCAN order; random if empty.")
+        .immutable()
+        .hidden(),
     flag("daemonize", "no", "Run in the background.").immutable(),
     choice("supervised", &["upstart", "systemd", "auto", "no"], "no", "Service manager to notify of readiness.")
         .immutable(),
@@ -19,6 +22,7 @@ pub(super) const ROWS: &[Directive] = &[
     choice("log-format", &["legacy", "logfmt", "json"], "legacy", "Log line format; legacy is Redis's."),
     choice("log-timestamp-format", &["legacy", "iso8601", "milliseconds"], "legacy", "Log timestamp format."),
     text("logfile", "", "The file to log to; empty means standard output.").immutable(),
+    flag("hide-user-data-from-log", "no", "Keep keys, values, client names and user names out of the log."),
     flag("syslog-enabled", "no", "Log to syslog too.").immutable(),
     text("syslog-ident", "redis", "Program name in syslog entries.").immutable(),
     choice("syslog-facility", FACILITIES, "local0", "The syslog facility.").immutable(),
@@ -50,8 +54,8 @@ pub(super) const ROWS: &[Directive] = &[
     flag("disable-thp", "yes", "Turn transparent huge pages off for this process.").immutable().without_effect(NO_FORK),
     text("ignore-warnings", "", "Startup warnings to ignore.")
         .without_effect("Redis's only such warning concerns fork, which coreslot does not use"),
-    number("io-threads", 1, 128, "1", "Number of Redis I/O threads.").immutable().without_effect(OWN_THREADS),
-    flag("io-threads-do-reads", "no", "Use Redis I/O threads for reads.").immutable().without_effect(OWN_THREADS),
+    number("io-threads", 1, 128, "1", "Number of Redis I/O threads.").without_effect(OWN_THREADS),
+    flag("io-threads-do-reads", "no", "Use Redis I/O threads for reads.").without_effect(OWN_THREADS),
     text("server_cpulist", "", "The CPUs of Redis's server threads.")
         .immutable()
         .later_called("server-cpulist")

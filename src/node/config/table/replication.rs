@@ -67,4 +67,5 @@ pub(super) const ROWS: &[Directive] = &[
     choice("repl-diskless-load", LOADS, "disabled", "When a replica loads a snapshot straight from the socket.")
         .not_while_loading(),
     choice("propagation-error-behavior", ON_ERROR, "ignore", "What a replica does when a replicated command fails."),
+    flag("import-mode", "no", "Suspend expiry and eviction while a tool copies data to this primary."),
 ];

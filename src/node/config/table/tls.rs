@@ -24,4 +24,6 @@ pub(super) const ROWS: &[Directive] = &[
     flag("tls-session-caching", "yes", "Let clients resume sessions."),
     number("tls-session-cache-size", 0, INT, "20480", "Maximum cached TLS sessions; 0 is no limit."),
     number("tls-session-cache-timeout", 0, INT, "300", "Lifetime of a cached TLS session, in seconds."),
+    choice("tls-auth-clients-user", &["CN", "URI", "off"], "off", "Certificate field that names a client's ACL user."),
+    number("tls-auto-reload-interval", 0, INT, "0", "Seconds between checks for changed certificate files; 0 is off."),
 ];

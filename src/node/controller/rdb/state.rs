@@ -111,6 +111,13 @@ impl RdbState {
         }
     }
 
+    /// Removes queued background saves. Returns whether there were any.
+    pub fn unschedule_bgsave(&mut self) -> bool {
+        let before = self.waiting.len();
+        self.waiting.retain(|after| *after != After::Nothing);
+        self.waiting.len() < before
+    }
+
     pub fn dequeue(&mut self) -> Option<After> {
         self.waiting.pop_front()
     }

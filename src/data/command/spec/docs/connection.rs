@@ -1,34 +1,61 @@
 //! Documentation of the commands on the connection itself.
 
-use super::super::doc::{Doc, block, doc, integer, one_of, string, word};
+use super::super::doc::{Arg, Doc, block, doc, integer, one_of, string, word};
+
+/// Valkey's filters for CLIENT LIST and CLIENT KILL.
+const FILTERS: Arg = block("filters").optional().since("9.0.0").of(&[
+    string("name").token("NAME").optional(),
+    integer("idle").token("IDLE").optional(),
+    string("flags").token("FLAGS").optional(),
+    string("lib-name").token("LIB-NAME").optional(),
+    string("lib-ver").token("LIB-VER").optional(),
+    integer("db").token("DB").optional(),
+    string("capa").token("CAPA").optional(),
+    string("ip").token("IP").optional(),
+    string("not-type").token("NOT-TYPE").optional(),
+    integer("not-id").token("NOT-ID").optional().multiple(),
+    string("not-user").token("NOT-USER").optional(),
+    string("not-addr").token("NOT-ADDR").optional(),
+    string("not-laddr").token("NOT-LADDR").optional(),
+    string("not-name").token("NOT-NAME").optional(),
+    string("not-flags").token("NOT-FLAGS").optional(),
+    string("not-lib-name").token("NOT-LIB-NAME").optional(),
+    string("not-lib-ver").token("NOT-LIB-VER").optional(),
+    integer("not-db").token("NOT-DB").optional(),
+    string("not-capa").token("NOT-CAPA").optional(),
+    string("not-ip").token("NOT-IP").optional(),
+]);
 
 pub(in super::super) const DOCS: &[Doc] = &[
     doc("auth", "1.0.0", "Authenticates the connection.")
         .complexity("O(N) where N is the number of passwords defined for the user")
         .history(&[("6.0.0", "Added ACL style (username and password).")])
         .args(&[string("username").optional().since("6.0.0"), string("password")]),
-    doc("client", "2.4.0", "Container of commands about connections.")
+    doc("client", "2.4.0", "Container for client connection commands.")
         .complexity("Depends on subcommand.")
         .subcommands(&[
-            doc(
-                "client|ack-policy",
-                "8.0.0",
-                "Says or tells who has a write of this connection before it is answered.",
-            )
-            .complexity("O(1)")
-            .args(&[string("policy").optional(), integer("count").optional()]),
-            doc("client|caching", "6.0.0", "Says whether the keys of the next command are tracked.")
+            doc("client|ack-policy", "8.0.0", "Sets or returns the connection's write acknowledgement policy.")
+                .complexity("O(1)")
+                .args(&[string("policy").optional(), integer("count").optional()]),
+            doc("client|caching", "6.0.0", "Enables or disables key tracking for the next command.")
                 .complexity("O(1)")
                 .args(&[one_of("mode").of(&[word("yes", "YES"), word("no", "NO")])]),
-            doc("client|capa", "8.0.0", "Tells what this connection's client can do.")
+            doc("client|capa", "8.0.0", "Declares the client's capabilities.")
                 .complexity("O(1)")
                 .args(&[string("capability").multiple()]),
-            doc("client|getname", "2.6.9", "Tells the name of this connection.").complexity("O(1)"),
-            doc("client|getredir", "6.0.0", "Tells which connection gets this one's invalidation messages.")
-                .complexity("O(1)"),
+            doc("client|getname", "2.6.9", "Returns the name of this connection.").complexity("O(1)"),
+            doc(
+                "client|getredir",
+                "6.0.0",
+                "Returns the ID of the client that receives this connection's invalidations.",
+            )
+            .complexity("O(1)"),
             doc("client|help", "5.0.0", "Lists the subcommands.").complexity("O(1)"),
-            doc("client|id", "5.0.0", "Tells the id of this connection.").complexity("O(1)"),
-            doc("client|info", "6.2.0", "Tells the state of this connection.").complexity("O(1)"),
+            doc("client|id", "5.0.0", "Returns the connection's ID.").complexity("O(1)"),
+            doc("client|import-source", "8.1.0", "Lets the connection access expired keys in import mode.")
+                .complexity("O(1)")
+                .args(&[one_of("enabled").of(&[word("on", "ON"), word("off", "OFF")])]),
+            doc("client|info", "6.2.0", "Returns the state of this connection.").complexity("O(1)"),
             doc("client|kill", "2.4.0", "Closes connections.")
                 .complexity("O(N) where N is the number of client connections")
                 .history(&[
@@ -45,7 +72,7 @@ pub(in super::super) const DOCS: &[Doc] = &[
                 .args(&[one_of("filter").of(&[
                     string("ip:port").deprecated_since("2.8.12"),
                     one_of("new-format").multiple().of(&[
-                        integer("client-id").token("ID").optional().since("2.8.12"),
+                        integer("client-id").token("ID").optional().multiple().since("2.8.12"),
                         one_of("normal_master_slave_pubsub").token("TYPE").optional().since("2.8.12").of(&[
                             word("normal", "NORMAL"),
                             word("master", "MASTER").since("3.2.0"),
@@ -58,6 +85,7 @@ pub(in super::super) const DOCS: &[Doc] = &[
                         string("ip:port").token("LADDR").optional().since("6.2.0"),
                         string("yes/no").token("SKIPME").optional(),
                         integer("maxage").token("MAXAGE").optional().since("7.4.0"),
+                        FILTERS,
                     ]),
                 ])]),
             doc("client|list", "2.4.0", "Lists the connections.")
@@ -83,37 +111,43 @@ pub(in super::super) const DOCS: &[Doc] = &[
                         word("pubsub", "PUBSUB"),
                     ]),
                     block("id").token("ID").optional().since("6.2.0").of(&[integer("client-id").multiple()]),
+                    string("username").token("USER").optional().since("8.1.0"),
+                    string("addr").token("ADDR").optional().since("8.1.0"),
+                    string("laddr").token("LADDR").optional().since("8.1.0"),
+                    string("yes/no").token("SKIPME").optional().since("8.1.0"),
+                    integer("maxage").token("MAXAGE").optional().since("8.1.0"),
+                    FILTERS,
                 ]),
-            doc("client|no-evict", "7.0.0", "Says whether this connection may be closed for lack of memory.")
+            doc("client|no-evict", "7.0.0", "Sets whether the connection is exempt from client eviction.")
                 .complexity("O(1)")
                 .args(&[one_of("enabled").of(&[word("on", "ON"), word("off", "OFF")])]),
-            doc("client|no-touch", "7.2.0", "Says whether commands of this connection count as uses of their keys.")
+            doc("client|no-touch", "7.2.0", "Sets whether the connection's commands update LRU and LFU data.")
                 .complexity("O(1)")
                 .args(&[one_of("enabled").of(&[word("on", "ON"), word("off", "OFF")])]),
-            doc("client|pause", "2.9.50", "Holds back the commands of all clients for a while.")
+            doc("client|pause", "2.9.50", "Pauses all client commands, or only writes, for a given time.")
                 .complexity("O(1)")
                 .history(&[("6.2.0", "`CLIENT PAUSE WRITE` mode added along with the `mode` option.")])
                 .args(&[
                     integer("timeout"),
                     one_of("mode").optional().since("6.2.0").of(&[word("write", "WRITE"), word("all", "ALL")]),
                 ]),
-            doc("client|reply", "3.2.0", "Says whether this connection gets replies.")
+            doc("client|reply", "3.2.0", "Enables, disables or skips replies on the connection.")
                 .complexity("O(1)")
                 .args(&[one_of("on_off_skip").of(&[word("on", "ON"), word("off", "OFF"), word("skip", "SKIP")])]),
-            doc("client|route", "8.0.0", "Says what becomes of this connection's commands for slots of other nodes.")
+            doc("client|route", "8.0.0", "Sets how commands for other nodes' slots are routed.")
                 .complexity("O(1)")
                 .args(&[one_of("route").of(&[
                     word("direct", "DIRECT"),
                     word("proxy", "PROXY"),
                     integer("max-lag-ms").token("REPLICA"),
                 ])]),
-            doc("client|setinfo", "7.2.0", "Tells the name or the version of this connection's library.")
+            doc("client|setinfo", "7.2.0", "Sets the name or version of the client library.")
                 .complexity("O(1)")
                 .args(&[one_of("attr").of(&[string("libname").token("LIB-NAME"), string("libver").token("LIB-VER")])]),
-            doc("client|setname", "2.6.9", "Gives this connection a name.")
+            doc("client|setname", "2.6.9", "Sets the name of this connection.")
                 .complexity("O(1)")
                 .args(&[string("connection-name")]),
-            doc("client|tracking", "6.0.0", "Says whether keys this connection reads are tracked, for its cache.")
+            doc("client|tracking", "6.0.0", "Enables or disables key tracking for client-side caching.")
                 .complexity("O(1). Some options may introduce additional complexity.")
                 .args(&[
                     one_of("status").of(&[word("on", "ON"), word("off", "OFF")]),
@@ -124,18 +158,18 @@ pub(in super::super) const DOCS: &[Doc] = &[
                     word("optout", "OPTOUT").optional(),
                     word("noloop", "NOLOOP").optional(),
                 ]),
-            doc("client|trackinginfo", "6.2.0", "Tells how this connection's keys are tracked.").complexity("O(1)"),
-            doc("client|unblock", "5.0.0", "Ends the waiting of another connection.")
+            doc("client|trackinginfo", "6.2.0", "Returns the connection's tracking settings.").complexity("O(1)"),
+            doc("client|unblock", "5.0.0", "Unblocks a client that is waiting in a blocking command.")
                 .complexity("O(log N) where N is the number of client connections")
                 .args(&[
                     integer("client-id"),
                     one_of("timeout_error").optional().of(&[word("timeout", "TIMEOUT"), word("error", "ERROR")]),
                 ]),
-            doc("client|unpause", "6.2.0", "Ends the pause of all clients.")
+            doc("client|unpause", "6.2.0", "Resumes paused clients.")
                 .complexity("O(N) Where N is the number of paused clients"),
         ]),
-    doc("echo", "1.0.0", "Tells what it was given.").complexity("O(1)").args(&[string("message")]),
-    doc("hello", "6.0.0", "Chooses the protocol version, and can authenticate and name the connection.")
+    doc("echo", "1.0.0", "Returns its argument.").complexity("O(1)").args(&[string("message")]),
+    doc("hello", "6.0.0", "Negotiates the protocol version, and optionally authenticates and names the connection.")
         .complexity("O(1)")
         .history(&[(
             "6.2.0",
@@ -147,10 +181,8 @@ pub(in super::super) const DOCS: &[Doc] = &[
             block("username_password").token("AUTH").optional().of(&[string("username"), string("password")]),
             string("clientname").token("SETNAME").optional(),
         ])]),
-    doc("ping", "1.0.0", "Answers, to show that the server lives.")
-        .complexity("O(1)")
-        .args(&[string("message").optional()]),
+    doc("ping", "1.0.0", "Returns PONG, or its argument.").complexity("O(1)").args(&[string("message").optional()]),
     doc("quit", "1.0.0", "Closes the connection.").complexity("O(1)"),
-    doc("reset", "6.2.0", "Brings the connection back to how it began.").complexity("O(1)"),
-    doc("select", "1.0.0", "Chooses the database of the connection.").complexity("O(1)").args(&[integer("index")]),
+    doc("reset", "6.2.0", "Resets the connection to its initial state.").complexity("O(1)"),
+    doc("select", "1.0.0", "Selects the connection's database.").complexity("O(1)").args(&[integer("index")]),
 ];

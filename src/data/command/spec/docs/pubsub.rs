@@ -12,7 +12,7 @@ pub(in super::super) const DOCS: &[Doc] = &[
             number of subscribed patterns (by any client).",
         )
         .args(&[string("channel"), string("message")]),
-    doc("pubsub", "2.8.0", "Container of commands that tell about subscriptions.")
+    doc("pubsub", "2.8.0", "Container for Pub/Sub introspection commands.")
         .complexity("Depends on subcommand.")
         .subcommands(&[
             doc("pubsub|channels", "2.8.0", "Lists the channels that have subscribers.")
@@ -22,8 +22,8 @@ pub(in super::super) const DOCS: &[Doc] = &[
                 )
                 .args(&[pattern("pattern").optional()]),
             doc("pubsub|help", "6.2.0", "Lists the subcommands.").complexity("O(1)"),
-            doc("pubsub|numpat", "2.8.0", "Tells how many patterns are subscribed to.").complexity("O(1)"),
-            doc("pubsub|numsub", "2.8.0", "Tells how many subscribers channels have.")
+            doc("pubsub|numpat", "2.8.0", "Returns the number of subscribed patterns.").complexity("O(1)"),
+            doc("pubsub|numsub", "2.8.0", "Returns the number of subscribers of each channel.")
                 .complexity("O(N) for the NUMSUB subcommand, where N is the number of requested channels")
                 .args(&[string("channel").optional().multiple()]),
             doc("pubsub|shardchannels", "7.0.0", "Lists the shard channels that have subscribers.")
@@ -32,11 +32,11 @@ pub(in super::super) const DOCS: &[Doc] = &[
                     matching (relatively short shard channels).",
                 )
                 .args(&[pattern("pattern").optional()]),
-            doc("pubsub|shardnumsub", "7.0.0", "Tells how many subscribers shard channels have.")
+            doc("pubsub|shardnumsub", "7.0.0", "Returns the number of subscribers of each shard channel.")
                 .complexity("O(N) for the SHARDNUMSUB subcommand, where N is the number of requested shard channels")
                 .args(&[string("shardchannel").optional().multiple()]),
         ]),
-    doc("punsubscribe", "2.0.0", "Ends the subscription to patterns, or to all.")
+    doc("punsubscribe", "2.0.0", "Unsubscribes from the given patterns, or from all.")
         .complexity(
             "O(N+M) where N is the number of patterns the client is already subscribed and M is the number \
             of total patterns subscribed in the system (by any client).",
@@ -51,10 +51,10 @@ pub(in super::super) const DOCS: &[Doc] = &[
     doc("subscribe", "2.0.0", "Subscribes to channels.")
         .complexity("O(N) where N is the number of channels to subscribe to.")
         .args(&[string("channel").multiple()]),
-    doc("sunsubscribe", "7.0.0", "Ends the subscription to shard channels, or to all.")
+    doc("sunsubscribe", "7.0.0", "Unsubscribes from the given shard channels, or from all.")
         .complexity("O(N) where N is the number of clients already subscribed to a shard channel.")
         .args(&[string("shardchannel").optional().multiple()]),
-    doc("unsubscribe", "2.0.0", "Ends the subscription to channels, or to all.")
+    doc("unsubscribe", "2.0.0", "Unsubscribes from the given channels, or from all.")
         .complexity("O(N) where N is the number of clients already subscribed to a channel.")
         .args(&[string("channel").optional().multiple()]),
 ];

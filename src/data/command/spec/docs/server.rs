@@ -9,75 +9,74 @@ const COMMAND_LOG: Arg = one_of("type").of(&[
 ]);
 
 pub(in super::super) const DOCS: &[Doc] = &[
-    doc("acl", "6.0.0", "Container of commands about access rules.").complexity("Depends on subcommand.").subcommands(
-        &[
-            doc("acl|cat", "6.0.0", "Lists the categories of commands, or the commands of one.")
-                .complexity("O(1) since the categories and commands are a fixed set.")
-                .args(&[string("categoryname").optional()]),
-            doc("acl|deluser", "6.0.0", "Deletes users and closes their connections.")
-                .complexity("O(1) amortized time considering the typical user.")
-                .args(&[string("username").multiple()]),
-            doc("acl|dryrun", "7.0.0", "Tells whether a user would be allowed a command, without running it.")
-                .complexity("O(1).")
-                .args(&[string("username"), string("command"), string("arg").optional().multiple()]),
-            doc("acl|genpass", "6.0.0", "Makes up a strong password.")
-                .complexity("O(1)")
-                .args(&[integer("bits").optional()]),
-            doc("acl|getuser", "6.0.0", "Tells the rules of a user.")
-                .complexity("O(N). Where N is the number of password, command and pattern rules that the user has.")
-                .history(&[
-                    ("6.2.0", "Added Pub/Sub channel patterns."),
-                    (
-                        "7.0.0",
-                        "Added selectors and changed the format of key and channel patterns from a list to \
+    doc("acl", "6.0.0", "Container for access control commands.").complexity("Depends on subcommand.").subcommands(&[
+        doc("acl|cat", "6.0.0", "Lists the categories of commands, or the commands of one.")
+            .complexity("O(1) since the categories and commands are a fixed set.")
+            .args(&[string("categoryname").optional()]),
+        doc("acl|deluser", "6.0.0", "Deletes users and closes their connections.")
+            .complexity("O(1) amortized time considering the typical user.")
+            .args(&[string("username").multiple()]),
+        doc("acl|dryrun", "7.0.0", "Checks whether a user may run a command, without running it.")
+            .complexity("O(1).")
+            .args(&[string("username"), string("command"), string("arg").optional().multiple()]),
+        doc("acl|genpass", "6.0.0", "Generates a random password.")
+            .complexity("O(1)")
+            .args(&[integer("bits").optional()]),
+        doc("acl|getuser", "6.0.0", "Returns the rules of a user.")
+            .complexity("O(N). Where N is the number of password, command and pattern rules that the user has.")
+            .history(&[
+                ("6.2.0", "Added Pub/Sub channel patterns."),
+                (
+                    "7.0.0",
+                    "Added selectors and changed the format of key and channel patterns from a list to \
                         their rule representation.",
-                    ),
-                ])
-                .args(&[string("username")]),
-            doc("acl|help", "6.0.0", "Lists the subcommands.").complexity("O(1)"),
-            doc("acl|list", "6.0.0", "Lists the rules of all users as a configuration file has them.")
-                .complexity("O(N). Where N is the number of configured users."),
-            doc("acl|load", "6.0.0", "Reads the rules again from the ACL file.")
-                .complexity("O(N). Where N is the number of configured users."),
-            doc("acl|log", "6.0.0", "Tells, or forgets, what was refused lately by access rules.")
-                .complexity("O(N) with N being the number of entries shown.")
-                .args(&[one_of("operation").optional().of(&[integer("count"), word("reset", "RESET")])]),
-            doc("acl|save", "6.0.0", "Writes the rules to the ACL file.")
-                .complexity("O(N). Where N is the number of configured users."),
-            doc("acl|setuser", "6.0.0", "Creates a user or changes its rules.")
-                .complexity("O(N). Where N is the number of rules provided.")
-                .history(&[
-                    ("6.2.0", "Added Pub/Sub channel patterns."),
-                    ("7.0.0", "Added selectors and key based permissions."),
-                ])
-                .args(&[string("username"), string("rule").optional().multiple()]),
-            doc("acl|users", "6.0.0", "Lists the names of all users.")
-                .complexity("O(N). Where N is the number of configured users."),
-            doc("acl|whoami", "6.0.0", "Tells the user this connection is authenticated as.").complexity("O(1)"),
-        ],
-    ),
+                ),
+            ])
+            .args(&[string("username")]),
+        doc("acl|help", "6.0.0", "Lists the subcommands.").complexity("O(1)"),
+        doc("acl|list", "6.0.0", "Lists all users and their rules in ACL file format.")
+            .complexity("O(N). Where N is the number of configured users."),
+        doc("acl|load", "6.0.0", "Reloads users from the ACL file.")
+            .complexity("O(N). Where N is the number of configured users."),
+        doc("acl|log", "6.0.0", "Returns or clears the log of ACL denials.")
+            .complexity("O(N) with N being the number of entries shown.")
+            .args(&[one_of("operation").optional().of(&[integer("count"), word("reset", "RESET")])]),
+        doc("acl|save", "6.0.0", "Writes the rules to the ACL file.")
+            .complexity("O(N). Where N is the number of configured users."),
+        doc("acl|setuser", "6.0.0", "Creates a user or changes its rules.")
+            .complexity("O(N). Where N is the number of rules provided.")
+            .history(&[
+                ("6.2.0", "Added Pub/Sub channel patterns."),
+                ("7.0.0", "Added selectors and key based permissions."),
+                ("9.1.0", "Added database permissions."),
+            ])
+            .args(&[string("username"), string("rule").optional().multiple()]),
+        doc("acl|users", "6.0.0", "Lists the names of all users.")
+            .complexity("O(N). Where N is the number of configured users."),
+        doc("acl|whoami", "6.0.0", "Returns the user this connection is authenticated as.").complexity("O(1)"),
+    ]),
     doc("bgrewriteaof", "1.0.0", "Rewrites the append-only file in the background.").complexity("O(1)"),
     doc("bgsave", "1.0.0", "Saves a snapshot in the background.")
         .complexity("O(1)")
-        .history(&[("3.2.2", "Added the `SCHEDULE` option.")])
-        .args(&[word("schedule", "SCHEDULE").optional().since("3.2.2")]),
-    doc("command", "2.8.13", "Tells the facts about all commands.")
+        .history(&[("3.2.2", "Added the `SCHEDULE` option."), ("8.1.0", "Added the `CANCEL` option.")])
+        .args(&[one_of("operation")
+            .optional()
+            .of(&[word("schedule", "SCHEDULE").since("3.2.2"), word("cancel", "CANCEL").since("8.1.0")])]),
+    doc("command", "2.8.13", "Returns metadata for all commands.")
         .complexity("O(N) where N is the total number of Redis commands")
         .subcommands(&[
-            doc("command|count", "2.8.13", "Tells how many commands there are.").complexity("O(1)"),
-            doc("command|docs", "7.0.0", "Tells the documentation of commands.")
+            doc("command|count", "2.8.13", "Returns the number of commands.").complexity("O(1)"),
+            doc("command|docs", "7.0.0", "Returns the documentation of commands.")
                 .complexity("O(N) where N is the number of commands to look up")
                 .args(&[string("command-name").optional().multiple()]),
-            doc("command|getkeys", "2.8.13", "Tells which arguments of a command are keys.")
-                .complexity("O(N) where N is the number of arguments to the command"),
-            doc(
-                "command|getkeysandflags",
-                "7.0.0",
-                "Tells which arguments of a command are keys and what it does with them.",
-            )
-            .complexity("O(N) where N is the number of arguments to the command"),
+            doc("command|getkeys", "2.8.13", "Returns the key arguments of a command.")
+                .complexity("O(N) where N is the number of arguments to the command")
+                .args(&[string("command"), string("arg").optional().multiple()]),
+            doc("command|getkeysandflags", "7.0.0", "Returns the key arguments of a command and their access flags.")
+                .complexity("O(N) where N is the number of arguments to the command")
+                .args(&[string("command"), string("arg").optional().multiple()]),
             doc("command|help", "5.0.0", "Lists the subcommands.").complexity("O(1)"),
-            doc("command|info", "2.8.13", "Tells the facts about some commands, or about all.")
+            doc("command|info", "2.8.13", "Returns metadata for the given commands, or for all.")
                 .complexity("O(N) where N is the number of commands to look up")
                 .history(&[("7.0.0", "Allowed to be called with no argument to get info on all commands.")])
                 .args(&[string("command-name").optional().multiple()]),
@@ -89,41 +88,38 @@ pub(in super::super) const DOCS: &[Doc] = &[
                     pattern("pattern").token("PATTERN"),
                 ])]),
         ]),
-    doc("commandlog", "8.1.0", "Container of commands about the logs of commands.")
-        .complexity("Depends on subcommand.")
-        .subcommands(&[
-            doc("commandlog|get", "8.1.0", "Tells the entries of a log of commands.")
+    doc("commandlog", "8.1.0", "Container for command log commands.").complexity("Depends on subcommand.").subcommands(
+        &[
+            doc("commandlog|get", "8.1.0", "Returns the entries of a command log.")
                 .complexity("O(N) where N is the number of entries returned")
                 .args(&[integer("count"), COMMAND_LOG]),
             doc("commandlog|help", "8.1.0", "Lists the subcommands.").complexity("O(1)"),
-            doc("commandlog|len", "8.1.0", "Tells how many entries a log of commands has.")
+            doc("commandlog|len", "8.1.0", "Returns the length of a command log.")
                 .complexity("O(1)")
                 .args(&[COMMAND_LOG]),
-            doc("commandlog|reset", "8.1.0", "Empties a log of commands.")
+            doc("commandlog|reset", "8.1.0", "Clears a command log.")
                 .complexity("O(N) where N is the number of entries in the commandlog")
                 .args(&[COMMAND_LOG]),
-        ]),
-    doc("config", "2.0.0", "Container of commands about the configuration.")
-        .complexity("Depends on subcommand.")
-        .subcommands(&[
-            doc("config|get", "2.0.0", "Tells the values of settings.")
+        ],
+    ),
+    doc("config", "2.0.0", "Container for configuration commands.").complexity("Depends on subcommand.").subcommands(
+        &[
+            doc("config|get", "2.0.0", "Returns the values of settings.")
                 .complexity("O(N) when N is the number of configuration parameters provided")
                 .history(&[("7.0.0", "Added the ability to pass multiple pattern parameters in one call")])
                 .args(&[block("parameter").multiple().of(&[string("parameter")])]),
             doc("config|help", "5.0.0", "Lists the subcommands.").complexity("O(1)"),
-            doc("config|resetstat", "2.0.0", "Sets the counters that INFO tells back to zero.").complexity("O(1)"),
-            doc("config|rewrite", "2.8.0", "Writes the settings in force to the configuration file.")
-                .complexity("O(1)"),
-            doc("config|set", "2.0.0", "Changes settings while the server runs.")
+            doc("config|resetstat", "2.0.0", "Resets the counters that INFO reports.").complexity("O(1)"),
+            doc("config|rewrite", "2.8.0", "Writes the current settings to the configuration file.").complexity("O(1)"),
+            doc("config|set", "2.0.0", "Changes settings at runtime.")
                 .complexity("O(N) when N is the number of configuration parameters provided")
                 .history(&[("7.0.0", "Added the ability to set multiple parameters in one call.")])
                 .args(&[block("parameter_value").multiple().of(&[string("parameter"), string("value")])]),
-        ]),
-    doc("dbsize", "1.0.0", "Tells how many keys the database has.").complexity("O(1)"),
-    doc("debug", "1.0.0", "Container of commands for developers and tests.")
-        .complexity("Depends on subcommand.")
-        .internal(),
-    doc("failover", "6.2.0", "Hands the role of primary to one of the replicas.").complexity("O(1)").args(&[
+        ],
+    ),
+    doc("dbsize", "1.0.0", "Returns the number of keys in the selected database.").complexity("O(1)"),
+    doc("debug", "1.0.0", "Container for debugging commands.").complexity("Depends on subcommand.").internal(),
+    doc("failover", "6.2.0", "Starts a planned failover to a replica.").complexity("O(1)").args(&[
         block("target").token("TO").optional().of(&[
             string("host"),
             integer("port"),
@@ -150,13 +146,13 @@ pub(in super::super) const DOCS: &[Doc] = &[
         .args(&[one_of("async")
             .optional()
             .of(&[word("async", "ASYNC").since("4.0.0"), word("sync", "SYNC").since("6.2.0")])]),
-    doc("hotkeys", "8.6.0", "Container of commands that find the keys which take most time or bytes.")
+    doc("hotkeys", "8.6.0", "Container for hot key tracking commands.")
         .complexity("Depends on subcommand.")
         .subcommands(&[
-            doc("hotkeys|get", "8.6.0", "Tells the hottest keys so far.").complexity("O(K) for K keys"),
+            doc("hotkeys|get", "8.6.0", "Returns the hottest keys so far.").complexity("O(K) for K keys"),
             doc("hotkeys|help", "8.6.0", "Lists the subcommands.").complexity("O(1)"),
-            doc("hotkeys|reset", "8.6.0", "Forgets what was counted.").complexity("O(1)"),
-            doc("hotkeys|start", "8.6.0", "Begins to count.").complexity("O(1)").args(&[
+            doc("hotkeys|reset", "8.6.0", "Clears the hot key statistics.").complexity("O(1)"),
+            doc("hotkeys|start", "8.6.0", "Starts tracking hot keys.").complexity("O(1)").args(&[
                 integer("count").token("METRICS"),
                 word("cpu", "CPU").optional(),
                 word("net", "NET").optional(),
@@ -165,47 +161,45 @@ pub(in super::super) const DOCS: &[Doc] = &[
                 integer("ratio").token("SAMPLE").optional(),
                 block("slots").token("SLOTS").optional().of(&[integer("count"), integer("slot").multiple()]),
             ]),
-            doc("hotkeys|stop", "8.6.0", "Ends counting.").complexity("O(1)"),
+            doc("hotkeys|stop", "8.6.0", "Stops tracking hot keys.").complexity("O(1)"),
         ]),
-    doc("info", "1.0.0", "Tells the state of the server, and statistics.")
+    doc("info", "1.0.0", "Returns server state and statistics.")
         .complexity("O(1)")
         .history(&[("7.0.0", "Added support for taking multiple section arguments.")])
         .args(&[string("section").optional().multiple()]),
-    doc("lastsave", "1.0.0", "Tells the Unix time of the last snapshot saved.").complexity("O(1)"),
-    doc("latency", "2.8.13", "Container of commands about latency.").complexity("Depends on subcommand.").subcommands(
-        &[
-            doc("latency|doctor", "2.8.13", "Tells in words what makes the server slow.").complexity("O(1)"),
-            doc("latency|graph", "2.8.13", "Draws how the latency of an event went.")
-                .complexity("O(1)")
-                .args(&[string("event")]),
-            doc("latency|help", "2.8.13", "Lists the subcommands.").complexity("O(1)"),
-            doc("latency|histogram", "7.0.0", "Tells how the times that commands took are spread.")
-                .complexity("O(N) where N is the number of commands with latency information being retrieved.")
-                .args(&[string("command").optional().multiple()]),
-            doc("latency|history", "2.8.13", "Tells when an event was slow, and how slow.")
-                .complexity("O(1)")
-                .args(&[string("event")]),
-            doc("latency|latest", "2.8.13", "Tells the latest latency of every event.").complexity("O(1)"),
-            doc("latency|reset", "2.8.13", "Forgets the latency of some events, or of all.")
-                .complexity("O(1)")
-                .args(&[string("event").optional().multiple()]),
-        ],
-    ),
-    doc("lolwut", "5.0.0", "Draws a piece of computer art and tells the version.")
+    doc("lastsave", "1.0.0", "Returns the Unix time of the last snapshot saved.").complexity("O(1)"),
+    doc("latency", "2.8.13", "Container for latency commands.").complexity("Depends on subcommand.").subcommands(&[
+        doc("latency|doctor", "2.8.13", "Returns a latency analysis as text.").complexity("O(1)"),
+        doc("latency|graph", "2.8.13", "Returns an ASCII graph of an event's latency.")
+            .complexity("O(1)")
+            .args(&[string("event")]),
+        doc("latency|help", "2.8.13", "Lists the subcommands.").complexity("O(1)"),
+        doc("latency|histogram", "7.0.0", "Returns latency histograms of commands.")
+            .complexity("O(N) where N is the number of commands with latency information being retrieved.")
+            .args(&[string("command").optional().multiple()]),
+        doc("latency|history", "2.8.13", "Returns an event's latency samples.")
+            .complexity("O(1)")
+            .args(&[string("event")]),
+        doc("latency|latest", "2.8.13", "Returns the latest latency of every event.").complexity("O(1)"),
+        doc("latency|reset", "2.8.13", "Clears the latency samples of the given events, or of all.")
+            .complexity("O(1)")
+            .args(&[string("event").optional().multiple()]),
+    ]),
+    doc("lolwut", "5.0.0", "Returns computer art and the server version.")
         .args(&[integer("version").token("VERSION").optional()]),
-    doc("memory", "4.0.0", "Container of commands about memory.").complexity("Depends on subcommand.").subcommands(&[
-        doc("memory|doctor", "4.0.0", "Tells in words what is wrong with the use of memory.").complexity("O(1)"),
+    doc("memory", "4.0.0", "Container for memory commands.").complexity("Depends on subcommand.").subcommands(&[
+        doc("memory|doctor", "4.0.0", "Returns a memory analysis as text.").complexity("O(1)"),
         doc("memory|help", "4.0.0", "Lists the subcommands.").complexity("O(1)"),
-        doc("memory|malloc-stats", "4.0.0", "Tells the statistics of the memory allocator.")
+        doc("memory|malloc-stats", "4.0.0", "Returns the statistics of the memory allocator.")
             .complexity("Depends on how much memory is allocated, could be slow"),
-        doc("memory|purge", "4.0.0", "Asks the memory allocator to give back what it can.")
+        doc("memory|purge", "4.0.0", "Returns unused allocator memory to the operating system.")
             .complexity("Depends on how much memory is allocated, could be slow"),
-        doc("memory|stats", "4.0.0", "Tells what the memory is used for.").complexity("O(1)"),
-        doc("memory|usage", "4.0.0", "Tells how many bytes a key and its value take.")
+        doc("memory|stats", "4.0.0", "Returns a breakdown of memory usage.").complexity("O(1)"),
+        doc("memory|usage", "4.0.0", "Returns the memory usage of a key and its value, in bytes.")
             .complexity("O(N) where N is the number of samples.")
             .args(&[key("key", 0), integer("count").token("SAMPLES").optional()]),
     ]),
-    doc("module", "4.0.0", "Container of commands about modules.").complexity("Depends on subcommand.").subcommands(&[
+    doc("module", "4.0.0", "Container for module commands.").complexity("Depends on subcommand.").subcommands(&[
         doc("module|help", "5.0.0", "Lists the subcommands.").complexity("O(1)"),
         doc("module|list", "4.0.0", "Lists the modules that are loaded.")
             .complexity("O(N) where N is the number of loaded modules."),
@@ -219,10 +213,10 @@ pub(in super::super) const DOCS: &[Doc] = &[
         ]),
         doc("module|unload", "4.0.0", "Unloads a module.").complexity("O(1)").args(&[string("name")]),
     ]),
-    doc("monitor", "1.0.0", "Shows every command the server runs, as it comes."),
-    doc("psync", "2.8.0", "Asks a primary for its replication stream.")
+    doc("monitor", "1.0.0", "Streams every command that the server runs."),
+    doc("psync", "2.8.0", "Requests a partial or full synchronization from a primary.")
         .args(&[string("replicationid"), integer("offset")]),
-    doc("replconf", "3.0.0", "Tells the other end of a replication link about this end.").complexity("O(1)").internal(),
+    doc("replconf", "3.0.0", "Configures a replication link.").complexity("O(1)").internal(),
     doc("replicaof", "5.0.0", "Makes the server a replica of another, or a primary.").complexity("O(1)").args(&[
         one_of("args").of(&[
             block("host-port").of(&[string("host"), integer("port")]),
@@ -251,10 +245,10 @@ pub(in super::super) const DOCS: &[Doc] = &[
             integer("seconds").token("IDLETIME").optional().since("5.0.0"),
             integer("frequency").token("FREQ").optional().since("5.0.0"),
         ]),
-    doc("role", "2.8.12", "Tells the server's part in replication.").complexity("O(1)"),
-    doc("save", "1.0.0", "Saves a snapshot while nothing else runs.")
+    doc("role", "2.8.12", "Returns the server's replication role and state.").complexity("O(1)"),
+    doc("save", "1.0.0", "Saves a snapshot and replies when it is complete.")
         .complexity("O(N) where N is the total number of keys in all databases"),
-    doc("shutdown", "1.0.0", "Saves the data set if need be and ends the server.")
+    doc("shutdown", "1.0.0", "Saves the data if required and stops the server.")
         .complexity(
             "O(N) when saving, where N is the total number of keys in all databases when saving data, \
             otherwise O(1)",
@@ -275,23 +269,21 @@ pub(in super::super) const DOCS: &[Doc] = &[
             block("host-port").of(&[string("host"), integer("port")]),
             block("no-one").of(&[word("no", "NO"), word("one", "ONE")]),
         ])]),
-    doc("slowlog", "2.2.12", "Container of commands about the slow log.")
-        .complexity("Depends on subcommand.")
-        .subcommands(&[
-            doc("slowlog|get", "2.2.12", "Tells the entries of the slow log.")
-                .complexity("O(N) where N is the number of entries returned")
-                .history(&[("4.0.0", "Added client IP address, port and name to the reply.")])
-                .args(&[integer("count").optional()]),
-            doc("slowlog|help", "6.2.0", "Lists the subcommands.").complexity("O(1)"),
-            doc("slowlog|len", "2.2.12", "Tells how many entries the slow log has.").complexity("O(1)"),
-            doc("slowlog|reset", "2.2.12", "Empties the slow log.")
-                .complexity("O(N) where N is the number of entries in the slowlog"),
-        ]),
-    doc("swapdb", "4.0.0", "Exchanges two databases.")
+    doc("slowlog", "2.2.12", "Container for slow log commands.").complexity("Depends on subcommand.").subcommands(&[
+        doc("slowlog|get", "2.2.12", "Returns the entries of the slow log.")
+            .complexity("O(N) where N is the number of entries returned")
+            .history(&[("4.0.0", "Added client IP address, port and name to the reply.")])
+            .args(&[integer("count").optional()]),
+        doc("slowlog|help", "6.2.0", "Lists the subcommands.").complexity("O(1)"),
+        doc("slowlog|len", "2.2.12", "Returns the length of the slow log.").complexity("O(1)"),
+        doc("slowlog|reset", "2.2.12", "Clears the slow log.")
+            .complexity("O(N) where N is the number of entries in the slowlog"),
+    ]),
+    doc("swapdb", "4.0.0", "Swaps two databases.")
         .complexity("O(N) where N is the count of clients watching or blocking on keys from both databases.")
         .args(&[integer("index1"), integer("index2")]),
-    doc("sync", "1.0.0", "Asks a primary for its replication stream, the old way."),
-    doc("time", "2.6.0", "Tells the server's time.").complexity("O(1)"),
+    doc("sync", "1.0.0", "Requests a full synchronization from a primary."),
+    doc("time", "2.6.0", "Returns the server's time.").complexity("O(1)"),
     doc("trimslots", "8.4.0", "Deletes the keys of slots that this node does not serve.")
         .complexity("O(N) where N is the number of keys in the slots")
         .args(&[

@@ -14,6 +14,7 @@ pub(crate) const ROWS: &[Row] = &[
         row("client|getredir", 2, NOSCRIPT | LOADING | STALE).acl(acl::CONNECTION),
         row("client|help", 2, LOADING | STALE).acl(acl::CONNECTION),
         row("client|id", 2, NOSCRIPT | LOADING | STALE).acl(acl::CONNECTION),
+        row("client|import-source", 3, NOSCRIPT | LOADING | STALE).acl(acl::CONNECTION),
         row("client|info", 2, NOSCRIPT | LOADING | STALE).acl(acl::CONNECTION).tips(&["nondeterministic_output"]),
         row("client|kill", -3, ADMIN | NOSCRIPT | LOADING | STALE).acl(acl::CONNECTION),
         row("client|list", -2, ADMIN | NOSCRIPT | LOADING | STALE)

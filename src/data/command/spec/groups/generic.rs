@@ -2,9 +2,7 @@
 
 use crate::data::command::spec::flags::access::{ACCESS, DELETE, INCOMPLETE, INSERT, OW, RM, RO, RW, UPDATE};
 use crate::data::command::spec::flags::acl;
-use crate::data::command::spec::flags::flag::{
-    DENYOOM, FAST, LOADING, NOSCRIPT, READONLY, STALE, TOUCHES_ARBITRARY_KEYS, WRITE,
-};
+use crate::data::command::spec::flags::flag::{DENYOOM, FAST, LOADING, READONLY, STALE, TOUCHES_ARBITRARY_KEYS, WRITE};
 use crate::data::command::spec::keys;
 use crate::data::command::spec::row::{Row, after, at, container, from, row, unknown};
 
@@ -86,6 +84,6 @@ pub(crate) const ROWS: &[Row] = &[
         .acl(acl::KEYSPACE)
         .keys(&[from(1, RM | DELETE)])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
-    row("wait", 3, NOSCRIPT).acl(acl::CONNECTION).tips(&["request_policy:all_shards", "response_policy:agg_min"]),
-    row("waitaof", 4, NOSCRIPT).acl(acl::CONNECTION).tips(&["request_policy:all_shards", "response_policy:agg_min"]),
+    row("wait", 3, 0).acl(acl::CONNECTION).tips(&["request_policy:all_shards", "response_policy:agg_min"]),
+    row("waitaof", 4, 0).acl(acl::CONNECTION).tips(&["request_policy:all_shards", "response_policy:agg_min"]),
 ];

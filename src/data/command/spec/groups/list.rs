@@ -2,17 +2,17 @@
 
 use crate::data::command::spec::flags::access::{ACCESS, DELETE, INSERT, RO, RW, UPDATE};
 use crate::data::command::spec::flags::acl;
-use crate::data::command::spec::flags::flag::{BLOCKING, DENYOOM, FAST, NOSCRIPT, READONLY, WRITE};
+use crate::data::command::spec::flags::flag::{BLOCKING, DENYOOM, FAST, READONLY, WRITE};
 use crate::data::command::spec::row::{Row, at, counted, range, row};
 
 pub(crate) const ROWS: &[Row] = &[
-    row("blmove", 6, WRITE | DENYOOM | NOSCRIPT | BLOCKING)
+    row("blmove", 6, WRITE | DENYOOM | BLOCKING)
         .acl(acl::LIST)
         .keys(&[at(1, RW | ACCESS | DELETE), at(2, RW | INSERT)]),
     row("blmpop", -5, WRITE | BLOCKING).acl(acl::LIST).keys(&[counted(2, RW | ACCESS | DELETE)]),
-    row("blpop", -3, WRITE | NOSCRIPT | BLOCKING).acl(acl::LIST).keys(&[range(1, -2, 1, RW | ACCESS | DELETE)]),
-    row("brpop", -3, WRITE | NOSCRIPT | BLOCKING).acl(acl::LIST).keys(&[range(1, -2, 1, RW | ACCESS | DELETE)]),
-    row("brpoplpush", 4, WRITE | DENYOOM | NOSCRIPT | BLOCKING)
+    row("blpop", -3, WRITE | BLOCKING).acl(acl::LIST).keys(&[range(1, -2, 1, RW | ACCESS | DELETE)]),
+    row("brpop", -3, WRITE | BLOCKING).acl(acl::LIST).keys(&[range(1, -2, 1, RW | ACCESS | DELETE)]),
+    row("brpoplpush", 4, WRITE | DENYOOM | BLOCKING)
         .acl(acl::LIST)
         .keys(&[at(1, RW | ACCESS | DELETE), at(2, RW | INSERT)]),
     row("lindex", 3, READONLY).acl(acl::LIST).keys(&[at(1, RO | ACCESS)]),

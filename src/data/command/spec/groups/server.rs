@@ -121,12 +121,12 @@ pub(crate) const ROWS: &[Row] = &[
             "response_policy:special",
         ]),
         row("memory|help", 2, LOADING | STALE),
-        row("memory|malloc-stats", 2, 0).tips(&[
+        row("memory|malloc-stats", 2, LOADING).tips(&[
             "nondeterministic_output",
             "request_policy:all_shards",
             "response_policy:special",
         ]),
-        row("memory|purge", 2, 0).tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
+        row("memory|purge", 2, LOADING).tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
         row("memory|stats", 2, 0).tips(&[
             "nondeterministic_output",
             "request_policy:all_shards",

@@ -2,23 +2,13 @@
 
 use crate::data::command::spec::flags::access::{ACCESS, DELETE, OW, RO, RW, UPDATE};
 use crate::data::command::spec::flags::acl;
-use crate::data::command::spec::flags::flag::{BLOCKING, DENYOOM, FAST, NOSCRIPT, READONLY, WRITE};
+use crate::data::command::spec::flags::flag::{BLOCKING, DENYOOM, FAST, READONLY, WRITE};
 use crate::data::command::spec::row::{Row, at, counted, range, row};
 
 pub(crate) const ROWS: &[Row] = &[
     row("bzmpop", -5, WRITE | BLOCKING).acl(acl::SORTEDSET).keys(&[counted(2, RW | ACCESS | DELETE)]),
-    row("bzpopmax", -3, WRITE | NOSCRIPT | BLOCKING | FAST).acl(acl::SORTEDSET).keys(&[range(
-        1,
-        -2,
-        1,
-        RW | ACCESS | DELETE,
-    )]),
-    row("bzpopmin", -3, WRITE | NOSCRIPT | BLOCKING | FAST).acl(acl::SORTEDSET).keys(&[range(
-        1,
-        -2,
-        1,
-        RW | ACCESS | DELETE,
-    )]),
+    row("bzpopmax", -3, WRITE | BLOCKING | FAST).acl(acl::SORTEDSET).keys(&[range(1, -2, 1, RW | ACCESS | DELETE)]),
+    row("bzpopmin", -3, WRITE | BLOCKING | FAST).acl(acl::SORTEDSET).keys(&[range(1, -2, 1, RW | ACCESS | DELETE)]),
     row("zadd", -4, WRITE | DENYOOM | FAST).acl(acl::SORTEDSET).keys(&[at(1, RW | UPDATE)]),
     row("zcard", 2, READONLY | FAST).acl(acl::SORTEDSET).keys(&[at(1, RO)]),
     row("zcount", 4, READONLY | FAST).acl(acl::SORTEDSET).keys(&[at(1, RO | ACCESS)]),

@@ -15,13 +15,17 @@ pub(super) fn recheck(access: &Access, grant: Grant, spec: &Spec, args: &[&[u8]]
     if access.users_number <= grant.users_number {
         return Ok(());
     }
-    access.users.iter().find(|user| user.born == grant.user).ok_or(Denied::Command)?.check(spec, args)
+    access.users.iter().find(|user| user.born == grant.user).ok_or(Denied::Command)?.check(spec, args, grant.db)
 }
 
 impl Plane {
     /// Records that the client's current command has passed the permission check.
     pub(super) fn grant(&self, at: ClientSlot) -> Grant {
-        Grant { user: self.clients[at].session.login.user.born, users_number: self.access.users_number }
+        Grant {
+            user: self.clients[at].session.login.user.born,
+            users_number: self.access.users_number,
+            db: self.db_context(self.clients[at].session.db),
+        }
     }
 
     /// Returns the grant to send along with a command for another core, if that command may block.

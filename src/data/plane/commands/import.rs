@@ -1,0 +1,61 @@
+//! `import-mode` and CLIENT IMPORT-SOURCE, for tools that replay another server's writes on this primary.
+//!
+//! The other server decides when keys expire and sends the deletions, so this node neither expires nor evicts. Ordinary
+//! clients do not see expired keys, but an import source does. Its commands run with all shards locked, which keeps
+//! that exception off the hop and fast paths.
+
+use crate::base::ids::ClientSlot;
+use crate::data::plane::Plane;
+use crate::data::plane::message::query::{Query, StoreQuery};
+use crate::data::plane::request::{Flow, Request};
+use crate::resp::Error;
+
+/// `CLIENT IMPORT-SOURCE ON | OFF`
+pub(super) fn import_source(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Result<Flow, Error> {
+    let session = &mut plane.clients[at].session;
+    let is_on = match request.args[2].to_ascii_lowercase().as_slice() {
+        b"off" => false,
+        _ if !plane.settings.server.import_mode => return Err(Error::new("ERR Server is not in import mode")),
+        b"on" if session.ends.is_proxied => return Err(Error::new("ERR An import source cannot use the proxy")),
+        b"on" => true,
+        _ => return Err(Error::Syntax),
+    };
+    session.library.get_or_insert_default().import_source = is_on;
+    plane.reply(at).ok();
+    Ok(Flow::Done)
+}
+
+impl Plane {
+    /// Returns whether import mode is in effect. A replica ignores it.
+    #[inline]
+    pub(crate) fn is_in_import_mode(&self) -> bool {
+        self.settings.server.import_mode && !self.replication.state.replica
+    }
+
+    /// Returns whether the client sees expired keys.
+    #[inline]
+    pub(crate) fn is_import_source(&self, at: ClientSlot) -> bool {
+        self.is_in_import_mode() && self.clients.at(at).is_some_and(|client| client.session.library().import_source)
+    }
+
+    /// Runs `work` while no key in the held stores counts as expired.
+    #[cold]
+    pub(crate) fn ignoring_expiry<R>(&mut self, work: impl FnOnce(&mut Plane) -> R) -> R {
+        self.stores.iter_mut().for_each(|(_, store)| store.policy.ignore_expiry = true);
+        let result = work(self);
+        self.stores.iter_mut().for_each(|(_, store)| store.policy.ignore_expiry = false);
+        result
+    }
+
+    /// Makes a query that lists keys include expired ones, if it comes from an import source.
+    pub(crate) fn widen_for_import(&self, at: ClientSlot, query: Query) -> Query {
+        match query {
+            Query::Store(query @ (StoreQuery::Keys { .. } | StoreQuery::Scan(_) | StoreQuery::RandomKey { .. }))
+                if self.is_import_source(at) =>
+            {
+                Query::Store(StoreQuery::IgnoringExpiry(Box::new(query)))
+            }
+            query => query,
+        }
+    }
+}
