@@ -42,3 +42,16 @@ fn the_insecure_api_can_be_switched_for_loaded_scripts_and_functions() {
         assert!(client.call(&["EVAL", "return type(getfenv)", "0"]).contains(expected));
     }
 }
+
+#[test]
+fn a_slow_script_and_its_calls_are_in_the_slow_log_on_every_core() {
+    let node = Node::start_cluster(&["--data-cores", "3", "--slowlog-log-slower-than", "0"]);
+    let mut client = node.connect();
+    let script = "local t = os.clock() while os.clock() < t + ARGV[1] do end redis.call('incr', KEYS[1])";
+    for key in 0..8 {
+        client.call(&["EVAL", script, "1", &key.to_string(), "0"]);
+        client.call(&["EVAL", script, "1", &key.to_string(), "0.05"]);
+    }
+    let log = client.run("SLOWLOG GET -1").text();
+    assert_eq!((log.matches("\nEVAL\r").count(), log.matches("\nincr\r").count()), (16, 16));
+}

@@ -56,6 +56,9 @@ impl SlowLog {
         most: usize,
         limits: EntryLimits,
     ) {
+        if most == 0 {
+            return self.reset();
+        }
         let (args, id) = (shorten(args, limits), self.numbers.take());
         self.newest_first.push_front(Entry { id, at: now, amount, args, peer: peer.into(), name: name.into() });
         self.newest_first.truncate(most);

@@ -171,7 +171,8 @@ impl ErrorStats {
             *known += count;
             return;
         }
-        let room = self.by_code.len() < Self::MAX_CODES;
+        // Codes invented by scripts must not crowd out the most common one.
+        let room = self.by_code.len() < Self::MAX_CODES || code == b"ERR";
         let code = if room { code } else { b"ERRORSTATS_OVERFLOW" };
         *self.by_code.entry(code.into()).or_default() += count;
     }
@@ -180,7 +181,7 @@ impl ErrorStats {
 /// The code of an error line: its first word, unless that is too long to be one.
 fn code(line: &[u8]) -> &[u8] {
     const LONGEST: usize = 30; // Redis looks for the space in 32 bytes, `-` included
-    match memchr::memchr(b' ', line) {
+    match memchr::memchr3(b' ', b'\r', b'\n', line.strip_suffix(b"\r\n").unwrap_or(line)) {
         Some(end @ ..=LONGEST) => &line[..end],
         _ => b"ERR",
     }

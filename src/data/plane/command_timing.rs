@@ -99,8 +99,23 @@ impl Plane {
     /// Adds a command of client `at` to one of the logs, without its secrets.
     #[cold]
     pub(crate) fn log_command(&mut self, kind: Kind, at: ClientSlot, command: &Command, args: &[&[u8]], amount: u64) {
-        if let Some(client) = self.clients.at(at).filter(|_| !command.spec.is(flag::SKIP_SLOWLOG)) {
-            let peer = (client.session.ends.addr.as_str(), client.session.name.as_slice());
+        if self.clients.at(at).is_some() {
+            self.log_command_of(kind, Some(at), command, args, amount);
+        }
+    }
+
+    /// Like `log_command`, but the client may be on another core.
+    pub(crate) fn log_command_of(
+        &mut self,
+        kind: Kind,
+        at: Option<ClientSlot>,
+        command: &Command,
+        args: &[&[u8]],
+        amount: u64,
+    ) {
+        if !command.spec.is(flag::SKIP_SLOWLOG) {
+            let session = at.and_then(|at| self.clients.at(at)).map(|client| &client.session);
+            let peer = session.map(|session| (session.ends.addr.as_str(), session.name.as_slice())).unwrap_or_default();
             let (shown, most) = (redacted(command.spec, args), kind.max_len(&self.settings));
             self.stats.logs[kind as usize].record(
                 shown.as_deref().unwrap_or(args),

@@ -191,8 +191,11 @@ if native.deprecated then
         return tonumber(f == nil and 1 or f) or error("bad argument #1 (number expected)", 3)
     end
     local function environment_of(f)
-        local environment = getfenv(type(f) == "number" and f > 0 and f + 2 or f)
-        return environment
+        local found, environment = pcall(getfenv, type(f) == "number" and f > 0 and f + 3 or f)
+        if found then return environment end
+        -- `return getfenv()` is a tail call, which has discarded the caller's frame.
+        if f == 1 then return ours end
+        error(environment, 0)
     end
     G.newproxy = newproxy
     function G.getfenv(f)

@@ -127,7 +127,7 @@ impl Plane {
             return answered;
         }
         let keys = self.keys_for_bus(at, args);
-        let answered_ns = self.clients[at].answered_at();
+        let answered_ns = if at == SCRIPT_CLIENT { self.script_answered_at() } else { self.clients[at].answered_at() };
         let session = &self.clients[at].session;
         // The bus core uses original names, regardless of `rename-command`.
         let name = args.first().and_then(|name| self.registry.real_name(name));

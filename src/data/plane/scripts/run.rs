@@ -13,6 +13,7 @@
 
 use crate::base::ids::{ClientRef, ClientSlot, CoreId};
 use crate::base::limits;
+use crate::data::command::slowlog::{Kind, SlowLog};
 use crate::data::command::spec::flag;
 use crate::data::origin::Origin;
 use crate::data::plane::Plane;
@@ -182,12 +183,13 @@ impl Plane {
             shards,
             debugging: None,
         };
-        let (caller, reply, failed) = match self.begin_script(call) {
+        let (mut caller, reply, failed) = match self.begin_script(call) {
             Ok(Some(ended)) => (ended.job.caller, ended.reply, ended.failed),
             Ok(None) => return Flow::Wait,
             Err((caller, error)) => (caller, self.error_reply(&error, entry.proto), true),
         };
         self.count_script(entry.command, began, failed);
+        self.log_slow_script(&mut caller, command, args, began);
         self.note_cost(command, args, began, reply.len());
         self.serve_ready(bump);
         if let Caller::Batch(from, batch) = caller {
@@ -214,6 +216,39 @@ impl Plane {
         self.now.mono_ns = now;
         self.stats.counters.commands += 1;
         self.stats.commands.called(command, 1, now.saturating_sub(began_ns), failed, self.settings.latency_tracking);
+        let microseconds = now.saturating_sub(began_ns) / 1000;
+        if SlowLog::is_slow(microseconds, &self.settings) {
+            self.log_slow_call(command, microseconds);
+        }
+    }
+
+    /// Adds the command that the running script has just called, if there is one, to the slow log.
+    #[cold]
+    fn log_slow_call(&mut self, command: u16, microseconds: u64) {
+        let (Some(job), Some(engine)) = (&self.scripts.job, &self.scripts.engine) else { return };
+        let at = if let Caller::Client(client) = job.caller { Some(client.index) } else { None };
+        let args: Vec<Vec<u8>> = engine.arguments().iter().map(<[u8]>::to_vec).collect();
+        let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+        self.log_command_of(Kind::Slow, at, self.registry.by_id(command), &args, microseconds);
+    }
+
+    /// Logs a script that was forwarded or suspended, if it was slow. Its dispatch did not measure it.
+    fn log_slow_script(&mut self, caller: &mut Caller, command: &Command, args: &[&[u8]], began_ns: u64) {
+        let microseconds = self.now.mono_ns.saturating_sub(began_ns) / 1000;
+        match caller {
+            _ if !self.is_slow(microseconds) => {}
+            Caller::Client(client) => self.note_slowness(client.index, command, args, microseconds),
+            Caller::Batch(_, batch) => batch.slow.push((0, microseconds)),
+            Caller::Primary => {}
+        }
+    }
+
+    /// Returns the time up to which a WAIT in the running script covers writes.
+    pub(crate) fn script_answered_at(&self) -> u64 {
+        match self.scripts.job.as_ref().map(|job| &job.caller) {
+            Some(Caller::Client(client)) => self.clients.get(*client).map_or(u64::MAX, |client| client.answered_at()),
+            _ => u64::MAX,
+        }
     }
 
     /// Encodes and counts an error reply.
@@ -446,6 +481,7 @@ impl Plane {
             self.count_script(job.command, job.began_ns, failed);
             let args: Vec<&[u8]> = job.args.iter().map(Vec::as_slice).collect();
             let command = self.registry.by_id(job.command);
+            self.log_slow_script(&mut job.caller, command, &args, job.began_ns);
             self.note_cost(command, &args, job.began_ns, reply.len());
             if let Caller::Client(client) = job.caller {
                 self.log_if_large(client.index, command, &args, reply.len());
