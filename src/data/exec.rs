@@ -178,6 +178,8 @@ pub struct Block {
     /// Unix time in milliseconds at which to run again even if no key has changed: CLAIM waits for pending entries to become
     /// idle. `u64::MAX` while there is no such entry.
     pub retry_at: Option<u64>,
+    /// Identifies commands that wait for the same thing. If one blocks again on a key, the others are not rerun.
+    pub cohort: Option<Box<[u8]>>,
 }
 
 /// What a client gets that waited in vain.

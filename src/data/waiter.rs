@@ -52,6 +52,8 @@ pub struct Waiter {
     pub on_deletion: bool,
     /// Whether the passing of time can unblock it: see [`Block::retry_at`](crate::data::exec::Block::retry_at).
     pub is_timed: bool,
+    /// See [`Block::cohort`](crate::data::exec::Block::cohort).
+    pub cohort: Option<Box<[u8]>>,
     /// Who was allowed to run it.
     pub grant: Grant,
 }

@@ -5,6 +5,7 @@ use crate::data::command::spec::{Spec, flag};
 use crate::data::key::{Key, KeyHasher};
 use crate::data::store::Stores;
 use crate::data::waiter::Waiter;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// A ready key whose next waiter needs shards that are not locked.
@@ -44,19 +45,22 @@ impl Wakeups {
         stores: &mut Stores,
         held: &[CoreId],
         (db, key): (Db, &Key<'_>),
-        position: &mut u64,
+        position: &mut Position,
         now: u64,
     ) -> Option<Arc<Waiter>> {
         loop {
             let store = stores.of(key.slot);
             let exists = store.peek(db, key, now).is_some();
-            let (found, waiter) = store.next_waiter(db, key, *position, exists)?;
+            let (found, waiter) = store
+                .waiters_from(db, key, position.next, exists)
+                .find(|waiter| !position.skips(waiter))
+                .map(|waiter| (waiter.place, waiter.clone()))?;
             if waiter.cores.iter().any(|core| !held.contains(core)) {
                 store.park(db, key, found);
                 self.parked.push(ParkedKey { key: key.bytes.into(), db, position: found });
                 return None;
             }
-            *position = found + 1;
+            position.next = found + 1;
             // Otherwise its cancellation has yet to reach this queue.
             if stores.at(waiter.cores[0]).is_some_and(|store| store.has_waiter(&waiter.id)) {
                 return Some(waiter);
@@ -72,6 +76,25 @@ impl Wakeups {
     /// Takes the parked keys.
     pub fn take_parked(&mut self) -> Vec<ParkedKey> {
         std::mem::take(&mut self.parked)
+    }
+}
+
+/// The progress of one pass over a key's queue.
+#[derive(Default)]
+pub struct Position {
+    next: u64,
+    /// The cohorts that have found nothing.
+    exhausted: BTreeSet<Box<[u8]>>,
+}
+
+impl Position {
+    /// Skips the remaining members of a cohort.
+    pub fn skip(&mut self, cohort: Option<Box<[u8]>>) {
+        self.exhausted.extend(cohort);
+    }
+
+    fn skips(&self, waiter: &Waiter) -> bool {
+        waiter.cohort.as_ref().is_some_and(|cohort| self.exhausted.contains(cohort))
     }
 }
 

@@ -131,7 +131,9 @@ fn read(exec: &mut Exec<'_>, args: &[&[u8]], of_group: bool) -> Done {
                 }
             }
             let block = Block::on(keys, deadline, TimeoutReply::NullArray);
-            exec.block(Block { again: Some(again), on_deletion: of_group, retry_at, ..block });
+            let claim = options.claim.unwrap_or(u64::MAX).to_le_bytes();
+            let cohort = options.group.map(|(group, _)| [&claim[..], group].concat().into());
+            exec.block(Block { again: Some(again), cohort, on_deletion: of_group, retry_at, ..block });
         }
         _ => exec.reply.null_array(),
     }

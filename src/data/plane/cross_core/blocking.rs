@@ -62,6 +62,7 @@ impl Plane {
             keys: block.keys,
             on_deletion: block.on_deletion,
             is_timed: block.retry_at.is_some(),
+            cohort: block.cohort,
             grant,
         };
         wakeups::enqueue(&mut self.stores, waiter);
@@ -103,17 +104,20 @@ impl Plane {
         while self.may_wake()
             && let Some((db, bytes)) = wakeups::take_ready(&mut self.stores, held)
         {
-            let (key, now, mut position) = (self.options.hasher.key(&bytes), self.now.unix_ms, 0);
+            let (key, now, mut position) =
+                (self.options.hasher.key(&bytes), self.now.unix_ms, wakeups::Position::default());
             while let Some(waiter) =
                 self.cross_core.wakeups.next_waiter(&mut self.stores, held, (db, &key), &mut position, now)
             {
-                self.run_again(&waiter, &key, bump);
+                // The turn's arena would grow with the number of waiters times the number of writes.
+                let bump = if bump.allocated_bytes() < limits::KEEP_ARENA / 4 { bump } else { &Bump::new() };
+                self.run_again(&waiter, &key, &mut position, bump);
             }
         }
     }
 
     /// Reruns a command woken by `key`, and replies unless it blocks again.
-    fn run_again(&mut self, waiter: &Arc<Waiter>, key: &Key<'_>, bump: &Bump) {
+    fn run_again(&mut self, waiter: &Arc<Waiter>, key: &Key<'_>, position: &mut wakeups::Position, bump: &Bump) {
         let command = self.registry.by_id(waiter.command);
         let Run::Keyed(handler) = &command.run else { return };
         let args = bump.alloc_slice_fill_iter(waiter.args.iter().map(|arg| &**arg));
@@ -140,6 +144,7 @@ impl Plane {
         let block = self.effects.block.take();
         self.propagate_effects(waiter.db, args, Some(Origin { core: waiter.id.home, client: waiter.id.client }));
         if let Some(block) = block {
+            position.skip(block.cohort);
             if let Some(time) = block.retry_at {
                 self.stores.of(key.slot).set_timer(waiter.db, key, time);
             }
@@ -207,6 +212,7 @@ impl Plane {
             cores,
             on_deletion: block.on_deletion,
             is_timed: block.retry_at.is_some(),
+            cohort: block.cohort,
             grant: self.grant(at),
         };
         wakeups::enqueue(&mut self.stores, waiter);

@@ -281,15 +281,17 @@ impl Store {
         self.has_multi_core_waiters() && self.waits.keys.find(key.hash, found).is_some()
     }
 
-    /// The first command from place `from` on in the queue of `key` that is to run again, now that the key is `there`
-    /// or is not.
-    pub fn next_waiter(&mut self, db: Db, key: &Key<'_>, from: u64, there: bool) -> Option<(u64, Arc<Waiter>)> {
-        let awaited = self.waits.find(db, key)?;
-        if !there && awaited.on_deletion == 0 {
-            return None;
-        }
-        let mut behind = awaited.queue.range(from..);
-        behind.find(|(_, waiter)| there || waiter.on_deletion).map(|(place, waiter)| (*place, waiter.clone()))
+    /// Returns the commands in the queue of `key` that are to run again, starting at position `from`.
+    pub fn waiters_from(
+        &mut self,
+        db: Db,
+        key: &Key<'_>,
+        from: u64,
+        exists: bool,
+    ) -> impl Iterator<Item = &Arc<Waiter>> {
+        let awaited = self.waits.find(db, key).filter(|awaited| exists || awaited.on_deletion > 0);
+        let queue = awaited.into_iter().flat_map(move |awaited| awaited.queue.range(from..));
+        queue.map(|(_, waiter)| waiter).filter(move |waiter| exists || waiter.on_deletion)
     }
 
     /// Lets the queue of `key` stand still until the command at place `at` was run again, or is gone.
