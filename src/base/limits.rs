@@ -49,6 +49,9 @@ pub const PROXY_LINK_OUTPUT: usize = 64 << 20;
 /// Commands that may wait for their replies there.
 pub const PROXY_LINK_CALLS: usize = 1 << 20;
 
+/// Bytes of replies that the proxy requests at once for a client, and that the client may leave unread before it gets no more.
+pub const PROXY_WINDOW: usize = 4 << 20;
+
 /// Bytes of one reply that the proxy passes on.
 pub const PROXY_REPLY: usize = 2 << 30;
 

@@ -297,6 +297,7 @@ impl DataCore {
                     } else {
                         self.send_rest(socket);
                     }
+                    self.plane.output_sent(client_of(socket), &self.bump);
                 }
             }
             Completion::Installed(socket, fd) if self.handoffs.has(socket) => self.departed(socket, fd),

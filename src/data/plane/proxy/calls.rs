@@ -51,6 +51,7 @@ impl Plane {
             is_near: false,
             watch: None,
             listeners: Vec::new(),
+            is_flooding: false,
         })
     }
 

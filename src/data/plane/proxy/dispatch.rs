@@ -5,7 +5,7 @@ use super::forwarder::{Forwarder, Gather, Kind, Sink, Target};
 use super::links::{Purpose, encode};
 use super::merge::Merge;
 use crate::base::ids::ClientSlot;
-use crate::base::limits::SLOTS;
+use crate::base::limits::{PROXY_WINDOW, SLOTS};
 use crate::contract::topology::NO_NODE;
 use crate::data::command::keyspace::parse_cursor;
 use crate::data::command::spec::flag;
@@ -219,6 +219,9 @@ impl Plane {
         let is_same = forwarder.generation == self.proxy.generation && forwarder.is_near == is_near;
         if forwarder.wave.open > 0 {
             return is_same && !is_alone && forwarder.wave.has_room();
+        }
+        if !is_alone && !forwarder.is_flooding && self.clients[forwarder.client.index].backlog.bytes() > PROXY_WINDOW {
+            return false;
         }
         if !is_same {
             (forwarder.generation, forwarder.is_near) = (self.proxy.generation, is_near);

@@ -15,6 +15,9 @@ use crate::slot::Slot;
 use std::ops::Range;
 use std::sync::Arc;
 
+/// Calls that a wave may always have.
+const MIN_CALLS: usize = 16;
+
 /// The state of one proxied client.
 pub(super) struct Forwarder {
     pub client: ClientRef,
@@ -30,6 +33,8 @@ pub(super) struct Forwarder {
     pub watch: Option<(Slot, Option<LinkId>)>,
     /// Its links for push messages.
     pub listeners: Vec<LinkId>,
+    /// Whether its input buffer is full. It may be unable to read before it has sent everything, so backpressure would deadlock.
+    pub is_flooding: bool,
 }
 
 /// A client's calls since it last had none in flight.
@@ -47,6 +52,9 @@ pub(super) struct Wave {
     /// The time (ms) of its start or first rejection. `tries` counts retries.
     pub since: u64,
     pub tries: Option<u32>,
+    pub reply_bytes: usize,
+    /// How many calls fill [`limits::PROXY_WINDOW`], judging by the previous wave. It at most doubles from one to the next.
+    window: usize,
 }
 
 /// One or more commands for one node, of which the last reply counts.
@@ -111,7 +119,7 @@ impl Wave {
     /// Returns whether another call may join.
     #[inline]
     pub fn has_room(&self) -> bool {
-        self.tries.is_none() && self.calls.len() < limits::MAX_OWED_REPLIES && self.text.len() < limits::PAUSE_INPUT
+        self.tries.is_none() && self.calls.len() < self.window.max(MIN_CALLS) && self.text.len() < limits::PAUSE_INPUT
     }
 
     pub fn is_blocked(&self) -> bool {
@@ -128,6 +136,11 @@ impl Wave {
     /// Begins the next wave.
     pub fn clear(&mut self) {
         const KEPT_CALLS: usize = 128;
+        if let Some(calls) =
+            (limits::PROXY_WINDOW * self.calls.len()).checked_div(std::mem::take(&mut self.reply_bytes))
+        {
+            self.window = calls.min(self.window.max(2 * self.calls.len())).min(limits::MAX_OWED_REPLIES);
+        }
         self.first += self.calls.len() as u64;
         self.calls.clear();
         self.calls.shrink_to(KEPT_CALLS);

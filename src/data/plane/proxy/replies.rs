@@ -142,10 +142,9 @@ impl Plane {
     /// Runs `work` on a live client's calls, then retries or resumes as needed.
     #[inline(always)]
     fn settle_calls(&mut self, client: ClientRef, bump: &Bump, work: impl FnOnce(&mut Plane, &mut Forwarder)) {
-        if self.clients.get(client).is_none() {
-            return;
-        }
+        let Some(input) = self.clients.get(client).map(|client| client.input.len()) else { return };
         let is_done = self.with_forwarder(client.index, |plane, forwarder| {
+            forwarder.is_flooding = input > limits::PAUSE_INPUT / 2;
             work(plane, forwarder);
             plane.retry_if_due(forwarder, false);
             forwarder.wave.open == 0
@@ -155,11 +154,19 @@ impl Plane {
         }
     }
 
+    /// Resumes a proxied client that was waiting for its output to drain.
+    pub fn output_sent(&mut self, client: ClientRef, bump: &Bump) {
+        if self.proxy.forwarder(client.index).is_some() {
+            self.settle_calls(client, bump, |_, _| {});
+        }
+    }
+
     /// Completes a call with `reply`.
     #[inline]
     pub(super) fn end_call(&mut self, forwarder: &mut Forwarder, place: usize, reply: &[u8]) {
         let wave = &mut forwarder.wave;
         wave.calls[place].state = State::Done;
+        wave.reply_bytes += reply.len();
         (wave.sent, wave.open) = (wave.sent - 1, wave.open - 1);
         match wave.calls[place].sink {
             Sink::Client(number) => self.deliver(forwarder.client, number, reply),
