@@ -46,7 +46,7 @@ def make_parser(description: str | None) -> argparse.ArgumentParser:
     """Returns the options that all contests have."""
     end_on_sigterm()
     parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=5, help="turns that each setup gets (5)")
+    parser.add_argument("--rounds", type=int, default=5, help="turns that each setup gets (%(default)s)")
     parser.add_argument("--out", type=Path, default=RESULTS, help="folder for the raw result")
     return parser
 

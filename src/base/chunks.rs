@@ -1,5 +1,7 @@
 //! A vector in chunks: growing adds one and moves nothing, whatever the size, and leaves no more than a chunk unused.
 
+use super::heap::Relocator;
+
 /// Elements of a chunk.
 pub const CHUNK: usize = 1024;
 
@@ -70,6 +72,14 @@ impl<T> Chunks<T> {
     pub fn swap_remove(&mut self, index: usize) -> Option<T> {
         let last = self.pop()?;
         if index == self.len() { Some(last) } else { Some(std::mem::replace(&mut self[index], last)) }
+    }
+
+    /// Relocates one chunk, if it exists, and the list of chunks.
+    pub fn defrag_chunk(&mut self, number: usize, relocator: &mut Relocator) {
+        if let Some(chunk) = self.chunks.get_mut(number) {
+            relocator.vec(chunk);
+            relocator.vec(&mut self.chunks);
+        }
     }
 
     /// Bytes of the chunks.

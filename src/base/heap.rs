@@ -1,27 +1,37 @@
-//! The memory of all that lies outside of the stores' arenas: jemalloc's, as Redis's own.
+//! The heap: all memory outside the stores' arenas. The allocator is jemalloc, as in Redis.
 //!
-//! The C library's allocator puts off work and then does all of it in one call: after a million elements were freed, some
-//! client's command waited for milliseconds. Its pieces also get scattered, so that scripts took a third more CPU on a
-//! node that had held large collections. With jemalloc no step of `benches/steps.rs` takes longer than the store's own
-//! work.
-//!
-//! Each thread has pieces at hand and takes more from an arena that is its own as long as there are no more threads
-//! than four for each CPU. Under miri and the fuzzers the allocator is theirs, which finds misuse.
+//! glibc's allocator defers work and then does it in one call, which stalled a core for milliseconds after a million frees.
+//! jemalloc gives each thread a cache, and its own arena as long as there are at most four threads per CPU.
 
-#[cfg(not(any(miri, fuzzing)))]
-#[global_allocator]
-static JEMALLOC: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+#[cfg_attr(any(miri, fuzzing), path = "heap/system.rs")]
+mod allocator;
+mod relocator;
 
-/// Has a thread of the allocator's give memory back to the system that has been free for ten seconds, or no longer. Without it
-/// whoever next frees something does that, and an idle node keeps what it has. The thread gets the CPUs of the caller's.
-#[cfg_attr(any(miri, fuzzing), allow(unused_variables))]
-pub fn give_back_in_background(on: bool) {
-    #[cfg(not(any(miri, fuzzing)))]
-    if let Err(error) = tikv_jemalloc_ctl::max_background_threads::write(1)
-        .and_then(|()| tikv_jemalloc_ctl::background_thread::write(on))
-    {
-        log::warn!("Memory is given back in the midst of other work: {error}");
-    }
+pub use allocator::{give_back_in_background, init, purge, stats};
+pub use relocator::{Defrag, Relocator};
+
+/// The state of the heap, for all threads together.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct HeapStats {
+    /// Bytes of the slabs that would become empty if allocations were packed densely.
+    pub fragmented: u64,
+    /// Bytes of free pages that are still resident.
+    pub dirty: u64,
+}
+
+/// Returns the bytes that the allocator takes for an `Arc` of `size` bytes.
+pub const fn rounded_arc(size: usize) -> usize {
+    rounded(2 * size_of::<usize>() + size)
+}
+
+/// Returns the bytes that the allocator takes for a shared string.
+pub fn shared_bytes(string: &std::sync::Arc<Vec<u8>>) -> usize {
+    rounded_arc(size_of::<Vec<u8>>()) + touched(string.capacity())
+}
+
+/// Works like [`rounded`], but leaves out the end of a very large allocation, which is never written and so not resident.
+pub const fn touched(size: usize) -> usize {
+    if size > 1 << 20 { size } else { rounded(size) }
 }
 
 /// The bytes that the allocator takes for `size`, 0 for none: multiples of 16 up to 128, above four sizes for each power

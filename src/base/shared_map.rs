@@ -1,6 +1,7 @@
 //! A copy-on-write ordered map: a [`SharedVec`] that is sorted by key.
 
 use super::shared_vec::SharedVec;
+use crate::base::heap::{Defrag, Relocator};
 use std::borrow::Borrow;
 use std::ops::{Bound, RangeBounds};
 
@@ -113,6 +114,15 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
         let is_before = |entry: &(K, V)| entry.0.borrow() <= key;
         // Streams mostly access their last entry.
         if self.last().is_none_or(is_before) { self.len() } else { self.0.partition_point(is_before) }
+    }
+}
+
+impl<K, V: Defrag> Defrag for SharedMap<K, V> {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        if let Some((_, value)) = self.0.defrag_path(part, relocator) {
+            value.defrag(0, relocator);
+        }
+        part + 1 < self.0.len()
     }
 }
 

@@ -3,6 +3,7 @@
 //! It is a B-tree whose nodes count their elements and are shared between clones. Invariants: all leaves have the same depth,
 //! only the root can be empty, and no node has more than `FANOUT` entries.
 
+use super::heap::Relocator;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -94,6 +95,23 @@ impl<T> SharedVec<T> {
             Node::Branch(children) => {
                 let child = children[1..].partition_point(|child| child.get(0).is_some_and(&is_before));
                 children[..child].iter().map(SharedVec::len).sum::<usize>() + children[child].partition_point(is_before)
+            }
+        }
+    }
+
+    /// Relocates the nodes that start at `index`. Returns that element, unless a clone shares it.
+    pub fn defrag_path(&mut self, index: usize, relocator: &mut Relocator) -> Option<&mut T> {
+        if index == 0 {
+            match relocator.arc(&mut self.node)? {
+                Node::Leaf(items) => relocator.vec(items),
+                Node::Branch(children) => relocator.vec(children),
+            }
+        }
+        match Arc::get_mut(&mut self.node)? {
+            Node::Leaf(items) => items.get_mut(index),
+            Node::Branch(children) => {
+                let (child, inside) = locate(children, self.len, index);
+                children[child].defrag_path(inside, relocator)
             }
         }
     }

@@ -29,6 +29,10 @@ pub enum EvictionPolicy {
     VolatileRandom,
     /// Keys with a deadline, the soonest to die.
     VolatileTtl,
+    /// Any key, least recently modified.
+    AllKeysLrm,
+    /// Keys with a TTL, least recently modified.
+    VolatileLrm,
 }
 
 /// `client-output-buffer-limit` of one client class; 0 means no limit.
@@ -110,6 +114,8 @@ pub struct Settings {
     pub output_limit_replica: OutputLimit,
     /// Bytes of memory for data, all cores together; 0: no limit.
     pub maxmemory: u64,
+    /// When and how fast memory is defragmented.
+    pub defrag: DefragSettings,
     /// How victims are chosen.
     pub maxmemory_policy: EvictionPolicy,
     /// How many keys are looked at for each victim.
@@ -255,6 +261,21 @@ pub struct LargeCommands {
     pub max_len: usize,
 }
 
+/// `activedefrag` and the `active-defrag-*` directives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DefragSettings {
+    /// `activedefrag`.
+    pub enabled: bool,
+    /// Fragmented bytes that are tolerated.
+    pub ignore_bytes: u64,
+    /// The fragmentation percentages for the lowest and the highest effort.
+    pub thresholds: [u64; 2],
+    /// Those efforts, as CPU percentages.
+    pub efforts: [u64; 2],
+    /// The longest step.
+    pub step_us: u64,
+}
+
 /// The directives of the proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProxySettings {
@@ -289,6 +310,13 @@ impl Default for Settings {
             output_limit_pubsub: OutputLimit { hard: 32 * MIB, soft: 8 * MIB, soft_seconds: 60 },
             output_limit_replica: OutputLimit { hard: 256 * MIB, soft: 64 * MIB, soft_seconds: 60 },
             maxmemory: 0,
+            defrag: DefragSettings {
+                enabled: true,
+                ignore_bytes: MIB,
+                thresholds: [10, 100],
+                efforts: [1, 25],
+                step_us: 500,
+            },
             maxmemory_policy: EvictionPolicy::NoEviction,
             maxmemory_samples: 5,
             maxmemory_eviction_tenacity: 10,

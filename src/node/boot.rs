@@ -49,6 +49,7 @@ use std::sync::{Arc, mpsc};
 /// Names the resource that is unavailable, with a remedy if there is one.
 pub fn run(config: Config) -> Result<(), StartError> {
     let title = Title::claim();
+    heap::init();
     std::env::set_current_dir(config.dir())?;
     greeting::tell_starter(&config);
     service::go_to_background(&config)?;
@@ -85,7 +86,7 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
     let log = Directory::open(controller::log_names(&config))?;
 
     let options = plane_options(&config, owners.clone(), hasher, &mut random);
-    let signals = signals()?;
+    let (signals, heap) = (signals()?, options.common.heap.clone());
     let (bus_cpu, (threads, started)) = (pinning.bus, mpsc::channel());
     let (group_commit, may_fall_back) = (Arc::default(), config.choice("io-backend") == "auto");
     let template = CoreTemplate {
@@ -113,8 +114,9 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
     let gives_back = config.flag("jemalloc-bg-thread");
     bus_cpu.into_iter().for_each(pin_bus_core);
     http.serve()?;
+    super::memory_monitor::start(heap.clone())?;
     let resources =
-        Resources { cluster, registry, hasher, random, waker, aof_writer, resolver, http, identity, resizer };
+        Resources { heap, cluster, registry, hasher, random, waker, aof_writer, resolver, http, identity, resizer };
     title.show(&config);
     let controller = Controller::new(config, users, resources, listeners, owners, drain, title);
     let resources = driver::BusResources {
@@ -219,8 +221,6 @@ fn control_plane(
 fn facts(config: &Config, random: &mut Xoshiro256PlusPlus) -> NodeFacts {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let kernel = |name: &str| read(&format!("/proc/sys/kernel/{name}")).trim().to_owned();
-    let memory = read("/proc/meminfo");
-    let kilobytes = memory.split_whitespace().nth(1).and_then(|number| number.parse::<u64>().ok()).unwrap_or(0);
     NodeFacts {
         run_id: (0..5).map(|_| format!("{:08x}", random.next_u64() as u32)).collect(),
         os: format!("{} {} {}", kernel("ostype"), kernel("osrelease"), std::env::consts::ARCH),
@@ -228,7 +228,7 @@ fn facts(config: &Config, random: &mut Xoshiro256PlusPlus) -> NodeFacts {
         config_file: config.file().map(|path| path.display().to_string()).unwrap_or_default(),
         pid: std::process::id(),
         started: clock::unix_us() / 1000,
-        total_memory: kilobytes * 1024,
+        total_memory: super::config::memory::physical_memory(),
     }
 }
 

@@ -18,7 +18,7 @@ pub fn log(config: &Config, users: &Users, cores: usize, cpus: usize) {
     );
     config.warnings().iter().for_each(|warning| log::warn!("{warning}"));
     log::info!("{}", node_state(config, users));
-    if let Some(warning) = unread_log(config) {
+    for warning in unread_log(config).into_iter().chain(config.memory_warning()) {
         log::warn!("{warning}");
     }
     if cores > cpus {

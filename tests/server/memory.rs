@@ -1,5 +1,7 @@
 //! Memory has a bound, and keys with a deadline go at it.
 
+mod resident;
+
 use crate::common::{Node, eventually};
 
 const MIB: u64 = 1024 * 1024;
@@ -47,7 +49,7 @@ fn a_core_whose_memory_another_has_taken_gets_its_part_back() {
     }
     let mut kept = |tag| (0..5000).filter(|i| client.run(&format!("EXISTS {tag}:{i}")) == ":1\r\n").count();
     let (first, second) = (kept(first), kept(second));
-    assert!(second > 1000 && first > 500, "{first} and {second} keys");
+    assert!(second > 1000 && second > first, "{first} and {second} keys");
     assert!(info(&node, "used_memory") < 33 * MIB);
 }
 
@@ -61,6 +63,8 @@ fn every_policy_keeps_the_node_within_its_limit() {
         "volatile-lfu",
         "volatile-random",
         "volatile-ttl",
+        "allkeys-lrm",
+        "volatile-lrm",
     ] {
         let node = Node::start(&["--data-cores", "3", "--maxmemory", "20mb", "--maxmemory-policy", policy]);
         let mut client = node.connect();
@@ -149,4 +153,48 @@ fn hashes_with_the_same_fields_take_little_and_answer_and_load_as_in_redis() {
     let [own, other] = [client, reference]
         .map(|mut client| (0..200).map(|key| client.run(&format!("MEMORY USAGE {key}")).int()).sum::<i64>());
     assert!(own * 10 < other * 6, "{own} and {other} bytes");
+}
+
+#[test]
+fn a_lowered_limit_is_reached_without_writes() {
+    let node =
+        Node::start(&["--data-cores", "3", "--maxmemory-policy", "allkeys-lru", "--enable-debug-command", "yes"]);
+    assert_eq!(node.connect().run("DEBUG POPULATE 30000 key 1000"), "+OK\r\n");
+    assert_eq!(node.connect().run("CONFIG SET maxmemory 10mb"), "+OK\r\n");
+    eventually("the limit is reached", || info(&node, "used_memory_dataset") <= 10 * MIB);
+    assert!(info(&node, "used_memory_dataset") > 9 * MIB);
+}
+
+#[test]
+fn rare_short_ttls_expire_among_many_long_ones() {
+    let node = Node::start(&[]);
+    let fill = "for i = 1, 20000 do local ttl = i % 1000 == 0 and 50 or 9000000 \
+        redis.call('set', i, 1, 'px', ttl) redis.call('hsetex', -i, 'px', ttl, 'fields', 1, 'f', 1) end";
+    node.connect().call(&["EVAL", fill, "0"]);
+    eventually("they expire", || node.connect().run("DBSIZE").int() == 39_960);
+}
+
+#[test]
+fn lrm_counts_writes_but_not_reads() {
+    let node = Node::start(&["--maxmemory-policy", "allkeys-lrm"]);
+    let mut client = node.connect();
+    client.run("SADD key a");
+    eventually("it ages while it is read", || {
+        client.run("SCARD key").int() + client.run("OBJECT IDLETIME key").int() > 2
+    });
+    client.run("SADD key b");
+    assert!(client.run("OBJECT IDLETIME key").int() <= 1);
+}
+
+#[test]
+fn maxmemory_takes_a_percentage_and_reports_bytes() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let node = Node::start_with_file(file.path().to_str().unwrap(), &["--maxmemory", "75%"]);
+    let available = Some(info(&node, "cgroup_memory_limit")).filter(|limit| *limit > 0);
+    let bytes = available.unwrap_or(info(&node, "total_system_memory")) / 100 * 75;
+    assert_eq!(info(&node, "maxmemory"), bytes);
+    assert_eq!(node.connect().run("CONFIG GET maxmemory").strings()[1], bytes.to_string());
+    assert!(node.connect().run("CONFIG SET maxmemory 101%").contains("less or equal to 100"));
+    assert_eq!(node.connect().run("CONFIG REWRITE"), "+OK\r\n");
+    assert!(std::fs::read_to_string(file.path()).unwrap().contains("maxmemory 75%"));
 }

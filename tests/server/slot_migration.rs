@@ -270,7 +270,7 @@ fn flushing_the_target_ends_the_move() {
 fn receive(listener: &TcpListener) -> Client {
     let mut client = Client::over(listener.accept().expect("the source").0);
     await_words(&mut client, &["ESTABLISH"]);
-    client.send(b"+OK\r\n");
+    client.send(b"-NOPERM INFO\r\n+OK\r\n");
     await_words(&mut client, &["SNAPSHOT-EOF"]);
     say(&mut client, "REQUEST-PAUSE");
     await_words(&mut client, &["PAUSED"]);

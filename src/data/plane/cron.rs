@@ -139,15 +139,15 @@ impl Plane {
         self.check_clients();
         self.cron.more_to_expire = true;
         self.cron.more_to_free = true;
-        self.memory.evictor.forget_denial();
+        self.with_evictor(|evictor, memory| evictor.tick(memory));
         self.evict_soon();
         self.idle_work()
     }
 
-    /// Returns whether a snapshot, incremental expiry or lazy freeing is in progress.
+    /// Returns whether a snapshot, expiry, defragmentation or lazy freeing is in progress.
     #[inline]
     pub fn has_long_work(&self) -> bool {
-        self.cron.has_more() || self.wants_parts()
+        self.cron.has_more() || self.wants_parts() || self.memory.defragmenter.wants_time()
     }
 
     /// Runs one step of background work. Returns whether more remains.
@@ -174,8 +174,9 @@ impl Plane {
     /// Runs one maintenance step on this core's store, which must be present. Returns whether more remains.
     fn maintain_store(&mut self) -> bool {
         self.make_part();
+        let is_defragmenting = !self.cron.paused && self.defragment();
         if !self.cron.has_more() && !self.memory.evictor.is_due() {
-            return self.wants_parts();
+            return is_defragmenting || self.wants_parts();
         }
         let started = (self.options.clock)();
         let now = self.now.unix_ms;
@@ -199,7 +200,7 @@ impl Plane {
         }
         let took = (self.options.clock)().saturating_sub(started);
         self.stats.counters.longest_cron_ns = self.stats.counters.longest_cron_ns.max(took);
-        self.cron.has_more() || self.memory.evictor.is_due() || self.wants_parts()
+        is_defragmenting || self.cron.has_more() || self.memory.evictor.is_due() || self.wants_parts()
     }
 
     /// Publishes keyspace events for expired and evicted keys.

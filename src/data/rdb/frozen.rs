@@ -5,18 +5,23 @@
 //! changes a piece that is still shared copies it first, a few hundred elements at most (but all of a string).
 //! Nothing of it is ever walked twice, and one step writes no more than its budget and one element.
 
+use super::commands::{Batch, StreamCursor, command};
 use super::encode::{put_length, put_string, work_of};
 use super::stream::StreamWriter;
 use super::write::{self, Style};
 use crate::base::limits;
 use crate::data::types::dict::{Bytes, Dict};
 use crate::data::types::hash::{Form, expiring::Expiring};
-use crate::data::types::list::List;
+use crate::data::types::list::{End, List};
 use crate::data::types::set::Set;
 use crate::data::types::stream::Stream;
 use crate::data::types::value::Value;
 use crate::data::types::zset::StoredElements;
+use std::ops::ControlFlow;
 use std::sync::Arc;
+
+/// The most bytes of a string in one command.
+const STRING_CHUNK: usize = 2 * limits::WRITTEN_AT_ONCE;
 
 /// See the module's header.
 pub struct Frozen {
@@ -34,11 +39,43 @@ enum Content {
     Expiring(Box<Expiring>),
     /// From the highest number to the lowest.
     Zset(StoredElements),
-    Stream(Box<Stream>, Box<StreamWriter>),
+    Stream(Box<Stream>, Box<(StreamWriter, StreamCursor)>),
 }
 
 fn dict_of(hash: &Expiring) -> Option<&Dict<Bytes>> {
     if let Form::Dict(dict) = hash.plain().form() { Some(dict) } else { None }
+}
+
+impl Content {
+    /// Adds the elements of a collection's piece, if it exists.
+    fn push_piece(&self, number: usize, batch: &mut Batch<'_>) -> Option<()> {
+        match self {
+            Content::List(list) => {
+                let _ = list.node(number)?.each(End::Head, 0, &mut |element| {
+                    batch.push_element(element.text(&mut itoa::Buffer::new()));
+                    ControlFlow::Continue(())
+                });
+            }
+            Content::Set(dict) if number < dict.pieces() => {
+                dict.piece(number).for_each(|(member, ())| batch.push_member(member))
+            }
+            Content::Hash(dict) if number < dict.pieces() => {
+                dict.piece(number).for_each(|(field, value)| batch.push_field(field, value, None));
+            }
+            Content::Expiring(hash) => {
+                let dict = dict_of(hash).filter(|dict| number < dict.pieces())?;
+                dict.piece(number).for_each(|(field, value)| batch.push_field(field, value, Some(hash)));
+            }
+            Content::Zset(elements) if number < elements.len() => {
+                let element = elements.get(number as u32);
+                batch.push_scored(element.member(), element.score);
+            }
+            Content::Set(_) | Content::Hash(_) | Content::Zset(_) | Content::String(_) | Content::Stream(..) => {
+                return None;
+            }
+        }
+        Some(())
+    }
 }
 
 impl Frozen {
@@ -84,6 +121,35 @@ impl Frozen {
             }
         }
         (work, false)
+    }
+
+    /// Writes about `budget` more bytes of whole commands that recreate the value at `key`. Returns whether it is complete.
+    pub fn write_commands(&mut self, out: &mut Vec<u8>, key: &[u8], budget: usize) -> bool {
+        let end = out.len().saturating_add(budget);
+        match &mut self.content {
+            Content::Stream(stream, writer) => writer.1.write(out, key, stream, end).is_continue(),
+            Content::String(bytes) if bytes.len() <= STRING_CHUNK => {
+                command(out, &[b"SET", key, bytes]);
+                true
+            }
+            Content::String(bytes) => {
+                // Backwards, so that the receiver allocates the string once.
+                let left = &bytes[..bytes.len() - self.written];
+                let start = left.len().saturating_sub(STRING_CHUNK);
+                command(out, &[b"SETRANGE", key, start.to_string().as_bytes(), &left[start..]]);
+                self.written += left.len() - start;
+                start == 0
+            }
+            content => {
+                let (mut batch, mut is_complete) = (Batch::new(out, key), false);
+                while !is_complete && batch.end() < end {
+                    is_complete = content.push_piece(self.written, &mut batch).is_none();
+                    self.written += 1;
+                }
+                batch.flush();
+                is_complete
+            }
+        }
     }
 
     /// Writes what comes before its pieces: how many there are.
@@ -146,7 +212,7 @@ impl Frozen {
                 });
                 element.is_some()
             }
-            Content::Stream(stream, writer) => writer.piece(out, stream, &mut put),
+            Content::Stream(stream, writer) => writer.0.piece(out, stream, &mut put),
         };
         (work, more)
     }

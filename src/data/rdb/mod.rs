@@ -14,6 +14,7 @@
 //! its size.
 
 pub mod check;
+pub mod commands;
 pub mod dump;
 mod encode;
 pub mod frozen;

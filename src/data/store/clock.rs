@@ -16,6 +16,8 @@ pub enum Uses {
     /// It tells the last one (LRU).
     #[default]
     Last,
+    /// It records the last write (LRM).
+    LastWrite,
     /// It counts them (LFU).
     Counted,
     /// Nothing for now, on account of CLIENT NO-TOUCH; else as [`Uses::Last`].
@@ -56,7 +58,7 @@ impl AccessClock {
     pub fn used(&self, clock: u32, now: u64, random: &mut Random) -> u32 {
         let now = self.time(now);
         match self.uses {
-            Uses::Last => seconds(now),
+            Uses::Last | Uses::LastWrite => seconds(now),
             Uses::Counted => self.counted(clock, now, random),
             Uses::LastPaused | Uses::CountedPaused => clock,
         }
@@ -71,6 +73,7 @@ impl AccessClock {
     /// Has uses leave the clocks as they are, or not any more.
     pub fn pause(&mut self, paused: bool) {
         self.uses = match (self.is_lfu(), paused) {
+            _ if self.uses == Uses::LastWrite => Uses::LastWrite,
             (false, false) => Uses::Last,
             (true, false) => Uses::Counted,
             (false, true) => Uses::LastPaused,

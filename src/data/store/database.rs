@@ -3,6 +3,7 @@
 //! Costs nothing until its first write. Keeps count of its keys by groups of slots, so that empty slots are skipped
 //! and a random key is found without asking each table.
 
+use super::expiry_index::ExpiryIndex;
 use super::fields::Names;
 use super::table::{FULL, PLACES, Place, SlotTable};
 use crate::base::chunks::Chunks;
@@ -25,7 +26,7 @@ pub struct Database {
     /// Keys in each group of slots.
     groups: Vec<u32>,
     /// Handles of the entries with deadlines; each entry knows its position here.
-    pub volatile: Chunks<u32>,
+    pub volatile: ExpiryIndex,
     /// Keys of which fields may have deadlines.
     pub expiring: Option<Box<Names>>,
     len: usize,
@@ -49,6 +50,12 @@ impl Database {
     pub fn table(&self, slot: usize, hash: u64) -> Option<&SlotTable> {
         let table = self.tables.get(slot)?;
         if table.lines() == 0 { self.part(table, hash) } else { Some(table) }
+    }
+
+    /// Returns that table for modification.
+    pub fn table_mut(&mut self, slot: usize, hash: u64) -> Option<&mut SlotTable> {
+        let table = self.tables.get_mut(slot)?;
+        Some(table.parts().map_or(table, |number| self.divided.get_mut(number).part_mut(hash)))
     }
 
     #[cold]
@@ -189,7 +196,7 @@ impl Database {
         while let Some(parts) = divided.pop() {
             tables.extend(parts.into_tables());
         }
-        (tables, self.volatile)
+        (tables, self.volatile.into_handles())
     }
 
     /// The first slot from `slot` on that has keys.

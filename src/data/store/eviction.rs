@@ -1,50 +1,111 @@
-//! Eviction: choosing keys to delete when memory is full, by sampling, as in Redis's `evict.c`.
+//! Chooses keys to evict by sampling, as Redis does. A pool keeps the coldest keys of recent samples.
 //!
-//! A pool keeps the best candidates of the last samples, so that a few samples a victim come close to looking at all.
+//! A [`Rank`] compares the victims of different stores, so that several cores evict what one would.
 
-use super::entry::{self, Header};
-use super::lookup::key_at;
 use super::table::PLACES;
 use super::{Handle, Store};
 use crate::base::ids::Db;
 use crate::contract::settings::EvictionPolicy;
-use crate::slot::Slot;
 
 /// Candidates that are kept. Source: Redis's `EVPOOL_SIZE`.
 const POOL: usize = 16;
 
-/// The best candidates so far, the best one last.
+/// The turnover of evicting as many keys as the store has.
+const FULL_TURNOVER: u64 = 1 << 32;
+
+/// How cold a store's victims are. The lowest rank is evicted first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Rank {
+    /// By policy: the time of the last access, the expiry time, the LFU counter, or 0 for random eviction.
+    pub warmth: u64,
+    /// The fraction of its keys that the store has evicted. Among equally cold keys, all stores lose the same fraction.
+    pub turnover: u64,
+}
+
+impl Rank {
+    /// Returns whether this rank is lower by more than sampling noise. Under uniform load it is not, and cores evict locally.
+    pub fn is_clearly_below(self, other: Rank, policy: EvictionPolicy, now: u64) -> bool {
+        let is_lfu = matches!(policy, EvictionPolicy::AllKeysLfu | EvictionPolicy::VolatileLfu);
+        let noise = if is_lfu { 0 } else { now.abs_diff(self.warmth.min(other.warmth)) / 8 };
+        if self.warmth.abs_diff(other.warmth) > noise {
+            self.warmth < other.warmth
+        } else {
+            other.turnover.saturating_sub(self.turnover) > FULL_TURNOVER / 64
+        }
+    }
+}
+
+/// The key that a store would evict next. Valid until the store changes.
+pub struct Victim {
+    /// How cold it is.
+    pub rank: Rank,
+    db: Db,
+    handle: u32,
+}
+
+/// The coldest keys so far, the coldest last.
 #[derive(Default)]
 pub struct Pool {
     policy: EvictionPolicy,
     candidates: Vec<Candidate>,
     /// The database that the next random victim comes from.
     next: Db,
+    turnover: u64,
 }
 
+/// A key that may have been deleted, moved or used since it was sampled.
+#[derive(Clone, Copy, PartialEq)]
 struct Candidate {
-    /// The higher, the better a victim.
-    score: u64,
+    warmth: u64,
     db: Db,
-    key: Box<[u8]>,
+    slot: usize,
+    hash: u64,
 }
 
 impl Store {
-    /// Deletes one key, chosen by `policy` of `samples` in each database; false: there is nothing that it may delete.
+    /// Deletes one key, chosen by `policy` from `samples` in each database. Returns false if none is eligible.
     pub fn evict_one(&mut self, policy: EvictionPolicy, samples: usize, now: u64) -> bool {
+        self.next_victim(policy, samples, now).map(|victim| self.evict(victim)).is_some()
+    }
+
+    /// Chooses that key without deleting it.
+    pub fn next_victim(&mut self, policy: EvictionPolicy, samples: usize, now: u64) -> Option<Victim> {
         use EvictionPolicy::*;
-        let victim = match policy {
-            _ if self.policy.forbid_eviction => None,
-            NoEviction => None,
-            AllKeysRandom | VolatileRandom => self.random_victim(policy == VolatileRandom),
-            AllKeysLru | AllKeysLfu | VolatileLru | VolatileLfu | VolatileTtl => {
-                self.sampled_victim(policy, samples.max(1), now)
-            }
+        if std::mem::replace(&mut self.pool.policy, policy) != policy {
+            self.pool.candidates.clear();
+        }
+        let (db, handle) = match policy {
+            _ if self.policy.forbid_eviction => return None,
+            NoEviction => return None,
+            AllKeysRandom | VolatileRandom => self.random_victim(policy == VolatileRandom)?,
+            _ => self.sampled_victim(samples.max(1), now)?,
         };
-        let Some((db, handle)) = victim else { return false };
-        let evicted = self.remove_entry(db, handle, true);
-        self.stats.evicted += u64::from(evicted);
-        evicted
+        let warmth = self.pool.candidates.last().map_or(0, |candidate| candidate.warmth);
+        Some(Victim { rank: Rank { warmth, turnover: self.pool.turnover }, db, handle })
+    }
+
+    /// Deletes the victim that was just chosen.
+    pub fn evict(&mut self, Victim { db, handle, .. }: Victim) {
+        let is_volatile = needs_deadline(self.pool.policy);
+        let eligible =
+            self.databases.iter().map(|database| if is_volatile { database.volatile.len() } else { database.len() });
+        self.pool.turnover = self.pool.turnover.saturating_add(FULL_TURNOVER / eligible.sum::<usize>().max(16) as u64);
+        self.pool.candidates.pop();
+        let was_deleted = self.remove_entry(db, handle, true);
+        debug_assert!(was_deleted);
+        self.stats.evicted += 1;
+    }
+
+    /// Returns the rank of a typical victim. An empty pool ranks lowest, so that the store is asked and takes samples.
+    pub fn eviction_rank(&self, policy: EvictionPolicy) -> Option<Rank> {
+        let Pool { candidates, turnover, .. } = &self.pool;
+        let median = candidates.get(candidates.len() / 2).filter(|_| self.pool.policy == policy);
+        self.has_victims(policy).then(|| Rank { warmth: median.map_or(0, |it| it.warmth), turnover: *turnover })
+    }
+
+    /// Limits how many evictions this store owes to one that has evicted more, for example while this one was empty.
+    pub fn limit_eviction_debt(&mut self, other: Rank) {
+        self.pool.turnover = self.pool.turnover.max(other.turnover.saturating_sub(FULL_TURNOVER / 8));
     }
 
     /// Returns whether there is, about, a key that this policy may delete.
@@ -69,49 +130,43 @@ impl Store {
         None
     }
 
-    fn sampled_victim(&mut self, policy: EvictionPolicy, samples: usize, now: u64) -> Option<(Db, u32)> {
-        if self.pool.policy != policy {
-            self.pool = Pool { policy, candidates: Vec::with_capacity(POOL + 1), next: self.pool.next };
-        }
-        // What the pool holds may be gone by now; then it fills again, a few times until there are no keys.
-        for _ in 0..POOL {
-            let mut found = false;
-            for db in Db::all(self.databases.len()) {
-                found |= self.sample(db, policy, samples, now);
-            }
-            if !found {
-                return None;
-            }
-            while let Some(candidate) = self.pool.candidates.pop() {
-                let (slot, hash) = (Slot::of_key(&candidate.key).index(), self.hasher.hash(&candidate.key));
-                if let Some((_, handle)) = self.locate_bytes(candidate.db, slot, hash, &candidate.key)
-                    && (!needs_deadline(policy) || self.deadline(Handle(handle)).is_some())
-                {
-                    return Some((candidate.db, handle));
+    /// Returns the pool's last candidate, after sampling and after dropping those that are out of date.
+    fn sampled_victim(&mut self, samples: usize, now: u64) -> Option<(Db, u32)> {
+        // If all were out of date, the second round has fresh ones.
+        for _ in 0..2 {
+            Db::all(self.databases.len()).for_each(|db| self.sample(db, samples, now));
+            while let Some(&Candidate { warmth, db, slot, hash }) = self.pool.candidates.last() {
+                let table = self.databases[db.index()].table(slot, hash).filter(|_| !self.is_hidden(slot));
+                let is_as_cold = |handle| self.warmth(handle, now).is_some_and(|current| current <= warmth);
+                if let Some((_, handle)) = table.and_then(|table| table.find(self.arena.memory(), hash, is_as_cold)) {
+                    return Some((db, handle));
                 }
+                self.pool.candidates.pop();
             }
         }
         None
     }
 
-    /// Puts some keys of a database into the pool; false: it has none.
-    fn sample(&mut self, db: Db, policy: EvictionPolicy, samples: usize, now: u64) -> bool {
-        let mut drawn = false;
-        for _ in 0..samples {
-            let Some(handle) = self.draw(db, needs_deadline(policy)) else { break };
-            drawn = true;
-            let clock = Header::read(self.arena.memory(), handle).clock();
-            let score = match policy {
-                EvictionPolicy::VolatileTtl => u64::MAX - entry::deadline(self.arena.memory(), handle),
-                EvictionPolicy::AllKeysLfu | EvictionPolicy::VolatileLfu => {
-                    255 - u64::from(self.clock.frequency(clock, now))
-                }
-                _ => self.clock.idle_seconds(clock, now),
-            };
-            let key = key_at(self.arena.memory(), &self.long_keys, handle);
-            self.pool.offer(score, db, key);
+    /// Offers random keys of a database to the pool.
+    fn sample(&mut self, db: Db, samples: usize, now: u64) {
+        for _ in 0..if self.databases[db.index()].len() == 0 { 0 } else { samples } {
+            let Some(handle) = self.draw(db, needs_deadline(self.pool.policy)) else { break };
+            if let Some(warmth) = self.warmth(handle, now).filter(|warmth| self.pool.accepts(*warmth)) {
+                let key = self.hasher.key(self.key_of(Handle(handle)));
+                self.pool.insert(Candidate { warmth, db, slot: key.slot.index(), hash: key.hash });
+            }
         }
-        drawn
+    }
+
+    /// Returns [`Rank::warmth`] of an entry that the pool's policy may evict.
+    fn warmth(&self, handle: u32, now: u64) -> Option<u64> {
+        let handle = Handle(handle);
+        match self.pool.policy {
+            policy if needs_deadline(policy) && self.deadline(handle).is_none() => None,
+            EvictionPolicy::VolatileTtl => self.deadline(handle),
+            EvictionPolicy::AllKeysLfu | EvictionPolicy::VolatileLfu => Some(self.frequency(handle, now).into()),
+            _ => Some((now / 1000).saturating_sub(self.idle_seconds(handle, now)) * 1000),
+        }
     }
 
     /// A random entry that is in a table.
@@ -122,23 +177,21 @@ impl Store {
         // Entries of flushed slots may still be listed: try some others.
         (0..PLACES).find_map(|_| {
             let list = &self.databases[db.index()].volatile;
-            let handle = *list.get(self.random.index(list.len()))?;
+            let handle = list.get(self.random.index(list.len()))?;
             self.place_of(db, handle).filter(|(slot, ..)| !self.is_hidden(*slot)).map(|_| handle)
         })
     }
 }
 
 impl Pool {
-    /// Keeps a candidate if it is among the best.
-    fn offer(&mut self, score: u64, db: Db, key: &[u8]) {
-        let full = self.candidates.len() >= POOL;
-        let at = self.candidates.partition_point(|candidate| candidate.score < score);
-        if full && at == 0 || self.candidates.iter().any(|candidate| candidate.db == db && *candidate.key == *key) {
-            return;
-        }
-        self.candidates.insert(at, Candidate { score, db, key: key.into() });
-        if full {
-            self.candidates.remove(0);
+    fn accepts(&self, warmth: u64) -> bool {
+        self.candidates.len() < POOL || warmth < self.candidates[0].warmth
+    }
+
+    fn insert(&mut self, candidate: Candidate) {
+        if !self.candidates.contains(&candidate) {
+            self.candidates.insert(self.candidates.partition_point(|other| other.warmth > candidate.warmth), candidate);
+            self.candidates.drain(..self.candidates.len().saturating_sub(POOL));
         }
     }
 }
@@ -146,7 +199,7 @@ impl Pool {
 /// Returns whether a policy only deletes keys with deadlines.
 fn needs_deadline(policy: EvictionPolicy) -> bool {
     use EvictionPolicy::*;
-    matches!(policy, VolatileLru | VolatileLfu | VolatileRandom | VolatileTtl)
+    matches!(policy, VolatileLru | VolatileLrm | VolatileLfu | VolatileRandom | VolatileTtl)
 }
 
 #[cfg(test)]

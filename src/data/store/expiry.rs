@@ -1,4 +1,4 @@
-//! Active expiry: deleting keys past their deadline that nobody asks for, by sampling as Redis does.
+//! Active expiry: deletes expired keys that no command accesses. `expiry_index.rs` finds them.
 
 use super::entry::{self};
 use super::lookup::key_at;
@@ -9,67 +9,60 @@ use crate::base::prefetch::prefetch;
 use crate::data::store::cells::arena::offset;
 use crate::data::store::interest::tracking::Cause;
 use crate::slot::Slot;
+use std::ops::Range;
 
-/// Keys looked at between two decisions. Source: Redis's `ACTIVE_EXPIRE_CYCLE_KEYS_PER_LOOP`.
+/// Keys sampled per estimate of the average TTL.
 const SAMPLE: usize = 20;
-/// A database is left when fewer than one in this many sampled keys was dead. Source: `..._ACCEPTABLE_STALE`.
-const ACCEPTED: usize = 10;
+/// When an expired key of a slot that is being imported or freed is checked again.
+const RETRY_MS: u64 = 1000;
 
 impl Store {
-    /// Deletes keys past their deadline: looks at some of each database with deadlines, again while more than a tenth
-    /// of them were dead, and at `budget` keys in all at most. True: there is probably more to delete, come back soon.
+    /// Deletes expired keys, checking about `budget` keys. Returns whether more may have expired.
     pub fn expire_some(&mut self, now: u64, mut budget: usize) -> bool {
         if self.policy.keep_expired {
             return false;
         }
         for _ in 0..self.databases.len() {
             let db = self.expire_next;
-            loop {
-                let sample = self.databases[db.index()].volatile.len().min(SAMPLE);
-                if sample == 0 {
-                    break;
-                }
-                if budget < sample {
+            self.expire_next = db.next_in_turn(self.databases.len());
+            while let Some(positions) = self.databases[db.index()].volatile.take_due(now) {
+                budget = budget.saturating_sub(positions.len());
+                self.expire_at(db, positions, now);
+                if budget == 0 {
                     return true;
                 }
-                budget -= sample;
-                if self.expire_sample(db, sample, now) * ACCEPTED <= sample {
-                    break;
-                }
             }
-            self.expire_next = db.next_in_turn(self.databases.len());
+            self.estimate_ttl(db, now);
         }
         false
     }
 
-    /// Looks at `sample` random keys with deadlines; returns how many were dead.
-    fn expire_sample(&mut self, db: Db, sample: usize, now: u64) -> usize {
-        let mut positions = [0; SAMPLE];
-        for position in &mut positions[..sample] {
-            *position = self.random.index(self.databases[db.index()].volatile.len());
-            prefetch(&self.arena.memory()[offset(self.databases[db.index()].volatile[*position])]);
+    fn expire_at(&mut self, db: Db, positions: Range<usize>, now: u64) {
+        let handles = positions.clone().filter_map(|position| self.databases[db.index()].volatile.get(position));
+        handles.for_each(|handle| prefetch(&self.arena.memory()[offset(handle)]));
+        // Backwards, because a deletion moves the last entry into the gap and schedules it.
+        for position in positions.rev() {
+            let handle = self.databases[db.index()].volatile.get(position).expect("only later entries were removed");
+            let next_check = match entry::deadline(self.arena.memory(), handle) {
+                time if time >= now => time,
+                _ if !self.is_entry_hidden(handle) && self.expire_entry(db, handle) => continue,
+                _ => now.saturating_add(RETRY_MS),
+            };
+            self.databases[db.index()].volatile.schedule(position, next_check);
         }
-        let (mut dead, mut alive, mut left) = (0, 0, 0_u64);
-        for &position in &positions[..sample] {
-            // The list shrinks on the way, and another key may have moved to this position.
-            let Some(&handle) = self.databases[db.index()].volatile.get(position) else { continue };
-            let deadline = entry::deadline(self.arena.memory(), handle);
-            if now > deadline {
-                if self.is_entry_hidden(handle) {
-                    continue;
-                }
-                dead += usize::from(self.expire_entry(db, handle));
-            } else {
-                (alive, left) = (alive + 1, u64::saturating_add(left, deadline - now));
-            }
-        }
+    }
+
+    fn estimate_ttl(&mut self, db: Db, now: u64) {
+        let index = &self.databases[db.index()].volatile;
+        let handles = (0..index.len().min(SAMPLE)).filter_map(|_| index.get(self.random.index(index.len())));
+        let ttls = handles.filter_map(|handle| entry::deadline(self.arena.memory(), handle).checked_sub(now));
+        let (alive, left) = ttls.fold((0, 0_u64), |(count, sum), ttl| (count + 1, sum.saturating_add(ttl)));
         let database = &mut self.databases[db.index()];
         if let Some(average) = left.checked_div(alive) {
             // A running average in which this sample counts for a fiftieth, as in Redis.
             let before = database.average_ttl;
             database.average_ttl = if before == 0 { average } else { before / 50 * 49 + average / 50 };
         }
-        dead
     }
 
     /// Deletes the entry `handle`, which is past its deadline; false: see [`remove_entry`](Store::remove_entry).
@@ -132,6 +125,29 @@ mod tests {
         assert!(removed.iter().all(|removed| !removed.evicted));
         assert!((900_000..=1_000_000).contains(&store.average_ttl(Db(0))));
         assert!(!store.expire_some(51, 1000));
+    }
+
+    #[test]
+    fn every_key_expires_on_time_however_its_ttl_has_changed() {
+        let (mut store, hasher) = store(1);
+        let (mut random, mut model) = (store.fork_random(), std::collections::HashMap::new());
+        for now in 1..300 {
+            for _ in 0..if now < 200 { 60 } else { 0 } {
+                let (name, time) = (random.below(3000).to_le_bytes(), now + random.below(90));
+                let key = hasher.key(&name);
+                match random.below(4) {
+                    0 => assert_eq!(store.remove(Db(0), &key, now), model.remove(&name).is_some()),
+                    1 if store.set_deadline(Db(0), &key, Some(time), now) => _ = model.insert(name, time),
+                    _ => {
+                        store.set_string(Db(0), &key, &[0; 16][random.index(16)..], Deadline::At(time), now);
+                        model.insert(name, time);
+                    }
+                }
+            }
+            while store.expire_some(now + 1, 20) {}
+            model.retain(|_, time| *time > now);
+            assert_eq!(store.len(Db(0)), model.len(), "at {now}");
+        }
     }
 
     #[test]

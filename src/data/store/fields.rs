@@ -1,44 +1,73 @@
-//! Active expiry of fields: which keys have hashes with deadlines of their own, and the deletion of what is past them.
+//! Active expiry of hash fields.
 //!
-//! A database keeps the names of those keys in a list that may have some that are gone: whoever deletes a key need not care.
-//! [`Store::expire_fields`] walks over it, drops those, and deletes fields. It goes on while more than a tenth of what it
-//! sees is one of the two.
+//! A database keeps the names of the hashes with field TTLs, ordered by the time of their next check. Deleting a key leaves its
+//! name there. A sweep drops such names, and continues while they are more than a tenth of what it sees.
 
 use super::{Handle, Removed, Store};
+use crate::base::heap::rounded;
 use crate::base::ids::Db;
 use crate::data::key::Key;
 use crate::data::types::dict::Dict;
-use crate::data::types::hash::{Hash, expiring::Expiring};
-use crate::data::types::set::Set;
-use crate::data::types::value::{Object, Value};
+use crate::data::types::hash::{Hash, expiring::Expiring, expiring::Moment};
+use crate::data::types::value::Value;
+use std::collections::BTreeSet;
 
 /// Keys looked at between two decisions, about.
 const STRETCH: usize = 64;
 /// The walk ends when at most one in this many had something to delete.
 const ACCEPTED: usize = 10;
 
-/// Names of keys, and how far the walk over them has come.
+/// Bytes of an entry of the queue, without its name.
+const QUEUE_ENTRY: usize = 48;
+
+/// The hashes with field TTLs.
 pub struct Names {
-    names: Dict<()>,
+    /// The time of each one's next check. `queue` has the same pairs.
+    names: Dict<Moment>,
+    queue: BTreeSet<(u64, Box<[u8]>)>,
+    queue_bytes: usize,
+    /// The position of the sweep.
     cursor: u64,
 }
 
 impl Names {
     /// Bytes it has on the heap.
     pub fn bytes(&self) -> usize {
-        self.names.heap_bytes()
+        if self.names.is_empty() { 0 } else { self.names.heap_bytes() + self.queue_bytes }
     }
 
-    /// As something that is freed in steps.
-    pub fn into_object(self) -> Object {
-        Object::Set(Set::Dict(Box::new(self.names)))
+    /// Frees about `budget` names. Returns whether any are left.
+    pub fn release(&mut self, budget: usize) -> bool {
+        self.names.release(budget) | (0..budget).all(|_| self.queue.pop_last().is_some())
+    }
+
+    fn set(&mut self, name: &[u8], time: Option<u64>) {
+        let (old, bytes) = (self.names.get(name), QUEUE_ENTRY + rounded(name.len()));
+        if old == time {
+            return;
+        }
+        if let Some(old) = old {
+            self.queue.remove(&(old, name.into()));
+            self.queue_bytes -= bytes;
+        }
+        if let Some(time) = time {
+            self.names.insert(name, time);
+            self.queue.insert((time, name.into()));
+            self.queue_bytes += bytes;
+        } else {
+            self.names.remove(name);
+        }
+    }
+
+    fn due(&self, now: u64) -> Option<Box<[u8]>> {
+        self.queue.first().filter(|(time, _)| *time <= now).map(|(_, name)| name.clone())
     }
 
     /// The next stretch of them.
     fn next(&mut self) -> Vec<Box<[u8]>> {
         let mut found: Vec<Box<[u8]>> = Vec::new();
         loop {
-            self.cursor = self.names.scan(self.cursor, |name, ()| found.push(name.into()));
+            self.cursor = self.names.scan(self.cursor, |name, _| found.push(name.into()));
             if self.cursor == 0 || found.len() >= STRETCH {
                 return found;
             }
@@ -47,16 +76,21 @@ impl Names {
 }
 
 impl Store {
-    /// Notes that the hash at the key `name` has fields with deadlines.
-    #[cold]
+    /// Records that a field of the hash `name` got a TTL. The next cycle looks up when.
     pub fn note_expiring(&mut self, db: Db, name: &[u8]) {
-        let hasher = self.hasher;
-        let names = self.databases[db.index()]
-            .expiring
-            .get_or_insert_with(|| Box::new(Names { names: Dict::new(hasher), cursor: 0 }));
+        self.schedule_fields(db, name, Some(0));
+    }
+
+    #[cold]
+    fn schedule_fields(&mut self, db: Db, name: &[u8], time: Option<u64>) {
+        let empty =
+            || Box::new(Names { names: Dict::new(self.hasher), queue: BTreeSet::new(), queue_bytes: 0, cursor: 0 });
+        let index = &mut self.databases[db.index()].expiring;
+        let names = index.get_or_insert_with(empty);
         let before = names.bytes();
-        names.names.insert(name, ());
+        names.set(name, time);
         self.used.bookkeeping = self.used.bookkeeping + names.bytes() - before;
+        index.take_if(|names| names.names.is_empty());
     }
 
     /// Returns how many hashes have fields with deadlines. One that was deleted counts until the walk has come to it.
@@ -67,52 +101,54 @@ impl Store {
     /// Notes that the key `name` has no fields with deadlines any more.
     #[cold]
     pub fn forget_expiring(&mut self, db: Db, name: &[u8]) {
-        let Some(names) = &mut self.databases[db.index()].expiring else { return };
-        let before = names.bytes();
-        names.names.remove(name);
-        let after = if names.names.is_empty() { 0 } else { names.bytes() };
-        self.used.bookkeeping = self.used.bookkeeping + after - before;
-        self.databases[db.index()].expiring.take_if(|_| after == 0);
+        if self.databases[db.index()].expiring.is_some() {
+            self.schedule_fields(db, name, None);
+        }
     }
 
-    /// Deletes fields past their deadline, and looks at about `budget` fields and keys at most. True: there is probably more.
+    /// Deletes expired fields, checking about `budget` fields and keys. Returns whether there is more work.
     pub fn expire_fields(&mut self, now: u64, mut budget: usize) -> bool {
+        let mut has_stale_names = false;
         for db in Db::all(self.databases.len()) {
-            while let Some(names) = &mut self.databases[db.index()].expiring {
-                let (found, mut busy) = (names.next(), 0);
-                for name in &found {
-                    if budget == 0 {
-                        return true;
+            while !self.policy.keep_expired
+                && let Some(name) = self.databases[db.index()].expiring.as_ref().and_then(|names| names.due(now))
+            {
+                if budget == 0 {
+                    return true;
+                }
+                let key = self.hasher.key(&name);
+                let work = match self.earliest_field(db, &key) {
+                    Some((handle, time)) if time <= now => {
+                        self.delete_fields(db, &key, handle, |hash| hash.expire_some(now, budget))
                     }
-                    let work = self.expire_fields_of(db, name, now, budget);
-                    busy += usize::from(work > 0);
-                    budget = budget.saturating_sub(work.max(1));
-                }
-                if busy * ACCEPTED <= found.len() {
-                    break;
-                }
+                    _ => 1,
+                };
+                budget = budget.saturating_sub(work);
+                // An unfinished hash queues up after those that are overdue.
+                let next_check = self.earliest_field(db, &key).map(|(_, time)| time.max(now));
+                self.schedule_fields(db, &name, next_check);
             }
+            has_stale_names |= self.sweep_names(db);
         }
-        false
+        has_stale_names
     }
 
-    /// Does so for one key; returns what that took, 0 if there was nothing to do.
-    fn expire_fields_of(&mut self, db: Db, name: &[u8], now: u64, budget: usize) -> usize {
-        let key = self.hasher.key(name);
-        // Time 0: what is past its own deadline is for those to delete who look for keys.
-        let found = self.peek(db, &key, 0);
-        let earliest = found.and_then(|handle| match self.value(handle) {
-            Value::Hash(hash) => hash.expiring().map(Expiring::earliest),
-            _ => None,
-        });
-        let (Some(handle), Some(earliest)) = (found, earliest) else {
-            self.forget_expiring(db, name);
-            return 1;
+    /// Drops some names of deleted hashes. Returns whether there were many.
+    fn sweep_names(&mut self, db: Db) -> bool {
+        let Some(mut names) = self.databases[db.index()].expiring.as_mut().map(|names| names.next()) else {
+            return false;
         };
-        if earliest > now || self.policy.keep_expired {
-            return 0;
-        }
-        self.delete_fields(db, &key, handle, |hash| hash.expire_some(now, budget))
+        let seen = names.len();
+        names.retain(|name| self.earliest_field(db, &self.hasher.key(name)).is_none());
+        names.iter().for_each(|name| self.forget_expiring(db, name));
+        names.len() * ACCEPTED > seen
+    }
+
+    /// Returns a hash with field TTLs, and a lower bound of their expiry times.
+    fn earliest_field(&self, db: Db, key: &Key<'_>) -> Option<(Handle, u64)> {
+        let handle = Handle(self.locate(db, key)?.1);
+        let Value::Hash(hash) = self.value(handle) else { return None };
+        Some((handle, hash.expiring().map(Expiring::earliest)?))
     }
 
     /// Deletes those of `fields` that are past their deadline, as a command has come upon them; with none named, a stretch of any.

@@ -6,6 +6,7 @@ use crate::base::ids::Db;
 use crate::data::key::Key;
 use crate::data::store::values::lazy_free::Doomed;
 use crate::slot::Slot;
+use crate::slot::set::SlotSet;
 
 /// How often a random key is drawn again because it was past its deadline, if it can't be deleted.
 const RANDOM_TRIES: usize = 100;
@@ -40,6 +41,24 @@ impl Store {
     /// Keys of a slot.
     pub fn slot_len(&self, db: Db, slot: Slot) -> usize {
         self.databases[db.index()].slot_len(slot.index())
+    }
+
+    /// Estimates the memory of these slots from a sample. It errs on the low side.
+    pub fn estimate_bytes(&self, slots: &SlotSet) -> usize {
+        const SAMPLES: usize = 4096;
+        let (per_slot, mut keys, mut sizes) = (SAMPLES.div_ceil(slots.iter().count().max(1)), 0, Vec::new());
+        for database in self.databases.iter().filter(|database| database.len() > 0) {
+            for slot in slots.iter() {
+                keys += database.slot_len(slot.index());
+                let sample = database.entries(slot.index(), self.arena.memory()).take(per_slot);
+                sizes.extend(sample.map(|handle| self.memory_usage(Handle(handle))));
+            }
+        }
+        // The largest 1% are not extrapolated.
+        sizes.sort_unstable();
+        let typical = &sizes[..sizes.len() * 99 / 100];
+        let unsampled = typical.iter().sum::<usize>() / typical.len().max(1) * (keys - sizes.len());
+        (sizes.iter().sum::<usize>() + unsampled).min(self.used_bytes())
     }
 
     /// Shows at most `limit` keys of a slot.
@@ -102,7 +121,7 @@ impl Store {
     fn flush_one(&mut self, db: Db) {
         let mut old = std::mem::take(&mut self.databases[db.index()]);
         self.used.bookkeeping -= old.bookkeeping();
-        old.expiring.take().into_iter().for_each(|names| self.lazy_free.free_later(names.into_object()));
+        self.lazy_free.free_names_later(old.expiring.take());
         // Whatever was to be freed of it is no longer in a list of volatile keys either.
         self.lazy_free.unlist(db);
         self.snapshot_unlist(db);
@@ -115,7 +134,7 @@ impl Store {
         self.arena.clear();
         self.lazy_free.forget_doomed();
         for database in &mut self.databases {
-            database.expiring.take().into_iter().for_each(|names| self.lazy_free.free_later(names.into_object()));
+            self.lazy_free.free_names_later(database.expiring.take());
             let (tables, volatile) = std::mem::take(database).dissolve();
             self.lazy_free.free_list_later(volatile);
             self.lazy_free.free_tables_later(tables);

@@ -2,7 +2,7 @@
 
 use super::entry::{self, Header, LONG_KEY, VOLATILE};
 use super::table::Place;
-use super::{Handle, Removed, Store};
+use super::{Handle, Removed, Store, Uses};
 use crate::base::bytes::are_equal;
 use crate::base::ids::Db;
 use crate::data::key::Key;
@@ -38,9 +38,14 @@ impl Store {
     /// Marks an entry as used, without counting a hit.
     #[inline(always)]
     pub fn touch(&mut self, handle: Handle, now: u64) {
+        self.record_access(handle, now, false);
+    }
+
+    #[inline(always)]
+    pub(super) fn record_access(&mut self, handle: Handle, now: u64, is_write: bool) {
         let header = self.header(handle);
         let clock = self.clock.used(header.clock(), now, &mut self.random);
-        if clock != header.clock() {
+        if clock != header.clock() && (is_write || self.clock.uses != Uses::LastWrite) {
             header.with_clock(clock).write(self.arena.memory_mut(), handle.0);
         }
     }

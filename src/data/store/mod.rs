@@ -27,8 +27,10 @@ mod values;
 
 mod clock;
 mod database;
+mod defrag;
 mod eviction;
 mod expiry;
+mod expiry_index;
 mod fields;
 mod hidden;
 mod keyspace;
@@ -48,6 +50,8 @@ pub use crate::data::store::interest::tracking::{Cause, Change, Changes, Prefixe
 pub use crate::data::store::values::objects::{Collection, OtherType};
 use crate::data::types::value::{Kind, Value};
 pub use clock::{AccessClock, Uses};
+pub use defrag::HeapCursor;
+pub use eviction::{Rank, Victim};
 pub use scan::{Stretch, cursor_at, slot_of_cursor};
 pub use snapshot::{Progress, Step};
 pub use stores::Stores;
@@ -114,6 +118,40 @@ pub struct StoreStats {
     pub expired_fields: u64,
     /// Keys evicted.
     pub evicted: u64,
+    /// The work of defragmentation.
+    pub defrag: DefragStats,
+}
+
+/// The `active_defrag_*` fields of INFO.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DefragStats {
+    /// Allocations that were moved.
+    pub hits: u64,
+    /// Allocations that were checked and left in place.
+    pub misses: u64,
+    /// Keys that were moved.
+    pub key_hits: u64,
+    /// Keys that were checked and left in place.
+    pub key_misses: u64,
+    /// Total duration of the finished cycles.
+    pub total_ms: u64,
+    /// Duration of the running cycle.
+    pub current_ms: u64,
+    /// CPU percentage of the running cycle.
+    pub effort: u64,
+}
+
+impl DefragStats {
+    /// Adds those of another core.
+    pub fn merge(&mut self, other: &DefragStats) {
+        self.hits += other.hits;
+        self.misses += other.misses;
+        self.key_hits += other.key_hits;
+        self.key_misses += other.key_misses;
+        self.total_ms = self.total_ms.max(other.total_ms);
+        self.current_ms = self.current_ms.max(other.current_ms);
+        self.effort = self.effort.max(other.effort);
+    }
 }
 
 /// A key that is gone though no command deleted it: to be replicated and announced.
@@ -235,6 +273,7 @@ impl Store {
         self.clock = AccessClock {
             uses: match settings.maxmemory_policy {
                 AllKeysLfu | VolatileLfu => Uses::Counted,
+                AllKeysLrm | VolatileLrm => Uses::LastWrite,
                 _ => Uses::Last,
             },
             log_factor: settings.lfu_log_factor,

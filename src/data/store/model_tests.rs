@@ -26,6 +26,7 @@ enum Step {
     Swap,
     Expire,
     Reclaim,
+    Defrag,
     Tick(u64),
 }
 
@@ -49,6 +50,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         1 => Just(Step::Swap),
         3 => Just(Step::Expire),
         4 => Just(Step::Reclaim),
+        2 => Just(Step::Defrag),
         3 => (0..20_u64).prop_map(Step::Tick),
     ];
     prop::collection::vec(step, 1..if cfg!(miri) { 40 } else { 300 })
@@ -151,6 +153,7 @@ impl Model {
             }
             Step::Expire => _ = store.expire_some(*now, 100),
             Step::Reclaim => _ = store.reclaim(3),
+            Step::Defrag => defrag::tests::defragment(store),
             Step::Tick(time) => *now += time,
         }
     }

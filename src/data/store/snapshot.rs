@@ -32,6 +32,7 @@ use super::{Handle, Store};
 use crate::base::ids::Db;
 use crate::base::limits;
 use crate::data::key::Key;
+use crate::data::rdb::commands;
 use crate::data::rdb::frozen::Frozen;
 use crate::data::rdb::write::{self, Record, Style};
 use crate::data::store::values::lazy_free::Doomed;
@@ -54,6 +55,8 @@ pub struct Snapshot {
     /// What the bus core calls it by.
     number: u64,
     style: Style,
+    /// Whether it consists of commands rather than RDB records.
+    as_commands: bool,
     /// Unix time in milliseconds when it began.
     now: u64,
     /// Records that were written and not yet taken away.
@@ -81,10 +84,17 @@ pub struct Snapshot {
     only: Option<Arc<SlotSet>>,
 }
 
-/// A large value, and what comes before it in its record.
+/// A value that is written in several steps.
 struct Large {
-    head: Vec<u8>,
+    frame: Frame,
     value: Frozen,
+}
+
+enum Frame {
+    /// The start of the RDB record, until it is written.
+    Record(Vec<u8>),
+    /// The database, key and expiry time for commands. Other keys' commands may come in between.
+    Commands(Db, Box<[u8]>, Option<u64>),
 }
 
 /// What a step has made.
@@ -122,6 +132,7 @@ impl Store {
         self.snapshot = Some(Box::new(Snapshot {
             number,
             style,
+            as_commands: false,
             now,
             out: Vec::new(),
             selected: None,
@@ -145,6 +156,21 @@ impl Store {
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.only = Some(slots);
         }
+    }
+
+    /// Makes the snapshot that has just begun consist of commands. Each step yields whole ones.
+    pub fn snapshot_as_commands(&mut self) {
+        self.snapshot.iter_mut().for_each(|snapshot| snapshot.as_commands = true);
+    }
+
+    /// Returns about the bytes of the snapshot's output buffer, and of its list of keys that are already written.
+    pub fn snapshot_bytes(&self) -> usize {
+        let bytes = |keys: &HashSet<Box<[u8]>>| {
+            keys.allocation_size() + keys.len() * keys.iter().next().map_or(0, |key| key.len())
+        };
+        self.snapshot
+            .as_ref()
+            .map_or(0, |snapshot| snapshot.out.capacity() + snapshot.done.values().map(bytes).sum::<usize>())
     }
 
     /// Goes on with the snapshot for about `budget` bytes, and adds what was written to `out`: records, each piece with
@@ -448,10 +474,27 @@ impl Snapshot {
         done.extend(written.iter().map(|&handle| Box::from(store.key_of(Handle(handle)))));
     }
 
+    fn write_commands(&mut self, store: &Store, db: Db, handle: Handle) -> usize {
+        let (key, expiry, before) = (store.key_of(handle), store.deadline(handle), self.out.len());
+        if let Some(value) = store.frozen(handle) {
+            self.large.push_back(Large { frame: Frame::Commands(db, key.into(), expiry), value });
+            return 0;
+        }
+        if self.selected.replace(db) != Some(db) {
+            commands::select(&mut self.out, db);
+        }
+        commands::put_value(&mut self.out, key, store.value(handle));
+        commands::put_expiry(&mut self.out, key, expiry);
+        self.out.len() - before
+    }
+
     /// Writes a key, or freezes its value; what that took, as bytes written.
     fn write(&mut self, store: &Store, db: Db, handle: u32) -> usize {
         let handle = Handle(handle);
         self.keys += 1;
+        if self.as_commands {
+            return self.write_commands(store, db, handle);
+        }
         let record = Record {
             key: store.key_of(handle),
             value: store.value(handle),
@@ -463,7 +506,7 @@ impl Snapshot {
             let mut head = Vec::new();
             write::select(&mut head, db);
             write::record_head(&mut head, &record, self.style);
-            self.large.push_back(Large { head, value });
+            self.large.push_back(Large { frame: Frame::Record(head), value });
             return 0;
         }
         let before = self.out.len();
@@ -487,13 +530,24 @@ impl Store {
 
 impl Large {
     fn is_begun(&self) -> bool {
-        self.head.is_empty()
+        matches!(&self.frame, Frame::Record(head) if head.is_empty())
     }
 
     /// Writes on for about `budget` bytes; what that took, and whether it was all.
     fn write(&mut self, out: &mut Vec<u8>, budget: usize, style: Style) -> (usize, bool) {
-        out.append(&mut self.head);
-        self.value.write(out, budget, style)
+        match &mut self.frame {
+            Frame::Record(head) => {
+                out.append(head);
+                self.value.write(out, budget, style)
+            }
+            Frame::Commands(db, key, expiry) => {
+                let before = out.len();
+                commands::select(out, *db);
+                let is_complete = self.value.write_commands(out, key, budget);
+                commands::put_expiry(out, key, expiry.filter(|_| is_complete));
+                (out.len() - before, is_complete)
+            }
+        }
     }
 }
 

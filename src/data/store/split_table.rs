@@ -46,6 +46,12 @@ impl Parts {
         &self.tables[self.index(share(hash))]
     }
 
+    /// Returns that part for modification.
+    pub fn part_mut(&mut self, hash: u64) -> &mut SlotTable {
+        let index = self.index(share(hash));
+        &mut self.tables[index]
+    }
+
     /// All parts from the one with `share` on, each with its first share.
     pub fn from(&self, share: u16) -> impl Iterator<Item = (u16, SlotTable)> {
         let parts = self.starts.iter().copied().zip(self.tables.iter().copied());

@@ -189,6 +189,21 @@ impl SlotTable {
         release(from, old.at, old.lines());
     }
 
+    /// Relocates the lines if they are in `cell`, and returns whether they were. Entries keep their order.
+    pub fn relocate_from(&mut self, arena: &mut Arena, cell: u32) -> bool {
+        let is_there = self.lines > 0 && self.at == cell;
+        if is_there {
+            self.at = arena.relocate(cell);
+        }
+        is_there
+    }
+
+    /// Reads `cell` as the lines of a table and returns the first handle, which is arbitrary if the cell holds no table.
+    pub fn first_handle(memory: &[u8], cell: u32) -> Option<u32> {
+        let line = memory[offset(cell)..].as_chunks().0.iter().take(TAGGED).find(|line| meta(line) & TAKEN != 0)?;
+        Some(handle_at(line, meta(line).trailing_zeros()))
+    }
+
     /// All entries, each with its place.
     pub fn places(&self, memory: &[u8]) -> impl Iterator<Item = (Place, u32)> {
         (0..self.lines()).flat_map(move |line| {

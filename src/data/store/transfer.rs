@@ -82,6 +82,7 @@ impl Store {
         if header.has(VOLATILE) {
             self.remove_volatile(db, handle);
             to.add_volatile(db, moved);
+            to.write_expiry(db, moved, entry::deadline(self.arena.memory(), handle));
         }
         self.arena.free(handle, header.class());
         moved

@@ -8,7 +8,6 @@ use crate::base::ids::Db;
 use crate::data::key::Key;
 use crate::data::store::cells::arena;
 use crate::data::store::interest::tracking::Cause;
-use crate::data::types::stream::Stream;
 use crate::data::types::value::{Kind, Object};
 use std::sync::Arc;
 
@@ -96,7 +95,7 @@ impl Store {
         let old = Header::read(self.arena.memory(), handle);
         let handle = self.reshape(db, place, handle, old, old.with(VOLATILE, deadline.is_some()));
         if let Some(deadline) = deadline {
-            entry::set_deadline(self.arena.memory_mut(), handle, deadline);
+            self.write_expiry(db, handle, deadline);
         }
         true
     }
@@ -121,10 +120,9 @@ impl Store {
         let (place, handle) = self.locate_live(db, key, now)?;
         self.written(db, key);
         let taken = if let Some(at) = self.outside(Handle(handle)) {
-            // What takes its place keeps the entry whole until it is unlinked, when it is subtracted too: a stream has a box.
-            let left = if at.kind == Kind::Stream { size_of::<Stream>() } else { 0 };
+            // The empty value that is left behind is subtracted when the entry is unlinked.
             let object = self.objects.take(at);
-            self.used.heap = self.used.heap + left - object.heap_bytes();
+            self.used.heap = self.used.heap + self.objects.heap_bytes(at) - object.heap_bytes();
             self.taken(Handle(handle), TakenContent::Object(object))
         } else {
             self.copy_of(Handle(handle))
@@ -222,7 +220,8 @@ impl Store {
         match (deadline, old.has(VOLATILE)) {
             (Deadline::Keep | Deadline::Clear, false) => {}
             (Deadline::Keep, true) if !self.is_past(handle, now) => {}
-            (Deadline::At(at), true) if !self.is_past(handle, now) => {
+            // An earlier time has to be scheduled.
+            (Deadline::At(at), true) if (now..=at).contains(&entry::deadline(self.arena.memory(), handle)) => {
                 entry::set_deadline(self.arena.memory_mut(), handle, at);
             }
             _ => return false,
@@ -293,7 +292,7 @@ impl Store {
             }
         }
         if let Some(deadline) = deadline {
-            entry::set_deadline(self.arena.memory_mut(), handle, deadline);
+            self.write_expiry(db, handle, deadline);
         }
         Handle(handle)
     }
@@ -340,7 +339,7 @@ impl Store {
         match (old.has(VOLATILE), new.has(VOLATILE)) {
             (true, true) => {
                 memory.copy_within(from + HEADER..from + HEADER + VOLATILE_PART, to + HEADER);
-                self.databases[db.index()].volatile[entry::position(memory, moved)] = moved;
+                self.databases[db.index()].volatile.replace(entry::position(memory, moved), moved);
             }
             (false, true) => self.add_volatile(db, moved),
             (true, false) => self.remove_volatile(db, handle),
@@ -404,7 +403,7 @@ impl Store {
         let before = volatile.bytes();
         entry::set_position(self.arena.memory_mut(), handle, volatile.len());
         volatile.push(handle);
-        self.used.bookkeeping += volatile.bytes() - before;
+        self.used.bookkeeping = self.used.bookkeeping + volatile.bytes() - before;
     }
 
     pub(super) fn remove_volatile(&mut self, db: Db, handle: u32) {
@@ -412,10 +411,16 @@ impl Store {
         let position = entry::position(memory, handle);
         let volatile = &mut self.databases[db.index()].volatile;
         let before = volatile.bytes();
-        volatile.swap_remove(position);
-        self.used.bookkeeping -= before - volatile.bytes();
-        if let Some(&moved) = volatile.get(position) {
+        if let Some(moved) = volatile.swap_remove(position) {
             entry::set_position(memory, moved, position);
+            volatile.schedule(position, entry::deadline(memory, moved));
         }
+        self.used.bookkeeping = self.used.bookkeeping + volatile.bytes() - before;
+    }
+
+    /// Sets the expiry time of an entry that is in the index.
+    pub(super) fn write_expiry(&mut self, db: Db, handle: u32, time: u64) {
+        entry::set_deadline(self.arena.memory_mut(), handle, time);
+        self.databases[db.index()].volatile.schedule(entry::position(self.arena.memory(), handle), time);
     }
 }

@@ -2,7 +2,7 @@
 //! are kept in. How many of its bytes are in use they tell themselves; a vector would keep that a second time, for each of
 //! millions of small collections.
 
-use crate::base::heap::rounded;
+use crate::base::heap::{Defrag, Relocator, rounded};
 use std::ops::{Deref, DerefMut};
 
 /// See the module's description. The default has no memory.
@@ -64,6 +64,12 @@ impl Deref for Block {
 impl DerefMut for Block {
     fn deref_mut(&mut self) -> &mut [u8] {
         &mut self.0
+    }
+}
+
+impl Defrag for Block {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        self.0.defrag(part, relocator)
     }
 }
 

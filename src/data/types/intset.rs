@@ -7,6 +7,7 @@
 //! All have the size the largest one ever put in needs; it never shrinks, as in Redis.
 
 use super::block::Block;
+use crate::base::heap::{Defrag, Relocator};
 
 const HEADER: usize = 8;
 /// One without integers.
@@ -170,6 +171,12 @@ fn width_of(value: i64) -> usize {
         4
     } else {
         8
+    }
+}
+
+impl Defrag for Intset {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        self.bytes.defrag(part, relocator)
     }
 }
 

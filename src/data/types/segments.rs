@@ -10,17 +10,18 @@
 //! that it changes. That is how a snapshot has a large collection as it was, while the collection goes on changing.
 //! Invariants: all segments but the only one have `SEGMENT` places, and places behind the last element hold `T::default()`.
 
+use crate::base::heap::{Defrag, Relocator, rounded_arc};
 use std::sync::Arc;
 
 /// Segments of a branch: as many counts are touched when one that is shared changes.
 const BRANCH: usize = 64;
-/// Bytes of a segment beside its elements, and of a branch: the counts of those who share it.
+/// Bytes of a branch's reference counts.
 const COUNTS: usize = 2 * size_of::<usize>();
 
 /// See the module's description. A segment has `SEGMENT` elements: few where copying one takes long, since a write may
-/// have to copy three segments.
+/// have to copy three segments. One less than a power of two leaves room for the reference counts in the allocator's size class.
 #[derive(Clone, Debug)]
-pub struct Segments<T, const SEGMENT: usize = 128> {
+pub struct Segments<T, const SEGMENT: usize = 127> {
     segments: List<T>,
     len: usize,
 }
@@ -157,7 +158,10 @@ impl<T: Clone + Default, const SEGMENT: usize> Segments<T, SEGMENT> {
 
     /// Bytes it has on the heap, without those of its elements.
     pub fn heap_bytes(&self) -> usize {
-        self.segments.heap_bytes() + self.segments.len() * COUNTS + self.places() * size_of::<T>()
+        match &self.segments {
+            List::One(only) => rounded_arc(only.len() * size_of::<T>()),
+            list => list.heap_bytes() + list.len() * rounded_arc(SEGMENT * size_of::<T>()),
+        }
     }
 
     /// Adds an element.
@@ -165,7 +169,7 @@ impl<T: Clone + Default, const SEGMENT: usize> Segments<T, SEGMENT> {
         if self.len == self.places() {
             match self.len {
                 0 => self.segments.push(places(1, std::iter::empty())),
-                len if len < SEGMENT => self.resize_only(2 * len),
+                len if len < SEGMENT => self.resize_only(SEGMENT.min(2 * len + 1)),
                 _ => self.segments.push(places(SEGMENT, std::iter::empty())),
             }
         }
@@ -240,6 +244,29 @@ impl<T: Clone, const SEGMENT: usize> std::ops::IndexMut<usize> for Segments<T, S
     #[inline]
     fn index_mut(&mut self, index: usize) -> &mut T {
         &mut Arc::make_mut(self.segments.get_mut(index / SEGMENT))[index % SEGMENT]
+    }
+}
+
+impl<T: Default + Defrag, const SEGMENT: usize> Defrag for Segments<T, SEGMENT> {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        let (list, index) = match &mut self.segments {
+            List::One(only) => (std::slice::from_mut(only), part),
+            List::Few(list) => {
+                relocator.vec(list);
+                (&mut list[..], part)
+            }
+            List::Many(branches) => match branches.get_mut(part / BRANCH).and_then(|branch| relocator.arc(branch)) {
+                Some(list) => {
+                    relocator.vec(list);
+                    (&mut list[..], part % BRANCH)
+                }
+                None => (&mut [][..], 0),
+            },
+        };
+        for element in list.get_mut(index).and_then(|segment| relocator.arc_slice(segment)).unwrap_or_default() {
+            element.defrag(0, relocator);
+        }
+        part + 1 < self.segments.len()
     }
 }
 

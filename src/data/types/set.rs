@@ -4,6 +4,7 @@ use super::EncodingConfig;
 use super::dict::Dict;
 use super::intset::Intset;
 use super::listpack::Entry;
+use crate::base::heap::{Defrag, Relocator};
 use crate::base::number::parse_i64;
 use crate::base::random::Random;
 
@@ -164,6 +165,15 @@ impl Set {
 impl PartialEq for Set {
     fn eq(&self, other: &Self) -> bool {
         self.len() == other.len() && self.iter().all(|member| other.has(member))
+    }
+}
+
+impl Defrag for Set {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        match self {
+            Set::Intset(intset) => intset.defrag(part, relocator),
+            Set::Dict(dict) => dict.defrag(part, relocator),
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! Values: to read, wherever they are, and those outside of cells as what is handed over.
 
+use crate::base::heap::shared_bytes;
 use crate::data::types::{hash::Hash, list::List, set::Set, stream::Stream, zset::Zset};
 use std::sync::Arc;
 
@@ -96,7 +97,7 @@ impl Object {
     /// Bytes it has on the heap. O(1).
     pub fn heap_bytes(&self) -> usize {
         match self {
-            Object::String(bytes) => bytes.capacity(),
+            Object::String(bytes) => shared_bytes(bytes),
             collection => collection.value().heap_bytes(),
         }
     }

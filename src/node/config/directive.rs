@@ -40,8 +40,6 @@ pub struct Directive {
     pub of_file: bool,
     /// A rule beyond the type.
     pub check: Option<Check>,
-    /// A rule for CONFIG SET alone.
-    pub set_check: Option<Check>,
     /// A number within its bounds but beyond these is taken as the nearest of them.
     pub clamp: Option<(i128, i128)>,
 }
@@ -183,12 +181,6 @@ impl Directive {
         self.check = Some(check);
         self
     }
-
-    /// With a rule for CONFIG SET alone.
-    pub(super) const fn check_set(mut self, check: Check) -> Self {
-        self.set_check = Some(check);
-        self
-    }
 }
 
 /// A row of any kind.
@@ -208,7 +200,6 @@ pub(super) const fn special(name: &'static str, kind: Kind, default: &'static st
         deny_loading: false,
         of_file: false,
         check: None,
-        set_check: None,
         clamp: None,
     }
 }

@@ -1,6 +1,7 @@
 //! CONFIG GET and CONFIG HELP.
 
 use super::directive::Directive;
+use super::value::Kind;
 use super::{Config, table};
 use crate::base::glob;
 use crate::resp::Reply;
@@ -57,7 +58,11 @@ impl Config {
     }
 
     fn shown(&self, row: &Directive) -> Vec<u8> {
-        self.value(row.name).show()
+        match row.kind {
+            // Monitoring tools expect a number.
+            Kind::MemoryLimit => self.maxmemory().to_string().into(),
+            _ => self.value(row.name).show(),
+        }
     }
 }
 

@@ -249,7 +249,7 @@ mod tests {
         let config = loaded(shipped);
         assert!(config.warnings().is_empty(), "{:?}", config.warnings());
         assert_eq!((config.number::<u64>("slowlog-max-len"), config.text("masterauth")), (7, &b"x"[..]));
-        assert_eq!(loaded("import-mode yes\nactivedefrag yes").warnings().len(), 2);
+        assert_eq!(loaded("lookahead 1\nrdma-port 1").warnings().len(), 2);
     }
 
     #[test]

@@ -27,6 +27,7 @@ mod include;
 mod load;
 mod machine;
 mod manual;
+pub mod memory;
 mod reference;
 mod rewrite;
 mod server;

@@ -113,7 +113,6 @@ impl Config {
         let old = self.values.get(row.name).filter(|_| row.kind != Kind::Save);
         let value = row.read_value(&words, old)?;
         refuse(row, &value)?;
-        row.set_check.map_or(Ok(()), |check| check(&value))?;
         if *self.value(row.name) != value || row.of_file {
             let before = self.put(row, value);
             if !changes.contains(row.name) {

@@ -27,7 +27,8 @@ impl Config {
             output_limit_normal,
             output_limit_pubsub,
             output_limit_replica,
-            maxmemory: self.number("maxmemory"),
+            maxmemory: self.maxmemory(),
+            defrag: self.defrag(),
             maxmemory_policy: self.eviction_policy(),
             maxmemory_samples: self.number("maxmemory-samples"),
             maxmemory_eviction_tenacity: self.number("maxmemory-eviction-tenacity"),
@@ -165,6 +166,8 @@ impl Config {
             "volatile-lru" => EvictionPolicy::VolatileLru,
             "volatile-lfu" => EvictionPolicy::VolatileLfu,
             "volatile-random" => EvictionPolicy::VolatileRandom,
+            "allkeys-lrm" => EvictionPolicy::AllKeysLrm,
+            "volatile-lrm" => EvictionPolicy::VolatileLrm,
             "volatile-ttl" => EvictionPolicy::VolatileTtl,
             _ => EvictionPolicy::NoEviction,
         }
@@ -173,7 +176,7 @@ impl Config {
     /// A percentage is one of `maxmemory`.
     fn maxmemory_clients(&self) -> u64 {
         match self.value("maxmemory-clients") {
-            Value::Percent(percent) => self.number::<u64>("maxmemory") / 100 * u64::from(*percent),
+            Value::Percent(percent) => self.maxmemory() / 100 * u64::from(*percent),
             _ => self.number("maxmemory-clients"),
         }
     }

@@ -101,6 +101,9 @@ impl Controller {
         if changes.contains("data-cores") {
             self.resizer.resize_cores(&self.config, &self.owners);
         }
+        if let Some(warning) = self.config.memory_warning().filter(|_| changes.contains("maxmemory")) {
+            log::warn!("{warning}");
+        }
         if tls.is_some() {
             self.identity.become_like(&identity);
         }

@@ -111,7 +111,7 @@ impl Controller {
             Then::StartupKeys => self.on_startup_key_count(sum, outgoing),
             Then::Loaded => self.on_loaded(sum),
             Then::Import(number, step) => self.import_step(number, step, sum, outgoing),
-            Then::Export(number, step) => self.export_step(number, step, outgoing),
+            Then::Export(number, step) => self.export_step(number, step, sum, outgoing),
             Then::Arrived(link) => {
                 outgoing.streams.extend(link.map(StreamCommand::Close));
                 self.complete_import();

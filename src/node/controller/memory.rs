@@ -1,16 +1,27 @@
 //! Process memory and CPU statistics for INFO.
 
+use crate::base::heap::HeapStats;
+use crate::data::plane::memory_limit::defragmenter::HeapGauge;
 use crate::data::plane::message::stats::ProcessFacts;
+use crate::node::memory_monitor::resident;
 
-#[derive(Default)]
 pub struct ProcessMemory {
     /// Resident bytes of the process before it had data.
     baseline: u64,
     /// The peak total of the replication, AOF and cluster bus buffers.
     peak: u64,
+    heap: HeapGauge,
 }
 
 impl ProcessMemory {
+    pub fn new(heap: HeapGauge) -> ProcessMemory {
+        ProcessMemory { baseline: 0, peak: 0, heap }
+    }
+
+    pub fn heap(&self) -> HeapStats {
+        self.heap.stats()
+    }
+
     /// Records the resident size before any data is loaded. Only the first call has an effect.
     pub fn record_baseline(&mut self) {
         if self.baseline == 0 {
@@ -35,12 +46,6 @@ pub(crate) fn process_facts() -> ProcessFacts {
         cpu: cpu_seconds("/proc/self/stat"),
         main_thread: cpu_seconds(&format!("/proc/self/task/{}/stat", std::process::id())),
     }
-}
-
-fn resident() -> u64 {
-    let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    statm.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0)
-        * crate::base::pages::page_size() as u64
 }
 
 /// Reads the system and user time of a process or thread.

@@ -49,6 +49,7 @@ use crate::cores::commit::WritePath;
 use crate::cores::wake::Waker;
 use crate::data::acl::Users;
 use crate::data::key::KeyHasher;
+use crate::data::plane::memory_limit::defragmenter::HeapGauge;
 use crate::data::plane::message::query::{Answer, BusCommand, DebugAction, Query, Scope, StatsQuery, StoreQuery};
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::plane::registry::Registry;
@@ -90,6 +91,8 @@ pub use config::link_settings;
 
 /// The resources of the controller, acquired at startup.
 pub struct Resources {
+    /// The memory monitor's measurements.
+    pub heap: HeapGauge,
     /// The cluster driver, in cluster mode.
     pub cluster: Option<ClusterDriver>,
     /// The command table.
@@ -200,7 +203,7 @@ impl Controller {
             log_drain,
             title,
             oom_score: oom_score::OomScore::default(),
-            memory: memory::ProcessMemory::default(),
+            memory: memory::ProcessMemory::new(resources.heap),
             apply_errors: apply_errors::ApplyErrors::default(),
             is_over: false,
         }
@@ -387,7 +390,6 @@ impl ControlPlane for Controller {
         self.request_acks(outgoing);
         self.poll_aof(outgoing);
         self.serve_endpoint(outgoing);
-        self.poll_export(outgoing);
         self.request_pauses(outgoing);
         outgoing.messages.extend(std::iter::from_fn(|| self.resolver.next_answer()));
         self.run_cluster_actions(outgoing);

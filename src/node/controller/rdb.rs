@@ -261,7 +261,7 @@ impl Controller {
     pub(crate) fn on_chunk(&mut self, chunk: SnapshotPart, outgoing: &mut Outgoing) {
         if chunk.number & FOR_SLOTS != 0 {
             self.try_export(outgoing, |export, _| export.push_chunk(chunk));
-            return;
+            return self.feed_export(outgoing);
         }
         self.chunks.push(chunk, self.config.number("rdb-key-save-delay"), now().mono_ms);
         self.dispatch_chunks(outgoing);

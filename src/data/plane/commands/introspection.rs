@@ -42,7 +42,7 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("latency|reset", latency_reset),
     ("latency|histogram", latency_histogram),
     ("latency|help", |plane, at, _| written(plane, at, latency::write_help)),
-    ("memory|purge", |plane, at, _| written(plane, at, |reply| reply.ok())),
+    ("memory|purge", super::memory::purge),
 ];
 
 type Done = Result<Flow, Error>;

@@ -29,6 +29,10 @@ struct Sums {
     peak: u64,
     /// `used` plus the process's baseline.
     allocated: u64,
+    /// `allocated` plus what defragmentation would release.
+    active: u64,
+    /// Buffers that do not count towards `maxmemory`.
+    exempt: u64,
     resident: u64,
     scripts: u64,
     interpreters: u64,
@@ -40,12 +44,14 @@ impl Sums {
     fn of(report: &StatsReport) -> Sums {
         let (scripts, interpreters) = (report.scripts.bytes, report.scripts.interpreter_bytes);
         let (log, node) = (report.saves.log.buffer, &report.node);
-        let overhead = report.census.bytes + node.stream_bytes + node.link_bytes + log + scripts;
+        let exempt = node.stream_bytes + log + report.store.snapshot_bytes + node.migration_bytes.iter().sum::<u64>();
+        let overhead = report.census.bytes + exempt + node.link_bytes + scripts;
         let (used, resident) = (report.store.used_bytes + overhead, node.process.resident);
         let peak = used.max(report.peak_bytes + node.peak_buffers + scripts);
         // Baseline memory may have been released, which must not look like swapping.
         let allocated = (used + node.own_memory).min(resident.max(used));
-        Sums { used, peak, allocated, resident, scripts, interpreters, overhead }
+        let active = allocated + report.store.fragmented_bytes + node.heap.fragmented;
+        Sums { used, peak, allocated, active, exempt, resident, scripts, interpreters, overhead }
     }
 
     fn fragmentation(&self) -> f64 {
@@ -113,15 +119,19 @@ pub fn info(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "mem_fragmentation_ratio", format!("{:.2}", sums.fragmentation()));
     field(out, "mem_fragmentation_bytes", sums.fragmented_bytes());
     // `maxmemory` is for data and clients.
-    field(out, "mem_not_counted_for_evict", report.node.stream_bytes + report.saves.log.buffer);
+    field(out, "mem_not_counted_for_evict", sums.exempt);
     field(out, "mem_replication_backlog", report.node.backlog_bytes);
     field(out, "mem_total_replication_buffers", report.node.stream_bytes);
     field(out, "mem_clients_slaves", report.node.replica_bytes);
     field(out, "mem_clients_normal", report.census.bytes);
     field(out, "mem_cluster_links", report.node.link_bytes);
     field(out, "mem_aof_buffer", report.saves.log.buffer);
+    field(out, "mem_cluster_slot_import", report.node.migration_bytes[0]);
+    field(out, "mem_cluster_slot_export", report.node.migration_bytes[1]);
+    field(out, "mem_snapshot", report.store.snapshot_bytes);
+    field(out, "cgroup_memory_limit", report.node.cgroup_limit);
     field(out, "mem_allocator", "slots");
-    field(out, "active_defrag_running", 0);
+    field(out, "active_defrag_running", report.store.stats.defrag.effort);
     field(out, "lazyfree_pending_objects", report.store.freed_later.0);
     field(out, "lazyfreed_objects", report.store.freed_later.1);
 }
@@ -135,12 +145,12 @@ fn both(out: &mut String, name: &str, bytes: u64) {
 /// Emits Redis's allocator fields.
 fn allocator(sums: &Sums, mut show: impl FnMut(&str, &dyn Display)) {
     show("allocator.allocated", &sums.allocated);
-    show("allocator.active", &sums.allocated);
+    show("allocator.active", &sums.active);
     show("allocator.resident", &sums.resident);
-    show("allocator-fragmentation.ratio", &"1.00");
-    show("allocator-fragmentation.bytes", &0);
-    show("allocator-rss.ratio", &format!("{:.2}", sums.fragmentation()));
-    show("allocator-rss.bytes", &sums.fragmented_bytes());
+    show("allocator-fragmentation.ratio", &format!("{:.2}", ratio(sums.active, sums.allocated)));
+    show("allocator-fragmentation.bytes", &(sums.active - sums.allocated));
+    show("allocator-rss.ratio", &format!("{:.2}", ratio(sums.resident, sums.active)));
+    show("allocator-rss.bytes", &(sums.resident as i64 - sums.active as i64));
     show("rss-overhead.ratio", &"1.00");
     show("rss-overhead.bytes", &0);
 }
@@ -154,6 +164,8 @@ fn policy_name(policy: EvictionPolicy) -> &'static str {
         EvictionPolicy::VolatileLru => "volatile-lru",
         EvictionPolicy::VolatileLfu => "volatile-lfu",
         EvictionPolicy::VolatileRandom => "volatile-random",
+        EvictionPolicy::AllKeysLrm => "allkeys-lrm",
+        EvictionPolicy::VolatileLrm => "volatile-lrm",
         EvictionPolicy::VolatileTtl => "volatile-ttl",
     }
 }
@@ -169,6 +181,14 @@ fn memory_doctor(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
         plane.reply(at).verbatim(text.as_bytes());
     });
     plane.ask(at, plane.data_cores(), Query::Stats(StatsQuery::Report { commands: false }), finish)
+}
+
+/// Releases the allocator's free pages, and starts a defragmentation cycle on every core.
+pub(super) fn purge(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
+    crate::base::heap::purge();
+    plane.options.common.heap.request_purge();
+    plane.reply(at).ok();
+    Ok(Flow::Done)
 }
 
 fn malloc_stats(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
@@ -201,17 +221,16 @@ fn memory_stats(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
             [("dataset.percentage", ratio(report.store.used_bytes, used)), ("peak.percentage", ratio(used, peak))];
         let after: [(&str, u64); 5] = [
             ("allocator.allocated", allocated),
-            ("allocator.active", allocated),
+            ("allocator.active", sums.active),
             ("allocator.resident", resident),
-            ("allocator-fragmentation.bytes", 0),
+            ("allocator-fragmentation.bytes", sums.active - allocated),
             ("rss-overhead.bytes", 0),
         ];
-        let (rss, one) = (sums.fragmentation(), 1.0);
         let ratios = [
-            ("allocator-fragmentation.ratio", one),
-            ("allocator-rss.ratio", rss),
-            ("rss-overhead.ratio", one),
-            ("fragmentation", rss),
+            ("allocator-fragmentation.ratio", ratio(sums.active, allocated)),
+            ("allocator-rss.ratio", ratio(resident, sums.active)),
+            ("rss-overhead.ratio", 1.0),
+            ("fragmentation", sums.fragmentation()),
         ];
         let databases: Vec<_> =
             report.store.databases.iter().enumerate().filter(|(_, database)| database.keys > 0).collect();
@@ -241,9 +260,8 @@ fn memory_stats(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
             reply.bulk(name.as_bytes());
             reply.double(ratio);
         }
-        for name in ["allocator-rss.bytes", "fragmentation.bytes"] {
-            number(&mut reply, name, sums.fragmented_bytes());
-        }
+        number(&mut reply, "allocator-rss.bytes", resident as i64 - sums.active as i64);
+        number(&mut reply, "fragmentation.bytes", sums.fragmented_bytes());
     });
     plane.ask(at, plane.everybody(), Query::Stats(StatsQuery::Report { commands: false }), finish)
 }

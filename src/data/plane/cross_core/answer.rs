@@ -174,6 +174,7 @@ impl Plane {
         let Some(store) = store else { return Answer::Done };
         match query {
             StoreQuery::Size(scope) => Answer::Count(size(store, *scope)),
+            StoreQuery::SlotBytes(slots) => Answer::Count(store.estimate_bytes(slots) as u64),
             StoreQuery::HideSlots(slots) => Answer::Count(u64::from(store.hide(slots.clone()))),
             StoreQuery::Keys { db, pattern } => Answer::Keys(keyspace::keys(store, *db, pattern, now)),
             StoreQuery::Flush(scope) => {

@@ -1,17 +1,18 @@
 //! Enforces the node-wide `maxmemory` on one core, from its own usage and what the others publish ([`usage`](super::usage)).
 //!
-//! While the node is above the limit:
-//! - A core with at least the average amount of evictable data evicts the excess.
-//! - Any other evicts as much as it adds, and asks the larger ones to evict, so that it can grow to its share.
-//! - A core with nothing to evict asks too, and its writes wait for the answers. If no core frees anything, writes fail.
+//! Above the limit, a core evicts its own keys until another core's are clearly colder. It then asks that core to evict, and
+//! its writes wait for the answer. If no core can evict, writes fail.
 //!
 //! The node can exceed the limit by what each core allocates in one turn. A core answers at once, so there is no deadlock.
 
 use super::usage::NodeUsage;
 use crate::base::ids::CoreId;
 use crate::base::limits;
-use crate::contract::settings::{EvictionPolicy, Settings};
-use crate::data::store::{Store, Stores};
+use crate::contract::settings::Settings;
+use crate::data::store::{Rank, Store, Stores};
+
+/// Eviction steps that one write may take. A large value can displace thousands of small keys.
+const MAX_STEPS: usize = 256;
 
 /// The node's memory as one core sees it.
 pub struct Memory<'a> {
@@ -40,6 +41,12 @@ impl Memory<'_> {
 
     #[inline]
     fn budget(&mut self, core: CoreId) -> u64 {
+        self.settings.maxmemory.saturating_sub(self.others_than(core))
+    }
+
+    /// Returns the bytes that count towards the limit, except for the store of `core`.
+    #[inline]
+    fn others_than(&mut self, core: CoreId) -> u64 {
         let others = if core == self.stores.home_core() && !self.stores.has_lent() {
             self.usage.others().bytes()
         } else {
@@ -49,17 +56,27 @@ impl Memory<'_> {
             let keys: u64 = self.usage.cores_except(core).map(size).sum();
             keys + self.usage.of_others().map(|(_, usage)| usage.clients).sum::<u64>()
         };
-        self.settings.maxmemory.saturating_sub(others + self.clients)
+        others + self.clients
     }
 
-    /// Returns the number and total size of the other stores that have evictable keys.
-    fn evictable_except(&self, core: CoreId) -> (u64, u64) {
-        let evictable = self.usage.cores_except(core).map(|other| self.usage.of(other)).filter(|usage| usage.evictable);
-        evictable.fold((0, 0), |(count, sum), usage| (count + 1, sum + usage.keys))
+    fn excess(&mut self, core: CoreId) -> u64 {
+        let total = self.others_than(core) + self.stores.at(core).map_or(0, |store| store.used_bytes() as u64);
+        if self.settings.maxmemory == 0 { 0 } else { total.saturating_sub(self.settings.maxmemory) }
     }
 
-    /// Frees and evicts for a bounded number of steps. Returns whether the store is, or will get, within `target` bytes.
-    pub fn shrink(&mut self, core: CoreId, target: u64) -> bool {
+    /// Returns the coldest core that can be asked to evict, other than `core`.
+    fn coldest_except(&mut self, core: CoreId) -> Option<(Rank, CoreId)> {
+        match self.usage.others().coldest {
+            Some((_, coldest)) if coldest == core => {
+                self.usage.of_others().filter(|(other, _)| *other != core).filter_map(|(_, usage)| usage.coldest).min()
+            }
+            coldest => coldest,
+        }
+    }
+
+    /// Frees and evicts for a bounded number of steps, while `rival` is not colder. Returns false if it ran out of such keys
+    /// before the store was within `target` bytes.
+    pub fn shrink(&mut self, core: CoreId, target: u64, rival: Option<Rank>) -> bool {
         let Some(store) = self.stores.at(core) else { return true };
         let (policy, samples) = (self.settings.maxmemory_policy, self.settings.maxmemory_samples);
         let fits = |store: &Store| store.used_bytes() as u64 <= target && !store.is_nearly_full();
@@ -71,24 +88,29 @@ impl Memory<'_> {
             if store.reclaim(limits::RECLAIM_PER_TURN) || fits(store) || store.snapshot_give_way() {
                 continue;
             }
-            if policy == EvictionPolicy::NoEviction || !store.evict_one(policy, samples, self.now) {
-                return false;
+            match store.next_victim(policy, samples, self.now) {
+                Some(victim) if !rival.is_some_and(|rival| rival.is_clearly_below(victim.rank, policy, self.now)) => {
+                    store.evict(victim);
+                }
+                _ => return false,
             }
         }
         true
     }
 
-    /// Evicts for another core, a little more than needed so that it does not ask again soon. Returns whether that helped.
-    pub fn donate(&mut self, may_evict: bool) -> bool {
+    /// Evicts for `asker`, a little more than needed so that it does not ask again soon. Returns whether anything has changed.
+    pub fn donate(&mut self, asker: CoreId, may_evict: bool) -> bool {
         self.usage.look();
-        let (home, evicted) = (self.stores.home_core(), self.stores.home().stats.evicted);
-        let fits = self.exceeded_budget(home).is_none();
-        // Even if the node fits: the other core may have evicted what it added.
-        if may_evict {
-            let target = self.budget(home).saturating_sub((self.settings.maxmemory / 256).min(limits::ROOM_AHEAD));
-            self.shrink(home, target);
+        let (home, rival) = (self.stores.home_core(), self.usage.of(asker).coldest.map(|(rank, _)| rank));
+        if !may_evict {
+            return self.exceeded_budget(home).is_none();
         }
-        fits || self.stores.home().stats.evicted > evicted
+        rival.into_iter().for_each(|rival| self.stores.home_mut().limit_eviction_debt(rival));
+        let target = self.budget(home).saturating_sub((self.settings.maxmemory / 256).min(limits::ROOM_AHEAD));
+        let published = self.usage.of(home).coldest.map(|(rank, _)| rank);
+        self.shrink(home, target, rival)
+            || self.exceeded_budget(home).is_none()
+            || self.stores.home().eviction_rank(self.settings.maxmemory_policy) != published
     }
 }
 
@@ -96,13 +118,14 @@ impl Memory<'_> {
 #[derive(Default)]
 pub struct Evictor {
     is_due: bool,
-    /// The cores to ask, and how many have yet to answer.
-    requests: Vec<CoreId>,
-    unanswered: usize,
-    /// Whether an answer in this round was positive.
-    was_helped: bool,
-    /// Whether all answers in the last round were negative.
+    /// The core to ask, and whether its answer is outstanding.
+    request: Option<CoreId>,
+    is_waiting: bool,
+    /// Whether the last answer was negative.
     was_denied: bool,
+    /// The lowest excess since the limit was set. The background work removes that much, and writes evict whatever they add.
+    backlog: u64,
+    limit: u64,
 }
 
 impl Evictor {
@@ -120,51 +143,71 @@ impl Evictor {
 
     /// Takes one step towards the limit.
     pub fn run_background(&mut self, memory: &mut Memory<'_>) {
-        let evicted = memory.stores.home().stats.evicted;
-        self.make_room(memory, memory.stores.home_core());
-        self.is_due = memory.stores.home().stats.evicted - evicted >= limits::EVICT_PER_COMMAND as u64;
+        let home = memory.stores.home_core();
+        self.is_due = self.step(memory, home) && memory.exceeded_budget(home).is_some();
+        self.keeps_up(memory, home);
     }
 
     /// Evicts from the store of `core` if the node is above its limit. Returns whether a write may run.
     pub fn make_room(&mut self, memory: &mut Memory<'_>, core: CoreId) -> bool {
-        let Some(budget) = memory.exceeded_budget(core) else { return true };
-        let (count, sum) = memory.evictable_except(core);
-        let is_large = memory.stores.at(core).is_some_and(|store| store.used_bytes() as u64 * count >= sum);
-        let has_room = memory.shrink(core, if is_large { budget } else { budget.max(memory.usage.of(core).keys) });
-        if !(has_room && is_large) && self.unanswered == 0 && !self.was_denied {
-            let (count, sum) = memory.evictable_except(memory.stores.home_core());
-            let donors = memory.usage.of_others().filter(|(_, usage)| usage.evictable && usage.keys * count >= sum);
-            self.requests = donors.map(|(core, _)| core).collect();
-            (self.unanswered, self.was_helped) = (self.requests.len(), false);
-        }
-        has_room
-    }
-
-    /// Takes the cores that are to be asked to [`donate`](Memory::donate).
-    pub fn take_requests(&mut self) -> Vec<CoreId> {
-        std::mem::take(&mut self.requests)
-    }
-
-    /// Returns whether answers are outstanding.
-    pub fn is_waiting(&self) -> bool {
-        self.unanswered > 0
-    }
-
-    /// Records an answer. If `writes_wait` and the round has not freed enough, starts another.
-    pub fn answered(&mut self, memory: &mut Memory<'_>, has_helped: bool, writes_wait: bool) {
-        (self.unanswered, self.was_helped) = (self.unanswered - 1, self.was_helped || has_helped);
-        if self.unanswered == 0 {
-            self.was_denied = !self.was_helped;
-            memory.usage.look();
-            if self.was_helped && writes_wait {
-                self.make_room(memory, memory.stores.home_core());
+        for _ in 0..MAX_STEPS {
+            if !self.step(memory, core) {
+                return false;
+            }
+            if self.keeps_up(memory, core) {
+                break;
             }
         }
+        true
     }
 
-    /// Allows asking cores again that had nothing to evict.
-    pub fn forget_denial(&mut self) {
+    /// Returns false if this core cannot continue. It has then asked another one, if there is any.
+    fn step(&mut self, memory: &mut Memory<'_>, core: CoreId) -> bool {
+        let Some(budget) = memory.exceeded_budget(core) else { return true };
+        let (rank, donor) = memory.coldest_except(core).filter(|_| !self.was_denied).unzip();
+        let can_continue = memory.shrink(core, budget, rank);
+        if !can_continue && !self.is_waiting {
+            (self.request, self.is_waiting) = (donor, donor.is_some());
+        }
+        can_continue
+    }
+
+    /// Returns whether eviction has made up for all writes.
+    fn keeps_up(&mut self, memory: &mut Memory<'_>, core: CoreId) -> bool {
+        let excess = memory.excess(core);
+        if std::mem::replace(&mut self.limit, memory.settings.maxmemory) != self.limit || excess < self.backlog {
+            self.backlog = excess;
+        }
+        excess == self.backlog
+    }
+
+    /// Takes the core that is to be asked to [`donate`](Memory::donate).
+    pub fn take_request(&mut self) -> Option<CoreId> {
+        self.request.take()
+    }
+
+    /// Returns whether an answer is outstanding.
+    pub fn is_waiting(&self) -> bool {
+        self.is_waiting
+    }
+
+    /// Records an answer. If `writes_wait` and eviction has not caught up with them, continues.
+    pub fn answered(&mut self, memory: &mut Memory<'_>, has_helped: bool, writes_wait: bool) {
+        (self.is_waiting, self.was_denied) = (false, !has_helped);
+        memory.usage.look();
+        let home = memory.stores.home_core();
+        if writes_wait && !self.keeps_up(memory, home) {
+            self.make_room(memory, home);
+        }
+    }
+
+    /// Allows asking other cores again, and takes samples so that the published rank is current.
+    pub fn tick(&mut self, memory: &mut Memory<'_>) {
         self.was_denied = false;
+        let Settings { maxmemory, maxmemory_policy, maxmemory_samples, .. } = *memory.settings;
+        if let Some(store) = memory.stores.at(memory.stores.home_core()).filter(|_| maxmemory > 0) {
+            store.next_victim(maxmemory_policy, maxmemory_samples, memory.now);
+        }
     }
 }
 
@@ -172,14 +215,16 @@ impl Evictor {
 mod tests {
     use super::super::usage::{SharedState, Usage};
     use super::*;
+    use crate::contract::settings::EvictionPolicy;
     use crate::data::key::KeyHasher;
     use crate::data::store::StoreOptions;
 
     #[test]
-    fn an_empty_core_asks_the_largest_and_stops_after_a_denial() {
+    fn an_empty_core_asks_the_coldest_and_stops_after_a_denial() {
         let shared = SharedState::default();
-        for (core, keys) in [(1, 1 << 20), (2, 9 << 20)] {
-            NodeUsage::new(&shared, CoreId(core), 3).show(Usage { keys, evictable: true, ..Usage::default() });
+        for (core, keys) in [(1, 9 << 20), (2, 1 << 20)] {
+            let coldest = Some((Rank { warmth: keys, turnover: 0 }, CoreId(core)));
+            NodeUsage::new(&shared, CoreId(core), 3).show(Usage { keys, coldest, ..Usage::default() });
         }
         let settings =
             &Settings { maxmemory: 8 << 20, maxmemory_policy: EvictionPolicy::AllKeysLru, ..Settings::default() };
@@ -187,9 +232,9 @@ mod tests {
         let memory =
             &mut Memory { stores, usage: &mut NodeUsage::new(&shared, CoreId(0), 3), settings, clients: 0, now: 1 };
         let mut evictor = Evictor::default();
-        assert!(!evictor.make_room(memory, CoreId(0)));
         for has_helped in [true, false] {
-            assert_eq!((evictor.take_requests(), evictor.is_waiting()), (vec![CoreId(2)], true));
+            assert!(!evictor.make_room(memory, CoreId(0)));
+            assert_eq!((evictor.take_request(), evictor.is_waiting()), (Some(CoreId(2)), true));
             evictor.answered(memory, has_helped, true);
         }
         assert!(!evictor.make_room(memory, CoreId(0)) && !evictor.is_waiting());

@@ -1,5 +1,7 @@
-//! Connects commands and messages to the [`Evictor`].
+//! Connects commands and messages to the [`Evictor`] and the defragmenter.
 
+use super::MemoryLimits;
+use super::defragmenter::NodeSize;
 use super::evictor::{Evictor, Memory};
 use crate::base::ids::CoreId;
 use crate::data::command::spec::flag;
@@ -33,7 +35,7 @@ impl Plane {
         let (evictor, mut memory) = self.evictor();
         let result = work(evictor, &mut memory);
         self.propagate_removed();
-        for core in self.memory.evictor.take_requests() {
+        if let Some(core) = self.memory.evictor.take_request() {
             self.send(core.into(), Message::Tell(Notice::MakeRoom));
         }
         result
@@ -60,7 +62,7 @@ impl Plane {
             return true;
         }
         if self.is_nearly_full(cores)
-            && !self.with_evictor(|_, memory| cores.iter().all(|core| memory.shrink(*core, u64::MAX)))
+            && !self.with_evictor(|_, memory| cores.iter().all(|core| memory.shrink(*core, u64::MAX, None)))
         {
             return false;
         }
@@ -72,30 +74,44 @@ impl Plane {
             return true;
         }
         // Clients may have read their replies or disconnected since they were measured.
-        if !std::mem::replace(&mut self.memory.has_measured_clients, true) {
+        if !self.memory.evictor.is_waiting() && !std::mem::replace(&mut self.memory.has_measured_clients, true) {
             self.measure_all_clients();
             if self.with_evictor(make_room) {
                 return true;
             }
         }
-        // If other cores were asked, this write runs and later ones wait for the answers.
+        // If another core was asked, this write runs and later ones wait for the answer.
         if self.memory.evictor.is_waiting() {
             self.hold(Reason::Eviction, holds::Scope::Backpressure(flag::DENYOOM));
         }
         self.memory.evictor.is_waiting()
     }
 
+    /// Runs the defragmenter on this core's store, which must be present. Returns whether it wants another turn at once.
+    #[inline]
+    pub(crate) fn defragment(&mut self) -> bool {
+        let MemoryLimits { defragmenter, usage, clients, .. } = &mut self.memory;
+        let (store, now) = (self.stores.home_mut(), self.now.mono_ns);
+        if defragmenter.is_check_due(now) {
+            let node =
+                NodeSize { bytes: usage.note(store.used_bytes() as u64 + clients.total), cores: usage.cores as u64 };
+            defragmenter.check(store, &self.settings, node, now);
+        }
+        defragmenter.wants_time() && defragmenter.step(store, &self.settings, now, self.options.clock)
+    }
+
     /// Handles [`Notice::MakeRoom`].
     pub(crate) fn asked_for_room(&mut self, from: ThreadId) {
         let may_evict = self.may_evict();
-        let has_helped = self.with_evictor(|_, memory| memory.donate(may_evict));
+        let has_helped = self.with_evictor(|_, memory| memory.donate(CoreId(from.0 as u8), may_evict));
         self.publish_usage();
         self.send(from, Message::Tell(Notice::RoomMade(has_helped)));
     }
 
     /// Handles [`Notice::RoomMade`].
     pub(crate) fn room_made(&mut self, has_helped: bool) {
-        let writes_wait = self.holds.has(Reason::Eviction);
+        let writes_wait = self.holds.has(Reason::Eviction) && self.may_evict();
+        self.evict_soon();
         self.with_evictor(|evictor, memory| evictor.answered(memory, has_helped, writes_wait));
         if !self.memory.evictor.is_waiting() {
             self.lift(Reason::Eviction);

@@ -63,7 +63,7 @@ fn a_core_with_nothing_to_evict_gets_room_from_one_that_has() {
         let lasting = keys(0, 2).nth(5).expect("there are many");
         assert!(node.call(client, &format!("GET {lasting}")).starts_with('$'));
         // Room that somebody makes is used again.
-        node.call(client, &format!("DEL {lasting}"));
+        keys(0, 2).skip(5).take(2).for_each(|key| _ = node.call(client, &format!("DEL {key}")));
         assert_eq!(set(&mut node, client, &lasting), "+OK\r\n");
         node.assert_at_rest();
     }
@@ -84,6 +84,26 @@ fn a_core_that_comes_late_gets_its_part_from_one_that_has_all() {
     }
     let lens: Vec<usize> = node.planes.iter().map(|plane| plane.stores.home().len(Db(0))).collect();
     assert!(lens[0] + 20 > lens[1] && lens[0] + lens[1] > 150, "{lens:?}");
+}
+
+#[test]
+fn the_coldest_keys_of_the_node_go_first() {
+    use EvictionPolicy::*;
+    for policy in [AllKeysLru, VolatileLrm, AllKeysLfu, VolatileTtl] {
+        let mut node = node(3, 2_000_000, policy);
+        let client = node.connect(0);
+        for (prefix, count) in [("old", 1000), ("{new}", 600)] {
+            node.pass(300_000);
+            for number in 0..count {
+                assert_eq!(
+                    node.call(client, &format!("SET {prefix}{number} {} EX 1000", "v".repeat(VALUE))),
+                    "+OK\r\n"
+                );
+            }
+        }
+        let kept = (0..600).filter(|number| node.call(client, &format!("EXISTS {{new}}{number}")) == ":1\r\n").count();
+        assert!(kept >= 595 && used(&node) < 2_010_000, "{policy:?}: {kept}");
+    }
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //! publish.
 
 pub mod client_eviction;
+pub mod defragmenter;
 pub mod evictor;
 pub mod maxmemory;
 pub mod usage;
@@ -18,6 +19,7 @@ pub struct MemoryLimits {
     /// The published usage of all cores.
     pub(crate) usage: usage::NodeUsage,
     pub(crate) evictor: evictor::Evictor,
+    pub(crate) defragmenter: defragmenter::Defragmenter,
     /// Whether all clients were measured in this turn.
     has_measured_clients: bool,
 }
@@ -29,6 +31,7 @@ impl MemoryLimits {
             clients: client_eviction::ClientMemory::default(),
             usage: usage::NodeUsage::new(shared, core, cores),
             evictor: evictor::Evictor::default(),
+            defragmenter: defragmenter::Defragmenter::new(shared.heap.clone()),
             has_measured_clients: false,
         }
     }

@@ -3,10 +3,12 @@
 //! While a limit is set, each core publishes at the end of its turn and caches the others' values for a turn. The node
 //! can therefore exceed a limit by one turn's allocations.
 
+use super::defragmenter::HeapGauge;
 use crate::base::ids::CoreId;
 use crate::base::limits::MAX_CORES;
 use crate::data::plane::Plane;
 use crate::data::plane::client::awaited::AwaitedSlots;
+use crate::data::store::Rank;
 use crate::data::subscribers::Subscribers;
 use crate::mesh::shared_stats::Counts;
 use crate::mesh::shared_stats::{Permit, Sequence, SharedStats};
@@ -29,6 +31,8 @@ pub struct SharedState {
     pub subscribers: Subscribers,
     /// Lets a script write before it is known which stores it needs (`scripts/late_lock.rs`).
     pub script_permit: Permit,
+    /// The state of the heap.
+    pub heap: HeapGauge,
     /// Memory usage per core.
     taken: SharedStats<FIGURES>,
 }
@@ -42,6 +46,7 @@ impl Default for SharedState {
             waiters,
             awaited,
             script_permit: Permit::default(),
+            heap: HeapGauge::default(),
             subscribers: Subscribers::default(),
             clients: Counts::new(MAX_CORES),
             taken: SharedStats::new(MAX_CORES),
@@ -58,7 +63,7 @@ impl SharedState {
     }
 }
 
-const FIGURES: usize = 5;
+const FIGURES: usize = 7;
 
 /// A core's memory usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -69,8 +74,8 @@ pub struct Usage {
     pub clients: u64,
     /// The size [`class`](crate::data::plane::memory_limit::client_eviction::class) of its largest evictable client.
     pub largest_client: u64,
-    /// Whether the policy may evict a key of its store.
-    pub evictable: bool,
+    /// The rank of its victims and the core itself, if the policy may evict any key. A sum has the lowest.
+    pub coldest: Option<(Rank, CoreId)>,
 }
 
 impl Usage {
@@ -88,7 +93,7 @@ impl Add for Usage {
             keys: self.keys + other.keys,
             clients: self.clients + other.clients,
             largest_client: self.largest_client.max(other.largest_client),
-            evictable: self.evictable | other.evictable,
+            coldest: self.coldest.into_iter().chain(other.coldest).min(),
         }
     }
 }
@@ -100,7 +105,7 @@ pub struct NodeUsage {
     /// How many cores there are.
     pub(crate) cores: usize,
     shown: Usage,
-    /// This core's last recorded size. Used for the peak, not for limits.
+    /// This core's last recorded size. Used for the peak and for defragmentation.
     noted: u64,
     /// The other cores' total, cached for this turn.
     others: Option<Usage>,
@@ -114,8 +119,8 @@ impl NodeUsage {
 
     /// Returns the usage published by `core`.
     pub fn of(&self, core: CoreId) -> Usage {
-        let [keys, clients, largest_client, evictable, _] = self.board.see(core.index());
-        Usage { keys, clients, largest_client, evictable: evictable > 0 }
+        let [keys, clients, largest_client, evictable, warmth, turnover, _] = self.board.see(core.index());
+        Usage { keys, clients, largest_client, coldest: (evictable > 0).then_some((Rank { warmth, turnover }, core)) }
     }
 
     /// Returns the other cores and their usage.
@@ -151,7 +156,7 @@ impl NodeUsage {
     }
 
     /// Publishes this core's size even without a limit. Returns the node's total.
-    fn note(&mut self, bytes: u64) -> u64 {
+    pub(super) fn note(&mut self, bytes: u64) -> u64 {
         if bytes != self.noted {
             self.noted = bytes;
             self.publish();
@@ -160,8 +165,9 @@ impl NodeUsage {
     }
 
     fn publish(&self) {
-        let Usage { keys, clients, largest_client, evictable } = self.shown;
-        let report = [keys, clients, largest_client, u64::from(evictable), self.noted];
+        let Usage { keys, clients, largest_client, coldest } = self.shown;
+        let Rank { warmth, turnover } = coldest.map(|(rank, _)| rank).unwrap_or_default();
+        let report = [keys, clients, largest_client, u64::from(coldest.is_some()), warmth, turnover, self.noted];
         self.board.show(self.core.index(), report);
     }
 }
@@ -176,12 +182,11 @@ impl Plane {
             let clients = self.memory.clients.total;
             let largest_client = self.memory.clients.largest();
             // A store granted to another core keeps its last size.
-            let Usage { keys, evictable, .. } = self.memory.usage.shown;
-            let (keys, evictable) = self
-                .stores
-                .at(core)
-                .map_or((keys, evictable), |store| (store.used_bytes() as u64, store.has_victims(policy)));
-            self.memory.usage.show(Usage { keys, clients, largest_client, evictable });
+            let Usage { keys, coldest, .. } = self.memory.usage.shown;
+            let (keys, coldest) = self.stores.at(core).map_or((keys, coldest), |store| {
+                (store.used_bytes() as u64, store.eviction_rank(policy).zip(Some(core)))
+            });
+            self.memory.usage.show(Usage { keys, clients, largest_client, coldest });
         }
     }
 
@@ -204,10 +209,12 @@ mod tests {
     fn a_core_sees_what_the_others_have_taken_once_in_a_turn() {
         let common = SharedState::default();
         let mut cores: Vec<NodeUsage> = (0..3).map(|core| NodeUsage::new(&common, CoreId(core), 3)).collect();
-        let taken = |keys, evictable| Usage { keys, clients: 1, largest_client: keys, evictable };
+        let coldest = Some((Rank { warmth: 3, turnover: 4 }, CoreId(2)));
+        let taken =
+            |keys, evictable| Usage { keys, clients: 1, largest_client: keys, coldest: coldest.filter(|_| evictable) };
         cores[1].show(taken(10, false));
         cores[2].show(taken(20, true));
-        let both = Usage { keys: 30, clients: 2, largest_client: 20, evictable: true };
+        let both = Usage { keys: 30, clients: 2, largest_client: 20, coldest };
         assert_eq!((cores[0].others(), cores[0].others().bytes()), (both, 32));
         cores[1].show(taken(15, false));
         assert_eq!((cores[0].others().keys, cores[0].look().keys), (30, 35));

@@ -134,6 +134,8 @@ pub enum StoreQuery {
     PopulatedSlots,
     /// CLUSTER SLOT-STATS.
     SlotStats,
+    /// Estimates the memory of these slots.
+    SlotBytes(Arc<SlotSet>),
     /// Deletes the keys of slots that another node now owns.
     DropSlots(Arc<[Slot]>),
     /// Replaces the set of hidden slots. Returns 1 if previously hidden keys may have been lost.

@@ -277,6 +277,10 @@ impl StatsReport {
 pub struct StoreReport {
     /// Bytes of data by the store's own count.
     pub used_bytes: u64,
+    /// Bytes of the arena that defragmentation would release.
+    pub fragmented_bytes: u64,
+    /// Bytes that a running snapshot holds.
+    pub snapshot_bytes: u64,
     /// Hits, misses, expired, evicted.
     pub stats: StoreStats,
     /// Keys that have readers, and readers of keys.
@@ -295,6 +299,8 @@ impl StoreReport {
     /// Updates from `store`. Only the first `databases` databases are recounted.
     pub(crate) fn look(&mut self, store: &Store, databases: usize) {
         self.used_bytes = store.used_bytes() as u64;
+        self.fragmented_bytes = store.arena_fragmented() as u64;
+        self.snapshot_bytes = store.snapshot_bytes() as u64;
         self.stats = store.stats;
         self.read = store.read_counts();
         self.watched = store.watched_keys();
@@ -314,6 +320,9 @@ impl StoreReport {
         self.used_bytes += other.used_bytes;
         self.watched += other.watched;
         self.awaited = (self.awaited.0 + other.awaited.0, self.awaited.1 + other.awaited.1);
+        self.fragmented_bytes += other.fragmented_bytes;
+        self.snapshot_bytes += other.snapshot_bytes;
+        self.stats.defrag.merge(&other.stats.defrag);
         self.read = (self.read.0 + other.read.0, self.read.1 + other.read.1);
         let (waiting, freed) = other.freed_later;
         self.freed_later = (self.freed_later.0 + waiting, self.freed_later.1 + freed);
@@ -374,6 +383,12 @@ pub struct NodeReport {
     pub ends_in: Option<u64>,
     /// Resident bytes of the process before it had data.
     pub own_memory: u64,
+    /// The last measurement of the heap.
+    pub heap: crate::base::heap::HeapStats,
+    /// Bytes buffered by slot imports and by slot exports.
+    pub migration_bytes: [u64; 2],
+    /// The cgroup's memory limit, or 0.
+    pub cgroup_limit: u64,
     /// Peak size of the bus core's buffers.
     pub peak_buffers: u64,
     /// The server, client and CA certificates.

@@ -166,18 +166,19 @@ impl Plane {
     fn cut(&mut self, number: u64, slots: Option<Arc<SlotSet>>) {
         use EvictionPolicy::{AllKeysLfu, AllKeysLru, VolatileLfu, VolatileLru};
         let usage = match self.settings.maxmemory_policy {
-            AllKeysLru | VolatileLru => Usage::Idle,
+            AllKeysLru | VolatileLru | EvictionPolicy::AllKeysLrm | EvictionPolicy::VolatileLrm => Usage::Idle,
             AllKeysLfu | VolatileLfu => Usage::Frequency,
             _ => Usage::None,
         };
         let mut style = Style { usage, ..Style::of(&self.settings) };
         style.for_valkey |= number & snapshot_kind::FOR_VALKEY != 0;
-        // Slot snapshots are converted to commands, which need uncompressed values.
-        style.compressed &= slots.is_none();
         if number & snapshot_kind::NO_DATA == 0 {
             for (_, store) in self.stores.iter_mut() {
                 store.snapshot_begin(number, style, self.now.unix_ms);
-                slots.iter().for_each(|slots| store.snapshot_only(slots.clone()));
+                if let Some(slots) = &slots {
+                    store.snapshot_only(slots.clone());
+                    store.snapshot_as_commands();
+                }
             }
         }
         if number & snapshot_kind::NO_FUNCTIONS == 0 {

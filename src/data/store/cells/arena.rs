@@ -14,6 +14,8 @@
 //! Invariants: a run in a class's list has at least one cell to give; a run without live cells is in no list but in
 //! `warm` (its pages may be resident) or `cold` (they are not); handle 0 is never given.
 
+mod evacuation;
+
 use crate::base::pages::{self, Pages};
 
 /// Bytes in a unit of a handle.
@@ -30,10 +32,10 @@ const FINE_CLASSES: usize = FINE / GRANULE;
 /// Above, a class for each way to share a run out fairly: into 15 cells, 14 ... down to 1.
 const COARSE_CLASSES: usize = 15;
 const CLASSES: usize = FINE_CLASSES + COARSE_CLASSES;
-/// Empty runs kept resident for whoever needs one next, at least; otherwise a thirty-second of all.
-const KEEP_WARM: usize = 64;
+/// Empty runs kept resident for whoever needs one next, at least; otherwise 1/64 of those in use.
+const KEEP_WARM: usize = 16;
 /// How far above the frontier pages may stay resident.
-const KEEP_ABOVE: usize = 4 << 20;
+const KEEP_ABOVE: usize = 256 << 10;
 /// How much memory is fetched at once at the frontier.
 const POPULATED_AHEAD: usize = 4 * RUN;
 /// How much one step of [`Arena::trim`] gives back at most.
@@ -80,6 +82,10 @@ pub fn cell_size(class: Class) -> usize {
     if class < FINE_CLASSES { (class + 1) * GRANULE } else { size_of_share(15 - (class - FINE_CLASSES)) }
 }
 
+fn cells_per_run(class: Class) -> u32 {
+    (RUN / cell_size(class)) as u32
+}
+
 /// What is known of a run.
 #[derive(Clone, Copy)]
 struct Run {
@@ -105,6 +111,8 @@ pub struct Arena {
     runs: Vec<Run>,
     /// For each class, the first of its runs with room.
     rooms: [u32; CLASSES],
+    /// For each class, the free cells in those runs.
+    spare: [u32; CLASSES],
     warm: Vec<u32>,
     cold: Vec<u32>,
     /// Bytes in live cells.
@@ -134,6 +142,7 @@ impl Arena {
             runs_per_page: pages::page_size().div_ceil(RUN),
             runs,
             rooms: [NONE; CLASSES],
+            spare: [0; CLASSES],
             warm: Vec::new(),
             cold: Vec::new(),
             live: 0,
@@ -186,6 +195,7 @@ impl Arena {
         let size = cell_size(class);
         self.live += size;
         run.live += 1;
+        self.spare[class] -= 1;
         let granule = run.free;
         let cell = if granule != NO_CELL {
             let at = (first as usize + granule as usize) * GRANULE;
@@ -212,6 +222,7 @@ impl Arena {
         let was_full = run.free == NO_CELL && run.fresh as usize * GRANULE + size > RUN;
         self.live -= size;
         run.live -= 1;
+        self.spare[class] += 1;
         let at = handle as usize * GRANULE;
         self.pages[at..at + 2].copy_from_slice(&run.free.to_le_bytes());
         run.free = (handle % RUN_GRANULES) as u16;
@@ -219,6 +230,7 @@ impl Arena {
             if !was_full {
                 self.unlist(number);
             }
+            self.spare[class] -= cells_per_run(class);
             self.warm.push(number);
         } else if was_full {
             self.list(number, class);
@@ -235,10 +247,7 @@ impl Arena {
         if (usize::from(run.live) + 1) * size > RUN / 4 * 3 || self.rooms[class] == number {
             return handle;
         }
-        let moved = self.allocate(class);
-        self.pages.copy_within(offset(handle)..offset(handle) + size, offset(moved));
-        self.free(handle, class);
-        moved
+        self.relocate(handle)
     }
 
     /// `count` runs in a row, for what is larger than one. Looks through all empty runs, so it is not for every day.
@@ -276,6 +285,7 @@ impl Arena {
         self.touched = self.resident_end();
         self.runs.clear();
         self.rooms = [NONE; CLASSES];
+        self.spare = [0; CLASSES];
         self.warm.clear();
         self.cold.clear();
         self.live = 0;
@@ -294,7 +304,7 @@ impl Arena {
             return true;
         }
         for _ in 0..TRIM_STEP / RUN / 4 {
-            if self.warm.len() <= KEEP_WARM.max(self.runs.len() / 32) {
+            if self.warm.len() <= KEEP_WARM.max(self.live / RUN / 64) {
                 return false;
             }
             let number = self.warm.swap_remove(0);
@@ -319,6 +329,7 @@ impl Arena {
         let number = self.warm.pop().unwrap_or_else(|| self.take_cold_run());
         self.runs[number as usize] =
             Run { previous: NONE, next: NONE, live: 0, free: NO_CELL, fresh: 0, class: class as u16 };
+        self.spare[class] += cells_per_run(class);
         self.list(number, class);
         number
     }

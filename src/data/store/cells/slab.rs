@@ -1,12 +1,14 @@
 //! Things too large for a cell, each with a number that stays the same while it lives.
 
-use crate::base::chunks::Chunks;
+use crate::base::chunks::{CHUNK, Chunks};
+use std::collections::BTreeMap;
 
 /// Places. One that is free holds the default, which is to have no memory of its own.
 pub struct Slab<T> {
     places: Chunks<T>,
-    /// The numbers of the free places.
-    free: Chunks<u32>,
+    /// The non-zero words of a bitmap of the vacant entries. The lowest is reused first, so that the slab can shrink.
+    free: BTreeMap<u32, u64>,
+    vacant: usize,
 }
 
 impl<T: Default> Default for Slab<T> {
@@ -18,12 +20,18 @@ impl<T: Default> Default for Slab<T> {
 impl<T: Default> Slab<T> {
     /// An empty one, without memory.
     pub const fn new() -> Slab<T> {
-        Slab { places: Chunks::new(), free: Chunks::new() }
+        Slab { places: Chunks::new(), free: BTreeMap::new(), vacant: 0 }
     }
 
     /// Keeps `thing`; returns its number.
     pub fn insert(&mut self, thing: T) -> u32 {
-        let Some(number) = self.free.pop() else { return self.append(thing) };
+        let Some(mut word) = self.free.first_entry() else { return self.append(thing) };
+        let number = word.key() * u64::BITS + word.get().trailing_zeros();
+        *word.get_mut() &= word.get() - 1;
+        if *word.get() == 0 {
+            word.remove();
+        }
+        self.vacant -= 1;
         *self.get_mut(number) = thing;
         number
     }
@@ -40,10 +48,43 @@ impl<T: Default> Slab<T> {
     /// # Panics
     /// When there never was such a number, as do the next two: numbers come from entries, which would be corrupt.
     pub fn remove(&mut self, number: u32) -> T {
-        debug_assert!((0..self.free.len().min(64)).all(|at| self.free[at] != number), "nothing has number {number}");
-        let thing = std::mem::take(self.get_mut(number));
-        self.free.push(number);
-        thing
+        let (word, bit) = (self.free.entry(number / u64::BITS).or_default(), 1 << (number % u64::BITS));
+        debug_assert!(*word & bit == 0, "nothing has number {number}");
+        *word |= bit;
+        self.vacant += 1;
+        std::mem::take(self.get_mut(number))
+    }
+
+    /// Moves a value down if it lies beyond the size that the slab needs. Returns its number.
+    pub fn renumber(&mut self, number: u32) -> u32 {
+        if (number as usize) < self.places.len() - self.vacant {
+            return number;
+        }
+        let value = self.remove(number);
+        self.insert(value)
+    }
+
+    /// Drops up to a chunk of vacant entries from the end. Returns whether it was that many.
+    pub fn trim(&mut self) -> bool {
+        for _ in 0..CHUNK {
+            let Some(mut word) = self.free.last_entry() else { return false };
+            let bit = word.get().ilog2();
+            if (word.key() * u64::BITS + bit) as usize + 1 != self.places.len() {
+                return false;
+            }
+            *word.get_mut() ^= 1 << bit;
+            if *word.get() == 0 {
+                word.remove();
+            }
+            self.vacant -= 1;
+            self.places.pop();
+        }
+        true
+    }
+
+    /// Returns the bytes of the vacant entries.
+    pub fn vacant_bytes(&self) -> usize {
+        self.vacant * size_of::<T>()
     }
 
     /// Returns what has `number`.
@@ -60,7 +101,7 @@ impl<T: Default> Slab<T> {
 
     /// Takes the last place off, whatever it holds. For a slab that is being dismantled: free places are forgotten.
     pub fn pop(&mut self) -> Option<T> {
-        self.free.pop();
+        self.free.pop_last();
         self.places.pop()
     }
 
@@ -76,14 +117,13 @@ impl<T: Default> Slab<T> {
 
     /// Bytes of the places themselves.
     pub fn overhead(&self) -> usize {
-        self.places.bytes() + self.free.bytes()
+        self.places.bytes()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::chunks::CHUNK;
 
     #[test]
     fn numbers_are_reused_and_never_shared() {

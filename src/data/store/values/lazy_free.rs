@@ -6,6 +6,7 @@ use crate::base::chunks::Chunks;
 use crate::base::ids::Db;
 use crate::base::limits;
 use crate::data::rdb::frozen::Frozen;
+use crate::data::store::fields::Names;
 use crate::data::store::table::SlotTable;
 use crate::data::store::values::object_table::ObjectTable;
 use crate::data::store::{Slab, Store};
@@ -32,6 +33,8 @@ pub struct LazyFree {
     objects: Vec<Object>,
     /// What a snapshot had of large values.
     frozen: Vec<Frozen>,
+    /// Indexes of field TTLs of flushed databases.
+    names: Vec<Names>,
     /// How many of the large objects were freed so far.
     freed: u64,
     /// Tables whose entries are still in the arena.
@@ -96,6 +99,11 @@ impl LazyFree {
         self.frozen.extend(frozen);
     }
 
+    /// Queues an index of field TTLs.
+    pub fn free_names_later(&mut self, names: Option<Box<Names>>) {
+        self.names.extend(names.map(|names| *names));
+    }
+
     /// Leaves a list of volatile keys to be freed.
     pub fn free_list_later(&mut self, list: Chunks<u32>) {
         if !list.is_empty() {
@@ -112,10 +120,11 @@ impl LazyFree {
 
     /// Takes over what another one was left.
     pub fn inherit(&mut self, other: &mut LazyFree) {
-        let LazyFree { objects, frozen, freed, doomed, slabs, long_keys, lists, tables } = other;
+        let LazyFree { objects, frozen, names, freed, doomed, slabs, long_keys, lists, tables } = other;
         debug_assert!(doomed.is_empty(), "entries stay with their arena");
         self.objects.append(objects);
         self.frozen.append(frozen);
+        self.names.append(names);
         self.freed += std::mem::take(freed);
         self.slabs.append(slabs);
         self.long_keys.append(long_keys);
@@ -166,6 +175,10 @@ impl LazyFree {
             }
             return true;
         }
+        if !self.names.is_empty() {
+            self.names.pop_if(|names| !names.release(ENTRIES));
+            return true;
+        }
         if let Some(list) = self.lists.last_mut() {
             if (0..CHUNKS).any(|_| !list.pop_chunk()) {
                 self.lists.pop();
@@ -202,8 +215,13 @@ impl LazyFree {
 impl Store {
     /// Frees a little of what was deleted, in at most `steps` steps of well under 200 us each; true: more is left.
     pub fn reclaim(&mut self, steps: usize) -> bool {
-        let mut step =
-            || self.lazy_free.step() || self.free_doomed_later() || self.arena.trim() || self.tracking.free_some();
+        let mut step = || {
+            self.lazy_free.step()
+                || self.free_doomed_later()
+                || self.arena.trim()
+                || self.objects.trim()
+                || self.tracking.free_some()
+        };
         let has_more = (0..steps).all(|_| step());
         if !has_more {
             self.objects.schemas.free_unused();
@@ -351,7 +369,7 @@ mod tests {
         lazy_free.free_later(Object::string(vec![1; 5 * PIECE]));
         for left in (1..5).rev() {
             assert!(lazy_free.step());
-            assert_eq!(lazy_free.objects.first().map(Object::heap_bytes), (left > 1).then_some(left * PIECE));
+            assert_eq!(lazy_free.objects.first().map(|object| object.heap_bytes() / PIECE), (left > 1).then_some(left));
         }
         assert!(!lazy_free.step());
         lazy_free.free_later(Object::string(vec![1; PIECE]));

@@ -1,6 +1,7 @@
 //! The values that are too large for a cell, or no strings: a slab for each type, since an entry tells the type of its value.
 //! Millions of small collections are to take no more than they must, and each slab's places are as small as its type.
 
+use crate::base::heap::{Defrag, Relocator, shared_bytes};
 use crate::data::store::cells::slab::Slab;
 use crate::data::types::hash::record::Schemas;
 use crate::data::types::value::{Kind, Object, Value};
@@ -45,12 +46,12 @@ impl ObjectTable {
     /// Takes a value out, and leaves an empty one.
     pub fn take(&mut self, at: At) -> Object {
         match at.kind {
-            Kind::String => Object::String(std::mem::take(self.strings.get_mut(at.number)).unwrap_or_default()),
+            Kind::String => Object::String(std::mem::take(self.string_mut(at.number))),
             Kind::List => Object::List(std::mem::take(self.lists.get_mut(at.number))),
             Kind::Set => Object::Set(std::mem::take(self.sets.get_mut(at.number))),
             Kind::Zset => Object::Zset(std::mem::take(self.zsets.get_mut(at.number))),
             Kind::Hash => Object::Hash(std::mem::take(self.hashes.get_mut(at.number))),
-            Kind::Stream => Object::Stream(std::mem::take(self.streams.get_mut(at.number)).unwrap_or_default()),
+            Kind::Stream => Object::Stream(self.streams.get_mut(at.number).replace(Box::default()).expect(THERE)),
         }
     }
 
@@ -104,9 +105,53 @@ impl ObjectTable {
     /// Bytes a value has on the heap. O(1).
     pub fn heap_bytes(&self, at: At) -> usize {
         match at.kind {
-            Kind::String => self.string(at.number).capacity(),
+            Kind::String => shared_bytes(self.string(at.number)),
             _ => self.value(at).heap_bytes(),
         }
+    }
+
+    /// Relocates a part of a value, and returns whether there is a next one.
+    pub fn defrag(&mut self, at: At, part: usize, relocator: &mut Relocator) -> bool {
+        match at.kind {
+            Kind::String => self.strings.get_mut(at.number).defrag(part, relocator),
+            Kind::List => self.lists.get_mut(at.number).defrag(part, relocator),
+            Kind::Set => self.sets.get_mut(at.number).defrag(part, relocator),
+            Kind::Zset => self.zsets.get_mut(at.number).defrag(part, relocator),
+            Kind::Hash => self.hashes.get_mut(at.number).defrag(part, relocator),
+            Kind::Stream => self.streams.get_mut(at.number).defrag(part, relocator),
+        }
+    }
+
+    /// Gives a value a lower number if that lets its slab shrink. Returns its number.
+    pub fn renumber(&mut self, at: At) -> u32 {
+        match at.kind {
+            Kind::String => self.strings.renumber(at.number),
+            Kind::List => self.lists.renumber(at.number),
+            Kind::Set => self.sets.renumber(at.number),
+            Kind::Zset => self.zsets.renumber(at.number),
+            Kind::Hash => self.hashes.renumber(at.number),
+            Kind::Stream => self.streams.renumber(at.number),
+        }
+    }
+
+    /// Shrinks the slabs by a bounded step. Returns whether more steps are needed.
+    pub fn trim(&mut self) -> bool {
+        self.strings.trim()
+            | self.lists.trim()
+            | self.sets.trim()
+            | self.zsets.trim()
+            | self.hashes.trim()
+            | self.streams.trim()
+    }
+
+    /// Returns the bytes of the slabs' vacant entries.
+    pub fn vacant_bytes(&self) -> usize {
+        self.strings.vacant_bytes()
+            + self.lists.vacant_bytes()
+            + self.sets.vacant_bytes()
+            + self.zsets.vacant_bytes()
+            + self.hashes.vacant_bytes()
+            + self.streams.vacant_bytes()
     }
 
     /// Bytes of a place for a value of this kind.

@@ -77,7 +77,7 @@ impl Store {
         let before = collection.heap_bytes();
         let (result, changed) = edit(collection);
         self.used.heap = self.used.heap - before + collection.heap_bytes();
-        self.touch(Handle(handle), now);
+        self.record_access(Handle(handle), now, changed);
         if changed {
             self.edited(db, key);
         }

@@ -1,5 +1,6 @@
 //! Changing strings in part, and what encoding a string appears to have.
 
+use crate::base::heap::touched;
 use crate::base::ids::Db;
 use crate::data::key::Key;
 use crate::data::store::entry::{self, Header, OUTSIDE, RAW};
@@ -119,7 +120,7 @@ impl Store {
         }
         let number = entry::object_number(self.arena.memory(), handle.0, header);
         // While a snapshot has the string, this makes a copy, which has no room to spare.
-        let before = self.objects.string(number).capacity();
+        let before = touched(self.objects.string(number).capacity());
         let bytes = Arc::make_mut(self.objects.string_mut(number));
         if bytes.len() < least {
             if least > bytes.capacity() {
@@ -127,7 +128,7 @@ impl Store {
             }
             bytes.resize(least, 0);
         }
-        self.used.heap = self.used.heap - before + bytes.capacity();
+        self.used.heap = self.used.heap - before + touched(bytes.capacity());
         edit(bytes)
     }
 

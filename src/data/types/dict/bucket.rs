@@ -9,7 +9,7 @@
 //! ```
 
 use super::Value;
-use crate::base::heap::rounded;
+use crate::base::heap::{Defrag, Relocator, rounded};
 use crate::base::prefetch::{prefetch, prefetch_lines};
 use std::marker::PhantomData;
 use std::ops::Range;
@@ -218,5 +218,11 @@ impl<V: Value> Bucket<V> {
         bytes.extend_from_slice(bodies);
         self.0 = bytes.into_boxed_slice();
         gap
+    }
+}
+
+impl<V> Defrag for Bucket<V> {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        self.0.defrag(part, relocator)
     }
 }

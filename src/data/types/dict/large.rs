@@ -1,5 +1,6 @@
 //! A large item of a dict: shared by the copies of the dict, freed in pieces if it is huge.
 
+use crate::base::heap::{Defrag, Relocator, rounded_arc};
 use crate::base::limits;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -38,6 +39,14 @@ impl Deref for Large {
 }
 
 impl Large {
+    /// Returns the bytes that it takes on the heap.
+    pub fn heap_bytes(&self) -> usize {
+        match self {
+            Large::Whole(bytes) => rounded_arc(bytes.len()),
+            Large::Huge(bytes) => bytes.len(),
+        }
+    }
+
     /// Returns what is left when a piece was freed; none: it can be dropped.
     pub fn shrunk(self) -> Option<Large> {
         let Large::Huge(mut bytes) = self else { return None };
@@ -45,5 +54,17 @@ impl Large {
         left.truncate(left.len().saturating_sub(limits::FREED_AT_ONCE));
         left.shrink_to_fit();
         (left.len() > limits::FREED_AT_ONCE).then_some(Large::Huge(bytes))
+    }
+}
+
+impl Defrag for Large {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        match self {
+            Large::Whole(bytes) => {
+                relocator.arc_slice(bytes);
+                false
+            }
+            Large::Huge(bytes) => bytes.defrag(part, relocator),
+        }
     }
 }

@@ -20,6 +20,7 @@ mod large;
 
 use super::segments::Segments;
 use crate::base::bytes::are_equal;
+use crate::base::heap::{Defrag, Relocator};
 use crate::base::prefetch::prefetch;
 use crate::base::random::Random;
 use crate::data::key::KeyHasher;
@@ -271,9 +272,9 @@ impl<V: Value> Dict<V> {
                 freed += LOAD;
             } else if let Some(item) = large.pop() {
                 freed += 1;
-                self.bytes = self.bytes.saturating_sub(item.len());
+                self.bytes = self.bytes.saturating_sub(item.heap_bytes());
                 if let Some(left) = item.shrunk() {
-                    self.bytes += left.len();
+                    self.bytes += left.heap_bytes();
                     large.push(left);
                     return true;
                 }
@@ -351,8 +352,9 @@ impl<V: Value> Dict<V> {
             let large = self.large.get_or_insert_default();
             let number = large.len() as u32;
             let item = [&hash.to_le_bytes()[..], &(key.len() as u32).to_le_bytes(), key, value].concat();
-            self.bytes += item.len();
-            large.push(item.into());
+            let item = Large::from(item);
+            self.bytes += item.heap_bytes();
+            large.push(item);
             self.change(bucket, |bucket| bucket.push_large(tag, number));
         }
         self.len += 1;
@@ -371,7 +373,7 @@ impl<V: Value> Dict<V> {
     /// Frees a large item that no bucket names any more. The last one takes its number.
     fn take_out_large(&mut self, number: u32) {
         let Some(large) = &mut self.large else { return };
-        self.bytes -= large.swap_remove(number as usize).map_or(0, |item| item.len());
+        self.bytes -= large.swap_remove(number as usize).map_or(0, |item| item.heap_bytes());
         let old = large.len() as u32;
         if number < old {
             let home = self.bucket_of(large_hash(self.large_item(number)));
@@ -447,6 +449,12 @@ fn large_hash(item: &[u8]) -> u64 {
 fn parts(item: &[u8]) -> (&[u8], &[u8]) {
     let key_len = u32::from_le_bytes([item[8], item[9], item[10], item[11]]) as usize;
     item[LARGE_HEAD..].split_at(key_len)
+}
+
+impl<V> Defrag for Dict<V> {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        self.buckets.defrag(part, relocator) | self.large.defrag(part, relocator)
+    }
 }
 
 #[cfg(test)]

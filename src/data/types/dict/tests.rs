@@ -122,7 +122,7 @@ fn key(number: u16) -> Vec<u8> {
 /// Bytes of all buckets and large items, counted.
 fn counted<V: Value>(dict: &Dict<V>) -> usize {
     dict.buckets.iter().map(Bucket::bytes).sum::<usize>()
-        + dict.large.iter().flat_map(|large| large.iter()).map(|item| item.len()).sum::<usize>()
+        + dict.large.iter().flat_map(|large| large.iter()).map(|item| item.heap_bytes()).sum::<usize>()
 }
 
 proptest! {

@@ -5,6 +5,7 @@
 //! nothing.
 
 use super::{Hash, Pair};
+use crate::base::heap::{Defrag, Relocator};
 use crate::data::key::KeyHasher;
 use crate::data::types::dict::{Dict, Raw, Value};
 use crate::data::types::listpack::Entry;
@@ -125,5 +126,11 @@ impl Expiring {
     /// Frees at most about `budget` elements; whether any are left.
     pub fn release(&mut self, budget: usize) -> bool {
         self.deadlines.release(budget) || self.plain.release(budget)
+    }
+}
+
+impl Defrag for Expiring {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        self.plain.defrag(part, relocator) | self.deadlines.defrag(part, relocator)
     }
 }

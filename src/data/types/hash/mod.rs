@@ -7,6 +7,7 @@ pub mod record;
 use super::EncodingConfig;
 use super::dict::{Bytes, Dict};
 use super::listpack::{Entry, Listpack, Place};
+use crate::base::heap::{Defrag, Relocator};
 use crate::base::random::Random;
 use crate::data::key::KeyHasher;
 use expiring::Expiring;
@@ -473,6 +474,25 @@ impl<'h> HashAt<'h> {
 /// Returns where `field` is.
 fn find(listpack: &Listpack, field: &[u8]) -> Option<Place> {
     listpack.find(listpack.first()?, field, 1)
+}
+
+impl Defrag for Hash {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        match self {
+            Hash::Listpack(listpack) => listpack.defrag(part, relocator),
+            Hash::Large(large) => large.defrag(part, relocator),
+        }
+    }
+}
+
+impl Defrag for Large {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        match self {
+            Large::Dict(dict) => dict.defrag(part, relocator),
+            Large::Expiring(hash) => hash.defrag(part, relocator),
+            Large::Record(record) => record.defrag(part, relocator),
+        }
+    }
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! when it gains or loses a field. Clients can't tell the two apart, but by the memory that they take.
 
 use super::{Hash, Large, Pair};
+use crate::base::heap::{Defrag, Relocator};
 use crate::base::limits;
 use crate::data::key::KeyHasher;
 use crate::data::types::dict::{Bytes, Dict};
@@ -145,6 +146,12 @@ impl Schemas {
         let count = self.candidates.entry(key).or_default();
         *count += 1;
         *count
+    }
+}
+
+impl Defrag for Record {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        self.values.defrag(part, relocator)
     }
 }
 

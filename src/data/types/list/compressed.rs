@@ -1,6 +1,7 @@
 //! A listpack that is kept compressed (LZF, as in a snapshot), because it is far from the ends of its list.
 
 use super::super::listpack::Listpack;
+use crate::base::heap::{Defrag, Relocator};
 
 /// Shorter ones are left as they are: compressing takes 35 us and more whatever the length.
 const SHORTEST: usize = 1024;
@@ -38,5 +39,11 @@ impl Compressed {
     /// The compressed bytes.
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes
+    }
+}
+
+impl Defrag for Compressed {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        self.bytes.defrag(part, relocator)
     }
 }

@@ -20,6 +20,7 @@ mod quicklist;
 mod tests;
 
 use super::listpack::{Entry, Listpack};
+use crate::base::heap::{Defrag, Relocator};
 use node::Node;
 pub use node::NodeRef;
 use quicklist::Quicklist;
@@ -314,5 +315,14 @@ impl List {
             None => List::Many(list),
         };
         result
+    }
+}
+
+impl Defrag for List {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        match self {
+            List::One(pack) => pack.defrag(part, relocator),
+            List::Many(list) => list.defrag(part, relocator),
+        }
     }
 }

@@ -4,6 +4,7 @@
 use super::super::listpack::{Entry, Listpack};
 use super::compressed::Compressed;
 use super::{End, Limits};
+use crate::base::heap::{Defrag, Relocator, rounded, rounded_arc, shared_bytes};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -77,8 +78,8 @@ impl Node {
     pub fn heap_bytes(&self) -> usize {
         match self {
             Node::Packed { pack, .. } => pack.heap_bytes(),
-            Node::Compressed { pack, .. } => size_of::<Compressed>() + pack.as_bytes().len(),
-            Node::Plain(bytes) => bytes.capacity(),
+            Node::Compressed { pack, .. } => rounded_arc(size_of::<Compressed>()) + rounded(pack.as_bytes().len()),
+            Node::Plain(bytes) => shared_bytes(bytes),
         }
     }
 
@@ -244,6 +245,16 @@ impl NodeRef<'_> {
             NodeRef::Compressed(pack) => NodeRef::Packed(&pack.unpack()).each(from, skip, visit),
             NodeRef::Plain(bytes) if skip == 0 => visit(Entry::Bytes(bytes)),
             NodeRef::Plain(_) => ControlFlow::Continue(()),
+        }
+    }
+}
+
+impl Defrag for Node {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        match self {
+            Node::Packed { pack, .. } => pack.defrag(part, relocator),
+            Node::Compressed { pack, .. } => pack.defrag(part, relocator),
+            Node::Plain(bytes) => bytes.defrag(part, relocator),
         }
     }
 }

@@ -9,6 +9,7 @@
 use super::node::Node;
 use super::nodes::Nodes;
 use super::{End, Limits};
+use crate::base::heap::{Defrag, Relocator};
 use crate::data::types::listpack::Entry;
 use std::ops::ControlFlow;
 
@@ -301,5 +302,21 @@ impl Quicklist {
             self.change(at, |node| node.append(next));
             self.take(at + 1);
         }
+    }
+}
+
+impl Defrag for Quicklist {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        let node = match &mut self.nodes {
+            Nodes::Few(nodes) => {
+                relocator.slice(nodes);
+                nodes.get_mut(part)
+            }
+            Nodes::Many(nodes) => nodes.defrag_path(part, relocator),
+        };
+        if let Some(node) = node {
+            node.defrag(0, relocator);
+        }
+        part + 1 < self.nodes.len()
     }
 }

@@ -18,6 +18,7 @@ mod encoding;
 
 use super::block::Block;
 use crate::base::bytes::are_equal;
+use crate::base::heap::{Defrag, Relocator};
 use crate::base::number::parse_i64;
 use encoding::{Encoded, back_length, back_length_len, checked_length, entry_length, entry_size, sign_extended};
 
@@ -490,6 +491,12 @@ impl DoubleEndedIterator for Iter<'_> {
         }
         self.back = self.listpack.before(self.back);
         Some(self.listpack.decode(self.back).0)
+    }
+}
+
+impl Defrag for Listpack {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        self.bytes.defrag(part, relocator)
     }
 }
 

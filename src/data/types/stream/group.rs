@@ -53,11 +53,13 @@ pub struct Group {
 }
 
 /// Bytes of an entry in the two lists of pending ones, about.
-const PENDING_BYTES: usize = 64;
+const PENDING_BYTES: usize = 120;
 /// Bytes of an entry in the index by delivery time, about.
 const INDEX_BYTES: usize = 40;
 /// Bytes of a consumer without its name.
-const CONSUMER_BYTES: usize = 128;
+const CONSUMER_BYTES: usize = 256;
+/// Bytes of the first nodes of the maps of a group with consumers.
+const MAP_BYTES: usize = 1400;
 
 impl Group {
     /// A group that has given nothing to anybody.
@@ -76,7 +78,8 @@ impl Group {
     /// Bytes it has on the heap, about.
     pub fn heap_bytes(&self) -> usize {
         let entry = PENDING_BYTES + if self.by_delivery.is_some() { INDEX_BYTES } else { 0 };
-        size_of::<Group>() + self.pending.len() * entry + self.consumers.len() * CONSUMER_BYTES
+        let maps = if self.consumers.is_empty() { 0 } else { MAP_BYTES };
+        size_of::<Group>() + maps + self.pending.len() * entry + self.consumers.len() * CONSUMER_BYTES
     }
 
     /// All pending entries, in order.

@@ -1,8 +1,14 @@
 //! A stream's consumer groups by name. Every write asks for their total size, so it is kept up to date.
 
 use super::Group;
+use crate::base::heap::{Defrag, Relocator, rounded};
 use std::collections::BTreeMap;
 use std::ops::Deref;
+
+/// Groups can only be relocated in one step, so larger ones stay where they are.
+const MAX_RELOCATED: usize = 256 * 1024;
+/// The unused part of the map's first node, which has room for 11 groups.
+const MAP_BYTES: usize = rounded(10 * size_of::<(Vec<u8>, Group)>());
 
 /// Dereferences to a map for reading.
 #[derive(Clone, Debug, Default)]
@@ -17,7 +23,7 @@ pub struct Groups {
 impl Groups {
     /// Approximate bytes on the heap.
     pub fn heap_bytes(&self) -> usize {
-        self.other_bytes + self.bytes_of(&self.edited)
+        if self.by_name.is_empty() { 0 } else { MAP_BYTES + self.other_bytes + self.bytes_of(&self.edited) }
     }
 
     /// Returns a group for changing.
@@ -50,7 +56,7 @@ impl Groups {
 
     fn edit(&mut self, name: &[u8]) -> &mut BTreeMap<Vec<u8>, Group> {
         if name != self.edited {
-            self.other_bytes = self.heap_bytes() - self.bytes_of(name);
+            self.other_bytes = self.other_bytes + self.bytes_of(&self.edited) - self.bytes_of(name);
             name.clone_into(&mut self.edited);
         }
         &mut self.by_name
@@ -75,6 +81,16 @@ impl PartialEq for Groups {
     }
 }
 
+impl Defrag for Groups {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        if part == 0 && self.heap_bytes() <= MAX_RELOCATED {
+            relocator.map(&mut self.by_name);
+            relocator.vec(&mut self.edited);
+        }
+        false
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -92,7 +108,7 @@ mod tests {
                     2 => _ = groups.get_mut(&name).map(|group| group.consumer_named(&[number], 0)),
                     _ => groups.for_each_mut(|_, group| _ = group.consumer_named(&[number], 0)),
                 }
-                assert_eq!(groups.heap_bytes(), groups.keys().map(|name| groups.bytes_of(name)).sum::<usize>());
+                assert_eq!(groups.heap_bytes().saturating_sub(MAP_BYTES), groups.keys().map(|name| groups.bytes_of(name)).sum::<usize>());
             }
         }
     }

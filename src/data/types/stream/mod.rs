@@ -20,6 +20,7 @@ pub use id::Id;
 pub use node::{Node, View};
 pub use references::References;
 
+use crate::base::heap::{Defrag, Relocator};
 use crate::base::shared_map::SharedMap;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
@@ -61,7 +62,9 @@ pub struct Stream {
 }
 
 /// Bytes of a node beside its listpack.
-const NODE_BYTES: usize = size_of::<(Id, Node)>() + 8;
+const NODE_BYTES: usize = size_of::<(Id, Node)>() + 24;
+/// Bytes of the root of the map of nodes.
+const ROOT_BYTES: usize = 128;
 
 /// Bytes that a new node has room for at most.
 const MOST_ROOM: usize = 4096;
@@ -79,7 +82,7 @@ impl Stream {
 
     /// Bytes it has on the heap, about.
     pub fn heap_bytes(&self) -> usize {
-        self.node_bytes + self.groups.heap_bytes()
+        self.node_bytes + self.groups.heap_bytes() + if self.nodes.is_empty() { 0 } else { ROOT_BYTES }
     }
 
     /// The word OBJECT ENCODING answers with.
@@ -347,5 +350,11 @@ impl Stream {
             read if self.entries_added == 0 => read,
             _ => self.place_in_history(id),
         }
+    }
+}
+
+impl Defrag for Stream {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        self.nodes.defrag(part, relocator) | self.groups.defrag(part, relocator)
     }
 }

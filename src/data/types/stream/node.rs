@@ -8,6 +8,7 @@
 //! ```
 
 use super::Id;
+use crate::base::heap::{Defrag, Relocator};
 use crate::data::types::listpack::{Entry, Listpack, Place};
 
 /// The entry is deleted.
@@ -238,5 +239,11 @@ impl<'n> View<'n> {
             *from = pack.next(at);
             Some(pack.get(at))
         })
+    }
+}
+
+impl Defrag for Node {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        self.0.defrag(part, relocator)
     }
 }

@@ -50,7 +50,7 @@ fn a_node_is_filled_to_its_limit_and_keeps_no_spare_room() {
     let sizes: Vec<_> = stream.nodes.values().map(|node| node.listpack().as_bytes().len()).collect();
     assert!(sizes[0] > 3980 && sizes[3] < 1500, "{sizes:?}");
     assert!(stream.nodes.values().zip(&sizes).take(5).all(|(node, size)| node.heap_bytes() <= size / 4 * 5));
-    assert_eq!(stream.heap_bytes(), stream.nodes.values().map(|node| node.heap_bytes() + NODE_BYTES).sum::<usize>());
+    assert_eq!(stream.node_bytes, stream.nodes.values().map(|node| node.heap_bytes() + NODE_BYTES).sum::<usize>());
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use super::search::Cut;
 use crate::base::double;
+use crate::base::heap::{Defrag, Relocator};
 use crate::data::types::listpack::{Entry, Iter, Listpack, Place};
 use std::ops::Range;
 
@@ -173,5 +174,11 @@ impl<'z> Iterator for CompactWalk<'z> {
             (self.entries.next()?, self.entries.next()?)
         };
         Some((member, known_score(score)))
+    }
+}
+
+impl Defrag for Compact {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        self.0.defrag(part, relocator)
     }
 }

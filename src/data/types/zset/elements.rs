@@ -4,6 +4,7 @@
 //! walk from the highest number to the lowest meets every element that stays, whatever is added and removed meanwhile.
 //! Memory is taken and given back segment by segment.
 
+use crate::base::heap::{Defrag, Relocator, touched};
 use crate::data::types::segments::Segments;
 
 /// An element's number.
@@ -59,7 +60,7 @@ impl Element {
     fn outside(&self) -> usize {
         match &self.member {
             Member::Short { .. } => 0,
-            Member::Long(bytes) => bytes.len(),
+            Member::Long(bytes) => touched(bytes.len()),
         }
     }
 }
@@ -129,5 +130,20 @@ impl Elements {
     /// Bytes on the heap. O(1).
     pub fn heap_bytes(&self) -> usize {
         self.elements.heap_bytes() + self.outside
+    }
+}
+
+impl Defrag for Element {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        match &mut self.member {
+            Member::Short { .. } => false,
+            Member::Long(bytes) => bytes.defrag(part, relocator),
+        }
+    }
+}
+
+impl Defrag for Elements {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        self.elements.defrag(part, relocator)
     }
 }

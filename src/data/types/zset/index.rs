@@ -6,6 +6,7 @@
 use super::elements::{Elements, Id};
 use crate::base::bytes::are_equal;
 use crate::base::chunks::Chunks;
+use crate::base::heap::{Defrag, Relocator, rounded};
 use crate::base::prefetch::prefetch;
 use foldhash::fast::RandomState;
 use hashbrown::HashTable;
@@ -95,13 +96,13 @@ impl Index {
     fn insert_into(&mut self, shard: usize, hash: u64, id: Id, elements: &Elements) {
         let state = self.state.clone();
         let table = &mut self.shards[shard];
-        self.bytes -= table.allocation_size();
+        self.bytes -= rounded(table.allocation_size());
         table.insert_unique(hash, id, |id| {
             let mut hasher = state.build_hasher();
             hasher.write(elements.get(*id).member());
             hasher.finish()
         });
-        self.bytes += table.allocation_size();
+        self.bytes += rounded(table.allocation_size());
     }
 
     /// Adds a table, which takes about half of another's members.
@@ -135,7 +136,7 @@ impl Index {
 
     fn pop_shard(&mut self) -> Option<HashTable<Id>> {
         let table = self.shards.pop()?;
-        self.bytes -= table.allocation_size();
+        self.bytes -= rounded(table.allocation_size());
         Some(table)
     }
 
@@ -165,4 +166,14 @@ fn shard_of(hash: u64, count: usize) -> usize {
 /// Returns which table a table was split from.
 fn parent_of(shard: usize) -> usize {
     shard - (shard + 1).next_power_of_two() / 2
+}
+
+impl Defrag for Index {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        self.shards.defrag_chunk(part, relocator);
+        if part < self.shards.len() {
+            relocator.table(&mut self.shards[part]);
+        }
+        part + 1 < self.shards.len()
+    }
 }

@@ -7,6 +7,7 @@ use super::index::{Index, Probe};
 use super::iter::Walk;
 use super::search::Cut;
 use super::tree::Tree;
+use crate::base::heap::{Defrag, Relocator};
 use std::ops::Range;
 
 /// See the module's description.
@@ -141,6 +142,12 @@ impl Large {
         let index_left = self.index.release(budget);
         let tree_left = self.tree.release(budget);
         elements_left || index_left || tree_left
+    }
+}
+
+impl Defrag for Large {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        self.elements.defrag(part, relocator) | self.index.defrag(part, relocator) | self.tree.defrag(part, relocator)
     }
 }
 

@@ -23,6 +23,7 @@ pub use index::Probe;
 pub use search::Cut;
 
 use super::listpack::{Entry, Listpack};
+use crate::base::heap::{Defrag, Relocator};
 use crate::contract::settings::EncodingLimits;
 use compact::{Compact, CompactWalk};
 use iter::Walk;
@@ -265,3 +266,12 @@ impl<'z> Iterator for Elements<'z> {
 }
 
 impl ExactSizeIterator for Elements<'_> {}
+
+impl Defrag for Zset {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        match &mut self.0 {
+            Form::Compact(compact) => compact.defrag(part, relocator),
+            Form::Large(large) => large.defrag(part, relocator),
+        }
+    }
+}

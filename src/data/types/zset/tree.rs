@@ -14,11 +14,12 @@
 
 use super::elements::{Elements, Id};
 use super::search::{Cut, Prefix};
+use crate::base::heap::{Defrag, Relocator, rounded};
 use crate::base::prefetch::prefetch;
 use arrayvec::ArrayVec;
 
-/// Keys of a leaf.
-const LEAF: usize = 64;
+/// Keys of a leaf, which then fills 768 bytes.
+const LEAF: usize = 63;
 /// Children of an inner node.
 const INNER: usize = 32;
 
@@ -139,7 +140,7 @@ impl Tree {
 
     /// Bytes on the heap. O(1).
     pub fn heap_bytes(&self) -> usize {
-        self.leaves * size_of::<Leaf>() + self.inners * size_of::<Inner>()
+        self.leaves * rounded(size_of::<Leaf>()) + self.inners * rounded(size_of::<Inner>())
     }
 }
 
@@ -394,4 +395,27 @@ impl Child {
 /// arrives in ascending order fills nodes then.
 fn split_at(capacity: usize, at: usize, is_last: bool) -> usize {
     if is_last && at == capacity { capacity } else { capacity / 2 }
+}
+
+impl Defrag for Tree {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        // A part is a range of ranks, short enough to meet nearly every leaf.
+        const RANKS: usize = LEAF / 4;
+        let (mut node, mut rank) = (self.root.as_mut(), part * RANKS);
+        while let Some(Node::Inner(inner)) = node {
+            if rank < RANKS {
+                relocator.boxed(inner);
+            }
+            let child = inner
+                .children
+                .iter_mut()
+                .find(|child| rank.checked_sub(child.count as usize).map(|rest| rank = rest).is_none());
+            node = child.map(|child| &mut child.node);
+        }
+        let Some(Node::Leaf(leaf)) = node else { return false };
+        if rank < RANKS {
+            relocator.boxed(leaf);
+        }
+        rank < leaf.ids.len()
+    }
 }

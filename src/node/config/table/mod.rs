@@ -85,7 +85,6 @@ const NO_MODULES: &str = "coreslot has no modules";
 const NO_FORK: &str = "coreslot never forks";
 const OWN_THREADS: &str = "coreslot has its own threads; see data-cores, cpu-list and bus-cpu";
 const OWN_TABLES: &str = "coreslot schedules its own background work";
-const NO_DEFRAG: &str = "active defragmentation is not implemented";
 
 #[cfg(test)]
 mod tests {
@@ -138,6 +137,11 @@ mod tests {
             let (name, default) = line.split_once(' ').unwrap_or((line, ""));
             let row = find(name.as_bytes()).unwrap_or_else(|| panic!("{name} is missing"));
             assert!(row.is_parameter() && !row.hidden, "{name}");
+            let default = match name {
+                "activedefrag" => "yes",
+                "active-defrag-ignore-bytes" => "1048576",
+                _ => default,
+            };
             assert_eq!(String::from_utf8(row.default_value().show()).unwrap(), default, "{name}");
         }
     }

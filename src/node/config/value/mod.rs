@@ -80,6 +80,10 @@ impl Value {
                 let bytes = memory::read(word).ok_or("argument must be a memory value")?;
                 within(bytes.into(), min, max).map(Value::Number)
             }
+            Kind::MemoryLimit if word.ends_with(b"%") || memory::read(word).is_some() => {
+                memory_or_percent(word, u64::MAX.into())
+            }
+            Kind::MemoryLimit => Err("argument must be a memory value".into()),
             Kind::MemoryOrPercent(max) => memory_or_percent(word, max),
             Kind::Octal(min, max) => octal(word, min, max),
             Kind::Choice(known) => choice(word, known).map(Value::Choice),
@@ -124,7 +128,7 @@ impl Value {
     /// The value as lines of redis.conf, without the directive's name; none if it needs no line.
     pub fn lines(&self, kind: Kind) -> Vec<Vec<u8>> {
         match self {
-            Value::Number(bytes) if matches!(kind, Kind::Memory(..) | Kind::MemoryOrPercent(_)) => {
+            Value::Number(bytes) if matches!(kind, Kind::Memory(..) | Kind::MemoryOrPercent(_) | Kind::MemoryLimit) => {
                 vec![memory::show(*bytes).into()]
             }
             Value::Text(text) => vec![quote(text)],
@@ -220,6 +224,8 @@ pub enum Kind {
     Memory(i128, i128),
     /// A number of bytes, or a percentage up to 100.
     MemoryOrPercent(i128),
+    /// Bytes, or a percentage of the memory that the process may use.
+    MemoryLimit,
     /// An octal integer within bounds.
     Octal(i128, i128),
     /// Any text; empty for none.
@@ -268,7 +274,7 @@ impl Kind {
             Kind::Number(min, max) if max < i128::from(i32::MAX) => format!("{min}..{max}"),
             Kind::Number(..) => "number".into(),
             Kind::Memory(..) => "bytes".into(),
-            Kind::MemoryOrPercent(_) => "bytes|percent%".into(),
+            Kind::MemoryOrPercent(_) | Kind::MemoryLimit => "bytes|percent%".into(),
             Kind::Octal(..) => "octal".into(),
             Kind::Text => "text".into(),
             Kind::Choice(words) => words.join("|"),

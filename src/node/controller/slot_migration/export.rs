@@ -10,14 +10,15 @@ use crate::contract::log::{Audience, LogBatch, LogPart};
 use crate::contract::replica_info::snapshot_kind;
 use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::Notice;
-use crate::data::plane::message::query::Query;
+use crate::data::plane::message::query::{Query, StoreQuery};
 use crate::node::controller::{Controller, FOR_SLOTS, Then, now};
-use crate::node::slot_commands::SlotRewriter;
 use crate::replication::LinkId;
 use state::{Export, Stage, TargetEvent};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ExportStep {
+    /// The cores have estimated the slots' memory. Their answers precede their first chunks.
+    Measured,
     /// The offer is in nodes.conf. If the write failed, the grant is refused later.
     Offered,
     /// Writes to the slots are paused, and earlier ones are sequenced.
@@ -40,18 +41,15 @@ impl Controller {
     }
 
     pub(crate) fn record_for_export(&mut self, batch: &LogBatch, outgoing: &mut Outgoing) {
-        if self.slot_migrations.exports.front().is_none_or(|export| export.number() == 0) {
-            return;
-        }
+        // The cut of a failed export can still arrive, and its snapshot has to be ended.
+        let is_recording = self.slot_migrations.exports.front().is_some_and(|export| export.number() != 0);
         let (mut start, cores, registry) = (0, self.cores.count(), self.registry);
         for entry in &batch.parts {
             match *entry {
                 LogPart::Commands { db, to, end } => {
                     let commands = &batch.bytes[std::mem::replace(&mut start, end)..end];
-                    if to != Audience::Disk
-                        && !self.try_export(outgoing, |export, _| export.record(registry, db, commands))
-                    {
-                        return;
+                    if is_recording && to != Audience::Disk {
+                        self.try_export(outgoing, |export, _| export.record(registry, db, commands));
                     }
                 }
                 LogPart::Cut(number) if number & FOR_SLOTS != 0 => {
@@ -65,6 +63,9 @@ impl Controller {
                 }
                 LogPart::Cut(_) | LogPart::At(_) | LogPart::Begin(..) | LogPart::End(_) => {}
             }
+        }
+        if !is_recording {
+            return;
         }
         let limit = self.config.settings().output_limit_replica.hard as usize;
         if self.export().is_some_and(|export| export.exceeds(limit)) {
@@ -114,25 +115,19 @@ impl Controller {
         if self.is_snapshotting() || !self.replication.logs_for_slots() {
             return;
         }
-        let (cores, hasher, waker) = (self.cores.count(), self.hasher, self.waker.try_clone());
-        let rewriter = match waker.and_then(|waker| SlotRewriter::start(cores, hasher, waker)) {
-            Ok(rewriter) => rewriter,
-            Err(error) => return self.end_export("failed", &error.to_string(), outgoing),
-        };
+        let cores = self.cores.count();
         self.slot_migrations.last += 1;
         let number = self.slot_migrations.last | FOR_SLOTS | snapshot_kind::NO_FUNCTIONS;
         let Some(export) = self.export() else { return };
-        export.begin_snapshot(number, cores, rewriter);
+        export.begin_snapshot(number, cores);
+        let query = Query::Store(StoreQuery::SlotBytes(export.job.slots.clone()));
+        if export.has_target_limit() {
+            self.cores.ask_all(&query, Then::Export(number, ExportStep::Measured), outgoing);
+        }
         self.with_replication(outgoing, |replication| {
             replication.hold_snapshots(true);
             replication.cut_for_file(number);
         });
-    }
-
-    pub(crate) fn poll_export(&mut self, outgoing: &mut Outgoing) {
-        if self.try_export(outgoing, |export, _| export.poll_rewriter()) {
-            self.feed_export(outgoing);
-        }
     }
 
     pub(crate) fn feed_export(&mut self, outgoing: &mut Outgoing) {
@@ -151,9 +146,10 @@ impl Controller {
         }
     }
 
-    pub(crate) fn export_step(&mut self, number: u64, step: ExportStep, outgoing: &mut Outgoing) {
+    pub(crate) fn export_step(&mut self, number: u64, step: ExportStep, sum: u64, outgoing: &mut Outgoing) {
         let Some(export) = self.export().filter(|export| export.number() == number) else { return };
         match step {
+            ExportStep::Measured => _ = self.try_export(outgoing, |export, _| export.check_size(sum)),
             ExportStep::Offered => {
                 export.on_offered();
                 self.advance_exports(outgoing);

@@ -77,6 +77,12 @@ pub enum LinkOwner<'a> {
 }
 
 impl SlotMigrations {
+    /// Returns the bytes buffered by imports and by exports.
+    pub fn buffered_bytes(&self) -> [u64; 2] {
+        let imports: usize = self.imports.iter().map(Import::waiting).sum();
+        [imports as u64, self.exports.front().map_or(0, Export::waiting) as u64]
+    }
+
     pub(crate) fn has_imports(&self) -> bool {
         !self.imports.is_empty()
     }

@@ -10,11 +10,11 @@ fn job(is_export: bool) -> Job {
 }
 
 #[test]
-fn an_export_needs_both_replies_and_rejects_an_early_failover_request() {
+fn an_export_needs_all_replies_and_rejects_an_early_failover_request() {
     let (mut export, outgoing) = (Export::new(job(true)), &mut Outgoing::default());
     export.connect(LinkId(1));
     export.establish(Some(b"AUTH".to_vec()), outgoing);
-    export.receive(b"+OK\r\n+O");
+    export.receive(b"+OK\r\n-NOPERM INFO\r\n+O");
     assert_eq!(export.poll(outgoing), Ok(None));
     export.receive(b"K\r\n");
     assert_eq!(export.poll(outgoing), Ok(Some(TargetEvent::Established)));

@@ -15,7 +15,6 @@ use crate::data::plane::registry::Registry;
 use crate::data::store::Progress;
 use crate::node::controller::slot_migration::{ExportStep, HEARTBEAT_MS, Job, MAX_ARG_BYTES, syncslots};
 use crate::node::controller::{FanOut, Then, now, seconds};
-use crate::node::slot_commands::{Part, SlotRewriter};
 use crate::replication::LinkId;
 use crate::resp::parse;
 use crate::resp::parse::{Args, Limits, ParseState, Parsed};
@@ -28,6 +27,9 @@ const IN_FLIGHT: usize = 8 * limits::LINK_OUTPUT;
 const SMALL_LAG: usize = 64 * 1024;
 
 const _: () = assert!(SMALL_LAG < IN_FLIGHT);
+
+/// The number of outstanding replies when that of INFO is next.
+const INFO_REPLY: u8 = 2;
 
 /// How long writes stay paused if the target does not request the slots.
 const MAX_PAUSE_NS: u64 = 1_000_000_000;
@@ -67,7 +69,8 @@ pub(crate) struct Export {
     /// When writes to the slots were paused.
     paused_ns: Option<u64>,
     number: u64,
-    rewriter: Option<SlotRewriter>,
+    /// The target's `maxmemory`, or 0 if it is unlimited or unknown.
+    target_limit: u64,
     /// Cores that have not sent their last chunk, and one entry per chunk that may be requested.
     missing: usize,
     owed: Vec<CoreId>,
@@ -95,7 +98,7 @@ impl Export {
             heartbeat_at: 0,
             paused_ns: None,
             number: 0,
-            rewriter: None,
+            target_limit: 0,
             missing: 0,
             owed: Vec::new(),
             snapshot: VecDeque::new(),
@@ -132,8 +135,9 @@ impl Export {
     }
 
     pub(crate) fn establish(&mut self, auth: Option<Vec<u8>>, outgoing: &mut Outgoing) {
-        let replies = 1 + u8::from(auth.is_some());
+        let replies = INFO_REPLY + u8::from(auth.is_some());
         auth.into_iter().for_each(|auth| self.send(auth, outgoing));
+        self.send(b"*2\r\n$4\r\nINFO\r\n$6\r\nmemory\r\n".to_vec(), outgoing);
         let numbers = self.job.range_args();
         let (source, name) = (self.job.source, self.job.name.clone());
         let mut args: Vec<&[u8]> =
@@ -177,7 +181,28 @@ impl Export {
         Ok(None)
     }
 
+    /// Consumes the reply to INFO once it is complete. An error, such as a missing permission, leaves the limit unknown.
+    fn read_info(&mut self) -> Option<()> {
+        let header = memchr::memchr(b'\n', &self.input)? + 1;
+        let length = String::from_utf8_lossy(&self.input[..header])
+            .strip_prefix('$')
+            .and_then(|text| text.trim().parse::<u16>().ok());
+        let end = header + length.map_or(0, |length| usize::from(length) + 2);
+        let info = String::from_utf8_lossy(self.input.get(header..end)?);
+        self.target_limit = info.lines().find_map(|line| line.strip_prefix("maxmemory:")?.parse().ok()).unwrap_or(0);
+        self.input.drain(..end);
+        self.stage = Stage::Establishing(INFO_REPLY - 1);
+        Some(())
+    }
+
     fn next_message(&mut self) -> Result<Option<Vec<Vec<u8>>>, String> {
+        if self.stage == Stage::Establishing(INFO_REPLY) && self.read_info().is_none() {
+            return if self.input.len() <= u16::MAX.into() {
+                Ok(None)
+            } else {
+                Err("the target's INFO reply is too long".into())
+            };
+        }
         // An error reply is free text: the inline parser would reject its unbalanced quotes.
         if let (Some(b'-'), Some(end)) = (self.input.first(), memchr::memchr(b'\n', &self.input)) {
             return Ok(Some(vec![self.input[..end].trim_ascii_end().to_vec()]));
@@ -206,8 +231,8 @@ impl Export {
         Err(format!("the connection to the target was lost: {reason}; see CLUSTER GETSLOTMIGRATIONS there"))
     }
 
-    pub fn begin_snapshot(&mut self, number: u64, cores: usize, rewriter: SlotRewriter) {
-        (self.number, self.missing, self.rewriter) = (number, cores, Some(rewriter));
+    pub fn begin_snapshot(&mut self, number: u64, cores: usize) {
+        (self.number, self.missing) = (number, cores);
         self.enter(Stage::Snapshotting);
     }
 
@@ -218,27 +243,28 @@ impl Export {
     }
 
     pub fn push_chunk(&mut self, chunk: SnapshotPart) -> Result<(), String> {
-        match (chunk.step.progress, &self.rewriter) {
-            _ if chunk.number != self.number => {}
-            (Progress::Lost, _) => return Err("the data was replaced, or changes too fast".into()),
-            (progress, Some(rewriter)) => {
-                rewriter.push(Part { core: chunk.core, bytes: chunk.bytes, is_last: progress == Progress::Complete })
-            }
-            (_, None) => {}
+        match chunk.step.progress {
+            _ if chunk.number != self.number || self.stage != Stage::Snapshotting => return Ok(()),
+            Progress::Lost => return Err("the data was replaced, or changes too fast".into()),
+            Progress::Complete => self.missing -= 1,
+            Progress::More => self.owed.push(chunk.core),
         }
+        self.bytes += chunk.bytes.len();
+        self.snapshot.push_back(chunk.bytes);
         Ok(())
     }
 
-    /// Queues the chunks that have been converted to commands.
-    pub fn poll_rewriter(&mut self) -> Result<(), String> {
-        while let Some(result) = self.rewriter.as_ref().and_then(SlotRewriter::next) {
-            let Part { core, bytes, is_last } = result?;
-            self.bytes += bytes.len();
-            self.snapshot.push_back(bytes);
-            self.missing -= usize::from(is_last);
-            self.owed.extend((!is_last).then_some(core));
+    pub fn has_target_limit(&self) -> bool {
+        self.target_limit > 0
+    }
+
+    /// Fails if the slots cannot fit, before the target evicts its own keys for them.
+    pub fn check_size(&self, bytes: u64) -> Result<(), String> {
+        if bytes <= self.target_limit {
+            return Ok(());
         }
-        Ok(())
+        let sizes = format!("the slots need about {bytes} bytes, and its limit is {}", self.target_limit);
+        Err(format!("the target is out of memory: raise its maxmemory or move fewer slots ({sizes})"))
     }
 
     /// Queues the logged `commands` that follow the cut and touch the migrating slots.
@@ -276,7 +302,6 @@ impl Export {
             outgoing.messages.extend(requests);
         }
         if self.missing == 0 {
-            self.rewriter = None;
             self.send(syncslots(&[b"SNAPSHOT-EOF"]), outgoing);
             self.enter(Stage::Replicating);
             self.feed(IN_FLIGHT, outgoing);
@@ -349,7 +374,6 @@ impl Export {
     pub fn check_invariants(&self, is_current: bool) {
         assert!(is_current || self.stage == Stage::Queued);
         assert_eq!(self.bytes, self.snapshot.iter().chain(&self.changes).map(Vec::len).sum::<usize>());
-        assert_eq!(self.rewriter.is_some(), self.stage == Stage::Snapshotting);
         assert_eq!(self.paused_ns.is_some(), self.stage >= Stage::Pausing);
     }
 

@@ -101,6 +101,11 @@ impl Import {
         outgoing.streams.extend(self.link.map(|link| StreamCommand::Send(link, bytes)));
     }
 
+    /// Returns the bytes that are received but not yet dispatched.
+    pub fn waiting(&self) -> usize {
+        self.splitter.waiting()
+    }
+
     pub fn number(&self) -> u64 {
         self.number
     }

@@ -1,0 +1,154 @@
+//! The global allocator and its controls. The names are those of jemalloc's manual, section "mallctl namespace".
+#![allow(unsafe_code)] // An allocator, and calls into jemalloc that have no safe binding.
+
+use super::HeapStats;
+use std::alloc::{GlobalAlloc, Layout};
+use std::cell::Cell;
+use std::ptr::null_mut;
+use std::sync::LazyLock;
+use tikv_jemalloc_ctl::{Access, AsName, raw};
+use tikv_jemalloc_sys as sys;
+use tikv_jemallocator::Jemalloc;
+
+/// `MALLOCX_TCACHE_NONE`.
+const NO_CACHE: i32 = 1 << 8;
+/// How long free pages stay resident.
+const DECAY_MS: isize = 3000;
+
+thread_local! {
+    static BYPASSES_CACHE: Cell<bool> = const { Cell::new(false) };
+}
+
+struct Allocator;
+
+#[global_allocator]
+static ALLOCATOR: Allocator = Allocator;
+
+// SAFETY: every call goes to jemalloc, whose allocations can be freed with or without the thread cache.
+unsafe impl GlobalAlloc for Allocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: the caller guarantees a size above zero.
+        unsafe {
+            match BYPASSES_CACHE.get() {
+                true => sys::mallocx(layout.size(), NO_CACHE | sys::MALLOCX_ALIGN(layout.align())).cast(),
+                false => Jemalloc.alloc(layout),
+            }
+        }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
+        // SAFETY: the caller guarantees a live allocation with this layout.
+        unsafe {
+            match BYPASSES_CACHE.get() {
+                true => sys::dallocx(pointer.cast(), NO_CACHE),
+                false => Jemalloc.dealloc(pointer, layout),
+            }
+        }
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: the same contract.
+        unsafe { Jemalloc.alloc_zeroed(layout) }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        // SAFETY: the same contract.
+        unsafe { Jemalloc.realloc(pointer, layout, size) }
+    }
+}
+
+/// Runs `work` without the thread cache, which would hand out the addresses that were just vacated.
+pub(super) fn without_cache(work: impl FnOnce()) {
+    BYPASSES_CACHE.set(true);
+    work();
+    BYPASSES_CACHE.set(false);
+}
+
+/// Configures the allocator. Call it before starting threads.
+pub fn init() {
+    for name in [&b"arenas.dirty_decay_ms\0"[..], b"arena.0.dirty_decay_ms\0"] {
+        // SAFETY: both settings are of type `ssize_t`.
+        if let Err(error) = unsafe { raw::write(name, DECAY_MS) } {
+            log::warn!("Cannot set jemalloc's decay time: {error}");
+        }
+    }
+}
+
+/// Starts or stops the thread that releases free pages. Without it an idle node keeps them. It inherits the caller's CPUs.
+pub fn give_back_in_background(on: bool) {
+    if let Err(error) = tikv_jemalloc_ctl::max_background_threads::write(1)
+        .and_then(|()| tikv_jemalloc_ctl::background_thread::write(on))
+    {
+        log::warn!("Cannot configure jemalloc's background thread: {error}");
+    }
+}
+
+/// Releases all free pages now. The time is proportional to their number.
+pub fn purge() {
+    // SAFETY: this control takes and returns nothing. 4096 is `MALLCTL_ARENAS_ALL`.
+    unsafe { sys::mallctl(c"arena.4096.purge".as_ptr(), null_mut(), null_mut(), null_mut(), 0) };
+}
+
+/// Measures the heap. It locks each arena in turn, so data cores do not call it.
+pub fn stats() -> HeapStats {
+    /// Regions and bytes per slab of each size class.
+    static BINS: LazyLock<Vec<(u64, u64)>> = LazyLock::new(|| {
+        let count = |name: String| -> u32 { name.as_bytes().name().read().unwrap_or(0) };
+        let bin = |bin| (count(format!("arenas.bin.{bin}.nregs\0")), read(format!("arenas.bin.{bin}.slab_size\0")));
+        (0..count("arenas.nbins\0".into())).map(bin).map(|(regions, bytes)| (regions.max(1).into(), bytes)).collect()
+    });
+    fn read(name: String) -> u64 {
+        name.as_bytes().name().read().unwrap_or(0)
+    }
+
+    let arenas = tikv_jemalloc_ctl::epoch::advance().and_then(|_| tikv_jemalloc_ctl::arenas::narenas::read());
+    let dirty = read("stats.arenas.4096.pdirty\0".into()) * read("arenas.page\0".into());
+    let mut fragmented = 0;
+    for arena in (0..arenas.unwrap_or(0)).filter(|arena| read(format!("stats.arenas.{arena}.pactive\0")) > 0) {
+        for (bin, (regions, bytes)) in BINS.iter().enumerate() {
+            if let slabs @ 2.. = read(format!("stats.arenas.{arena}.bins.{bin}.curslabs\0")) {
+                let needed = read(format!("stats.arenas.{arena}.bins.{bin}.curregs\0")).div_ceil(*regions);
+                fragmented += slabs.saturating_sub(needed) * bytes;
+            }
+        }
+    }
+    HeapStats { fragmented, dirty }
+}
+
+/// The result of `experimental.utilization.query`.
+#[derive(Default)]
+#[repr(C)]
+struct Utilization {
+    /// The address of the slab that is being filled.
+    current: usize,
+    free: usize,
+    regions: usize,
+    bytes: usize,
+    class_free: usize,
+    class_regions: usize,
+}
+
+/// Returns whether the slab of `pointer` is emptier than the average of its size class, and the others can take its contents.
+///
+/// # Safety
+/// `pointer` must lie in the first 4 KiB of a live heap allocation.
+pub(super) unsafe fn is_in_sparse_slab(mut pointer: *const u8) -> bool {
+    static QUERY: LazyLock<[usize; 3]> = LazyLock::new(|| {
+        let mut mib = [0; 3];
+        raw::name_to_mib(b"experimental.utilization.query\0", &mut mib).expect("the bundled jemalloc has it");
+        mib
+    });
+    let (mut slab, mut size) = (Utilization::default(), size_of::<Utilization>());
+    let (output, input) = ((&raw mut slab).cast(), (&raw mut pointer).cast());
+    // SAFETY: both buffers have the stated sizes, and the caller guarantees an address that jemalloc knows.
+    let status =
+        unsafe { sys::mallctlbymib(QUERY.as_ptr(), QUERY.len(), output, &mut size, input, size_of::<usize>()) };
+    status == 0
+        && slab.class_free >= slab.regions
+        && slab.free * slab.class_regions >= slab.class_free * slab.regions
+        && !(slab.current..slab.current + slab.bytes).contains(&pointer.addr())
+}

@@ -1,0 +1,21 @@
+//! Replaces `allocator.rs` under Miri and the fuzzers, which bring their own allocators.
+#![allow(unsafe_code, missing_docs)] // The signatures match those of `allocator.rs`.
+
+pub fn init() {}
+
+pub fn give_back_in_background(_: bool) {}
+
+pub fn purge() {}
+
+pub fn stats() -> super::HeapStats {
+    super::HeapStats::default()
+}
+
+/// Moves everything, so that the checkers see every relocation.
+pub(super) unsafe fn is_in_sparse_slab(_: *const u8) -> bool {
+    true
+}
+
+pub(super) fn without_cache(work: impl FnOnce()) {
+    work();
+}

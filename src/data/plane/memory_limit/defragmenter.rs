@@ -1,0 +1,259 @@
+//! Decides when a core defragments its store, and how much time that gets.
+//!
+//! A cycle starts at the configured threshold, and takes the configured share of the CPU. If fragmentation pushes the node over
+//! `maxmemory`, it starts regardless and takes up to [`URGENT_EFFORT`], which slows the writes that cause it.
+
+use crate::base::heap::{HeapStats, Relocator};
+use crate::contract::settings::{DefragSettings, Settings};
+use crate::data::store::{HeapCursor, Store};
+use crate::mesh::shared_stats::{Counts, SharedStats};
+
+/// The CPU percentage above `maxmemory` and after MEMORY PURGE.
+pub const URGENT_EFFORT: u64 = 75;
+/// The percentage by which fragmentation may exceed `maxmemory` before it is urgent.
+const TOLERATED_PERCENT: u64 = 3;
+/// The step of a lightly loaded core. A busy one takes longer steps, in proportion to its turns.
+const MIN_STEP_NS: u64 = 20_000;
+const MAX_URGENT_STEP_NS: u64 = 5_000_000;
+/// Bounds a step if the clock stands still.
+const MAX_UNITS_PER_STEP: usize = 4096;
+const MS: u64 = 1_000_000;
+
+/// What the data cores and the node's memory monitor share.
+#[derive(Clone)]
+pub struct HeapGauge {
+    stats: SharedStats<2>,
+    limit: SharedStats<1>,
+    purges: Counts,
+}
+
+impl Default for HeapGauge {
+    fn default() -> HeapGauge {
+        HeapGauge { stats: SharedStats::new(1), limit: SharedStats::new(1), purges: Counts::new(1) }
+    }
+}
+
+impl HeapGauge {
+    /// Publishes a measurement.
+    pub fn publish(&self, stats: HeapStats) {
+        self.stats.show(0, [stats.fragmented, stats.dirty]);
+    }
+
+    /// Returns the last measurement.
+    pub fn stats(&self) -> HeapStats {
+        let [fragmented, dirty] = self.stats.see(0);
+        HeapStats { fragmented, dirty }
+    }
+
+    /// Returns `maxmemory`.
+    pub fn limit(&self) -> u64 {
+        self.limit.see(0)[0]
+    }
+
+    /// Makes every core run a full cycle, whatever the settings.
+    pub fn request_purge(&self) {
+        self.purges.add(0, 1);
+    }
+}
+
+/// All data cores together.
+#[derive(Clone, Copy)]
+pub struct NodeSize {
+    /// Bytes in use.
+    pub bytes: u64,
+    /// The number of data cores.
+    pub cores: u64,
+}
+
+/// Fragmentation that a pass could not remove, because it lies in other cores' data, in buffers or in a snapshot.
+#[derive(Default)]
+struct Residue {
+    bytes: u64,
+    retry_at: u64,
+}
+
+impl Residue {
+    fn subtract_from(&mut self, fragmented: u64, now: u64) -> u64 {
+        self.bytes = if now < self.retry_at { self.bytes.min(fragmented) } else { 0 };
+        fragmented - self.bytes
+    }
+
+    /// Takes the next measurement as the residue. Retries cost 0.1% of the CPU.
+    fn accept(&mut self, now: u64, pass_ns: u64) {
+        *self = Residue { bytes: u64::MAX, retry_at: now + (1000 * pass_ns).max(2000 * MS) };
+    }
+}
+
+struct ArenaPass {
+    cursor: usize,
+    hits_before: u64,
+}
+
+#[derive(Default)]
+struct HeapPass {
+    cursor: HeapCursor,
+    relocator: Relocator,
+    /// A pass that moves fewer bytes was futile.
+    expected_bytes: u64,
+}
+
+#[derive(Default)]
+struct Cycle {
+    arena: Option<ArenaPass>,
+    heap: Option<HeapPass>,
+    effort: u64,
+    is_urgent: bool,
+    is_forced: bool,
+    credit_ns: i64,
+    spent_ns: u64,
+    started_at: u64,
+}
+
+/// See the module's description.
+pub struct Defragmenter {
+    gauge: HeapGauge,
+    purges: u64,
+    checked_at: u64,
+    next_check: u64,
+    arena_residue: Residue,
+    heap_residue: Residue,
+    cycle: Option<Cycle>,
+}
+
+/// Returns the CPU percentage for this much fragmentation, if it reaches the thresholds.
+fn effort_for(settings: &DefragSettings, fragmented: u64, used: u64) -> Option<u64> {
+    let ([lower, upper], [least, most]) = (settings.thresholds, settings.efforts);
+    let above = (fragmented * 100 / used.max(1)).checked_sub(lower).filter(|_| fragmented >= settings.ignore_bytes)?;
+    Some((least + above * most.saturating_sub(least) / upper.saturating_sub(lower).max(1)).min(most))
+}
+
+impl Defragmenter {
+    /// Creates an idle one.
+    pub fn new(gauge: HeapGauge) -> Defragmenter {
+        let (purges, (arena_residue, heap_residue)) = (gauge.purges.get(0), Default::default());
+        Defragmenter { gauge, purges, checked_at: 0, next_check: 0, arena_residue, heap_residue, cycle: None }
+    }
+
+    /// Returns whether it is time for [`check`](Self::check).
+    #[inline]
+    pub fn is_check_due(&self, now: u64) -> bool {
+        now >= self.next_check
+    }
+
+    /// Returns whether it is time for [`step`](Self::step).
+    #[inline]
+    pub fn wants_time(&self) -> bool {
+        self.cycle.as_ref().is_some_and(|cycle| cycle.is_urgent || cycle.credit_ns > 0)
+    }
+
+    /// Measures fragmentation, and starts, paces or stops a cycle.
+    pub fn check(&mut self, store: &mut Store, settings: &Settings, node: NodeSize, now: u64) {
+        if self.gauge.limit() != settings.maxmemory {
+            self.gauge.limit.show(0, [settings.maxmemory]);
+        }
+        let is_forced = std::mem::replace(&mut self.purges, self.gauge.purges.get(0)) != self.purges;
+        // This core's figures are scaled up, as if all cores were like it.
+        let (heap_used, vacant) = store.heap_usage();
+        let arena = self.arena_residue.subtract_from(store.arena_fragmented() as u64 * node.cores, now);
+        let heap = if heap_used == 0 { 0 } else { self.gauge.stats().fragmented + vacant as u64 * node.cores };
+        let heap = self.heap_residue.subtract_from(heap, now);
+        let (limit, fragmented, enabled) = (settings.maxmemory, arena + heap, settings.defrag.enabled);
+        let allowed = limit
+            .saturating_sub(node.bytes)
+            .saturating_add(limit / 100 * TOLERATED_PERCENT)
+            .max(node.bytes / 100 * TOLERATED_PERCENT);
+        let is_urgent = is_forced || enabled && limit > 0 && fragmented > allowed.max(1 << 20);
+        let effort = effort_for(&settings.defrag, fragmented, node.bytes).filter(|_| enabled);
+        if is_urgent || effort.is_some() {
+            let cycle = self.cycle.get_or_insert_with(|| Cycle { started_at: now, ..Cycle::default() });
+            (cycle.effort, cycle.is_forced) =
+                (cycle.effort.max(effort.unwrap_or(settings.defrag.efforts[1])), cycle.is_forced || is_forced);
+            if is_forced || arena > fragmented / 8 {
+                cycle.arena.get_or_insert(ArenaPass { cursor: 0, hits_before: store.stats.defrag.hits });
+            }
+            if is_forced || heap > fragmented / 2 {
+                cycle
+                    .heap
+                    .get_or_insert_with(|| HeapPass { expected_bytes: heap / node.cores / 64, ..HeapPass::default() });
+            }
+        }
+        let elapsed = now.saturating_sub(std::mem::replace(&mut self.checked_at, now)).min(1000 * MS);
+        self.next_check = now + if limit > 0 || self.cycle.is_some() { 2 * MS } else { 50 * MS };
+        let Some(cycle) = &mut self.cycle else { return };
+        cycle.is_urgent = is_urgent || cycle.is_forced;
+        cycle.credit_ns = (cycle.credit_ns + (elapsed * cycle.effort / 100) as i64).min(100 * MS as i64);
+        let stats = &mut store.stats.defrag;
+        stats.effort = if cycle.is_urgent { URGENT_EFFORT } else { cycle.effort };
+        stats.current_ms = now.saturating_sub(cycle.started_at) / MS;
+        if !enabled && !cycle.is_forced {
+            self.finish(store);
+        }
+    }
+
+    /// Works for a time in proportion to the turn, which began at `turn_started`. Returns [`wants_time`](Self::wants_time).
+    pub fn step(&mut self, store: &mut Store, settings: &Settings, turn_started: u64, clock: fn() -> u64) -> bool {
+        let Some(cycle) = &mut self.cycle else { return false };
+        let (effort, longest) = if cycle.is_urgent {
+            (URGENT_EFFORT, MAX_URGENT_STEP_NS)
+        } else {
+            (cycle.effort, settings.defrag.step_us * 1000)
+        };
+        let started = clock();
+        let length = (started.saturating_sub(turn_started) * effort / (100 - effort)).max(MIN_STEP_NS).min(longest);
+        for _ in 0..MAX_UNITS_PER_STEP {
+            if let Some(pass) = cycle.arena.take_if(|pass| !store.defrag_arena(&mut pass.cursor)) {
+                if store.stats.defrag.hits == pass.hits_before {
+                    self.arena_residue.accept(turn_started, 0);
+                } else if store.arena_fragmented() > store.used_bytes() / 100 {
+                    cycle.arena = Some(ArenaPass { cursor: 0, hits_before: store.stats.defrag.hits });
+                }
+            }
+            if let Some(pass) = cycle.heap.take_if(|pass| !store.defrag_heap(&mut pass.cursor, &mut pass.relocator)) {
+                let (pass_ns, moved) = (std::mem::take(&mut cycle.spent_ns), pass.relocator.moved().1);
+                if moved <= pass.expected_bytes {
+                    self.heap_residue.accept(turn_started, pass_ns);
+                } else if moved > store.heap_usage().0 as u64 / 8 {
+                    // The slabs that were above the average are probably sparse too.
+                    cycle.heap = Some(HeapPass::default());
+                }
+            }
+            if cycle.arena.is_none() && cycle.heap.is_none() {
+                self.finish(store);
+                return false;
+            }
+            if clock() >= started + length {
+                break;
+            }
+        }
+        let spent = clock().saturating_sub(started);
+        cycle.spent_ns += spent;
+        cycle.credit_ns -= if cycle.is_urgent { 0 } else { spent as i64 };
+        self.wants_time()
+    }
+
+    fn finish(&mut self, store: &mut Store) {
+        let stats = &mut store.stats.defrag;
+        stats.total_ms += std::mem::take(&mut stats.current_ms);
+        (stats.effort, self.cycle) = (0, None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn effort_rises_between_the_thresholds() {
+        let effort = |megabytes: u64| effort_for(&Settings::default().defrag, megabytes << 20, 100 << 20);
+        assert_eq!([9, 10, 55, 100, 400].map(effort), [None, Some(1), Some(13), Some(25), Some(25)]);
+        assert_eq!(effort_for(&Settings::default().defrag, 1000, 10), None);
+    }
+
+    #[test]
+    fn a_residue_is_ignored_until_its_retry() {
+        let mut residue = Residue::default();
+        residue.accept(0, 0);
+        assert_eq!([100, 130, 40, 100].map(|bytes| residue.subtract_from(bytes, MS)), [0, 30, 0, 60]);
+        assert_eq!(residue.subtract_from(100, 2000 * MS), 100);
+    }
+}

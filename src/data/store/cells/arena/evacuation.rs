@@ -1,0 +1,53 @@
+//! Finds sparse runs and moves their cells into the gaps of other runs. The caller updates the references.
+
+use super::{Arena, CLASSES, GRANULE, NO_CELL, NONE, RUN, RUN_GRANULES, cell_size, cells_per_run, offset};
+use std::ops::Range;
+
+impl Arena {
+    /// Returns the bytes of the runs that would become empty if cells were packed densely.
+    pub fn fragmented(&self) -> usize {
+        let classes = (0..CLASSES).filter(|class| self.spare[*class] > 0);
+        classes.map(|class| (self.spare[class] / cells_per_run(class)) as usize * RUN).sum()
+    }
+
+    /// Returns the number of runs, including empty ones.
+    pub fn run_count(&self) -> usize {
+        self.runs.len()
+    }
+
+    /// Returns the live cells of the emptiest of these runs whose cells all fit into other runs.
+    pub fn cells_to_evacuate(&self, numbers: Range<usize>) -> Vec<u32> {
+        let in_use = numbers.filter_map(|number| Some((number, self.runs.get(number).filter(|run| run.live > 0)?)));
+        let movable = in_use.filter(|(_, run)| {
+            let capacity = cells_per_run(run.class.into());
+            u32::from(run.live) < capacity && self.spare[usize::from(run.class)] >= capacity
+        });
+        let emptiest = movable.min_by_key(|(_, run)| usize::from(run.live) * cell_size(run.class.into()));
+        let Some((number, run)) = emptiest else { return Vec::new() };
+        let first = number as u32 * RUN_GRANULES;
+        let (mut is_free, mut next) = ([false; RUN_GRANULES as usize], run.free);
+        while next != NO_CELL {
+            is_free[usize::from(next)] = true;
+            let at = offset(first + u32::from(next));
+            next = u16::from_le_bytes([self.pages[at], self.pages[at + 1]]);
+        }
+        let cells = (0..run.fresh).step_by(cell_size(run.class.into()) / GRANULE);
+        cells.filter(|cell| !is_free[usize::from(*cell)]).map(|cell| first + u32::from(cell)).collect()
+    }
+
+    /// Moves a cell to another run of its class, which must have a gap. Returns the new handle.
+    pub fn relocate(&mut self, handle: u32) -> u32 {
+        let number = handle / RUN_GRANULES;
+        let run = self.runs[number as usize];
+        let class = usize::from(run.class);
+        if self.rooms[class] == number {
+            debug_assert_ne!(run.next, NONE);
+            self.unlist(run.next);
+            self.list(run.next, class);
+        }
+        let moved = self.allocate(class);
+        self.pages.copy_within(offset(handle)..offset(handle) + cell_size(class), offset(moved));
+        self.free(handle, class);
+        moved
+    }
+}

@@ -1,0 +1,112 @@
+//! The keys of a database that have a TTL: an unordered list for sampling, and a tree that finds expired keys in it.
+//!
+//! Each leaf of the tree holds a lower bound of the expiry times of `FANOUT` neighbours in the list, and each other node a lower
+//! bound of its children. Extending or removing a TTL leaves the bounds too low, which costs one check when that time comes. The
+//! tree takes about one byte per key.
+
+use crate::base::chunks::Chunks;
+use std::ops::Range;
+
+const FANOUT: usize = 8;
+
+/// See the module's description.
+#[derive(Default)]
+pub struct ExpiryIndex {
+    handles: Chunks<u32>,
+    /// From the leaves to the root.
+    levels: Vec<Chunks<u64>>,
+    bytes: usize,
+}
+
+impl ExpiryIndex {
+    pub fn len(&self) -> usize {
+        self.handles.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.handles.is_empty()
+    }
+
+    pub fn get(&self, position: usize) -> Option<u32> {
+        self.handles.get(position).copied()
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn into_handles(self) -> Chunks<u32> {
+        self.handles
+    }
+
+    /// Updates the handle of an entry that has moved.
+    pub fn replace(&mut self, position: usize, handle: u32) {
+        self.handles[position] = handle;
+    }
+
+    /// Appends an entry, which then has to be scheduled.
+    pub fn push(&mut self, handle: u32) {
+        self.handles.push(handle);
+        if self.len() % FANOUT == 1 {
+            self.resize_tree();
+        }
+    }
+
+    /// Removes an entry. Returns the one that takes its position, which has to be scheduled again.
+    pub fn swap_remove(&mut self, position: usize) -> Option<u32> {
+        self.handles.swap_remove(position);
+        if self.len().is_multiple_of(FANOUT) {
+            self.resize_tree();
+        }
+        self.get(position)
+    }
+
+    /// Makes the entry at `position` due after `time` at the latest.
+    pub fn schedule(&mut self, mut position: usize, time: u64) {
+        for level in &mut self.levels {
+            position /= FANOUT;
+            if level[position] <= time {
+                break;
+            }
+            level[position] = time;
+        }
+    }
+
+    /// Returns positions that may have expired. The entries that remain there have to be scheduled again.
+    pub fn take_due(&mut self, now: u64) -> Option<Range<usize>> {
+        self.levels.last().filter(|root| root[0] < now)?;
+        let children = |parent: usize, len: usize| parent * FANOUT..len.min((parent + 1) * FANOUT);
+        let mut leaf = 0;
+        for level in self.levels.iter().rev() {
+            leaf = children(leaf, level.len()).min_by_key(|child| level[*child])?;
+        }
+        let (mut node, mut bound) = (leaf, u64::MAX);
+        for level in &mut self.levels {
+            level[node] = bound;
+            node /= FANOUT;
+            bound = children(node, level.len()).map(|child| level[child]).min()?;
+        }
+        Some(children(leaf, self.len()))
+    }
+
+    /// Follows a change of the list's length by one.
+    fn resize_tree(&mut self) {
+        let (mut len, mut depth) = (self.len(), 0);
+        while len > usize::from(depth > 0) {
+            len = len.div_ceil(FANOUT);
+            match self.levels.get_mut(depth) {
+                Some(level) if level.len() < len => level.push(u64::MAX),
+                Some(level) if level.len() > len => _ = level.pop(),
+                Some(_) => {}
+                None => {
+                    let mut root = Chunks::new();
+                    root.push(self.levels.last().map_or(u64::MAX, |old| old[0]));
+                    self.levels.push(root);
+                }
+            }
+            depth += 1;
+        }
+        self.levels.truncate(depth);
+        self.bytes = self.handles.bytes() + self.levels.iter().map(Chunks::bytes).sum::<usize>();
+    }
+}

@@ -1,0 +1,108 @@
+//! The memory directives, and the limit that the machine or its cgroups (v1 or v2) put on the process.
+
+use super::Config;
+use super::value::Value;
+use crate::contract::settings::DefragSettings;
+use std::path::Path;
+use std::sync::LazyLock;
+
+/// A higher `maxmemory`, as a percentage of the cgroup limit, leaves too little for fragmentation and buffers.
+const SAFE_PERCENT: u64 = 80;
+
+/// Returns the machine's RAM in bytes.
+pub fn physical_memory() -> u64 {
+    static BYTES: LazyLock<u64> = LazyLock::new(|| {
+        read(Path::new("/proc/meminfo")).split_whitespace().nth(1).and_then(|kib| kib.parse().ok()).unwrap_or(0) * 1024
+    });
+    *BYTES
+}
+
+/// Returns the cgroup memory limit at startup, if it is below the machine's RAM.
+pub fn cgroup_limit() -> Option<u64> {
+    static LIMIT: LazyLock<Option<u64>> =
+        LazyLock::new(|| lowest_limit(&read(Path::new("/proc/self/cgroup")), Path::new("/sys/fs/cgroup")));
+    LIMIT.filter(|limit| *limit < physical_memory())
+}
+
+fn read(path: &Path) -> String {
+    std::fs::read_to_string(path).unwrap_or_default()
+}
+
+/// Checks the process's cgroups and their ancestors. A container may see its own cgroup at the root.
+fn lowest_limit(memberships: &str, mount: &Path) -> Option<u64> {
+    let limit_of = |line: &str| {
+        let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;
+        let file = match controllers {
+            "" => "memory.max",
+            _ => controllers.split(',').any(|name| name == "memory").then_some("memory.limit_in_bytes")?,
+        };
+        let files = Path::new(path).ancestors().map(|group| mount.join(controllers).join(group).join(file));
+        files.filter_map(|file| read(&file).trim().parse().ok()).min()
+    };
+    memberships.lines().filter_map(limit_of).min()
+}
+
+fn limit_warning(maxmemory: u64, limit: u64) -> Option<String> {
+    let problem = match maxmemory {
+        0 => "is not set".to_owned(),
+        bytes if bytes > limit / 100 * SAFE_PERCENT => format!("is {} MiB", bytes >> 20),
+        _ => return None,
+    };
+    Some(format!(
+        "The cgroup memory limit is {} MiB and maxmemory {problem}, so the process can be OOM-killed. Set 'maxmemory 75%'.",
+        limit >> 20
+    ))
+}
+
+impl Config {
+    /// Returns `maxmemory` in bytes.
+    pub fn maxmemory(&self) -> u64 {
+        match self.value("maxmemory") {
+            Value::Percent(percent) => cgroup_limit().unwrap_or_else(physical_memory) / 100 * u64::from(*percent),
+            _ => self.number("maxmemory"),
+        }
+    }
+
+    /// Returns a warning if `maxmemory` does not protect the process from its cgroup's limit.
+    pub fn memory_warning(&self) -> Option<String> {
+        limit_warning(self.maxmemory(), cgroup_limit()?)
+    }
+
+    pub(super) fn defrag(&self) -> DefragSettings {
+        DefragSettings {
+            enabled: self.flag("activedefrag"),
+            ignore_bytes: self.number("active-defrag-ignore-bytes"),
+            thresholds: ["active-defrag-threshold-lower", "active-defrag-threshold-upper"]
+                .map(|name| self.number(name)),
+            efforts: ["active-defrag-cycle-min", "active-defrag-cycle-max"].map(|name| self.number(name)),
+            step_us: self.number("active-defrag-cycle-us"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lowest_limit_of_all_ancestors_applies() {
+        let mount = tempfile::tempdir().unwrap();
+        for (file, limit) in
+            [("pod/app/memory.max", "max\n"), ("pod/memory.max", "500\n"), ("memory/memory.limit_in_bytes", "70\n")]
+        {
+            let path = mount.path().join(file);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, limit).unwrap();
+        }
+        let limits = ["0::/pod/app\n", "3:cpu:/pod\n4:memory:/docker/abc\n0::/\n", "0::/other\n", ""];
+        assert_eq!(limits.map(|text| lowest_limit(text, mount.path())), [Some(500), Some(70), None, None]);
+    }
+
+    #[test]
+    fn an_unset_or_tight_maxmemory_gets_a_warning() {
+        assert_eq!(
+            [0, 750, 800, 801].map(|maxmemory| limit_warning(maxmemory, 1000).is_some()),
+            [true, false, false, true]
+        );
+    }
+}

@@ -1,0 +1,45 @@
+//! A thread that measures the heap for the data cores' defragmenters, and releases its free pages early near `maxmemory`.
+//!
+//! Both take the allocator's locks and can last milliseconds, which neither a data core nor the bus core can afford.
+
+use crate::base::{heap, pages};
+use crate::data::plane::memory_limit::defragmenter::HeapGauge;
+use std::io;
+use std::time::{Duration, Instant};
+
+/// The interval while nothing changes.
+const IDLE: Duration = Duration::from_millis(500);
+/// The allocation rate, in bytes per millisecond, that moves 4% of the limit between two polls.
+const RATE: u64 = 500_000;
+
+/// Starts the thread, which runs until the process exits.
+///
+/// # Errors
+/// If it cannot be spawned.
+pub fn start(gauge: HeapGauge) -> io::Result<()> {
+    std::thread::Builder::new().name("memory".into()).spawn(move || run(&gauge)).map(drop)
+}
+
+/// Returns the process's RSS in bytes.
+pub fn resident() -> u64 {
+    let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
+    statm.split(' ').nth(1).and_then(|pages| pages.parse().ok()).unwrap_or(0) * pages::page_size() as u64
+}
+
+fn run(gauge: &HeapGauge) {
+    let (baseline, mut last_rss, mut next_measurement) = (resident(), 0, Instant::now());
+    loop {
+        let (limit, rss) = (gauge.limit(), resident().saturating_sub(baseline));
+        let (is_near_limit, notable) = (limit > 0 && rss > limit / 2, (limit / 256).max(128 << 10));
+        if Instant::now() >= next_measurement || is_near_limit && rss.abs_diff(last_rss) > notable {
+            let (before, stats) = (gauge.stats(), heap::stats());
+            gauge.publish(stats);
+            if is_near_limit && rss > limit && stats.dirty > 4 * notable {
+                heap::purge();
+            }
+            let is_changing = is_near_limit && stats.fragmented.abs_diff(before.fragmented) > notable;
+            (last_rss, next_measurement) = (rss, Instant::now() + if is_changing { Duration::ZERO } else { IDLE });
+        }
+        std::thread::sleep(Duration::from_millis(if is_near_limit { (limit / 25 / RATE).clamp(5, 100) } else { 100 }));
+    }
+}
