@@ -152,3 +152,16 @@ fn the_hash_seed_determines_the_key_order() {
     });
     assert!(first == second && first != other);
 }
+
+#[test]
+fn evicting_a_client_with_a_command_in_flight_spares_the_others() {
+    let node = Node::start(&["--data-cores", "3", "--maxmemory-clients", "200000"]);
+    let mut others = [(); 3].map(|()| node.connect());
+    others.iter_mut().for_each(|other| assert_eq!(other.run("PING"), "+PONG\r\n"));
+    let mut watcher = node.connect();
+    // In a pipeline, the next WATCH is in flight whenever the client is measured.
+    let batch = |n| (0..10).map(|key| format!("WATCH {n:0500}:{key}\r\n")).collect::<String>();
+    let mut watch = |n| watcher.try_send(batch(n).as_bytes()).is_ok() && (0..10).all(|_| watcher.try_reply().is_ok());
+    assert!(!(0..1000).all(&mut watch));
+    assert!(others[0].run("INFO stats").contains("evicted_clients:1\r"));
+}

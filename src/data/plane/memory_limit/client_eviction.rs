@@ -7,6 +7,7 @@
 use crate::base::ids::{ClientRef, ClientSlot};
 use crate::data::plane::Plane;
 use crate::data::plane::client::MeasuredMemory;
+use crate::data::plane::client::session::ReplyMode;
 use crate::data::plane::message::{Message, Notice};
 
 /// Memory usage of this core's clients.
@@ -99,7 +100,11 @@ impl Plane {
 
     pub(crate) fn measure_client(&mut self, client: ClientRef) {
         if let Some(client) = self.clients.get_mut(client) {
-            let weight = MeasuredMemory { bytes: client.memory() as u64, evictable: !client.session.no_evict };
+            // A closed client only awaits a command in flight. Counting it would evict others in its place.
+            let weight = match client.session.closing && client.session.reply_mode == ReplyMode::Nobody {
+                true => MeasuredMemory::default(),
+                false => MeasuredMemory { bytes: client.memory() as u64, evictable: !client.session.no_evict },
+            };
             self.memory.clients.replace(std::mem::replace(&mut client.weight, weight), weight);
         }
     }
