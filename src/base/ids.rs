@@ -93,3 +93,18 @@ impl Display for Db {
         Display::fmt(&self.0, to)
     }
 }
+
+/// The databases as a command sees them.
+#[derive(Clone, Copy, Debug)]
+pub struct DbContext {
+    /// The database that it runs in.
+    pub selected: Db,
+    /// How many databases the node has.
+    pub count: usize,
+}
+
+impl Default for DbContext {
+    fn default() -> DbContext {
+        DbContext { selected: Db(0), count: 1 }
+    }
+}

@@ -1,6 +1,7 @@
 //! Names and numbers everything else is built on. Imports nothing of ours; owned by no thread.
 
 pub mod bytes;
+pub mod certificate;
 pub mod checksum;
 pub mod chunks;
 pub(crate) mod daemon;

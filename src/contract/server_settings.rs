@@ -1,5 +1,7 @@
 //! The part of the settings snapshot that covers authentication, diagnostics and data import.
 
+use crate::base::certificate::NameField;
+
 /// Options of authentication, diagnostics and data import.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ServerSettings {
@@ -8,7 +10,7 @@ pub struct ServerSettings {
     /// `availability-zone`, or empty.
     pub availability_zone: String,
     /// `tls-auth-clients-user`.
-    pub certificate_user: Option<crate::tls::NameField>,
+    pub certificate_user: Option<NameField>,
     /// The size limits of command log entries.
     pub log_entry: EntryLimits,
 }

@@ -1,7 +1,7 @@
 //! A command that waits for a key: all that it takes to run it again, wherever that is.
 
+use crate::base::ids::DbContext;
 use crate::base::ids::{ClientRef, CoreId, Db};
-use crate::data::acl::DbContext;
 use crate::resp::Proto;
 use crate::slot::Slot;
 

@@ -1,18 +1,10 @@
 //! Reads names and expiry times from certificates.
 
+use crate::base::certificate::{CertificateInfo, NameField};
 use openssl::asn1::Asn1Time;
 use openssl::nid::Nid;
 use openssl::x509::{X509, X509Ref};
 use std::path::Path;
-
-/// The certificate field that names a client's user.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NameField {
-    /// The subject's first common name.
-    CommonName,
-    /// The URIs among the subject alternative names.
-    Uri,
-}
 
 impl NameField {
     pub(super) fn read(self, certificate: &X509Ref) -> Vec<Vec<u8>> {
@@ -28,15 +20,6 @@ impl NameField {
             }
         }
     }
-}
-
-/// What INFO reports about a certificate. Ordered by expiry time.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct CertificateInfo {
-    /// Unix time in seconds.
-    pub expires_at: i64,
-    /// The serial number in hex.
-    pub serial: String,
 }
 
 impl CertificateInfo {

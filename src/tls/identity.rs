@@ -4,9 +4,9 @@
 //! Every thread has a clone of the one identity. The bus core loads it, at the start and on CONFIG SET; connections made
 //! from then on follow the new one, earlier ones keep what they have. Invariant: one that can't be loaded changes nothing.
 
-use super::certificate::CertificateInfo;
 use super::native;
 use super::session::{Error, Session, words};
+use crate::base::certificate::CertificateInfo;
 use openssl::dh::Dh;
 use openssl::error::ErrorStack;
 use openssl::pkey::{PKey, Private};

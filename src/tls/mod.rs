@@ -15,7 +15,6 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use certificate::{CertificateInfo, NameField};
 pub use client::ClientOptions;
 pub use identity::{ClientAuth, Identity, Options, Pair};
 pub use session::{Error, Session};

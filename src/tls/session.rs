@@ -3,7 +3,7 @@
 //! Owned by the thread that has the connection. OpenSSL reads and writes a [`Wire`], which is memory. Invariant: between two
 //! calls nothing waits in the wire to be read, and what is to leave waits there until it is taken.
 
-use super::certificate::NameField;
+use crate::base::certificate::NameField;
 use openssl::error::ErrorStack;
 use openssl::ssl::{ErrorCode, Ssl, SslStream};
 use openssl::x509::X509VerifyResult;

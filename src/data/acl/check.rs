@@ -1,8 +1,8 @@
 //! Whether a user may use a command with its arguments.
 
-use super::databases::DbContext;
 use super::selector::Selector;
 use super::user::User;
+use crate::base::ids::DbContext;
 use crate::data::command::spec::{KeyUses, Spec, flag, keys};
 use crate::resp::Error;
 

@@ -1,24 +1,9 @@
 //! Database permissions: `db=`, `alldbs` and `resetdbs`.
 
-use crate::base::ids::Db;
+use crate::base::ids::{Db, DbContext};
 use crate::base::number::parse_i64;
 use crate::data::command::spec::{Spec, acl};
 use std::collections::BTreeSet;
-
-/// The databases as a command sees them.
-#[derive(Clone, Copy, Debug)]
-pub struct DbContext {
-    /// The database that it runs in.
-    pub selected: Db,
-    /// How many databases the node has.
-    pub count: usize,
-}
-
-impl Default for DbContext {
-    fn default() -> DbContext {
-        DbContext { selected: Db(0), count: 1 }
-    }
-}
 
 /// The databases that a selector allows.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -25,7 +25,6 @@ mod tests;
 
 pub use check::{Denied, sort_refusal};
 pub use commands::Commands;
-pub use databases::DbContext;
 pub use log::{Context, DenialLog, Entry, Reason};
 pub use selector::{RuleError, Selector};
 pub use user::{DEFAULT, User};

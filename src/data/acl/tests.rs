@@ -1,6 +1,7 @@
 //! Rules, and what users may do by them.
 
 use super::*;
+use crate::base::ids::DbContext;
 use crate::data::command::spec::{self, acl};
 use proptest::prelude::*;
 
@@ -178,8 +179,10 @@ fn who_has_the_name_of_a_deleted_user_is_another_user() {
     users.set(b"u", &[], false).unwrap();
     assert!(users.successor(&first).is_none());
     let loaded = users.read("f", b"user u on", false).unwrap();
-    assert!(loaded.successor(users.get(b"u").unwrap()).is_none(), "a disabled user loses its connections");
-    assert!(loaded.successor(users.default_user()).is_some(), "but for the default user");
+    assert!(loaded.successor(users.get(b"u").unwrap()).is_some(), "it has lost no credential");
+    let disabled = users.read("f", b"user u off", false).unwrap();
+    assert!(disabled.successor(users.get(b"u").unwrap()).is_none());
+    assert!(loaded.successor(users.default_user()).is_some(), "the default user always stays");
 }
 
 #[test]

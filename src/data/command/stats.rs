@@ -172,7 +172,8 @@ impl ErrorStats {
             return;
         }
         // Codes invented by scripts must not crowd out the most common one.
-        let room = self.by_code.len() < Self::MAX_CODES || code == b"ERR";
+        let room = self.by_code.len() - usize::from(self.by_code.contains_key(&b"ERR"[..])) < Self::MAX_CODES
+            || code == b"ERR";
         let code = if room { code } else { b"ERRORSTATS_OVERFLOW" };
         *self.by_code.entry(code.into()).or_default() += count;
     }

@@ -1,8 +1,8 @@
 //! Builds [`ServerSettings`] from the configuration.
 
 use super::Config;
+use crate::base::certificate::NameField;
 use crate::contract::server_settings::{EntryLimits, ServerSettings};
-use crate::tls::NameField;
 use sha2::{Digest, Sha256};
 
 impl Config {

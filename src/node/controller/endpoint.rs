@@ -1,9 +1,9 @@
 //! The bus core's part of INFO, and requests from the [HTTP endpoint](crate::node::http).
 
 use super::{Controller, Then, now};
+use crate::base::ids::DbContext;
 use crate::cluster::command::Facts;
 use crate::cores::bus::driver::Outgoing;
-use crate::data::acl::DbContext;
 use crate::data::acl::User;
 use crate::data::command::spec;
 use crate::data::plane::message::query::{Answer, Query, StatsQuery};

@@ -2,9 +2,9 @@
 //! produces.
 
 use crate::base::ids::ClientRef;
-use crate::base::ids::{ClientId, ClientSlot, Db};
+use crate::base::ids::{ClientId, ClientSlot, Db, DbContext};
 use crate::base::number;
-use crate::data::acl::{Context, DbContext, DenialLog, Denied, Entry, Reason, Selector, User, Users, sort_refusal};
+use crate::data::acl::{Context, DenialLog, Denied, Entry, Reason, Selector, User, Users, sort_refusal};
 use crate::data::command::help;
 use crate::data::command::spec::{acl, all, flag};
 use crate::data::plane::Plane;

@@ -1,5 +1,6 @@
 //! Metrics that cores report for INFO and related commands.
 
+use crate::base::certificate::CertificateInfo;
 use crate::base::ids::Db;
 use crate::contract::settings::Settings;
 use crate::contract::topology::Topology;
@@ -392,7 +393,7 @@ pub struct NodeReport {
     /// Peak size of the bus core's buffers.
     pub peak_buffers: u64,
     /// The server, client and CA certificates.
-    pub certificates: [Option<crate::tls::CertificateInfo>; 3],
+    pub certificates: [Option<CertificateInfo>; 3],
     /// Process resource usage.
     pub process: ProcessFacts,
 }
