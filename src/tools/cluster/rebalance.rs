@@ -101,10 +101,14 @@ fn survey(entry: &Member, access: &Access) -> Result<Vec<Member>> {
                 primary.rows()?.into_iter().filter(|row| row.is("master") || row.is("handshake")).collect();
             let agrees = known.len() == primaries.len()
                 && known.iter().all(|row| primaries.iter().any(|other| other.id == row.id));
-            if !agrees || !primary.is_cluster_ok()? {
-                return Ok(Some(
-                    "the cluster is down, or its primaries do not all know each other: see CLUSTER NODES".into(),
-                ));
+            if !agrees {
+                return Ok(Some("waiting until all primaries know each other".into()));
+            }
+            if !primary.is_cluster_ok()? {
+                return Ok(Some(match primary.myself()?.slots.is_empty() {
+                    true => format!("waiting until {primary} has finished joining the cluster"),
+                    false => format!("waiting until {primary} reports cluster_state:ok: see CLUSTER INFO"),
+                }));
             }
         }
         Ok(None)
