@@ -5,7 +5,7 @@ use super::now::Now;
 use super::options::Options;
 use super::slots::{Run, SlotMap};
 use super::view::View;
-use crate::contract::topology::{Direction, NodeFlags};
+use crate::contract::topology::{Direction, NodeFlags, Transport};
 use crate::slot::Slot;
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -28,7 +28,7 @@ pub struct Describer<'c> {
     options: &'c Options,
     /// By owner, then by slot.
     runs: Vec<Run>,
-    tls: bool,
+    client: Option<Transport>,
     for_file: bool,
 }
 
@@ -39,7 +39,7 @@ impl<'c> Describer<'c> {
     pub fn new(View { nodes, slots, options, .. }: &'c View) -> Self {
         let mut runs = slots.runs().to_vec();
         runs.sort_by_key(|run| run.owner);
-        Describer { nodes, slots, options, runs, tls: options.tls_cluster, for_file: false }
+        Describer { nodes, slots, options, runs, client: None, for_file: false }
     }
 
     /// Selects the nodes.conf format, which persists Arrived slots as importing.
@@ -47,8 +47,8 @@ impl<'c> Describer<'c> {
         Describer { for_file: true, ..self }
     }
 
-    pub fn for_client(self, tls: bool) -> Self {
-        Describer { tls, ..self }
+    pub fn for_client(self, transport: Transport) -> Self {
+        Describer { client: Some(transport), ..self }
     }
 
     /// Formats all nodes that have none of the flags in `without`.
@@ -71,7 +71,11 @@ impl<'c> Describer<'c> {
     fn write_line(&self, line: &mut String, ix: NodeIx) {
         let node = &self.nodes[ix];
         *line += node.id.as_str();
-        write_to(line, format_args!(" {}:{}@{}", node.ip, node.port_for(self.tls, self.options), node.bus_port));
+        let (ip, port) = match self.client {
+            Some(Transport { tls, ipv6 }) => (node.client_ip(ipv6), node.client_port(tls, self.options)),
+            None => (node.ip.as_str().into(), node.port),
+        };
+        write_to(line, format_args!(" {ip}:{port}@{}", node.bus_port));
         if !node.hostname.is_empty() {
             *line += ",";
             *line += &node.hostname;

@@ -4,7 +4,7 @@ use super::Cluster;
 use super::describe::Describer;
 use super::epochs::Epochs;
 use super::nodes::{Node, NodeIx, NodeTable};
-use super::nodes_conf::{ARRIVED, Corrupt, DISCLAIMED, HANDOVER, NodeLine, NodesConf, Problem};
+use super::nodes_conf::{ARRIVED, Corrupt, DISCLAIMED, HANDOVER, NodeLine, NodesConf, Problem, SHARD};
 use super::now::Now;
 use super::options::{Options, OptionsError};
 use super::slots::SlotMap;
@@ -36,6 +36,7 @@ impl Cluster {
         epochs.catch_up(&nodes);
         log::info!("Node configuration loaded, I'm {}", nodes[me].id);
         let mut cluster = Cluster::assemble(View { slots, epochs, ..View::new(options, nodes, me) }, random)?;
+        cluster.set_shard(conf.shard.unwrap_or(cluster.implied_shard()));
         for (source, slots) in &conf.arrived {
             let Some(source) = cluster.view.nodes.find(*source).filter(|source| *source != me) else { continue };
             let mine = slots.iter().filter(|slot| cluster.view.slots.owner(*slot) == Some(me)).collect::<Vec<_>>();
@@ -62,7 +63,14 @@ impl Cluster {
             arrived.map(|(source, slots)| peer_slots(ARRIVED, self.view.nodes[source].id, slots)).collect();
         let disclaimed = Some(self.view.slots.disclaimed()).filter(|slots| !slots.is_empty());
         let disclaimed = disclaimed.map(|slots| format!(" {DISCLAIMED} {}", ranges(&slots))).unwrap_or_default();
-        format!("{lines}vars currentEpoch {current} lastVoteEpoch {last_vote}{handover}{arrived}{disclaimed}\n")
+        let shard = Some(self.myself().shard_id()).filter(|shard| *shard != self.implied_shard());
+        let shard = shard.map(|shard| format!(" {SHARD} {shard}")).unwrap_or_default();
+        format!("{lines}vars currentEpoch {current} lastVoteEpoch {last_vote}{handover}{arrived}{disclaimed}{shard}\n")
+    }
+
+    /// Returns the shard ID of a file that names none.
+    fn implied_shard(&self) -> NodeId {
+        self.view.nodes[self.myself().replicaof.unwrap_or(self.view.me)].id
     }
 }
 

@@ -8,6 +8,7 @@
 //! - There is no I/O and no clock. The same seed and calls produce the same actions.
 //! - A configuration change is persisted before it is published or sent. `pending.rs` lists the exceptions.
 
+pub mod attributes;
 pub mod command;
 mod describe;
 mod epochs;
@@ -347,7 +348,9 @@ impl Cluster {
 
     fn become_replica_of(&mut self, primary: NodeIx) {
         assert!(primary != self.view.me, "a node does not replicate itself");
-        assert!(self.view.slots.count(self.view.me) == 0, "a replica owns no slots");
+        assert!(!self.view.is_voter(self.view.me), "a primary gives up its slots before it is demoted");
+        // As in Redis, a replica accepts ADDSLOTS, but it never advertises those slots.
+        self.view.slots.unassign_all_of(self.view.me);
         self.failover.manual.reset(&mut self.view, &mut self.pending);
         self.handover_event(Event::Demoted);
         if self.myself().is_primary() {
@@ -362,6 +365,20 @@ impl Cluster {
             self.pending.announce |= self.view.foreign_nodes == 0;
         }
         self.set_replica_of(self.view.me, primary);
+    }
+
+    /// Makes this node a primary in a new shard. A replica deletes its copy of the data.
+    fn leave_shard(&mut self) {
+        if self.myself().is_replica() {
+            self.view.slots.unassign_all_of(self.view.me);
+            self.set_primary(self.view.me);
+            self.pending.actions.push(Action::FlushAll);
+        }
+        self.migration.inherited = Default::default();
+        self.failover.successor = None;
+        self.failover.manual.reset(&mut self.view, &mut self.pending);
+        let shard = random_id(&mut self.random);
+        self.set_shard(shard);
     }
 
     fn set_primary(&mut self, node: NodeIx) {
@@ -408,6 +425,7 @@ impl Cluster {
     /// Completes the current call: runs deferred work and returns the actions.
     fn settle(&mut self, now: Now) -> Vec<Action> {
         self.follow_primary();
+        self.follow_shard();
         self.lease.check_expiry(&mut self.view, &mut self.pending, now);
         self.migration.handover.supersede_old_target(&mut self.view, &mut self.pending, now);
         for owner in self.migration.strays.owners_to_query(&self.view, now) {

@@ -3,14 +3,16 @@
 //! A [`NodeIx`] is reused after its node is removed, so holders must drop it then. Iteration order is deterministic.
 
 use super::LinkId;
+use super::attributes::Attributes;
 use super::now::Now;
 use super::options::{EndpointType, Options};
-use super::wire::Terms;
+use super::wire::{Dialect, Terms};
 use crate::contract::topology::{NO_NODE, NodeFlags, NodeId};
 use crate::slot::owner::CorePorts;
 use foldhash::fast::RandomState;
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::Rng;
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::ops::{Index, IndexMut};
 
@@ -85,6 +87,18 @@ pub struct Node {
     pub failed_at: Option<Now>,
     /// When this primary lost its last replica. Only replicas track this.
     pub orphaned_since: Option<Now>,
+    pub shard: ShardId,
+    pub dialect: Dialect,
+    pub attributes: Attributes,
+}
+
+/// What a node has announced about its shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ShardId {
+    Unknown,
+    /// It runs Redis 7.0 or an earlier release.
+    Unsupported,
+    Known(NodeId),
 }
 
 /// Lease state for one peer, in local monotonic time.
@@ -225,6 +239,9 @@ impl Node {
             dialing: Dialing::default(),
             link: None,
             inbound_link: None,
+            shard: ShardId::Unknown,
+            dialect: Dialect::default(),
+            attributes: Attributes::default(),
         }
     }
 
@@ -312,12 +329,34 @@ impl Node {
         self.ping_sent.or(self.dialing.since.filter(|_| self.dialing.failures > 0))
     }
 
-    pub fn endpoint(&self, preferred: EndpointType) -> &str {
+    /// Returns its shard ID. A shard is named after its first primary.
+    pub fn shard_id(&self) -> NodeId {
+        if let ShardId::Known(shard) = self.shard { shard } else { self.id }
+    }
+
+    /// Returns the address to report to IPv4 or IPv6 clients.
+    pub fn client_ip(&self, ipv6: bool) -> Cow<'_, str> {
+        let announced = match ipv6 {
+            true => self.attributes.ipv6.map(|ip| ip.to_string()),
+            false => self.attributes.ipv4.map(|ip| ip.to_string()),
+        };
+        announced.map_or(Cow::Borrowed(&self.ip), Cow::Owned)
+    }
+
+    /// Returns the port to report to TLS or plaintext clients.
+    pub fn client_port(&self, tls: bool, options: &Options) -> u16 {
+        match self.attributes.ports[usize::from(tls)] {
+            0 => self.port_for(tls, options),
+            announced => announced,
+        }
+    }
+
+    pub fn endpoint(&self, preferred: EndpointType, ipv6: bool) -> Cow<'_, str> {
         match preferred {
-            EndpointType::Ip => &self.ip,
-            EndpointType::Hostname if self.hostname.is_empty() => "?",
-            EndpointType::Hostname => &self.hostname,
-            EndpointType::Unknown => "",
+            EndpointType::Ip => self.client_ip(ipv6),
+            EndpointType::Hostname if self.hostname.is_empty() => "?".into(),
+            EndpointType::Hostname => self.hostname.as_str().into(),
+            EndpointType::Unknown => "".into(),
         }
     }
 
@@ -330,11 +369,14 @@ impl Node {
     }
 }
 
-/// Formats the ID prefix and the address, for logs.
+/// Formats the ID prefix, the name and the address, for logs.
 impl std::fmt::Display for Node {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let host = if self.hostname.is_empty() { &self.ip } else { &self.hostname };
         write!(f, "{:.8}", self.id.as_str())?;
+        if let Some(name) = &self.attributes.name {
+            write!(f, " ({})", name.as_str())?;
+        }
         if host.is_empty() { Ok(()) } else { write!(f, " ({host}:{})", self.port) }
     }
 }

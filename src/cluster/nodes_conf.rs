@@ -3,6 +3,7 @@
 //! ```text
 //! <id> <ip>:<port>@<bus port>[,<hostname>] <flags> <primary's id or -> <ping> <pong> <epoch> <link> [<slots> ...]
 //! vars currentEpoch <epoch> lastVoteEpoch <epoch> [handover <id>:<ranges>] [arrived <id>:<ranges> ...] [disclaimed <ranges>]
+//!      [shard <id>]
 //! ```
 //!
 //! Slots are `n`, `start-end`, `[n->-id]` (migrating) or `[n-<-id]` (importing). Ranges are comma-separated. Redis ignores the
@@ -22,6 +23,9 @@ pub const ARRIVED: &str = "arrived";
 /// The variable for slots that their owners no longer claim.
 pub const DISCLAIMED: &str = "disclaimed";
 
+/// The variable for this node's shard ID. Redis 7.0 would take Redis 7.2's `shard-id` field for part of the host name.
+pub const SHARD: &str = "shard";
+
 /// A parsed nodes.conf.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodesConf {
@@ -37,6 +41,8 @@ pub struct NodesConf {
     pub arrived: Vec<(NodeId, SlotSet)>,
     /// Slots that their owners no longer claim.
     pub disclaimed: SlotSet,
+    /// This node's shard ID, unless it is the ID of the shard's primary.
+    pub shard: Option<NodeId>,
 }
 
 /// A parsed node line.
@@ -155,7 +161,12 @@ impl NodesConf {
         if first.eq_ignore_ascii_case("vars") {
             return self.parse_vars(&fields[1..]);
         }
-        self.nodes.push(parse_node(&fields)?);
+        let node = parse_node(&fields)?;
+        if node.flags.any(NodeFlags::MYSELF) {
+            let shard = fields[1].split(',').find_map(|field| node_id(field.strip_prefix("shard-id=")?).ok());
+            self.shard = self.shard.or(shard);
+        }
+        self.nodes.push(node);
         Ok(())
     }
 
@@ -175,6 +186,8 @@ impl NodesConf {
                 self.arrived.push(parse_peer_slots(value)?);
             } else if name.eq_ignore_ascii_case(DISCLAIMED) {
                 self.disclaimed = parse_ranges(value)?;
+            } else if name.eq_ignore_ascii_case(SHARD) {
+                self.shard = Some(node_id(value)?);
             } else {
                 log::warn!("Skipping unknown cluster config variable '{name}'");
             }

@@ -1,5 +1,6 @@
 //! Configuration of the control plane.
 
+use super::attributes::Attributes;
 use crate::base::limits::STALL_TIMEOUT_MS;
 use crate::slot::owner::{CorePorts, OwnerMap};
 
@@ -54,6 +55,14 @@ pub struct Options {
     pub announce_bus_port: u16,
     /// `cluster-announce-hostname`.
     pub announce_hostname: Option<String>,
+    /// The name, zone and client address to announce.
+    pub attributes: Attributes,
+    /// `cluster-ping-interval`; 0 means half the node timeout.
+    pub ping_interval_ms: u64,
+    /// `cluster-blacklist-ttl`.
+    pub ban_seconds: u64,
+    /// `cluster-manual-failover-timeout`.
+    pub manual_failover_timeout_ms: u64,
     /// `cluster-preferred-endpoint-type`.
     pub endpoint: EndpointType,
     /// `cluster-node-timeout`, milliseconds.
@@ -101,6 +110,10 @@ impl Default for Options {
             announce_tls_port: 0,
             announce_bus_port: 0,
             announce_hostname: None,
+            attributes: Attributes::default(),
+            ping_interval_ms: 0,
+            ban_seconds: 60,
+            manual_failover_timeout_ms: 5000,
             endpoint: EndpointType::Ip,
             node_timeout_ms: DEFAULT_TIMEOUT_MS,
             lease_time_ms: 0,
@@ -216,7 +229,8 @@ impl Options {
     /// Returns the core ports to announce. There are none if the client ports are remapped.
     pub fn core_ports(&self) -> CorePorts {
         let real = [0, self.port, self.tls_port];
-        let is_mapped = !real.contains(&self.announce_port) || !real.contains(&self.announce_tls_port);
+        let mut announced = [self.announce_port, self.announce_tls_port].into_iter().chain(self.attributes.ports);
+        let is_mapped = announced.any(|port| !real.contains(&port));
         let bases = [self.core_port_base, self.tls_core_port_base].map(|base| base.filter(|_| !is_mapped).unwrap_or(0));
         CorePorts { bases, cores: if bases == [0, 0] { 0 } else { self.cores.active() as u8 } }
     }

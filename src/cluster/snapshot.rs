@@ -2,6 +2,7 @@
 
 use super::Cluster;
 use super::nodes::{Node, NodeIx};
+use super::wire::Dialect;
 use crate::base::limits::SLOTS;
 use crate::contract::topology::{Direction, NO_NODE, NodeView, Topology};
 use crate::slot::Slot;
@@ -17,6 +18,9 @@ impl Cluster {
         let mut migrating: Vec<(Slot, u16)> = open(Direction::Migrating);
         migrating.extend(self.migration.handover.held_slots());
         migrating.sort_unstable();
+        let primary = self.myself().replicaof.map(|primary| &self.view.nodes[primary]);
+        let may_import_atomically =
+            primary.is_some_and(|node| node.data_received.is_none() || node.dialect > Dialect::Redis70);
         Topology {
             me: dense[self.view.me.index()],
             nodes: self.view.nodes.iter().map(|(_, node)| self.node_view(node, index(node.replicaof))).collect(),
@@ -25,6 +29,7 @@ impl Cluster {
             importing: open(Direction::Importing),
             down: self.view.state.down(),
             foreign_nodes: self.view.foreign_nodes,
+            visible_imports: may_import_atomically.then(|| self.migration.inherited.per_key_imports()),
         }
     }
 
@@ -37,8 +42,9 @@ impl Cluster {
     }
 
     fn node_view(&self, node: &Node, replicaof: u16) -> NodeView {
-        let endpoint = |port| format!("{}:{port}", node.endpoint(self.view.options.endpoint)).into();
-        let [plain, tls] = [false, true].map(|tls| node.port_for(tls, &self.view.options));
+        let [host, ipv6_host] = [false, true].map(|ipv6| node.endpoint(self.view.options.endpoint, ipv6));
+        let endpoint = |port| format!("{host}:{port}").into();
+        let [plain, tls] = [false, true].map(|tls| node.client_port(tls, &self.view.options));
         NodeView {
             id: node.id,
             ip: node.ip.as_str().into(),
@@ -53,6 +59,7 @@ impl Cluster {
             config_epoch: self.view.nodes.effective_epoch(node),
             endpoint: endpoint(tls),
             plain_endpoint: (plain != tls).then(|| endpoint(plain)),
+            ipv6_host: (ipv6_host != host).then(|| ipv6_host.into()),
         }
     }
 }

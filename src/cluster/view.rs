@@ -1,6 +1,7 @@
 //! This node's view of the cluster: the state that all subsystems share.
 
 use super::Replication;
+use super::attributes::Attributes;
 use super::epochs::Epochs;
 use super::nodes::{Node, NodeIx, NodeTable};
 use super::now::Now;
@@ -81,6 +82,7 @@ impl View {
         if let Some(ip) = &options.announce_ip {
             myself.ip.clone_from(ip);
         }
+        myself.attributes.clone_from(&options.attributes);
         myself.hostname = options.announce_hostname.clone().unwrap_or_default();
         myself.flags = myself.flags.without(NodeFlags::NO_FAILOVER);
         if options.replica_no_failover {
@@ -88,9 +90,9 @@ impl View {
         }
     }
 
-    pub fn announcement(&self) -> (String, String, [u16; 3], CorePorts, NodeFlags) {
-        let Node { ip, hostname, port, secondary_port, bus_port, core_ports, flags, .. } = self.myself();
-        (ip.clone(), hostname.clone(), [*port, *secondary_port, *bus_port], *core_ports, *flags)
+    pub fn announcement(&self) -> (String, String, [u16; 3], CorePorts, NodeFlags, Attributes) {
+        let Node { ip, hostname, port, secondary_port, bus_port, core_ports, flags, attributes, .. } = self.myself();
+        (ip.clone(), hostname.clone(), [*port, *secondary_port, *bus_port], *core_ports, *flags, attributes.clone())
     }
 
     pub fn replication_address(&self, host: &str, node: &Node) -> Option<(String, u16)> {

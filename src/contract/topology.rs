@@ -10,6 +10,7 @@
 use crate::base::limits::SLOTS;
 use crate::slot::Slot;
 use crate::slot::owner::CorePorts;
+use crate::slot::set::SlotSet;
 use std::fmt;
 
 /// Stands for "nobody" wherever a node index is expected.
@@ -86,6 +87,8 @@ impl NodeFlags {
     pub const MIGRATE_TO: NodeFlags = NodeFlags(256);
     /// The replica does not stand for election.
     pub const NO_FAILOVER: NodeFlags = NodeFlags(512);
+    /// The node accepts short packet headers. Only Valkey 8 and later set this.
+    pub const LIGHT_HEADERS: NodeFlags = NodeFlags(2048);
 
     /// Returns whether any of `other`'s flags is set.
     pub fn any(self, other: NodeFlags) -> bool {
@@ -116,6 +119,15 @@ pub enum DownReason {
     Rejoining,
 }
 
+/// How a client is connected, which selects the addresses that are reported to it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Transport {
+    /// Whether it uses TLS.
+    pub tls: bool,
+    /// Whether it uses IPv6.
+    pub ipv6: bool,
+}
+
 /// One node of the cluster, as far as routing is concerned.
 #[derive(Clone, Debug)]
 pub struct NodeView {
@@ -139,6 +151,8 @@ pub struct NodeView {
     pub endpoint: Box<str>,
     /// The same for clients without TLS, where that is another.
     pub plain_endpoint: Option<Box<str>>,
+    /// The host for IPv6 clients, if it differs.
+    pub ipv6_host: Option<Box<str>>,
     /// The ports of its data cores.
     pub core_ports: CorePorts,
     /// A hash of its `availability-zone`; 0: none.
@@ -153,13 +167,20 @@ impl NodeView {
         self.flags.any(NodeFlags::REPLICA)
     }
 
-    /// Returns `slot host:port` as MOVED and ASK say it: with the port that CLUSTER SLOTS names for the slot.
-    pub fn redirection(&self, slot: Slot, tls: bool) -> String {
-        let endpoint = self.endpoint_for(tls);
-        match self.core_ports.port_of(slot, tls).zip(endpoint.rsplit_once(':')) {
-            Some((port, (host, _))) => format!("{} {host}:{port}", slot.number()),
-            None => format!("{} {endpoint}", slot.number()),
+    /// Returns `slot host:port` for MOVED and ASK, consistent with CLUSTER SLOTS.
+    pub fn redirection(&self, slot: Slot, Transport { tls, ipv6 }: Transport) -> String {
+        let (host, port) = self.endpoint_for(tls).rsplit_once(':').unwrap_or_default();
+        let host = self.ipv6_host.as_deref().filter(|_| ipv6).unwrap_or(host);
+        match self.core_ports.port_of(slot, tls) {
+            Some(port) => format!("{} {host}:{port}", slot.number()),
+            None => format!("{} {host}:{port}", slot.number()),
         }
+    }
+
+    /// Returns whether a peer's `redirection` points to this node. Redis peers know only its internal address.
+    pub fn is_target_of(&self, redirection: &str, slot: Slot, tls: bool) -> bool {
+        [false, true].into_iter().any(|ipv6| self.redirection(slot, Transport { tls, ipv6 }) == redirection)
+            || redirection == format!("{} {}:{}", slot.number(), self.ip, self.port)
     }
 
     /// `host:port` for a client that came over TLS, or without.
@@ -186,6 +207,8 @@ pub struct Topology {
     pub down: Option<DownReason>,
     /// How many nodes know nothing of leases: Redis, Valkey, older releases.
     pub foreign_nodes: usize,
+    /// Set on a replica whose primary supports atomic imports: the slots that the primary imports key by key instead.
+    pub visible_imports: Option<Vec<Slot>>,
 }
 
 impl Topology {
@@ -214,6 +237,15 @@ impl Topology {
     pub fn is_my_primarys(&self, slot: Slot) -> bool {
         let primary = self.myself().replicaof;
         primary != NO_NODE && self.owners[slot.index()] == primary
+    }
+
+    /// Returns the slots of other shards, if this replica could hold an incomplete copy of them.
+    pub fn hidden_slots(&self) -> Option<SlotSet> {
+        let visible = self.visible_imports.as_ref()?;
+        let mut hidden: SlotSet =
+            Slot::all().filter(|slot| self.owner(*slot).is_some() && !self.is_my_primarys(*slot)).collect();
+        visible.iter().for_each(|slot| _ = hidden.remove(*slot));
+        Some(hidden)
     }
 
     /// The node `slot` is on its way to.
@@ -268,6 +300,7 @@ mod tests {
             config_epoch: 0,
             endpoint: endpoint.into(),
             plain_endpoint: None,
+            ipv6_host: None,
             core_ports: Default::default(),
             zone: 0,
             is_foreign: false,
@@ -286,6 +319,7 @@ mod tests {
             importing: vec![(slot(12), 1), (slot(14), 1)],
             down: None,
             foreign_nodes: 0,
+            visible_imports: None,
         }
     }
 

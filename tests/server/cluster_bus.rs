@@ -1,10 +1,12 @@
 //! The cluster bus on real sockets: with other coreslot nodes, with redis-server, and packet by packet.
 
+mod extensions;
+
 use crate::common::client::{self, Client};
 use crate::common::secure::Certificates;
 use crate::common::{Node, eventually};
 use coreslot::cluster::wire::codec::{decode, encode, need};
-use coreslot::cluster::wire::{Body, GossipKind, Header, MessageFlags, Packet};
+use coreslot::cluster::wire::{Body, Extensions, GossipKind, Header, MessageFlags, Packet};
 use coreslot::contract::topology::{NodeFlags, NodeId};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -128,7 +130,7 @@ fn from_me(bus_port: u16, kind: GossipKind) -> Packet {
             extras: None,
             message_flags: MessageFlags::default(),
         },
-        body: Body::Gossip { kind, entries: Vec::new(), hostname: Some("player.example".into()) },
+        body: Body::Gossip { kind, entries: Vec::new(), extensions: Extensions::with_hostname(Some("player.example")) },
     }
 }
 
@@ -144,12 +146,12 @@ fn packets_are_read_as_redis_server_writes_them_and_the_other_way_round() {
     let mut mine = Link::new(TcpStream::connect(("127.0.0.1", redis.port() + 10000)).unwrap());
     mine.send(&from_me(bus_port, GossipKind::Meet));
     let pong = mine.receive();
-    let Body::Gossip { kind: GossipKind::Pong, entries, hostname } = &pong.body else { panic!("{pong:?}") };
+    let Body::Gossip { kind: GossipKind::Pong, entries, extensions } = &pong.body else { panic!("{pong:?}") };
     let id = redis.id();
     assert!(id.contains(pong.header.sender.as_str()), "{id}");
     assert_eq!((pong.header.port, pong.header.bus_port), (redis.port(), redis.port() + 10000));
     assert_eq!((pong.header.slots[0], pong.header.slots[1023], pong.header.slots[1024]), (0xff, 0xff, 0));
-    assert_eq!(hostname.as_deref(), Some("redis.example"));
+    assert_eq!(extensions.hostname.as_deref(), Some("redis.example"));
     assert!(entries.iter().all(|entry| entry.port == other.port()));
     let mut theirs = Link::new(doors.accept().unwrap().0);
     assert!(matches!(theirs.receive().body, Body::Gossip { kind: GossipKind::Ping, .. }));

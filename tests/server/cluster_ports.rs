@@ -70,6 +70,11 @@ fn check(start_peer: impl Fn(&[&str]) -> Node, tls_cluster: bool, announces_both
     }
     ok(&ours, &format!("CONFIG SET proxy-port {}", ports.spare_port(3)));
     assert_eq!(Client::connect(ports.spare_port(3)).run("SET foo proxied"), "+OK\r\n");
+    ok(&replica, "CONFIG SET cluster-announce-client-port 81 cluster-announce-client-tls-port 82");
+    for (tls, address) in [(false, ":81@"), (true, ":82@")] {
+        let mut client = ours.connect(&files, tls);
+        eventually(address, || client.run("CLUSTER NODES").contains(address));
+    }
     let primary = if announces_both { &peer } else { &ours };
     let (mut client, id) = (replica.0.connect(), primary.0.id());
     eventually("the primary is known", || client.run(&format!("CLUSTER REPLICATE {id}")) == "+OK\r\n");

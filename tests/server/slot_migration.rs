@@ -229,6 +229,30 @@ fn nobody_sees_keys_before_their_slots_have_arrived() {
 }
 
 #[test]
+fn a_replica_hides_keys_until_its_primary_owns_them() {
+    let args = [&args("3")[..], &["--repl-diskless-sync-delay", "0"]].concat();
+    for target in [Node::start(&args), Node::newer("valkey-server", &["--cluster-enabled", "yes"])] {
+        let (source, replica) = (Node::start(&args), Node::start(&args));
+        Node::form_cluster(&[&source, &target, &replica], 2);
+        let mut client = replica.connect();
+        ok(&mut client, &format!("CLUSTER REPLICATE {}", target.id()));
+        ok(&mut target.connect(), "SET a own");
+        eventually("the replica is in sync", || client.run("DBSIZE") == ":1\r\n");
+        let mut sender = bring(&source, &target);
+        eventually("the list is replicated", || client.run("CLUSTER COUNTKEYSINSLOT 3168").int() == 1);
+        assert_eq!(client.run("DBSIZE").int(), 1);
+        assert_eq!(client.run("KEYS *").strings(), ["a"]);
+        assert_eq!(client.run("SCAN 0 COUNT 1000").strings(), ["0", "a"]);
+        assert_eq!(client.run("EVAL_RO return(redis.call('KEYS','*')) 0").strings(), ["a"]);
+        (0..20).for_each(|_| assert_eq!(client.run("RANDOMKEY").strings(), ["a"]));
+        say(&mut sender, "PAUSED");
+        await_word(&mut sender, "REQUEST-FAILOVER");
+        say(&mut sender, "FAILOVER-GRANTED");
+        eventually("the list is visible", || client.run("KEYS *").contains("{f}list"));
+    }
+}
+
+#[test]
 fn what_came_of_slots_is_gone_after_a_kill_of_the_target() {
     for more in [&["--appendonly", "yes"][..], &["--dbfilename", "kept.rdb"]] {
         let args = [&args("3")[..], more].concat();

@@ -1,9 +1,9 @@
 //! Subcommands that change this node's epoch, ID or nodes.conf.
 
 use super::{Call, Refusal, parse_integer, shown_short};
+use crate::cluster::Cluster;
 use crate::cluster::epochs::Epochs;
 use crate::cluster::nodes::random_id;
-use crate::cluster::{Action, Cluster};
 use crate::resp::{Error, Reply};
 
 /// CLUSTER BUMPEPOCH
@@ -60,10 +60,11 @@ pub(super) fn reset(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error>
 }
 
 fn forget_the_cluster(cluster: &mut Cluster) {
-    if cluster.myself().is_replica() {
-        cluster.set_primary(cluster.view.me);
-        cluster.pending.actions.push(Action::FlushAll);
+    if cluster.myself().is_replica() || cluster.view.nodes.replicas_of(cluster.view.me).next().is_some() {
+        cluster.leave_shard();
     }
+    // The bans must not spread to the next cluster that this node joins.
+    cluster.bus.bans = Default::default();
     cluster.view.slots.close_all();
     cluster.failover.manual.reset(&mut cluster.view, &mut cluster.pending);
     cluster.view.slots.unassign_all_of(cluster.view.me);
@@ -79,5 +80,6 @@ fn reset_identity(cluster: &mut Cluster) {
     log::warn!("configEpoch set to 0 via CLUSTER RESET HARD");
     let id = random_id(&mut cluster.random);
     cluster.view.nodes.rename(cluster.view.me, id);
+    cluster.set_shard(id);
     log::info!("Node hard reset, now I'm {id}");
 }

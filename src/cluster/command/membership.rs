@@ -1,8 +1,9 @@
 //! Subcommands that change membership and replication roles.
 
-use super::{Call, Refusal, find_node, parse_integer, shown, shown_short};
+use super::{Call, Refusal, arity, find_node, parse_integer, shown, shown_short};
 use crate::cluster::Cluster;
 use crate::cluster::options::BUS_PORT_OFFSET;
+use crate::contract::topology::NodeId;
 use crate::resp::Error;
 use std::net::IpAddr;
 
@@ -28,21 +29,39 @@ pub(super) fn meet(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error> 
 
 /// CLUSTER FORGET id
 pub(super) fn forget(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error> {
-    let node = find_node(cluster, call.parameters()[0])?;
+    let id = call.parameters()[0];
+    let node = match find_node(cluster, id) {
+        // Tools send the command to every node, and gossip may arrive first.
+        Err(_) if NodeId::parse(id).is_some_and(|id| cluster.bus.bans.holds(id, call.now)) => return Ok(()),
+        found => found?,
+    };
     if node == cluster.view.me {
         return Err(Refusal::ForgetMyself.into());
     }
     if cluster.myself().replicaof == Some(node) {
         return Err(Refusal::ForgetMyPrimary.into());
     }
-    cluster.ban(node, call.now);
+    cluster.bus.bans.restart(cluster.view.nodes[node].id, cluster.view.options.ban_seconds, call.now);
     cluster.forget(node);
+    cluster.bus.bans.refresh(&cluster.view.nodes, call.now);
+    cluster.pending.announce_change();
     Ok(())
 }
 
-/// CLUSTER REPLICATE id
+/// CLUSTER REPLICATE id | NO ONE
 pub(super) fn replicate(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error> {
-    let primary = find_node(cluster, call.parameters()[0])?;
+    let primary = match call.parameters() {
+        [id] => find_node(cluster, id)?,
+        [_, _] if call.is(0, "no") && call.is(1, "one") => {
+            if cluster.myself().is_replica() {
+                log::info!("CLUSTER REPLICATE NO ONE: becoming an empty primary");
+                cluster.leave_shard();
+                cluster.pending.announce_change();
+            }
+            return Ok(());
+        }
+        _ => return Err(arity("replicate")),
+    };
     if primary == cluster.view.me {
         return Err(Refusal::ReplicateMyself.into());
     }
@@ -54,6 +73,7 @@ pub(super) fn replicate(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Er
         return Err(Refusal::ReplicateWithData.into());
     }
     cluster.become_replica_of(primary);
+    cluster.set_shard(cluster.view.nodes[primary].shard_id());
     // Voters deny a candidate that they still consider a primary.
     cluster.pending.announce_change();
     Ok(())

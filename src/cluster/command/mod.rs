@@ -13,11 +13,12 @@ mod views;
 use super::nodes::NodeIx;
 use super::now::Now;
 use super::{Action, Cluster};
-use crate::contract::topology::NodeId;
+use crate::contract::topology::{NodeId, Transport};
 use crate::resp::{Error, Reply};
 use crate::slot::Slot;
 use refusal::Refusal;
 pub use refusal::awaits_confirmation;
+pub use setslot::confirmation_timeout_ms;
 use std::borrow::Cow;
 
 /// Inputs from the data plane. The caller collects those that [`Query::of`] requires.
@@ -33,6 +34,12 @@ pub struct Facts {
     pub keys_in_slot: u64,
     /// This node's replication offset: as a primary what it has sent, as a replica what it has received.
     pub replication_offset: u64,
+}
+
+impl Facts {
+    fn transport(&self) -> Transport {
+        Transport { tls: self.tls, ipv6: self.reached.contains(':') }
+    }
 }
 
 /// The [`Facts`] that a command requires in addition to the replication offset.
@@ -107,7 +114,7 @@ const SUBCOMMANDS: &[(&str, i32, Handler)] = &[
     ("myshardid", 2, Handler::Read(views::my_shard_id)),
     ("nodes", 2, Handler::Read(views::nodes)),
     ("replicas", 3, Handler::Read(views::replicas)),
-    ("replicate", 3, Handler::Write(membership::replicate)),
+    ("replicate", -3, Handler::Write(membership::replicate)),
     ("reset", -2, Handler::Write(admin::reset)),
     ("saveconfig", 2, Handler::Write(admin::save_config)),
     ("set-config-epoch", 3, Handler::Write(admin::set_config_epoch)),

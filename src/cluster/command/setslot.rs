@@ -8,9 +8,10 @@
 //! | NODE on the source | write(2) | reclaim a released slot |
 //! | NODE elsewhere, STABLE | nothing | be repaired by gossip or `redis-cli --cluster fix` |
 
-use super::{Call, Refusal, parse_slot, shown};
+use super::{Call, Refusal, parse_integer, parse_slot, shown};
 use crate::cluster::Cluster;
 use crate::cluster::migration::arrivals::slot_arrived;
+use crate::cluster::migration::replica_sync::CONFIRMED_WITHIN_MS;
 use crate::cluster::nodes::NodeIx;
 use crate::cluster::now::Now;
 use crate::cluster::slots::Phase;
@@ -18,7 +19,32 @@ use crate::contract::topology::{Direction, NodeId};
 use crate::resp::Error;
 use crate::slot::Slot;
 
-/// CLUSTER SETSLOT slot IMPORTING id | MIGRATING id | STABLE | NODE id
+/// The longest TIMEOUT. A waiting command outlives its client, and in a transaction it holds every shard lock.
+const MAX_TIMEOUT_MS: u64 = 60_000;
+
+/// Returns how long the CLUSTER command `args` may wait for confirmations.
+pub fn confirmation_timeout_ms(args: &[&[u8]]) -> u64 {
+    let is_setslot = args.get(1).is_some_and(|name| name.eq_ignore_ascii_case(b"setslot"));
+    let parsed = args.get(3..).filter(|_| is_setslot).and_then(|action| split_timeout(action).ok());
+    parsed.map_or(CONFIRMED_WITHIN_MS, |(_, timeout)| timeout)
+}
+
+/// Separates an action from its optional `TIMEOUT milliseconds`.
+fn split_timeout<'a>(args: &'a [&'a [u8]]) -> Result<(&'a [&'a [u8]], u64), Error> {
+    let length = if args.first().is_some_and(|action| action.eq_ignore_ascii_case(b"stable")) { 1 } else { 2 };
+    match args.split_at_checked(length) {
+        Some((_, [option])) if option.eq_ignore_ascii_case(b"timeout") => Err(Error::new("ERR Missing timeout value")),
+        Some((action, [option, value])) if option.eq_ignore_ascii_case(b"timeout") => match parse_integer(value) {
+            None => Err(Error::new("ERR timeout is not an integer or out of range")),
+            Some(..0) => Err(Error::new("ERR timeout is negative")),
+            Some(0) => Ok((action, MAX_TIMEOUT_MS)),
+            Some(timeout) => Ok((action, MAX_TIMEOUT_MS.min(timeout as u64))),
+        },
+        _ => Ok((args, CONFIRMED_WITHIN_MS)),
+    }
+}
+
+/// CLUSTER SETSLOT slot IMPORTING id | MIGRATING id | STABLE | NODE id [TIMEOUT milliseconds]
 pub(super) fn set_slot(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error> {
     if cluster.myself().is_replica() {
         return Err(Refusal::SetSlotOnReplica.into());
@@ -27,7 +53,7 @@ pub(super) fn set_slot(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Err
     if cluster.migration.handover.is_handed_over(slot) {
         return Err(Refusal::SlotHandedOver(slot.number()).into());
     }
-    match call.parameters()[1..] {
+    match *split_timeout(&call.parameters()[1..])?.0 {
         [_, id] if call.is(1, "migrating") => migrating(cluster, slot, id, call.now)?,
         [_, id] if call.is(1, "importing") => importing(cluster, slot, id, call.now)?,
         [_, id] if call.is(1, "node") => node(cluster, slot, id, call)?,

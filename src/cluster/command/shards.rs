@@ -11,6 +11,7 @@ use crate::cluster::slots::Run;
 use crate::cluster::view::View;
 use crate::resp::{Error, Reply};
 use crate::slot::Slot;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 /// CLUSTER SLOTS
@@ -96,6 +97,10 @@ fn replicas_by_primary(cluster: &Cluster) -> BTreeMap<NodeIx, Vec<NodeIx>> {
     replicas
 }
 
+fn zone_field(node: &Node) -> Option<(&str, &str)> {
+    node.attributes.zone.as_ref().map(|zone| ("availability-zone", zone.as_str()))
+}
+
 struct NodeWriter<'c> {
     view: &'c View,
     facts: &'c Facts,
@@ -112,14 +117,15 @@ impl NodeWriter<'_> {
         std::iter::successors(from(run.start), |last| from(Slot::new(last.end.number() + 1)?)).collect()
     }
 
-    fn ip<'n>(&'n self, node: &'n Node) -> &'n str {
-        if node.is_myself() && node.ip.is_empty() { &self.facts.reached } else { &node.ip }
+    fn ip<'n>(&'n self, node: &'n Node) -> Cow<'n, str> {
+        let ip = node.client_ip(self.facts.transport().ipv6);
+        if node.is_myself() && ip.is_empty() { self.facts.reached.as_str().into() } else { ip }
     }
 
-    fn endpoint<'n>(&'n self, node: &'n Node) -> &'n str {
+    fn endpoint<'n>(&'n self, node: &'n Node) -> Cow<'n, str> {
         match self.view.options.endpoint {
             EndpointType::Ip => self.ip(node),
-            preferred => node.endpoint(preferred),
+            preferred => node.endpoint(preferred, self.facts.transport().ipv6),
         }
     }
 
@@ -128,7 +134,7 @@ impl NodeWriter<'_> {
     }
 
     fn port_of(&self, ix: NodeIx, core_port: Option<u16>) -> u16 {
-        core_port.unwrap_or_else(|| self.view.nodes[ix].port_for(self.facts.tls, &self.view.options))
+        core_port.unwrap_or_else(|| self.view.nodes[ix].client_port(self.facts.tls, &self.view.options))
     }
 
     /// Returns the plaintext and TLS ports, or 0. `core_port` replaces the one for the client's transport.
@@ -137,6 +143,11 @@ impl NodeWriter<'_> {
         let (main, secondary) = (node.port, node.secondary_port);
         let (plain, tls) = if self.view.options.tls_cluster { (secondary, main) } else { (main, secondary) };
         let mut ports = [("port", plain), ("tls-port", tls)];
+        for ((_, port), announced) in
+            ports.iter_mut().zip(node.attributes.ports).filter(|(_, announced)| *announced != 0)
+        {
+            *port = announced;
+        }
         if let Some(port) = core_port {
             ports[usize::from(self.facts.tls)].1 = port;
         }
@@ -159,10 +170,11 @@ impl NodeWriter<'_> {
         }
         reply.int(i64::from(self.port_of(ix, core_port)));
         reply.bulk(node.id.as_bytes());
-        let ip = (preferred != EndpointType::Ip).then_some(("ip", self.ip(node)));
+        let ip = self.ip(node);
+        let ip = (preferred != EndpointType::Ip).then_some(("ip", &*ip));
         let has_other_name = preferred != EndpointType::Hostname && !node.hostname.is_empty();
         let hostname = has_other_name.then_some(("hostname", node.hostname.as_str()));
-        let rest = ip.into_iter().chain(hostname);
+        let rest = ip.into_iter().chain(hostname).chain(zone_field(node));
         reply.map(rest.clone().count());
         for (name, value) in rest {
             reply.bulk(name.as_bytes());
@@ -177,14 +189,14 @@ impl NodeWriter<'_> {
             reply.bulk(name.as_bytes());
             reply.bulk(value.as_bytes());
         };
-        reply.map(6 + ports.clone().count() + usize::from(!node.hostname.is_empty()));
+        reply.map(6 + ports.clone().count() + usize::from(!node.hostname.is_empty()) + zone_field(node).iter().len());
         text(reply, "id", node.id.as_str());
         for (name, port) in ports {
             reply.bulk(name.as_bytes());
             reply.int(i64::from(port));
         }
-        text(reply, "ip", self.ip(node));
-        text(reply, "endpoint", self.endpoint(node));
+        text(reply, "ip", &self.ip(node));
+        text(reply, "endpoint", &self.endpoint(node));
         if !node.hostname.is_empty() {
             text(reply, "hostname", &node.hostname);
         }
@@ -192,6 +204,9 @@ impl NodeWriter<'_> {
         reply.bulk(b"replication-offset");
         reply.int(self.offset_of(node) as i64);
         text(reply, "health", self.health(node));
+        if let Some((name, zone)) = zone_field(node) {
+            text(reply, name, zone);
+        }
     }
 
     fn health(&self, node: &Node) -> &'static str {

@@ -16,11 +16,9 @@ pub(super) fn my_id(cluster: &Cluster, _: &Call<'_>, reply: &mut Reply<'_>) -> R
     Ok(())
 }
 
-/// CLUSTER MYSHARDID: the ID of the shard's primary.
+/// CLUSTER MYSHARDID
 pub(super) fn my_shard_id(cluster: &Cluster, _: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
-    let myself = cluster.myself();
-    let primary = myself.replicaof.map_or(myself.id, |primary| cluster.view.nodes[primary].id);
-    reply.bulk(primary.as_bytes());
+    reply.bulk(cluster.myself().shard_id().as_bytes());
     Ok(())
 }
 
@@ -32,7 +30,7 @@ pub(super) fn key_slot(_: &Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> R
 
 /// CLUSTER NODES
 pub(super) fn nodes(cluster: &Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
-    let describer = Describer::new(&cluster.view).for_client(call.facts.tls);
+    let describer = Describer::new(&cluster.view).for_client(call.facts.transport());
     let lines = describer.all(NodeFlags::default());
     reply.verbatim(lines.as_bytes());
     Ok(())
@@ -44,7 +42,7 @@ pub(super) fn replicas(cluster: &Cluster, call: &Call<'_>, reply: &mut Reply<'_>
     if cluster.view.nodes[primary].is_replica() {
         return Err(Refusal::NotPrimary.into());
     }
-    let describer = Describer::new(&cluster.view).for_client(call.facts.tls);
+    let describer = Describer::new(&cluster.view).for_client(call.facts.transport());
     reply.array(cluster.view.nodes.replicas_of(primary).count());
     for (replica, _) in cluster.view.nodes.replicas_of(primary) {
         reply.bulk(describer.line(replica).as_bytes());

@@ -4,7 +4,6 @@
 //! therefore collects their offsets before serving, and sends TAKE_OVER to the one furthest ahead, which starts a forced manual
 //! failover. All waits are bounded, because Redis replicas ignore the request.
 
-use super::manual::TIMEOUT_MS;
 use crate::cluster::nodes::{Node, NodeIx};
 use crate::cluster::now::Now;
 use crate::cluster::view::View;
@@ -31,9 +30,10 @@ pub enum OffsetComparison {
 impl OffsetComparison {
     /// Returns the replica to ask to take over, if any. `is_electing` is set once a replica has requested votes.
     pub fn poll(&mut self, view: &View, is_electing: bool, now: Now) -> Option<NodeIx> {
+        let timeout_ms = if is_electing { view.options.manual_failover_timeout_ms } else { SILENT_MS };
         match *self {
             _ if !view.is_voter(view.me) => *self = Self::Done,
-            Self::Requested(at) if now.since(at) > if is_electing { TIMEOUT_MS } else { SILENT_MS } => {
+            Self::Requested(at) if now.since(at) > timeout_ms => {
                 log::warn!("No replica took over: serving the local dataset.");
                 *self = Self::Done;
             }

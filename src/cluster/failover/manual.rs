@@ -2,13 +2,13 @@
 //!
 //! ```text
 //!  replica                          primary
-//!  MFSTART     ------------------>  pauses writes (at most 10 s)
+//!  MFSTART     ------------------>  pauses writes
 //!              <------------------  PING with `paused` and its offset
 //!  reaches the offset; election with `forceack`
 //!  wins, PONG  ------------------>  becomes a replica and redirects the paused writes
 //! ```
 //!
-//! Both sides time out after 5 s, the replica first.
+//! Both sides time out after `cluster-manual-failover-timeout`, the replica first.
 
 use crate::cluster::Action;
 use crate::cluster::nodes::NodeIx;
@@ -17,14 +17,12 @@ use crate::cluster::pending::Pending;
 use crate::cluster::view::View;
 use crate::contract::topology::NodeId;
 
-/// How long a manual failover may take. Source: Redis 7.0 `CLUSTER_MF_TIMEOUT`.
-pub(super) const TIMEOUT_MS: u64 = 5000;
-/// The maximum write pause. Source: Redis 7.0 `CLUSTER_MF_PAUSE_MULT`.
-const PAUSE_MS: u64 = 2 * TIMEOUT_MS;
+/// The maximum write pause, in timeouts. Source: Redis 7.0 `CLUSTER_MF_PAUSE_MULT`.
+const PAUSE_TIMEOUTS: u64 = 2;
 
-/// The manual failover in progress and its start time.
+/// The manual failover in progress and its monotonic deadline.
 #[derive(Debug, Default)]
-pub struct ManualFailover(Option<(Side, Now)>);
+pub struct ManualFailover(Option<(Side, u64)>);
 
 #[derive(Debug)]
 enum Side {
@@ -48,17 +46,18 @@ pub enum Mode {
 }
 
 impl ManualFailover {
-    pub fn start(&mut self, mode: Mode, now: Now) {
+    pub fn start(&mut self, mode: Mode, timeout_ms: u64, now: Now) {
         let side = if mode == Mode::Coordinated { Side::Replica { primary_offset: None } } else { Side::MayStart };
-        self.0 = Some((side, now));
+        self.0 = Some((side, now.mono_ms + timeout_ms));
     }
 
     /// Pauses writes at the request of `replica`.
     pub fn accept(&mut self, view: &mut View, pending: &mut Pending, replica: NodeIx, now: Now) {
         // The pause of an earlier attempt may have expired.
         view.replication.writes_paused = false;
-        self.0 = Some((Side::Primary(view.nodes[replica].id), now));
-        pending.actions.push(Action::PauseWrites(Some(now.unix_ms.saturating_add(PAUSE_MS))));
+        let timeout_ms = view.options.manual_failover_timeout_ms;
+        self.0 = Some((Side::Primary(view.nodes[replica].id), now.mono_ms + timeout_ms));
+        pending.actions.push(Action::PauseWrites(Some(now.unix_ms.saturating_add(PAUSE_TIMEOUTS * timeout_ms))));
         log::warn!("Manual failover requested by replica {}.", view.nodes[replica]);
     }
 
@@ -72,16 +71,16 @@ impl ManualFailover {
 
     /// Returns true once, when this replica reaches the offset of its paused primary.
     pub fn catch_up(&mut self, own_offset: u64) -> bool {
-        let Some((Side::Replica { primary_offset: Some(offset) }, began)) = self.0 else { return false };
+        let Some((Side::Replica { primary_offset: Some(offset) }, deadline)) = self.0 else { return false };
         if own_offset >= offset {
-            self.0 = Some((Side::MayStart, began));
+            self.0 = Some((Side::MayStart, deadline));
             log::warn!("All master replication stream processed, manual failover can start.");
         }
         self.may_start()
     }
 
     pub fn expire(&mut self, view: &mut View, pending: &mut Pending, now: Now) {
-        if self.0.as_ref().is_some_and(|(_, began)| now.since(*began) > TIMEOUT_MS) {
+        if self.0.as_ref().is_some_and(|(_, deadline)| now.mono_ms > *deadline) {
             log::warn!("Manual failover timed out.");
             self.reset(view, pending);
         }
@@ -94,7 +93,7 @@ impl ManualFailover {
 
     /// Returns whether this primary's manual failover has timed out but is not reset yet.
     pub fn is_overdue(&self, now: Now) -> bool {
-        matches!(self.0, Some((Side::Primary(_), began)) if now.since(began) > TIMEOUT_MS)
+        matches!(self.0, Some((Side::Primary(_), deadline)) if now.mono_ms > deadline)
     }
 
     pub fn may_start(&self) -> bool {
@@ -121,7 +120,7 @@ mod tests {
     #[test]
     fn the_election_starts_once_at_the_first_paused_offset() {
         let mut manual = ManualFailover::default();
-        manual.start(Mode::Coordinated, Now::default());
+        manual.start(Mode::Coordinated, 5000, Now::default());
         assert!(!manual.catch_up(9));
         assert!(!manual.primary_paused(10, 9));
         assert!(!manual.primary_paused(20, 9));

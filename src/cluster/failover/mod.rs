@@ -225,7 +225,7 @@ impl Cluster {
     pub(super) fn begin_manual_failover(&mut self, primary: NodeIx, mode: Mode, now: Now) {
         self.failover.manual.reset(&mut self.view, &mut self.pending);
         self.failover.election.cancel();
-        self.failover.manual.start(mode, now);
+        self.failover.manual.start(mode, self.view.options.manual_failover_timeout_ms, now);
         match mode {
             Mode::Coordinated => {
                 log::warn!("Manual failover user request accepted.");

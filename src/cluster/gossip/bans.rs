@@ -1,29 +1,62 @@
 //! Temporary bans, which stop gossip from re-adding a forgotten node.
 
 use crate::base::limits::MAX_BANS;
+use crate::cluster::nodes::NodeTable;
 use crate::cluster::now::Now;
 use crate::contract::topology::NodeId;
 use std::collections::BTreeMap;
 
-/// How long a ban holds. Source: Redis 7.0 `CLUSTER_BLACKLIST_TTL`.
-const BAN_MS: u64 = 60_000;
+/// Reports of a ban whose expiry times differ by less than this stem from the same CLUSTER FORGET.
+const SAME_BAN_MS: u64 = 5000;
+/// Bounds the size of a ping.
+const MAX_ANNOUNCED: usize = 256;
 
 #[derive(Debug, Default)]
-pub struct Bans(BTreeMap<NodeId, Now>);
+pub struct Bans {
+    /// Monotonic expiry times.
+    until: BTreeMap<NodeId, u64>,
+    announced: Vec<(NodeId, u64)>,
+}
 
 impl Bans {
-    /// Bans `id`, evicting the oldest ban if the table is full.
-    pub fn add(&mut self, id: NodeId, now: Now) {
-        self.0.retain(|_, since| now.since(*since) < BAN_MS);
-        if self.0.len() == MAX_BANS {
-            let oldest = self.0.iter().min_by_key(|(_, since)| since.mono_ms).map(|(id, _)| *id);
-            oldest.and_then(|id| self.0.remove(&id));
+    /// Bans `id`, evicting the oldest ban if the table is full. Returns false for a repeated report, which must not undo a
+    /// later CLUSTER MEET.
+    pub fn add(&mut self, id: NodeId, seconds: u64, now: Now) -> bool {
+        let until = now.mono_ms.saturating_add(seconds.min(u32::MAX.into()) * 1000);
+        let known = self.until.get(&id).copied();
+        if known.is_none() && self.until.len() == MAX_BANS {
+            let oldest = self.until.iter().min_by_key(|(_, until)| **until).map(|(id, _)| *id);
+            oldest.and_then(|id| self.until.remove(&id));
         }
-        self.0.insert(id, now);
+        let is_new = known.is_none_or(|known| until > known + SAME_BAN_MS);
+        if is_new {
+            self.until.insert(id, until);
+        }
+        is_new
+    }
+
+    /// Like [`Bans::add`], but always restarts the ban.
+    pub fn restart(&mut self, id: NodeId, seconds: u64, now: Now) {
+        self.until.remove(&id);
+        self.add(id, seconds, now);
     }
 
     pub fn holds(&self, id: NodeId, now: Now) -> bool {
-        self.0.get(&id).is_some_and(|since| now.since(*since) < BAN_MS)
+        self.until.get(&id).is_some_and(|until| now.mono_ms < *until)
+    }
+
+    /// Drops expired bans, and selects the latest ones for gossip. Nodes that have rejoined are left out.
+    pub fn refresh(&mut self, nodes: &NodeTable, now: Now) {
+        self.until.retain(|_, until| now.mono_ms < *until + SAME_BAN_MS);
+        let remaining = self.until.iter().map(|(id, until)| (*id, until.saturating_sub(now.mono_ms) / 1000));
+        self.announced = remaining.filter(|(id, seconds)| *seconds > 0 && nodes.find(*id).is_none()).collect();
+        self.announced.sort_by_key(|(_, seconds)| std::cmp::Reverse(*seconds));
+        self.announced.truncate(MAX_ANNOUNCED);
+    }
+
+    /// Returns the bans to gossip, with their remaining seconds.
+    pub fn announced(&self) -> &[(NodeId, u64)] {
+        &self.announced
     }
 }
 
@@ -36,7 +69,8 @@ mod tests {
         let mut bans = Bans::default();
         let id = NodeId::parse(&[b'a'; 40]).unwrap();
         let at = |mono_ms| Now { unix_ms: 0, mono_ms };
-        bans.add(id, at(5));
+        assert!(bans.add(id, 60, at(5)));
+        assert!(!bans.add(id, 60, at(900)), "a repeated report");
         assert!(bans.holds(id, at(60_004)));
         assert!(!bans.holds(id, at(60_005)));
     }
@@ -46,7 +80,7 @@ mod tests {
         let mut bans = Bans::default();
         let at = |mono_ms| Now { unix_ms: 0, mono_ms };
         let id = |number: usize| NodeId::parse(format!("{number:040}").as_bytes()).unwrap();
-        (0..=MAX_BANS).for_each(|number| bans.add(id(number), at(number as u64)));
+        (0..=MAX_BANS).for_each(|number| bans.restart(id(number), 60, at(number as u64)));
         let last = at(MAX_BANS as u64);
         assert!(!bans.holds(id(0), last) && bans.holds(id(1), last) && bans.holds(id(MAX_BANS), last));
     }

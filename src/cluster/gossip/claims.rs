@@ -212,7 +212,7 @@ impl Cluster {
     }
 
     pub(in crate::cluster) fn follow(&mut self, primary: NodeIx) {
-        if self.view.slots.count(self.view.me) == 0 {
+        if !self.view.is_voter(self.view.me) {
             log::warn!(
                 "Configuration change detected. Reconfiguring myself as a replica of {}",
                 self.view.nodes[primary]

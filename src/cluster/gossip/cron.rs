@@ -20,6 +20,7 @@ const FANOUT: usize = 4;
 impl Cluster {
     pub(in crate::cluster) fn gossip_tick(&mut self, now: Now) {
         let nodes: Vec<NodeIx> = self.view.nodes.iter().map(|(ix, _)| ix).filter(|ix| *ix != self.view.me).collect();
+        self.bus.bans.refresh(&self.view.nodes, now);
         self.ping_a_random_node(&nodes, now);
         if self.bus.detector.check_quorum_contact(&self.view, now) {
             self.failover.election.reset_backoff();
@@ -95,7 +96,8 @@ impl Cluster {
             self.bus.links.disconnect(&mut self.view, &mut self.pending, node);
             self.bus.links.connect_if_due(&mut self.view, &mut self.pending, node, now);
         }
-        let pong_is_old = self.view.nodes[node].pong_received.is_none_or(|pong| now.since(pong) > half_timeout);
+        let interval = Some(self.view.options.ping_interval_ms).filter(|ms| *ms != 0).unwrap_or(half_timeout);
+        let pong_is_old = self.view.nodes[node].pong_received.is_none_or(|pong| now.since(pong) > interval);
         // Only a direct pong clears FAIL.
         let may_be_back = self.view.nodes[node].has_failed() && !holds_failure(&self.view, node, now);
         if self.view.is_idle(node) && (pong_is_old || may_be_back) {

@@ -61,11 +61,6 @@ impl Cluster {
         Some(node)
     }
 
-    /// Temporarily stops gossip from re-adding `node`.
-    pub(in crate::cluster) fn ban(&mut self, node: NodeIx, now: Now) {
-        self.bus.bans.add(self.view.nodes[node].id, now);
-    }
-
     pub(super) fn handshake_is_stale(&self, node: NodeIx, now: Now) -> bool {
         let longest = self.view.options.node_timeout_ms.max(MIN_HANDSHAKE_MS);
         let node = &self.view.nodes[node];

@@ -10,6 +10,7 @@ mod bans;
 mod claims;
 mod crash;
 mod cron;
+mod extensions;
 mod failure;
 mod handshake;
 mod inquiry;
@@ -39,7 +40,7 @@ pub(super) struct Bus {
     detector: failure::FailureDetector,
     inquiry: inquiry::Inquiry,
     lag: lag::LagProbe,
-    bans: bans::Bans,
+    pub bans: bans::Bans,
     last_random_ping: Option<Now>,
     /// Shuffled nodes for upcoming gossip sections. May include removed nodes.
     deck: Vec<NodeIx>,

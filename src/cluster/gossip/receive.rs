@@ -7,7 +7,7 @@ use crate::cluster::migration::handover::Event;
 use crate::cluster::nodes::{CrashEvidence, NodeIx};
 use crate::cluster::now::Now;
 use crate::cluster::stats::MessageKind;
-use crate::cluster::wire::{Body, Extras, GossipEntry, GossipKind, Header, Packet};
+use crate::cluster::wire::{Body, Extensions, Extras, GossipEntry, GossipKind, Header, Packet};
 use crate::cluster::{Action, Cluster, LinkId};
 use crate::contract::publications::Published;
 use crate::contract::topology::NodeFlags;
@@ -51,8 +51,11 @@ impl Cluster {
         let primary = sender.filter(|sender| self.myself().replicaof == Some(*sender));
         let replica = sender.filter(|sender| self.view.nodes[*sender].replicaof == Some(self.view.me));
         match body {
-            Body::Gossip { kind, entries, hostname } => {
-                return self.handle_gossip(sender, incoming, kind, &entries, hostname);
+            Body::Gossip { kind, entries, extensions } => {
+                if let Some(sender) = sender {
+                    self.learn_dialect(sender, incoming.header, &extensions);
+                }
+                return self.handle_gossip(sender, incoming, kind, &entries, *extensions);
             }
             Body::Fail(failed) => self.fail_received(sender?, failed, incoming.now),
             Body::Publish { sharded, channel, message } => {
@@ -83,7 +86,9 @@ impl Cluster {
             }
             Body::OpenSlots(open) => {
                 let primary = primary?;
+                let imports = self.migration.inherited.per_key_imports();
                 self.migration.inherited.update(&self.view, open, incoming.header);
+                self.pending.publish |= imports != self.migration.inherited.per_key_imports();
                 if incoming.header.replicaof.is_none() {
                     self.apply_slots(primary, incoming.header);
                 }
@@ -188,7 +193,7 @@ impl Cluster {
         incoming: &Incoming<'_>,
         kind: GossipKind,
         entries: &[GossipEntry],
-        hostname: Option<String>,
+        extensions: Extensions,
     ) -> Option<()> {
         let (link, header, now) = (incoming.link, incoming.header, incoming.now);
         let stamp = header.extras.map_or(0, |extras| extras.stamp);
@@ -212,6 +217,7 @@ impl Cluster {
             if self.view.nodes[node].is_in_handshake() {
                 sender = self.finish_handshake(node, link, header, incoming.ip, now);
                 self.apply_header(sender?, incoming);
+                self.learn_dialect(sender?, header, &extensions);
             }
             if kind == GossipKind::Pong {
                 let was_fenced = self.view.is_fenced();
@@ -247,7 +253,7 @@ impl Cluster {
             self.ping(sender, now);
         }
         self.apply_gossip(sender, entries, now);
-        self.apply_hostname(sender, hostname);
+        self.apply_extensions(sender, link, extensions, now);
         Some(())
     }
 }

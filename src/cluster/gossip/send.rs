@@ -56,6 +56,7 @@ impl Cluster {
     pub(in crate::cluster) fn send(&mut self, link: LinkId, packet: Arc<Packet>) {
         packet.body.count(|kind| self.stats.sent.count(kind));
         let packet = self.bus.links.with_tls_ports(&self.view, link, packet);
+        let packet = self.bus.links.in_dialect(&self.view, link, packet);
         self.pending.outgoing.push(Action::Send(link, packet));
     }
 
@@ -128,10 +129,8 @@ impl Cluster {
         }
     }
 
-    /// Always includes the hostname, as Redis 7.0 does: peers without one do not advertise extension support.
     fn gossip(&self, kind: GossipKind, entries: Vec<GossipEntry>) -> Packet {
-        let hostname = Some(self.myself().hostname.clone()).filter(|name| !name.is_empty());
-        self.packet(Body::Gossip { kind, entries, hostname })
+        self.packet(Body::Gossip { kind, entries, extensions: self.extensions() })
     }
 
     pub(super) fn send_gossip(&mut self, link: LinkId, kind: GossipKind, to: Option<NodeIx>) {

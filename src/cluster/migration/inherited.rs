@@ -61,6 +61,11 @@ impl Inherited {
         view.slots.all_open(Direction::Importing).next().is_some() || self.open.per_key.iter().any(is_import)
     }
 
+    /// Returns the slots that the primary imports key by key.
+    pub fn per_key_imports(&self) -> Vec<Slot> {
+        self.open.per_key.iter().filter(|open| open.direction == Direction::Importing).map(|open| open.slot).collect()
+    }
+
     /// Replaces a migration peer, in case the primary fails before reporting the change.
     pub fn redirect(&mut self, old: NodeId, successor: NodeId) {
         let OpenSlots { per_key, offer } = &mut self.open;

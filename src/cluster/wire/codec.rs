@@ -13,12 +13,13 @@
 //!
 //! Invariant: decoding validates every length, count, ID and address.
 
+use super::extensions::{EXTENSION, Extensions};
 use super::{
     Body, Contact, Extras, GossipEntry, GossipKind, Header, Ip, MessageFlags, OpenSlot, OpenSlots, Packet, SlotBits,
-    Terms,
+    Terms, has_valkey_types,
 };
 use crate::base::limits;
-use crate::cluster::options::{MAX_HOSTNAME_LENGTH, is_hostname, is_ip_text};
+use crate::cluster::options::is_ip_text;
 use crate::cluster::stats::MessageKind;
 use crate::contract::publications::Publications;
 use crate::contract::topology::{Direction, NodeFlags, NodeId};
@@ -33,12 +34,6 @@ const VERSION: u16 = 1;
 
 /// Bytes of an address, padded with zeros. Source: Redis 7.0 `NET_IP_STR_LEN`.
 const IP: usize = 46;
-
-/// Bytes of an extension before its content.
-const EXTENSION: usize = 8;
-
-/// The number of the extension with the sender's host name.
-const HOSTNAME: u16 = 0;
 
 /// The module ID and packet types of coreslot's protocol extensions.
 const MODULE: &[u8; 8] = b"coreslot";
@@ -61,7 +56,7 @@ const EXTRAS: &[u8; 2] = b"cs";
 const OPEN_SLOT: usize = 4 + NodeId::LENGTH;
 
 /// Other flags, which newer peers may set, are ignored.
-const KNOWN_FLAGS: u16 = 0x3ff;
+const KNOWN_FLAGS: u16 = 0x3ff | NodeFlags::LIGHT_HEADERS.0;
 
 /// The bits of `mflags[0]`.
 const PAUSED: u8 = 1;
@@ -160,7 +155,7 @@ pub fn decode(frame: &[u8]) -> Result<Packet, Malformed> {
         return Err(Malformed::Port);
     }
     let extensions = if message_flags.extensions { extensions } else { 0 };
-    let body = reader.body(kind, count, extensions)?;
+    let body = reader.body(kind, count, extensions, has_valkey_types(flags, extras))?;
     let down = state != 0;
     Ok(Packet {
         header: Header {
@@ -263,12 +258,12 @@ impl<'p> Reader<'p> {
         Ip::from(text).map_err(|_| Malformed::Address)
     }
 
-    fn body(&mut self, kind: u16, count: u16, extensions: u16) -> Result<Body, Malformed> {
+    fn body(&mut self, kind: u16, count: u16, extensions: u16, is_valkey: bool) -> Result<Body, Malformed> {
         let known = MessageKind::ALL.get(usize::from(kind)).ok_or(Malformed::Kind(kind))?;
         let body = match known {
-            MessageKind::Ping => self.gossip(GossipKind::Ping, count, extensions)?,
-            MessageKind::Pong => self.gossip(GossipKind::Pong, count, extensions)?,
-            MessageKind::Meet => self.gossip(GossipKind::Meet, count, extensions)?,
+            MessageKind::Ping => self.gossip(GossipKind::Ping, count, extensions, is_valkey)?,
+            MessageKind::Pong => self.gossip(GossipKind::Pong, count, extensions, is_valkey)?,
+            MessageKind::Meet => self.gossip(GossipKind::Meet, count, extensions, is_valkey)?,
             MessageKind::Fail => Body::Fail(self.name()?),
             MessageKind::Publish => self.publish(false)?,
             MessageKind::PublishShard => self.publish(true)?,
@@ -281,15 +276,14 @@ impl<'p> Reader<'p> {
         if self.0.is_empty() { Ok(body) } else { Err(Malformed::Length) }
     }
 
-    fn gossip(&mut self, kind: GossipKind, count: u16, extensions: u16) -> Result<Body, Malformed> {
+    fn gossip(&mut self, kind: GossipKind, count: u16, extensions: u16, is_valkey: bool) -> Result<Body, Malformed> {
         let entries = (0..count).map(|_| self.gossip_entry()).collect::<Result<_, _>>()?;
-        let mut hostname = None;
+        let mut decoded = Box::<Extensions>::default();
         for _ in 0..extensions {
-            if let (HOSTNAME, content) = self.extension()? {
-                hostname = Some(host_name(content)?).filter(|name| !name.is_empty());
-            }
+            let (kind, content) = self.extension()?;
+            decoded.decode(kind, content, is_valkey).ok_or(Malformed::Extension)?;
         }
-        Ok(Body::Gossip { kind, entries, hostname })
+        Ok(Body::Gossip { kind, entries, extensions: decoded })
     }
 
     fn gossip_entry(&mut self) -> Result<GossipEntry, Malformed> {
@@ -363,12 +357,6 @@ impl<'p> Reader<'p> {
     }
 }
 
-/// Parses a NUL-terminated hostname.
-fn host_name(content: &[u8]) -> Result<String, Malformed> {
-    let name = text(content).filter(|_| content.ends_with(&[0])).ok_or(Malformed::Extension)?;
-    if is_hostname(name) && name.len() <= MAX_HOSTNAME_LENGTH { Ok(name.into()) } else { Err(Malformed::Extension) }
-}
-
 /// Returns what is before the first zero, if it is text.
 fn text(bytes: &[u8]) -> Option<&str> {
     std::str::from_utf8(bytes.split(|byte| *byte == 0).next()?).ok()
@@ -378,9 +366,9 @@ fn text(bytes: &[u8]) -> Option<&str> {
 pub fn encode(packet: &Packet, out: &mut Vec<u8>) {
     let (header, body) = (&packet.header, &packet.body);
     let start = out.len();
-    let (count, extensions) = match body {
-        Body::Gossip { entries, hostname, .. } => (entries.len(), u16::from(hostname.is_some())),
-        _ => (0, 0),
+    let (count, (extensions, trailer)) = match body {
+        Body::Gossip { entries, extensions, .. } => (entries.len(), extensions.encode()),
+        _ => (0, (0, Vec::new())),
     };
     let count = u16::try_from(count).expect("the node table bounds the entry count");
     out.extend_from_slice(b"RCmb");
@@ -405,6 +393,7 @@ pub fn encode(packet: &Packet, out: &mut Vec<u8>) {
     ]);
     debug_assert_eq!(out.len() - start, HEADER);
     put_body(out, body);
+    out.extend_from_slice(&trailer);
     let length = u32::try_from(out.len() - start).expect("commands are shorter than 4 GiB");
     out[start + 4..start + 8].copy_from_slice(&length.to_be_bytes());
 }
@@ -441,12 +430,7 @@ fn message_flags(header: &Header, extensions: u16) -> u8 {
 
 fn put_body(out: &mut Vec<u8>, body: &Body) {
     match body {
-        Body::Gossip { entries, hostname, .. } => {
-            entries.iter().for_each(|entry| put_gossip_entry(out, entry));
-            if let Some(name) = hostname {
-                put_hostname(out, name);
-            }
-        }
+        Body::Gossip { entries, .. } => entries.iter().for_each(|entry| put_gossip_entry(out, entry)),
         Body::Fail(node) => out.extend_from_slice(node.as_bytes()),
         Body::Publish { channel, message, .. } => {
             for part in [channel, message] {
@@ -510,15 +494,6 @@ fn put_open_slots(out: &mut Vec<u8>, OpenSlots { per_key, offer }: &OpenSlots) {
         out.extend_from_slice(&[u8::from(*direction == Direction::Importing), 0]);
         out.extend_from_slice(other.as_bytes());
     }
-}
-
-/// Writes the hostname extension, NUL-terminated and padded to 8 bytes.
-fn put_hostname(out: &mut Vec<u8>, name: &str) {
-    let content = (name.len() + 1).next_multiple_of(8);
-    let length = u32::try_from(EXTENSION + content).expect("a host name is short");
-    out.extend_from_slice(&length.to_be_bytes());
-    put_u16s(out, [HOSTNAME, 0]);
-    put_padded(out, name.as_bytes(), content);
 }
 
 fn put_u16s<const N: usize>(out: &mut Vec<u8>, numbers: [u16; N]) {

@@ -1,6 +1,7 @@
 //! Cluster bus packets: protocol version 1, binary-compatible with Redis 7.0's `clusterMsg`.
 
 pub mod codec;
+mod extensions;
 
 use super::options::MAX_IP_LENGTH;
 use super::stats::MessageKind;
@@ -9,9 +10,15 @@ use crate::contract::topology::{Direction, NodeFlags, NodeId};
 use crate::slot::Slot;
 use crate::slot::owner::CorePorts;
 use arrayvec::ArrayString;
+pub use extensions::{Dialect, Extensions};
 
 /// A slot bitmap: bit `n % 8` of byte `n / 8` is slot `n`.
 pub type SlotBits = [u8; 2048];
+
+/// Returns whether the sender of a header with these fields speaks [`Dialect::Valkey`].
+pub fn has_valkey_types(flags: NodeFlags, extras: Option<Extras>) -> bool {
+    flags.any(NodeFlags::LIGHT_HEADERS) || extras.is_some()
+}
 
 /// One packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -122,8 +129,8 @@ pub enum Body {
         kind: GossipKind,
         /// The sender's view of other nodes.
         entries: Vec<GossipEntry>,
-        /// The sender's announced host name, if it sent that extension.
-        hostname: Option<String>,
+        /// Optional data.
+        extensions: Box<Extensions>,
     },
     /// The given node has failed.
     Fail(NodeId),

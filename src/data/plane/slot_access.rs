@@ -158,8 +158,8 @@ impl Plane {
         let all = keys.len();
         let several = rest.iter().any(|key| key != first);
         match (service, self.topology.migrating_to(slot)) {
-            (SlotService::Migrating { tls }, Some(target)) if existing == 0 => {
-                Err(Error::new(format!("ASK {}", target.redirection(slot, tls))))
+            (SlotService::Migrating { transport }, Some(target)) if existing == 0 => {
+                Err(Error::new(format!("ASK {}", target.redirection(slot, transport))))
             }
             (SlotService::Migrating { .. }, _) if existing < all => Err(try_again()),
             (SlotService::Importing, _) if several && existing < all => Err(try_again()),

@@ -517,6 +517,7 @@ fn topology() -> Topology {
         config_epoch: 0,
         endpoint: "127.0.0.1:7000".into(),
         plain_endpoint: None,
+        ipv6_host: None,
         core_ports: Default::default(),
         zone: 0,
         is_foreign: false,
@@ -529,6 +530,7 @@ fn topology() -> Topology {
         importing: Vec::new(),
         down: None,
         foreign_nodes: 0,
+        visible_imports: None,
     }
 }
 

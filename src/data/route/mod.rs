@@ -10,13 +10,16 @@ use crate::base::ids::CoreId;
 use crate::base::limits::SLOTS;
 use crate::base::prefetch::prefetch;
 use crate::contract::settings::Settings;
-use crate::contract::topology::Topology;
+use crate::contract::topology::{Topology, Transport};
 use crate::data::command::spec::Spec;
 use crate::data::key::Key;
 use crate::resp::Error;
 use crate::slot::Slot;
 use crate::slot::owner::OwnerMap;
+use crate::slot::set::SlotSet;
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// The mark of a slot this node does not simply serve.
 const ELSEWHERE: u8 = u8::MAX;
@@ -42,8 +45,8 @@ pub enum SlotService {
     Full,
     /// If all keys are here: those that are not are on another node already.
     Migrating {
-        /// See [`SlotAccess::tls`].
-        tls: bool,
+        /// See [`SlotAccess::transport`].
+        transport: Transport,
     },
     /// If there is one key, or all are here: others may still be on another node.
     Importing,
@@ -62,8 +65,8 @@ pub struct SlotAccess {
     pub channels: bool,
     /// It moves keys between nodes.
     pub migrates: bool,
-    /// The client came over TLS, and is sent on to ports with TLS.
-    pub tls: bool,
+    /// Selects the address in a redirect.
+    pub transport: Transport,
     /// The client said NO-TOUCH: this is no use of the keys.
     pub no_touch: bool,
 }
@@ -76,6 +79,7 @@ pub struct Routes {
     cluster: bool,
     reads_when_down: bool,
     channels_when_down: bool,
+    hidden: OnceCell<Option<Arc<SlotSet>>>,
 }
 
 impl Routes {
@@ -87,6 +91,7 @@ impl Routes {
             cluster: false,
             reads_when_down: false,
             channels_when_down: false,
+            hidden: OnceCell::new(),
         };
         routes.refresh(settings, topology);
         routes
@@ -94,6 +99,7 @@ impl Routes {
 
     /// Works everything out again from new snapshots.
     pub fn refresh(&mut self, settings: &Settings, topology: &Topology) {
+        self.hidden.take();
         self.cluster = settings.cluster_enabled;
         self.reads_when_down = settings.cluster_allow_reads_when_down;
         self.channels_when_down = settings.cluster_allow_pubsubshard_when_down;
@@ -113,6 +119,11 @@ impl Routes {
             *serving = if *serving == ELSEWHERE { ELSEWHERE } else { owners.of(slot).0 };
         }
         self.owners = owners;
+    }
+
+    /// Returns [`Topology::hidden_slots`], computed once per snapshot.
+    pub fn hidden_slots(&self, topology: &Topology) -> Option<Arc<SlotSet>> {
+        self.hidden.get_or_init(|| topology.hidden_slots().map(Arc::new)).clone()
     }
 
     /// Returns which core owns which slot.
@@ -244,7 +255,7 @@ impl Routes {
             return Ok(SlotService::Full);
         }
         if leaving {
-            return Ok(SlotService::Migrating { tls: slot_access.tls });
+            return Ok(SlotService::Migrating { transport: slot_access.transport });
         }
         if coming && slot_access.asking {
             return Ok(if slot_access.channels { SlotService::Full } else { SlotService::Importing });
@@ -259,7 +270,7 @@ impl Routes {
         if mine || reads && topology.is_my_primarys(slot) {
             return Ok(SlotService::Full);
         }
-        Err(Error::new(format!("MOVED {}", owner.redirection(slot, slot_access.tls))))
+        Err(Error::new(format!("MOVED {}", owner.redirection(slot, slot_access.transport))))
     }
 
     fn service_when_down(&self, slot_access: SlotAccess) -> Result<(), Error> {

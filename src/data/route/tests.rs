@@ -3,13 +3,15 @@
 use super::*;
 use crate::contract::topology::{DownReason, NO_NODE, NodeFlags, NodeId, NodeView};
 
+const PLAIN: Transport = Transport { tls: false, ipv6: false };
+const TLS: Transport = Transport { tls: true, ..PLAIN };
 const WRITE: SlotAccess = SlotAccess {
     write: true,
     readonly: false,
     asking: false,
     channels: false,
     migrates: false,
-    tls: false,
+    transport: PLAIN,
     no_touch: false,
 };
 const READ: SlotAccess = SlotAccess { write: false, ..WRITE };
@@ -31,6 +33,7 @@ fn node(letter: u8, port: u16) -> NodeView {
         config_epoch: 0,
         endpoint: format!("h:{port}").into(),
         plain_endpoint: None,
+        ipv6_host: None,
         core_ports: Default::default(),
         zone: 0,
         is_foreign: false,
@@ -50,6 +53,7 @@ fn topology() -> Topology {
         importing: vec![(slot(11), 1)],
         down: None,
         foreign_nodes: 0,
+        visible_imports: None,
     }
 }
 
@@ -82,15 +86,15 @@ fn a_client_is_redirected_to_a_port_like_the_one_it_came_by() {
     topology.nodes[1].plain_endpoint = Some("h:102".into());
     let of = |number, slot_access| served(&settings(), &topology, number, slot_access);
     assert_eq!(of(10, READ), Err("MOVED 10 h:102".into()));
-    assert_eq!(of(10, SlotAccess { tls: true, ..READ }), Err("MOVED 10 h:2".into()));
-    assert_eq!(of(1, SlotAccess { tls: true, ..READ }), Ok(SlotService::Migrating { tls: true }));
+    assert_eq!(of(10, SlotAccess { transport: TLS, ..READ }), Err("MOVED 10 h:2".into()));
+    assert_eq!(of(1, SlotAccess { transport: TLS, ..READ }), Ok(SlotService::Migrating { transport: TLS }));
 }
 
 #[test]
 fn an_open_slot_depends_on_the_keys() {
     let topology = topology();
     let of = |number, slot_access| served(&settings(), &topology, number, slot_access);
-    assert_eq!(of(1, WRITE), Ok(SlotService::Migrating { tls: false }));
+    assert_eq!(of(1, WRITE), Ok(SlotService::Migrating { transport: PLAIN }));
     assert_eq!(of(11, WRITE), Err("MOVED 11 h:2".into()));
     assert_eq!(of(11, SlotAccess { asking: true, ..WRITE }), Ok(SlotService::Importing));
     assert_eq!(of(10, SlotAccess { asking: true, ..WRITE }), Err("MOVED 10 h:2".into()));

@@ -29,6 +29,15 @@ impl Store {
         is_spoilt
     }
 
+    /// Runs `read` with `slots`, if any, as the hidden slots.
+    pub fn while_hiding<T>(&mut self, slots: Option<Arc<SlotSet>>, read: impl FnOnce(&mut Store) -> T) -> T {
+        let Some(slots) = slots else { return read(self) };
+        let previous = self.hidden.replace(Box::new(Hidden { slots, is_spoilt: false }));
+        let result = read(self);
+        self.hidden = previous;
+        result
+    }
+
     /// Notes that all keys are gone, or in another database.
     pub(super) fn spoil_hidden(&mut self) {
         self.hidden.iter_mut().for_each(|hidden| hidden.is_spoilt = true);

@@ -1,5 +1,6 @@
 //! What the control plane goes by, from the configuration.
 
+use crate::cluster::attributes::{Attributes, Label};
 use crate::cluster::options::{EndpointType, Options};
 use crate::node::config::Config;
 use crate::slot::owner::OwnerMap;
@@ -19,6 +20,16 @@ pub fn cluster_options(config: &Config, cores: OwnerMap) -> Options {
         announce_tls_port: config.number("cluster-announce-tls-port"),
         announce_bus_port: config.number("cluster-announce-bus-port"),
         announce_hostname: text("cluster-announce-hostname"),
+        attributes: Attributes {
+            name: Label::new(config.text("cluster-announce-human-nodename")),
+            zone: Label::new(config.text("availability-zone")),
+            ipv4: text("cluster-announce-client-ipv4").and_then(|ip| ip.parse().ok()),
+            ipv6: text("cluster-announce-client-ipv6").and_then(|ip| ip.parse().ok()),
+            ports: [config.number("cluster-announce-client-port"), config.number("cluster-announce-client-tls-port")],
+        },
+        ping_interval_ms: config.number("cluster-ping-interval"),
+        ban_seconds: config.number("cluster-blacklist-ttl"),
+        manual_failover_timeout_ms: config.number("cluster-manual-failover-timeout"),
         endpoint: match config.choice("cluster-preferred-endpoint-type") {
             "hostname" => EndpointType::Hostname,
             "unknown-endpoint" => EndpointType::Unknown,

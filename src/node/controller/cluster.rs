@@ -11,8 +11,7 @@
 pub(super) mod driver;
 
 use super::{ClusterDriver, Controller, Holder, Then, as_slices, cluster_disabled, now};
-use crate::cluster::command::{Facts, awaits_confirmation};
-use crate::cluster::failover::successors::CONFIRMED_WITHIN_MS;
+use crate::cluster::command::{Facts, awaits_confirmation, confirmation_timeout_ms};
 use crate::cluster::gossip::LinkStats;
 use crate::cluster::{Action, Cluster, LinkId, Replication};
 use crate::contract::publications::Publications;
@@ -100,7 +99,8 @@ impl Controller {
 
     pub(crate) fn cluster_command(&mut self, call: ClusterCall, outgoing: &mut Outgoing) {
         if !self.slot_migration_command(&call, outgoing) {
-            self.try_cluster_command(call, now().mono_ms + CONFIRMED_WITHIN_MS, outgoing);
+            let timeout = confirmation_timeout_ms(&as_slices(&call.command.args));
+            self.try_cluster_command(call, now().mono_ms + timeout, outgoing);
         }
     }
 

@@ -19,9 +19,6 @@ const NOT_IMPLEMENTED: &[&str] = &[
     "xidmprecord",
     "xadd IDMP",
     "xadd IDMPAUTO",
-    "cluster|setslot TIMEOUT",
-    "cluster|replicate NO",
-    "cluster|replicate ONE",
     "shutdown SAFE",
     "shutdown FAILOVER",
 ];

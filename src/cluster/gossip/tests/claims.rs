@@ -344,7 +344,7 @@ fn a_primary_whose_last_slot_leaves_stays_one_while_others_are_on_their_way_to_i
 #[test]
 fn a_slot_does_not_go_by_an_epoch_of_its_former_owner_that_a_new_replica_tells() {
     let mut network = Network::cluster(3, 0, Options::default());
-    let ping = Body::Gossip { kind: GossipKind::Ping, entries: Vec::new(), hostname: None };
+    let ping = Body::Gossip { kind: GossipKind::Ping, entries: Vec::new(), extensions: Box::default() };
     let mut packet = network.members[1].cluster.packet(ping);
     let (former, told) = (network.id(0), slots_in(&packet.header.slots).collect::<Vec<_>>());
     // Node 0 has given slot 0 away, and then taken all of node 1's.
@@ -362,8 +362,11 @@ fn a_slot_does_not_go_by_an_epoch_of_its_former_owner_that_a_new_replica_tells()
 #[test]
 fn a_late_packet_does_not_make_a_replica_the_primary_that_it_was() {
     let mut network = Network::cluster(3, 1, quick());
-    let late =
-        network.members[0].cluster.packet(Body::Gossip { kind: GossipKind::Pong, entries: Vec::new(), hostname: None });
+    let late = network.members[0].cluster.packet(Body::Gossip {
+        kind: GossipKind::Pong,
+        entries: Vec::new(),
+        extensions: Box::default(),
+    });
     take_over(&mut network, 3, 0);
     network.run(3000);
     network.inject(1, late, "10.0.0.1");

@@ -3,6 +3,7 @@
 use super::quick;
 use crate::cluster::now::Now;
 use crate::cluster::testing::{Machine, Network};
+use crate::cluster::wire::Extensions;
 use crate::cluster::wire::{Body, GossipEntry, GossipKind, Header, Ip, MessageFlags, OpenSlot, OpenSlots, Packet};
 use crate::cluster::{Action, LinkEnd, LinkId};
 use crate::contract::topology::{Direction, NodeFlags, NodeId};
@@ -29,7 +30,7 @@ fn header(sender: NodeId) -> Header {
 }
 
 fn gossip(kind: GossipKind, entries: Vec<GossipEntry>) -> Body {
-    Body::Gossip { kind, entries, hostname: None }
+    Body::Gossip { kind, entries, extensions: Box::default() }
 }
 
 fn entry(id: NodeId, ip: &str, flags: NodeFlags) -> GossipEntry {
@@ -180,7 +181,8 @@ fn addresses_that_would_spoil_the_file_are_not_learnt() {
         slots: Box::new(*network.members[1].cluster.view.slots.bits(network.members[1].cluster.view.me)),
         ..peer
     };
-    let body = Body::Gossip { kind: GossipKind::Pong, entries: told, hostname: Some("a,b c".into()) };
+    let body =
+        Body::Gossip { kind: GossipKind::Pong, entries: told, extensions: Extensions::with_hostname(Some("a,b c")) };
     network.inject(0, Packet { header: peer, body }, "10.0.0.2");
     assert!(network.says(0, "CLUSTER INFO").contains("cluster_known_nodes:2|"));
     assert!(crate::cluster::nodes_conf::NodesConf::parse(&conf(&network)).is_ok());

@@ -116,16 +116,29 @@ fn a_node_met_again_at_a_known_address_stays_one_node() {
 }
 
 #[test]
-fn a_forgotten_node_is_not_learnt_again_for_a_minute() {
+fn a_forgotten_node_stays_forgotten_everywhere() {
+    let mut network = Network::cluster(4, 0, quick());
+    let forget = format!("CLUSTER FORGET {}", network.id(3));
+    assert_eq!(network.says(0, &forget), "+OK|");
+    network.run(50_000);
+    assert_eq!(network.says(1, &forget), "+OK|");
+    network.run(20_000);
+    assert!((0..3).all(|member| network.view(member, 3).is_none()));
+    assert!(network.says(1, &forget).starts_with("-ERR Unknown node"));
+}
+
+#[test]
+fn gossip_about_a_ban_does_not_undo_a_later_meet() {
     let mut network = Network::cluster(4, 0, quick());
     let id = network.id(3);
-    assert_eq!(network.says(0, &format!("CLUSTER FORGET {id}")), "+OK|");
-    network.run(59_000);
-    assert!(network.view(0, 3).is_none());
-    assert!(network.says(0, "CLUSTER INFO").contains("cluster_state:fail|cluster_slots_assigned:12288|"));
-    network.run(10_000);
-    assert!(network.view(0, 3).is_some(), "the others still know it");
-    assert!(network.says(0, "CLUSTER INFO").contains("cluster_slots_assigned:16384|"));
+    network.says(0, &format!("CLUSTER FORGET {id}"));
+    network.run(2000);
+    let port = network.members[3].cluster.myself().port;
+    network.says(1, &format!("CLUSTER MEET 10.0.0.4 {port}"));
+    network.run(50_000);
+    assert!(network.view(1, 3).is_some() && network.view(0, 3).is_none());
+    network.run(20_000);
+    assert!((0..3).all(|member| network.view(member, 3).is_some()));
 }
 
 #[test]
@@ -286,4 +299,14 @@ fn a_primary_that_had_replicas_is_one_they_may_migrate_to() {
     network.says(2, &format!("CLUSTER REPLICATE {other}"));
     network.run(3000);
     assert!(!may(&network, 0), "its replica went of its own accord");
+}
+
+#[test]
+fn the_ping_interval_is_configurable() {
+    let sent = |ping_interval_ms| {
+        let mut network = Network::cluster(2, 0, Options { ping_interval_ms, ..Options::default() });
+        network.run(20_000);
+        network.members[0].cluster.stats.sent.total()
+    };
+    assert!(sent(100) > sent(0) + 100);
 }

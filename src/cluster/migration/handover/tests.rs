@@ -101,7 +101,7 @@ fn an_overtaken_claim_of_slots_that_were_the_targets_before_is_not_believed() {
         down: false,
         message_flags: MessageFlags::default(),
     };
-    let body = Body::Gossip { kind: GossipKind::Ping, entries: Vec::new(), hostname: None };
+    let body = Body::Gossip { kind: GossipKind::Ping, entries: Vec::new(), extensions: Box::default() };
     network.inject(0, Packet { header, body }, "10.0.0.2");
     network.run(100);
     assert_eq!(ends(&network), []);

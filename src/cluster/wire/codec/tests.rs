@@ -41,8 +41,8 @@ fn ping(count: usize, hostname: Option<&str>) -> Packet {
         flags: NodeFlags::PRIMARY,
         secondary_port: 0,
     };
-    let hostname = hostname.map(str::to_owned);
-    packet(Body::Gossip { kind: GossipKind::Ping, entries: (0..count).map(entry).collect(), hostname })
+    let extensions = Extensions::with_hostname(hostname);
+    packet(Body::Gossip { kind: GossipKind::Ping, entries: (0..count).map(entry).collect(), extensions })
 }
 
 fn bytes(packet: &Packet) -> Vec<u8> {
@@ -144,8 +144,8 @@ fn unknown_extensions_are_skipped() {
     bytes.extend_from_slice(b"\0\0\0\x10\0\x03\0\0whatever");
     let length = bytes.len() as u32;
     bytes[4..8].copy_from_slice(&length.to_be_bytes());
-    let Body::Gossip { hostname, .. } = decode(&bytes).unwrap().body else { panic!("a ping is gossip") };
-    assert_eq!(hostname.as_deref(), Some("host"));
+    let Body::Gossip { extensions, .. } = decode(&bytes).unwrap().body else { panic!("a ping is gossip") };
+    assert_eq!(extensions.hostname.as_deref(), Some("host"));
 }
 
 fn any_id() -> impl Strategy<Value = NodeId> {
@@ -184,7 +184,7 @@ fn any_body() -> impl Strategy<Value = Body> {
         (kinds, vec(any_entry(), 0..5), hostname).prop_map(|(kind, entries, hostname)| Body::Gossip {
             kind,
             entries,
-            hostname
+            extensions: Extensions::with_hostname(hostname.as_deref())
         }),
         any_id().prop_map(Body::Fail),
         (any::<bool>(), data(), data()).prop_map(|(sharded, channel, message)| Body::Publish {
@@ -232,7 +232,7 @@ fn any_packet() -> impl Strategy<Value = Packet> {
         |((sender, replicaof), flags, (port, secondary_port, bus_port), ip, numbers, slots, bits, body)| {
             let (current_epoch, config_epoch, offset) = numbers;
             let (down, paused, force_ack, extensions) = bits;
-            let with_hostname = matches!(body, Body::Gossip { hostname: Some(_), .. });
+            let with_hostname = matches!(&body, Body::Gossip { extensions, .. } if extensions.hostname.is_some());
             let message_flags =
                 MessageFlags { paused, force_ack, extensions: extensions || with_hostname, batches: extensions };
             let header = Header {

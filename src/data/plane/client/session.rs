@@ -3,6 +3,7 @@
 use crate::base::ids::{ClientId, Db};
 use crate::contract::ack_policy::AckPolicy;
 use crate::contract::replica_info::ReplicaInfo;
+use crate::contract::topology::Transport;
 use crate::data::acl::User;
 use crate::data::command::spec::{Spec, flag};
 use crate::data::plane::client::subscriptions::Subscriptions;
@@ -197,7 +198,7 @@ impl Session {
         SlotAccess {
             readonly: self.readonly,
             asking: self.asking,
-            tls: self.ends.tls,
+            transport: Transport { tls: self.ends.tls, ipv6: self.ends.ipv6 },
             no_touch: self.library().no_touch,
             ..SlotAccess::default()
         }
@@ -210,7 +211,7 @@ impl Session {
             write: command.is(flag::WRITE),
             readonly: self.readonly,
             asking: command.is(flag::ASKING),
-            tls: self.ends.tls,
+            transport: Transport { tls: self.ends.tls, ipv6: self.ends.ipv6 },
             ..SlotAccess::default()
         }
     }

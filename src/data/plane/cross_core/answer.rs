@@ -172,11 +172,18 @@ impl Plane {
             _ => self.stores.at(core),
         };
         let Some(store) = store else { return Answer::Done };
+        // A replica receives imported keys as ordinary writes, so it hides them by slot ownership.
+        let hidden = || self.routes.hidden_slots(&self.topology);
         match query {
+            StoreQuery::Size(Scope::One(db)) => {
+                Answer::Count(store.while_hiding(hidden(), |store| store.len(*db)) as u64)
+            }
             StoreQuery::Size(scope) => Answer::Count(size(store, *scope)),
             StoreQuery::SlotBytes(slots) => Answer::Count(store.estimate_bytes(slots) as u64),
             StoreQuery::HideSlots(slots) => Answer::Count(u64::from(store.hide(slots.clone()))),
-            StoreQuery::Keys { db, pattern } => Answer::Keys(keyspace::keys(store, *db, pattern, now)),
+            StoreQuery::Keys { db, pattern } => {
+                Answer::Keys(store.while_hiding(hidden(), |store| keyspace::keys(store, *db, pattern, now)))
+            }
             StoreQuery::Flush(scope) => {
                 let keys = size(store, *scope);
                 store.flush(match scope {
@@ -189,14 +196,18 @@ impl Plane {
                 store.swap(*a, *b, now);
                 Answer::Done
             }
-            StoreQuery::RandomKey { db } => Answer::Sample(keyspace::random_key(store, *db, now)),
+            StoreQuery::RandomKey { db } => {
+                Answer::Sample(store.while_hiding(hidden(), |store| keyspace::random_key(store, *db, now)))
+            }
             StoreQuery::Scan(part) => {
                 let options = ScanOptions {
                     pattern: part.pattern.as_deref(),
                     count: part.count,
                     type_filter: part.type_filter.as_deref(),
                 };
-                let (cursor, keys) = keyspace::scan(store, part.db, (part.cursor, part.end), &options, now);
+                let (cursor, keys) = store.while_hiding(hidden(), |store| {
+                    keyspace::scan(store, part.db, (part.cursor, part.end), &options, now)
+                });
                 Answer::Scan(cursor, keys)
             }
             StoreQuery::SlotKeys { slot, scope, limit } => {

@@ -188,6 +188,8 @@ pub struct Ends {
     pub laddr: String,
     /// Whether it uses TLS.
     pub tls: bool,
+    /// Whether it uses IPv6.
+    pub ipv6: bool,
     /// Whether the peer is on this machine.
     pub local: bool,
     /// Whether it connected to its core's dedicated port.

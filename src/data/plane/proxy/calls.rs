@@ -240,7 +240,7 @@ impl Plane {
                 );
             } else {
                 let is_named =
-                    |node: &NodeView| is_redirected && node.redirection(slot, self.settings.proxy.tls) == rest;
+                    |node: &NodeView| is_redirected && node.is_target_of(rest, slot, self.settings.proxy.tls);
                 let named = || self.topology.nodes.iter().position(is_named).map(|node| node as u16);
                 let node = *chosen.entry(slot).or_insert_with(|| named().unwrap_or(self.topology.owners[slot.index()]));
                 self.send_to_node(forwarder, place, node, word == "ASK");

@@ -4,6 +4,7 @@ use super::newer::newer;
 use super::{INT, LONG, PORT, ULONG};
 use crate::node::config::directive::{Directive, choice, flag, memory, number, text};
 use crate::node::config::value::Value;
+use std::net::{Ipv4Addr, Ipv6Addr};
 
 const ENDPOINTS: &[&str] = &["ip", "hostname", "unknown-endpoint"];
 
@@ -57,13 +58,13 @@ pub(super) const ROWS: &[Directive] = &[
     ),
     flag("cluster-allow-replica-migration", "yes", "Let this node's replicas move to orphaned primaries."),
     flag("cluster-fast-failure-detection", "yes", "Detect a crashed node before the node timeout."),
-    number("cluster-slot-migration-log-max-len", 0, LONG, "1000", "Moves of slots that are remembered.").hidden(),
+    number("cluster-slot-migration-log-max-len", 0, LONG, "1000", "Finished slot migrations to list.").hidden(),
     number(
         "slot-migration-max-failover-repl-bytes",
         -1,
         LONG,
         "0",
-        "Bytes that the target may lack when writes are held for the end of a move; -1 is any number.",
+        "Lag in bytes at which a slot migration pauses writes for the handover; -1 is any lag.",
     )
     .hidden(),
     memory("cluster-link-sendbuf-limit", 0, ULONG, "0", "Maximum send buffer of a bus link; 0 is no limit."),
@@ -75,18 +76,49 @@ pub(super) const ROWS: &[Directive] = &[
         "Milliseconds of silence after which a primary that has a replica is replaced, where all nodes are coreslot; 0 means \
          cluster-node-timeout, or 3000 if ack-policy waits for replicas and the node timeout has its default.",
     ),
-    newer("cluster-announce-human-nodename", "", "A name of the node for the log."),
-    newer("cluster-compatibility-sample-ratio", "0", "How many commands are checked for use in a cluster."),
-    newer("cluster-announce-client-ipv4", "", "The IPv4 address that clients are told."),
-    newer("cluster-announce-client-ipv6", "", "The IPv6 address that clients are told."),
-    newer("cluster-announce-client-port", "0", "The port that clients are told."),
-    newer("cluster-announce-client-tls-port", "0", "The port with TLS that clients are told."),
-    newer("cluster-blacklist-ttl", "60", "Seconds for which a forgotten node stays forgotten."),
-    newer("cluster-config-save-behavior", "sync", "Whether a node ends that can't write nodes.conf."),
-    newer("cluster-manual-failover-timeout", "5000", "Milliseconds for which writes wait in a manual failover."),
+    text("cluster-announce-human-nodename", "", "Name of this node in the logs of all nodes.").hidden(),
+    text("cluster-announce-client-ipv4", "", "Address reported to IPv4 clients; nodes do not use it.")
+        .hidden()
+        .check(|value| address::<Ipv4Addr>(value, "Invalid IPv4 address")),
+    text("cluster-announce-client-ipv6", "", "Address reported to IPv6 clients; nodes do not use it.")
+        .hidden()
+        .check(|value| address::<Ipv6Addr>(value, "Invalid IPv6 address")),
+    number("cluster-announce-client-port", 0, PORT, "0", "Port reported to clients; 0 uses the advertised port.")
+        .hidden(),
+    number(
+        "cluster-announce-client-tls-port",
+        0,
+        PORT,
+        "0",
+        "TLS port reported to clients; 0 uses the advertised one.",
+    )
+    .hidden(),
+    number("cluster-ping-interval", 0, LONG, "0", "Milliseconds between pings to a node; 0 is half the node timeout.")
+        .hidden(),
+    number("cluster-blacklist-ttl", 0, ULONG, "60", "Seconds for which gossip cannot re-add a forgotten node.")
+        .hidden(),
+    number(
+        "cluster-manual-failover-timeout",
+        1,
+        INT,
+        "5000",
+        "Milliseconds a manual failover may take; use the same value on all nodes.",
+    )
+    .hidden(),
+    text("cluster-config-save-behavior", "sync", "Whether a node exits if it cannot write nodes.conf.")
+        .hidden()
+        .without_effect("the node keeps serving, and rejects cluster changes until nodes.conf is writable"),
+    text("cluster-compatibility-sample-ratio", "0", "Percentage of commands checked for cluster compatibility.")
+        .hidden()
+        .without_effect("commands are not sampled"),
     newer("cluster-slot-migration-handoff-max-lag-bytes", "1048576", "How far a target may lag when it takes slots."),
     newer("cluster-slot-migration-write-pause-timeout", "10000", "Milliseconds for which writes wait then."),
 ];
+
+fn address<Ip: std::str::FromStr>(value: &Value, error: &'static str) -> Result<(), &'static str> {
+    let text = String::from_utf8_lossy(value.bytes());
+    if text.is_empty() || text.parse::<Ip>().is_ok() { Ok(()) } else { Err(error) }
+}
 
 fn hostname(value: &Value) -> Result<(), &'static str> {
     const LONGEST: usize = 256;

@@ -35,7 +35,7 @@ pub(crate) const ROWS: &[Row] = &[
         row("cluster|myshardid", 2, LOADING | STALE).tips(&["nondeterministic_output"]),
         row("cluster|nodes", 2, STALE).tips(&["nondeterministic_output"]),
         row("cluster|replicas", 3, ADMIN | STALE).tips(&["nondeterministic_output"]),
-        row("cluster|replicate", 3, ADMIN | STALE | NO_ASYNC_LOADING),
+        row("cluster|replicate", -3, ADMIN | STALE | NO_ASYNC_LOADING),
         row("cluster|reset", -2, ADMIN | NOSCRIPT | STALE),
         row("cluster|saveconfig", 2, ADMIN | STALE | NO_ASYNC_LOADING),
         row("cluster|set-config-epoch", 3, ADMIN | STALE | NO_ASYNC_LOADING),

@@ -1,0 +1,140 @@
+//! Extensions of PING, PONG and MEET. Each is a length (4), a type (2), padding (2), and content padded to 8 bytes.
+
+use crate::cluster::attributes::{Attributes, Label};
+use crate::cluster::options::{MAX_HOSTNAME_LENGTH, is_hostname};
+use crate::contract::topology::NodeId;
+
+/// Bytes of an extension before its content.
+pub(super) const EXTENSION: usize = 8;
+
+const HOSTNAME: u16 = 0;
+const NODE_NAME: u16 = 1;
+const FORGOTTEN_NODE: u16 = 2;
+const SHARD_ID: u16 = 3;
+const CLIENT_IPV4: u16 = 4;
+const CLIENT_IPV6: u16 = 5;
+const CLIENT_PORT: u16 = 6;
+const CLIENT_TLS_PORT: u16 = 7;
+const ZONE: u16 = 8;
+
+/// The extension types that a peer accepts. Redis logs a warning for each unknown one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Dialect {
+    /// Type 0. Assumed until the peer shows otherwise.
+    #[default]
+    Redis70,
+    /// Types 0 to 3. Redis 8 uses type 4 for its internal secret.
+    Redis72,
+    /// All types. This includes coreslot, whose earlier releases skip them silently.
+    Valkey,
+}
+
+/// The extensions of one packet.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Extensions {
+    /// The sender's announced host name.
+    pub hostname: Option<String>,
+    /// The sender's shard ID.
+    pub shard: Option<NodeId>,
+    /// The sender's attributes.
+    pub attributes: Attributes,
+    /// Forgotten nodes, with the remaining seconds of their bans.
+    pub forgotten: Vec<(NodeId, u64)>,
+}
+
+impl Extensions {
+    /// Returns extensions with only a host name.
+    pub fn with_hostname(hostname: Option<&str>) -> Box<Extensions> {
+        Box::new(Extensions { hostname: hostname.map(str::to_owned), ..Extensions::default() })
+    }
+
+    /// Removes what `dialect` lacks.
+    pub fn restrict(&mut self, dialect: Dialect) {
+        match dialect {
+            Dialect::Redis70 => *self = Extensions { hostname: self.hostname.take(), ..Extensions::default() },
+            Dialect::Redis72 => {
+                self.attributes = Attributes { name: self.attributes.name.take(), ..Attributes::default() }
+            }
+            Dialect::Valkey => {}
+        }
+    }
+
+    /// Decodes one extension, skipping unknown types. Returns `None` if it is malformed.
+    pub(super) fn decode(&mut self, kind: u16, content: &[u8], has_valkey_types: bool) -> Option<()> {
+        let bytes = content.split(|byte| *byte == 0).next()?;
+        let text = || std::str::from_utf8(bytes).ok();
+        let id = || NodeId::parse(content.get(..NodeId::LENGTH)?);
+        match kind {
+            HOSTNAME => {
+                let name = text()
+                    .filter(|name| content.ends_with(&[0]) && is_hostname(name) && name.len() <= MAX_HOSTNAME_LENGTH)?;
+                self.hostname = (!name.is_empty()).then(|| name.to_owned());
+            }
+            NODE_NAME => self.attributes.name = Label::new(bytes),
+            FORGOTTEN_NODE => {
+                self.forgotten.push((id()?, u64::from_be_bytes(*content.get(NodeId::LENGTH..)?.first_chunk()?)))
+            }
+            SHARD_ID => self.shard = Some(id()?),
+            _ if !has_valkey_types => {}
+            CLIENT_IPV4 => self.attributes.ipv4 = text().and_then(|ip| ip.parse().ok()),
+            CLIENT_IPV6 => self.attributes.ipv6 = text().and_then(|ip| ip.parse().ok()),
+            CLIENT_PORT => self.attributes.ports[0] = u16::from_be_bytes(*content.first_chunk()?),
+            CLIENT_TLS_PORT => self.attributes.ports[1] = u16::from_be_bytes(*content.first_chunk()?),
+            ZONE => self.attributes.zone = Label::new(bytes),
+            _ => {}
+        }
+        Some(())
+    }
+
+    /// Returns the number of extensions and their encoding.
+    pub(super) fn encode(&self) -> (u16, Vec<u8>) {
+        let (mut count, mut out) = (0, Vec::new());
+        let mut put = |kind: u16, content: &[u8], suffix: &[u8]| {
+            let length = (EXTENSION + content.len() + suffix.len()).next_multiple_of(8);
+            let end = out.len() + length;
+            for part in [&(length as u32).to_be_bytes()[..], &kind.to_be_bytes(), &[0; 2], content, suffix] {
+                out.extend_from_slice(part);
+            }
+            out.resize(end, 0);
+            count += 1;
+        };
+        let Attributes { name, zone, ipv4, ipv6, ports } = &self.attributes;
+        let (ipv4, ipv6) = (ipv4.map(|ip| ip.to_string()), ipv6.map(|ip| ip.to_string()));
+        for (kind, text) in [
+            (HOSTNAME, self.hostname.as_deref()),
+            (NODE_NAME, name.as_ref().map(Label::as_str)),
+            (CLIENT_IPV4, ipv4.as_deref()),
+            (CLIENT_IPV6, ipv6.as_deref()),
+            (ZONE, zone.as_ref().map(Label::as_str)),
+        ] {
+            text.into_iter().for_each(|text| put(kind, text.as_bytes(), &[0]));
+        }
+        for (kind, port) in [CLIENT_PORT, CLIENT_TLS_PORT].into_iter().zip(ports).filter(|(_, port)| **port != 0) {
+            put(kind, &port.to_be_bytes(), &[]);
+        }
+        self.forgotten.iter().for_each(|(id, seconds)| put(FORGOTTEN_NODE, id.as_bytes(), &seconds.to_be_bytes()));
+        self.shard.iter().for_each(|shard| put(SHARD_ID, shard.as_bytes(), &[]));
+        (count, out)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn truncated_extensions_are_malformed() {
+        for (kind, length) in [(FORGOTTEN_NODE, 40), (FORGOTTEN_NODE, 8), (SHARD_ID, 32), (CLIENT_PORT, 0)] {
+            assert_eq!(Extensions::default().decode(kind, &[b'a'; 40][..length], true), None);
+        }
+    }
+
+    #[test]
+    fn type_4_is_an_address_only_from_valkey() {
+        for is_valkey in [false, true] {
+            let mut extensions = Extensions::default();
+            extensions.decode(CLIENT_IPV4, b"1.2.3.4\0", is_valkey).unwrap();
+            assert_eq!(extensions.attributes.ipv4.is_some(), is_valkey);
+        }
+    }
+}

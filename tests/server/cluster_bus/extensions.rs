@@ -1,0 +1,245 @@
+//! Cluster behaviour of Redis 7.2 and Valkey, in pure and mixed clusters. Announced client addresses are never dialed.
+
+use crate::common::client::Client;
+use crate::common::{Node, eventually};
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
+const ARGS: [&str; 6] = ["--cluster-enabled", "yes", "--repl-diskless-sync-delay", "0", "--save", ""];
+
+fn ours() -> Node {
+    Node::start(&ARGS)
+}
+
+fn redis_8() -> Node {
+    Node::newer("redis-server", &ARGS)
+}
+
+fn valkey() -> Node {
+    Node::newer("valkey-server", &ARGS)
+}
+
+fn ok(node: &Node, line: &str) {
+    assert_eq!(node.connect().run(line), "+OK\r\n", "{line}");
+}
+
+fn await_reply(node: &Node, line: &str, text: &str) {
+    let mut client = node.connect();
+    eventually(&format!("{line} contains {text:?}"), || client.run(line).contains(text));
+}
+
+fn shard(node: &Node) -> String {
+    node.connect().run("CLUSTER MYSHARDID").strings().concat()
+}
+
+fn await_replication(replica: &Node, primary: &Node) {
+    await_reply(replica, "INFO replication", "master_link_status:up");
+    await_reply(primary, &format!("CLUSTER REPLICAS {}", primary.id()), &replica.id());
+}
+
+fn replicate(replica: &Node, primary: &Node) {
+    ok(replica, &format!("CLUSTER REPLICATE {}", primary.id()));
+    await_replication(replica, primary);
+}
+
+fn fail_over(replica: &Node, primary: &Node) {
+    ok(replica, "CLUSTER FAILOVER");
+    await_replication(primary, replica);
+}
+
+fn check_forget(peer: Node) {
+    let (node, leaving) = (ours(), [ours(), ours()]);
+    Node::form_cluster(&[&node, &peer, &leaving[0], &leaving[1]], 2);
+    for (first, second, id) in [(&node, &peer, leaving[0].id()), (&peer, &node, leaving[1].id())] {
+        ok(first, &format!("CLUSTER FORGET {id}"));
+        let mut client = second.connect();
+        eventually("the ban arrives", || !client.run("CLUSTER NODES").contains(&id));
+        ok(second, &format!("CLUSTER FORGET {id}"));
+    }
+}
+
+#[test]
+fn forget_propagates() {
+    [ours(), redis_8(), valkey()].into_iter().for_each(check_forget);
+}
+
+#[test]
+fn redis_7_0_reintroduces_a_forgotten_node_after_the_blacklist_ttl() {
+    let (node, peer, leaving) = (ours(), Node::redis(&ARGS), ours());
+    Node::form_cluster(&[&node, &peer, &leaving], 2);
+    ok(&node, "CONFIG SET cluster-blacklist-ttl 3");
+    let start = Instant::now();
+    ok(&node, &format!("CLUSTER FORGET {}", leaving.id()));
+    await_reply(&node, "CLUSTER NODES", &leaving.id());
+    assert!((2900..50_000).contains(&start.elapsed().as_millis()));
+    assert!(!peer.log().contains("unknown extension"));
+}
+
+fn check_shard_id(primary: Node, mut replica: Node) {
+    Node::form_cluster(&[&primary, &replica], 1);
+    let id = shard(&primary);
+    assert_ne!(shard(&replica), id);
+    replicate(&replica, &primary);
+    await_reply(&replica, "CLUSTER MYSHARDID", &id);
+    fail_over(&replica, &primary);
+    assert_eq!([shard(&primary), shard(&replica)], [&*id; 2]);
+    drop(primary);
+    replica.terminate();
+    replica.restart(&ARGS); // As coreslot, whichever server wrote nodes.conf.
+    assert_eq!(shard(&replica), id);
+}
+
+#[test]
+fn the_shard_id_survives_failover_and_restart() {
+    check_shard_id(ours(), ours());
+}
+
+#[test]
+fn the_shard_id_is_shared_with_redis_8() {
+    check_shard_id(ours(), redis_8());
+    check_shard_id(redis_8(), ours());
+}
+
+#[test]
+fn the_shard_id_is_shared_with_valkey() {
+    check_shard_id(ours(), valkey());
+    check_shard_id(valkey(), ours());
+}
+
+#[test]
+fn a_shard_of_redis_7_0_is_named_after_its_primary() {
+    let (primary, replica) = (Node::redis(&ARGS), ours());
+    Node::form_cluster(&[&primary, &replica], 1);
+    replicate(&replica, &primary);
+    fail_over(&replica, &primary);
+    assert_eq!(shard(&replica), primary.id());
+}
+
+#[test]
+fn replicate_no_one_leaves_an_empty_primary() {
+    let nodes = [ours(), ours(), Node::redis(&ARGS), redis_8(), valkey()];
+    let [primary, replica, ..] = &nodes;
+    Node::form_cluster(&nodes.each_ref(), 1);
+    ok(primary, "SET key value");
+    replicate(replica, primary);
+    let replicas = format!("CLUSTER REPLICAS {}", primary.id());
+    nodes.iter().for_each(|node| await_reply(node, &replicas, &replica.id()));
+    assert!(replica.connect().run("CLUSTER REPLICATE NO TWO").starts_with(b"-ERR"));
+    for (node, keys) in [(replica, 0), (primary, 1)] {
+        ok(node, "CLUSTER REPLICATE NO ONE");
+        assert!(node.connect().run("ROLE").contains("master"));
+        assert_eq!(node.connect().run("DBSIZE").int(), keys);
+    }
+    assert_ne!(shard(replica), shard(primary));
+    nodes.iter().for_each(|node| await_reply(node, &replicas, "*0\r\n"));
+    replicate(replica, primary);
+    assert_eq!(replica.connect().run("DBSIZE").int(), 1);
+}
+
+const ANNOUNCE: &str = "CONFIG SET cluster-announce-client-ipv4 192.0.2.1 cluster-announce-client-ipv6 2001:db8::1 \
+                        cluster-announce-client-port 81 availability-zone north";
+
+fn check_client_address(asked: Node, owner: Node) {
+    ok(&owner, ANNOUNCE);
+    Node::form_cluster(&[&asked, &owner], 2);
+    await_reply(&asked, "GET foo", "-MOVED 12182 192.0.2.1:81\r\n");
+    for mut client in [asked.connect(), owner.connect()] {
+        assert!(client.run("CLUSTER NODES").contains(" 192.0.2.1:81@"));
+        for reply in [client.run("CLUSTER SLOTS"), client.run("CLUSTER SHARDS")] {
+            let fields = ["192.0.2.1", ":81\r\n", "availability-zone\r\n$5\r\nnorth"];
+            assert!(fields.iter().all(|field| reply.contains(field)), "{reply:?}");
+        }
+    }
+    ok(&asked, &format!("CLUSTER SETSLOT 5061 MIGRATING {} TIMEOUT 1000", owner.id()));
+    let mut ipv6 = Client::over(TcpStream::connect(("::1", asked.port())).expect("IPv6 is enabled on loopback"));
+    assert_eq!(ipv6.run("GET bar"), "-ASK 5061 2001:db8::1:81\r\n");
+    assert_eq!(ipv6.run("GET foo"), "-MOVED 12182 2001:db8::1:81\r\n");
+    assert!(ipv6.run("CLUSTER SLOTS").contains("2001:db8::1"));
+    assert!(owner.connect().run("CONFIG SET cluster-announce-client-ipv4 ::1").contains("Invalid IPv4 address"));
+    owner.connect().call(&["CONFIG", "SET", "cluster-announce-client-ipv4", "", "cluster-announce-client-port", "0"]);
+    await_reply(&asked, "GET foo", &format!(" 127.0.0.1:{}\r\n", owner.port()));
+}
+
+#[test]
+fn clients_get_the_announced_address_and_zone() {
+    check_client_address(ours(), ours());
+    check_client_address(ours(), valkey());
+    check_client_address(valkey(), ours());
+}
+
+#[test]
+fn each_peer_gets_only_the_extensions_that_it_knows() {
+    let nodes = [ours(), Node::redis(&ARGS), redis_8(), valkey()];
+    ok(&nodes[0], &format!("{ANNOUNCE} cluster-announce-human-nodename a,b"));
+    ok(&nodes[2], "CONFIG SET cluster-announce-human-nodename second");
+    ok(&nodes[3], "CONFIG SET cluster-announce-human-nodename third");
+    // Separate clusters, because Redis and Valkey send each other unknown extensions.
+    for (peer, name) in nodes[1..].iter().zip([None, Some("(second)"), Some("(third)")]) {
+        ok(&nodes[0], "CLUSTER RESET HARD");
+        Node::form_cluster(&[&nodes[0], peer], 1);
+        replicate(peer, &nodes[0]);
+        fail_over(peer, &nodes[0]);
+        assert!(!peer.log().contains("unknown extension"));
+        if let Some(name) = name {
+            assert!(nodes[0].log().contains(name));
+            assert!(std::fs::read_to_string(peer.folder().join("nodes.conf")).unwrap().contains("nodename=a_b"));
+        }
+    }
+}
+
+#[test]
+fn the_proxy_and_replicas_follow_a_key_by_key_import() {
+    let (source, target, replica) = (Node::redis(&ARGS), ours(), ours());
+    Node::form_cluster(&[&source, &target, &replica], 2);
+    ok(&target, &format!("CONFIG SET cluster-announce-client-port {}", target.spare_port(0)));
+    replicate(&replica, &target);
+    ok(&target, &format!("CLUSTER SETSLOT 5061 IMPORTING {}", source.id()));
+    ok(&source, &format!("CLUSTER SETSLOT 5061 MIGRATING {}", target.id()));
+    ok(&replica, &format!("CONFIG SET proxy-port {}", replica.spare_port(0)));
+    assert_eq!(Client::connect(replica.spare_port(0)).run("SET bar moved"), "+OK\r\n");
+    await_reply(&replica, "KEYS *", "bar");
+}
+
+#[test]
+fn setslot_and_manual_failover_honor_their_timeouts() {
+    let nodes = [ours(), ours(), ours()];
+    let [source, target, replica] = &nodes;
+    Node::form_cluster(&nodes.each_ref(), 2);
+    replicate(replica, source);
+    let setslot = |timeout| source.connect().run(&format!("CLUSTER SETSLOT 1 MIGRATING {} {timeout}", target.id()));
+    assert_eq!(setslot("TIMEOUT"), "-ERR Missing timeout value\r\n");
+    assert_eq!(setslot("TIMEOUT -1"), "-ERR timeout is negative\r\n");
+    assert_eq!(setslot("TIMEOUT x"), "-ERR timeout is not an integer or out of range\r\n");
+    let times_out = |frozen: &Node, action: &dyn Fn()| {
+        frozen.freeze();
+        eventually("it is stopped", || frozen.stands_still());
+        let start = Instant::now();
+        action();
+        assert!((Duration::from_millis(290)..Duration::from_millis(4900)).contains(&start.elapsed()));
+        frozen.signal("CONT");
+    };
+    times_out(replica, &|| assert!(setslot("TIMEOUT 300").starts_with(b"-NOREPLICAS")));
+    assert_eq!(setslot("TIMEOUT 0"), "+OK\r\n");
+    ok(source, "CLUSTER SETSLOT 1 STABLE TIMEOUT 10");
+    ok(replica, "CONFIG SET cluster-manual-failover-timeout 300");
+    times_out(source, &|| {
+        ok(replica, "CLUSTER FAILOVER");
+        eventually("it times out", || replica.log().contains("Manual failover timed out"));
+    });
+}
+
+#[test]
+fn a_replica_that_was_given_a_slot_can_be_reconfigured() {
+    let (primary, replica) = (ours(), ours());
+    Node::form_cluster(&[&primary, &replica], 1);
+    replicate(&replica, &primary);
+    ok(&primary, "CLUSTER DELSLOTS 0");
+    let mut client = replica.connect();
+    // A packet in flight may assign the slot again.
+    eventually("it takes the slot", || {
+        client.run("CLUSTER DELSLOTS 0");
+        client.run("CLUSTER ADDSLOTS 0") == "+OK\r\n"
+    });
+    replicate(&replica, &primary);
+    assert!(!client.run("CLUSTER NODES").contains("connected 0\n"));
+}
