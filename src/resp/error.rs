@@ -62,6 +62,15 @@ pub enum Error {
     /// Writing is refused for lack of replicas.
     #[error("NOREPLICAS Not enough good replicas to write.")]
     NotEnoughReplicas,
+    /// The named replica has not confirmed a migration step or an epoch.
+    #[error(
+        "NOREPLICAS Replica {0} does not answer, and could still be elected without knowing of this. Try again when it is \
+         back, or CLUSTER FORGET it."
+    )]
+    ReplicaUnconfirmed(Box<str>),
+    /// The named node may still claim this newly imported slot, so migrating it again could lose it.
+    #[error("ERR Hash slot {0} has just come from node {1}, which has not confirmed that yet. Try again.")]
+    SlotUnreleased(u16, Box<str>),
     /// Any other text, code word included.
     #[error("{0}")]
     Other(Cow<'static, str>),

@@ -1,7 +1,5 @@
 //! CLUSTER command errors. Messages match Redis 7.0 where it has an equivalent.
 
-use crate::cluster::migration::replica_sync::awaits_successors;
-use crate::contract::topology::NodeId;
 use crate::resp::Error;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -31,9 +29,6 @@ pub(super) enum Refusal {
     SetSlotGrammar,
     #[error("ERR I'm not the owner of hash slot {0}")]
     NotOwner(u16),
-    /// Redis 7.0 allows this, and can lose the slot to its previous owner.
-    #[error("ERR Hash slot {0} has just come from node {1}, which has not confirmed that yet. Try again.")]
-    SlotNotSettled(u16, NodeId),
     /// Valkey also rejects commands that interfere with a migration.
     #[error("ERR Hash slot {0} is being handed over to another node. Try again.")]
     SlotHandedOver(u16),
@@ -83,7 +78,7 @@ pub(super) enum Refusal {
 
 /// Returns whether to retry the command after [`Action::Confirmed`](crate::cluster::Action).
 pub fn awaits_confirmation(error: &Error) -> bool {
-    awaits_successors(error) || error.to_string().ends_with("has not confirmed that yet. Try again.")
+    matches!(error, Error::ReplicaUnconfirmed(_) | Error::SlotUnreleased(..))
 }
 
 impl From<Refusal> for Error {

@@ -69,7 +69,7 @@ fn migrating(cluster: &mut Cluster, slot: Slot, id: &[u8], now: Now) -> Result<(
     }
     let target = find_primary(cluster, id, Refusal::NodeNotKnown)?;
     if let Phase::Arrived(source) = cluster.view.slots.phase(slot, cluster.view.me) {
-        return Err(Refusal::SlotNotSettled(slot.number(), cluster.view.nodes[source].id).into());
+        return Err(Error::SlotUnreleased(slot.number(), cluster.view.nodes[source].id.as_str().into()));
     }
     cluster.open_slot(slot, Direction::Migrating, target, now)
 }

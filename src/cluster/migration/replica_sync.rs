@@ -28,7 +28,6 @@ use std::collections::BTreeMap;
 pub const CONFIRMED_WITHIN_MS: u64 = 5000;
 /// The retransmission interval.
 const RESEND_MS: u64 = 500;
-const UNCONFIRMED: &str = "NOREPLICAS";
 
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct ReplicaSync {
@@ -52,7 +51,7 @@ struct Intent {
 
 /// Returns whether `error` means that a replica has not confirmed yet.
 pub fn awaits_successors(error: &Error) -> bool {
-    error.to_string().starts_with(UNCONFIRMED)
+    matches!(error, Error::ReplicaUnconfirmed(_))
 }
 
 impl ReplicaSync {
@@ -157,11 +156,7 @@ pub(super) fn may_confirm(node: &Node) -> bool {
 }
 
 fn refusal(replica: &Node) -> Error {
-    Error::new(format!(
-        "{UNCONFIRMED} Replica {} does not answer, and could still be elected without knowing of this. Try again when it is \
-         back, or CLUSTER FORGET it.",
-        replica
-    ))
+    Error::ReplicaUnconfirmed(replica.to_string().into())
 }
 
 #[cfg(test)]
