@@ -34,7 +34,6 @@ use crate::contract::topology::{Direction, DownReason, NodeFlags, NodeId, Topolo
 use crate::slot::Slot;
 use lease::Lease;
 use migration::arrivals::forget_arrivals;
-pub use migration::handover;
 use migration::handover::Event;
 use nodes::{Confirmed, Node, NodeIx, NodeTable};
 pub use nodes::{LinkStats, random_id};

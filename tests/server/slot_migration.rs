@@ -339,6 +339,18 @@ fn a_grant_that_comes_to_nothing_stops_writes_to_its_slots_alone_until_the_targe
 }
 
 #[test]
+fn writes_resume_after_the_configured_pause_timeout() {
+    let ([source, target], listener) = with_a_false_target();
+    let (mut client, start) = (source.connect(), std::time::Instant::now());
+    ok(&mut client, "CONFIG SET cluster-slot-migration-write-pause-timeout 3000");
+    ok(&mut client, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", target.id()));
+    let _silent_target = receive(&listener);
+    ok(&mut client, "SET {b}key value");
+    assert!(start.elapsed() >= Duration::from_secs(3));
+    assert_eq!(state(&source), "failed");
+}
+
+#[test]
 fn the_pause_holds_writes_to_the_moving_slots_alone_and_outlasts_other_pauses() {
     let ([source, target], listener) = with_a_false_target();
     let mut client = source.connect();

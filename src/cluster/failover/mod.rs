@@ -21,7 +21,6 @@ mod orphans;
 pub mod step_down;
 mod vote;
 
-pub use super::migration::replica_sync as successors;
 use super::nodes::NodeIx;
 use super::now::Now;
 use super::view::View;

@@ -1,6 +1,5 @@
 //! Redis Cluster.
 
-use super::newer::newer;
 use super::{INT, LONG, PORT, ULONG};
 use crate::node::config::directive::{Directive, choice, flag, memory, number, text};
 use crate::node::config::value::Value;
@@ -111,8 +110,22 @@ pub(super) const ROWS: &[Directive] = &[
     text("cluster-compatibility-sample-ratio", "0", "Percentage of commands checked for cluster compatibility.")
         .hidden()
         .without_effect("commands are not sampled"),
-    newer("cluster-slot-migration-handoff-max-lag-bytes", "1048576", "How far a target may lag when it takes slots."),
-    newer("cluster-slot-migration-write-pause-timeout", "10000", "Milliseconds for which writes wait then."),
+    memory(
+        "cluster-slot-migration-handoff-max-lag-bytes",
+        0,
+        LONG,
+        "65536",
+        "Replaces slot-migration-max-failover-repl-bytes if that is 0; smaller values act as 64kb.",
+    )
+    .hidden(),
+    number(
+        "cluster-slot-migration-write-pause-timeout",
+        0,
+        LONG,
+        "1000",
+        "Milliseconds of paused writes after which a migration fails, unless the slots were granted.",
+    )
+    .hidden(),
 ];
 
 fn address<Ip: std::str::FromStr>(value: &Value, error: &'static str) -> Result<(), &'static str> {

@@ -160,7 +160,10 @@ impl Controller {
 
     fn pause_for_export(&mut self, outgoing: &mut Outgoing) {
         let is_free = !self.pause.is_active() && !self.shutdown.is_active();
-        let max_lag = self.config.number("slot-migration-max-failover-repl-bytes");
+        let max_lag = match self.config.number::<i64>("slot-migration-max-failover-repl-bytes") {
+            0 => self.config.number("cluster-slot-migration-handoff-max-lag-bytes"),
+            bytes => bytes,
+        };
         let known = self.cluster.as_ref().map_or(Ok(()), |driver| driver.cluster.check_offer(now()));
         let Some(export) = self.slot_migrations.exports.front_mut() else { return };
         match known {

@@ -26,7 +26,7 @@ mod rejection;
 mod request;
 
 use super::{ClusterCall, Controller, Then, as_slices, cluster_disabled, now, parse_number, seconds};
-use crate::cluster::handover::ASK_AFTER_MS;
+use crate::cluster::migration::handover::ASK_AFTER_MS;
 use crate::contract::topology::NodeId;
 use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::query::{Answer, Query, StoreQuery};
@@ -351,7 +351,8 @@ impl Controller {
         }
         self.slot_migrations.was_replica = is_replica || self.replication.is_replica();
         let timeout = self.config.number::<u64>("repl-timeout") * 1000;
-        self.try_export(outgoing, |export, outgoing| export.tick(now().mono_ms, timeout, outgoing));
+        let max_pause_ms = self.config.number("cluster-slot-migration-write-pause-timeout");
+        self.try_export(outgoing, |export, outgoing| export.tick(now().mono_ms, timeout, max_pause_ms, outgoing));
         self.tick_requests(outgoing);
         self.advance_exports(outgoing);
     }

@@ -4,7 +4,7 @@
 //! id that the operator received.
 
 use super::{Job, encode, parse_ranges, write_fields};
-use crate::cluster::handover::LEASE_MS;
+use crate::cluster::migration::handover::LEASE_MS;
 use crate::contract::topology::NodeId;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::replica_links::StreamCommand;

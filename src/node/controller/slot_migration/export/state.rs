@@ -3,7 +3,7 @@
 use super::changes;
 use crate::base::ids::{CoreId, Db};
 use crate::base::limits;
-use crate::cluster::failover::successors::CONFIRMED_WITHIN_MS;
+use crate::cluster::migration::replica_sync::CONFIRMED_WITHIN_MS;
 use crate::contract::log::select;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::replica_links::StreamCommand;
@@ -30,9 +30,6 @@ const _: () = assert!(SMALL_LAG < IN_FLIGHT);
 
 /// The number of outstanding replies when that of INFO is next.
 const INFO_REPLY: u8 = 2;
-
-/// How long writes stay paused if the target does not request the slots.
-const MAX_PAUSE_NS: u64 = 1_000_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
@@ -355,9 +352,10 @@ impl Export {
     }
 
     /// Checks the timeouts and sends a heartbeat.
-    pub fn tick(&mut self, now: u64, timeout: u64, outgoing: &mut Outgoing) -> Result<(), String> {
+    pub fn tick(&mut self, now: u64, timeout: u64, max_pause_ms: u64, outgoing: &mut Outgoing) -> Result<(), String> {
         let is_silent = now > self.received_at + timeout && self.stage > Stage::Queued;
-        let is_late = self.paused_ns.is_some_and(|since| clock::monotonic_ns() > since + MAX_PAUSE_NS);
+        let is_late =
+            self.paused_ns.is_some_and(|since| clock::monotonic_ns().saturating_sub(since) / 1_000_000 > max_pause_ms);
         if self.stage == Stage::Granted {
             return Ok(());
         }

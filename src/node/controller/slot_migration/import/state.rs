@@ -2,8 +2,8 @@
 
 use crate::base::ids::Db;
 use crate::base::limits;
-use crate::cluster::failover::successors::awaits_successors;
-use crate::cluster::handover::LEASE_MS;
+use crate::cluster::migration::handover::LEASE_MS;
+use crate::cluster::migration::replica_sync::awaits_successors;
 use crate::cluster::now::Now;
 use crate::cluster::{Action, Cluster};
 use crate::cores::bus::driver::Outgoing;
