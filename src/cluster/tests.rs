@@ -4,6 +4,7 @@ use super::command::Facts;
 use super::options::EndpointType;
 use super::*;
 use crate::contract::topology::DownReason;
+use crate::contract::topology::Transport;
 use crate::resp::{Proto, Reply};
 use crate::slot::owner::OwnerMap;
 use proptest::prelude::*;
@@ -481,7 +482,10 @@ fn core_ports_are_told_by_the_kind_of_the_client_and_not_where_ports_are_mapped(
         node.facts.tls = tls;
         node.says("CLUSTER ADDSLOTS 128");
         assert!(node.says("CLUSTER SLOTS").contains(&format!("|:{told}|")));
-        assert_eq!(node.cluster.topology().myself().redirection(slot(128), tls), format!("128 :{told}"));
+        assert_eq!(
+            node.cluster.topology().myself().redirection(slot(128), Transport { tls, ipv6: false }),
+            format!("128 :{told}")
+        );
     }
 }
 

@@ -199,7 +199,9 @@ fn a_replica_follows_valkey_while_slots_come_and_go() {
         let mut client = from.connect();
         assert_eq!(client.run(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 0 NODE {to}")), "+OK\r\n");
         eventually("the slot has gone", || client.run("DBSIZE").int() == 0);
-        eventually("the replica has its primary's keys", || replica.connect().run("DBSIZE").int() == keys as i64);
+        eventually("the replica has its primary's keys", || {
+            replica.connect().run("CLUSTER COUNTKEYSINSLOT 0").int() == keys as i64
+        });
     }
     assert_eq!(info(&replica, "unexpected_error_replies"), "0");
 }

@@ -63,7 +63,7 @@ fn migrate_works_in_transactions_and_scripts() {
     assert!(from.run("GET {b}1").starts_with(b"-MOVED"));
     assert_eq!(to.run(&format!("CLUSTER COUNTKEYSINSLOT {slot}")).int(), 4);
     assert_eq!(from.run("DBSIZE").int(), 0);
-    eventually("the replica deletes them, too", || replica.connect().run("DBSIZE").int() == 0);
+    eventually("the replica deletes them, too", || replica.connect().run("CLUSTER COUNTKEYSINSLOT 3300").int() == 0);
 }
 
 #[test]

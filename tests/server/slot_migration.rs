@@ -440,7 +440,7 @@ fn a_killed_source_has_its_slots_and_the_target_nothing() {
     }
     (0..2000).for_each(|_| assert_eq!(client.reply(), "+OK\r\n"));
     ok(&mut client, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 8000 NODE {}", target.id()));
-    thread::sleep(Duration::from_millis(20));
+    eventually("the import has started", || !state(&target).is_empty());
     source.signal("KILL");
     source.wait();
     source.restart(&args);

@@ -54,9 +54,9 @@ fn the_successor_of_a_target_deletes_what_had_come() {
     assert_eq!(sender.reply(), "+OK\r\n");
     say(&mut sender, "ACK");
     sender.send(&encode(&["SET", "{b}key", "value"]));
-    eventually("the replica has it, too", || heir.connect().run("DBSIZE").int() == 1);
+    eventually("the replica has it, too", || heir.connect().run("CLUSTER COUNTKEYSINSLOT 3300").int() == 1);
     kill_and_wait_for(&mut target, &heir);
-    eventually("the successor deletes it", || heir.connect().run("DBSIZE").int() == 0);
+    eventually("the successor deletes it", || heir.connect().run("CLUSTER COUNTKEYSINSLOT 3300").int() == 0);
     assert_eq!(source.connect().run("GET {b}key").strings(), ["value"]);
 }
 

@@ -210,17 +210,7 @@ impl Plane {
                 });
                 Answer::Scan(cursor, keys)
             }
-            StoreQuery::SlotKeys { slot, scope, limit } => {
-                let Some(slot) = Slot::new(*slot) else { return Answer::Done };
-                let (mut keys, mut count) = (KeyBatch::default(), 0);
-                for db in databases_of(store, *scope) {
-                    count += store.slot_len(db, slot) as u64;
-                    if *limit > 0 {
-                        store.slot_keys(db, slot, *limit, |key| keys.push(key));
-                    }
-                }
-                Answer::Scan(count, keys)
-            }
+            StoreQuery::SlotKeys { slot, scope, limit } => slot_keys(store, *slot, *scope, *limit),
             StoreQuery::PopulatedSlots => {
                 let populated = Slot::all().filter(|slot| store.slot_size(*slot) > 0);
                 Answer::Counts(populated.map(|slot| u64::from(slot.number())).collect())
@@ -272,6 +262,19 @@ impl Plane {
 fn databases_of(store: &Store, scope: Scope) -> impl Iterator<Item = Db> + use<> {
     let is_meant = move |db: &Db| matches!(scope, Scope::All) || scope == Scope::One(*db);
     Db::all(store.databases()).filter(is_meant)
+}
+
+/// Counts the keys of a slot, and lists up to `limit` per database.
+fn slot_keys(store: &Store, slot: u16, scope: Scope, limit: usize) -> Answer {
+    let Some(slot) = Slot::new(slot) else { return Answer::Done };
+    let (mut keys, mut count) = (KeyBatch::default(), 0);
+    for db in databases_of(store, scope) {
+        count += store.slot_len(db, slot) as u64;
+        if limit > 0 {
+            store.slot_keys(db, slot, limit, |key| keys.push(key));
+        }
+    }
+    Answer::Scan(count, keys)
 }
 
 fn size(store: &Store, scope: Scope) -> u64 {
