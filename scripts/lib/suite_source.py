@@ -147,16 +147,15 @@ def suite_folder() -> Path:
         # Functions come with scripting: a server without them is one without functions to flush.
         server = folder / "tests/support/server.tcl"
         server.write_text(server.read_text().replace("    r function flush\n", "    catch {r function flush}\n"))
-        # "CONFIG sanity" knows which directives of Redis's are immutable, not ours.
-        unit = folder / "tests/unit/introspection.tcl"
-        ours = "\n            ".join(IMMUTABLE)
-        unit.write_text(unit.read_text().replace("            rdbchecksum\n", f"            rdbchecksum\n            {ours}\n", 1))
         # Redis 7.0 has two files about migrating slots switched off, as not stable. Here they run.
         for unit in (folder / "tests/cluster/tests").glob("*.tcl"):
             unit.write_text(re.sub(r"^if \{false\} \{$", "if {true} {", unit.read_text(), flags=re.M))
         (folder / "ready").touch()
     report_dead_servers(folder)
     fix_races(folder)
+    # "CONFIG sanity" only knows Redis's immutable directives. Patched on every run, because the list grows.
+    unit = folder / "tests/unit/introspection.tcl"
+    unit.write_text(re.sub(r"set skip_configs \{.*", "set skip_configs { " + " ".join(IMMUTABLE), unit.read_text()))
     for tool in ("redis-server", "redis-cli", "redis-benchmark", "redis-check-aof", "redis-check-rdb"):
         link = folder / "src" / tool
         link.unlink(missing_ok=True)
