@@ -2,6 +2,7 @@
 
 use super::checksum::checksum;
 use super::input::{Fault, Input};
+use super::template::Templates;
 use super::value::{Builder, Built};
 use super::version::Version;
 use super::write::Style;
@@ -56,11 +57,15 @@ pub fn restore_libraries(payload: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
 /// Returns whether `payload` has a version that can be read and a valid checksum. A checksum of 0 means that none was
 /// computed: Redis 8 propagates imported slots that way. `trusted` accepts any checksum.
 pub fn is_intact(payload: &[u8], trusted: bool) -> bool {
-    let Some((rest, footer)) = payload.split_last_chunk::<FOOTER>() else { return false };
-    let [low, high, sum @ ..] = *footer;
-    let sum = u64::from_le_bytes(sum);
-    Version(u16::from_le_bytes([low, high])).is_known()
-        && (trusted || sum == 0 || sum == checksum(&payload[..rest.len() + 2]))
+    let Some(&[low, high, ..]) = payload.last_chunk::<FOOTER>() else { return false };
+    Version(u16::from_le_bytes([low, high])).is_known() && has_valid_checksum(payload, trusted)
+}
+
+/// Like [`is_intact`], but accepts any version.
+pub fn has_valid_checksum(payload: &[u8], trusted: bool) -> bool {
+    let Some((rest, &[_, _, ref sum @ ..])) = payload.split_last_chunk::<FOOTER>() else { return false };
+    let sum = u64::from_le_bytes(*sum);
+    trusted || sum == 0 || sum == checksum(&payload[..rest.len() + 2])
 }
 
 /// The value of an intact payload.
@@ -70,7 +75,7 @@ pub fn restore(payload: &[u8], encoding: EncodingConfig<'_>) -> Result<Object, E
         return Err(CORRUPT);
     };
     let kind = kind::of(byte, Version(u16::from_le_bytes([low, high])));
-    match Builder::new(kind)?.read(&mut Input::new(value), encoding) {
+    match Builder::new(kind)?.read(&mut Input::new(value), &Templates::default(), encoding) {
         Ok(Built::Value(object)) => Ok(object),
         Ok(Built::Empty) => Err(CORRUPT),
         Err(Fault::Short(_)) => Err(Error::Truncated),

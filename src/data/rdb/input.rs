@@ -2,6 +2,7 @@
 
 use super::Error;
 use super::encode::{BITS_6, BITS_14, BITS_32, BITS_64, ENCODED, INT_8, INT_16, INT_32, LZF};
+use crate::data::types::listpack::Listpack;
 use std::borrow::Cow;
 
 /// A string longer than this is corrupt: Redis could not have held it. Source: the limit of `proto-max-bulk-len`, and what
@@ -9,6 +10,11 @@ use std::borrow::Cow;
 const LONGEST: u64 = 1 << 32;
 /// Each compressed byte makes at most this many: a reference takes 3 bytes and makes up to 264.
 const MOST_EXPANDED: u64 = 88;
+
+/// Validates a listpack.
+pub(super) fn listpack(bytes: Vec<u8>) -> Result<Listpack, Error> {
+    Listpack::from_bytes(bytes).ok_or(Error::Corrupt("Listpack integrity check failed."))
+}
 
 /// Why something could not be read.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,5 +1,5 @@
 //! Redis's serialised data (RDB): values to bytes and back, for files, full syncs, DUMP and MIGRATE. Written as Redis 7.0
-//! writes it (version 10), and read as any Redis up to 8.6 or Valkey up to 9.1 does ([`version`]).
+//! writes it (version 10), and read as any Redis up to 8.10 or Valkey up to 9.1 does ([`version`]).
 //!
 //! ```text
 //! "REDIS0010" | aux fields | functions | records | EOF | checksum (8 bytes)
@@ -23,6 +23,7 @@ pub mod read;
 pub mod rewrite;
 pub mod shape;
 mod stream;
+mod template;
 pub mod value;
 pub mod version;
 pub mod write;
@@ -43,6 +44,8 @@ pub const VERSION: u16 = version::Version::REDIS_7_0.0;
 
 /// What can begin where a record could begin. Source: Redis 7.0 `rdb.h`; from 244 down, that of Redis 8.6.
 mod opcode {
+    /// The field names that compact hashes share (Redis 8.10).
+    pub const HASH_TEMPLATE: u8 = 242;
     /// What modules have attached to the next key.
     pub const KEY_META: u8 = 243;
     /// How many keys of a slot follow, and how many of them have deadlines: a hint.
@@ -92,6 +95,11 @@ mod kind {
     /// These two as redis-server 8.8.0 writes them.
     pub const STREAM_5: u8 = 27;
     pub const ARRAY: u8 = 28;
+    /// The compact hashes of Redis 8.10.
+    pub const HASH_TEMPLATE_LISTPACK: u8 = 29;
+    pub const HASH_TEMPLATE_LISTPACK_REF: u8 = 30;
+    pub const HASH_TEMPLATE_ARRAY: u8 = 31;
+    pub const HASH_TEMPLATE_ARRAY_REF: u8 = 32;
     pub const VALKEY_HASH_2: u8 = 22 | OF_VALKEY;
 
     /// Valkey's own numbers, which mean something else to Redis, have this bit here.

@@ -71,7 +71,7 @@ fn payloads_of_redis_8_and_valkey_9_are_restored() {
         let Ok(Object::Set(members)) = dump::restore(&payload, encoding) else { panic!("not a set") };
         assert!(members.len() == 3 && members.contains(b"a") && members.contains(b"1"));
     }
-    assert!(!dump::is_intact(&[&set[..], &[0x0f, 0, 0, 0, 0, 0, 0, 0, 0, 0]].concat(), true));
+    assert!(!dump::is_intact(&[&set[..], &[0x10, 0, 0, 0, 0, 0, 0, 0, 0, 0]].concat(), true));
 }
 
 #[test]

@@ -6,6 +6,7 @@
 use super::checksum::Checksum;
 use super::input::{Fault, Input};
 use super::shape::{self, Part, Passage};
+use super::template::Templates;
 use super::value::{Builder, Built};
 use super::version::{HEADER, Version};
 use super::{Error, kind, module_name, opcode};
@@ -74,6 +75,7 @@ pub struct Reader {
     check: bool,
     version: Version,
     state: State,
+    templates: Templates,
     db: Db,
     /// What was said about the next key.
     deadline: Option<u64>,
@@ -108,6 +110,7 @@ impl Reader {
             check,
             version: Version(0),
             state: State::Header,
+            templates: Templates::default(),
             db: Db(0),
             deadline: None,
             idle: None,
@@ -195,8 +198,8 @@ impl Reader {
         let result = match &mut self.state {
             State::Value(_, builder) => {
                 let encoding = EncodingConfig { limits: &self.limits, hasher: self.hasher };
-                let built = builder.read(input, encoding)?;
-                return Ok(self.record(built));
+                let built = builder.read(input, &self.templates, encoding)?;
+                return Ok(self.record(built).filter(|_| !self.looks));
             }
             State::Passing(passage, item) => {
                 passage.read(input)?;
@@ -234,6 +237,7 @@ impl Reader {
                 let error = Error::Corrupt("The RDB file contains what modules have attached to keys");
                 self.pass_or(error, &[Part::Each(&[Part::Bytes(4), Part::Marked])])?;
             }
+            opcode::HASH_TEMPLATE if !self.version.is_valkey() => self.templates.define(input)?,
             opcode::SLOT_INFO => _ = (input.length()?, input.length()?, input.length()?),
             opcode::DEADLINE_SECONDS => {
                 let seconds = i32::from_le_bytes(input.array()?);

@@ -101,7 +101,7 @@ fn what_is_wrong_is_told() {
     assert!(matches!(read(&bytes, 50).1, Some(Error::Checksum { .. })));
     bytes.truncate(end);
     assert_eq!(read(&bytes, 50).1, None);
-    assert_eq!(read(b"REDIS0015", 50).1, Some(Error::Version(15)));
+    assert_eq!(read(b"REDIS0016", 50).1, Some(Error::Version(16)));
     assert_eq!(read(b"RADIS0010", 50).1, Some(Error::Signature));
     let module = framed(|out| out.extend([247, 0x81, 0x0a, 0x22, 0xc0, 0, 0, 0, 0, 0]));
     assert!(matches!(read(&module, 50).1, Some(Error::Module(_))));

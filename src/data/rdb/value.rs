@@ -4,8 +4,9 @@
 //! there are, and then each of them. Packed forms of before Redis 7 are turned into those of today. Everything is
 //! checked to the last bit, whatever `sanitize-dump-payload` says: it costs little beside reading it at all.
 
-use super::input::{Fault, Input};
-use super::{Error, kind, module_name, stream, ziplist, zipmap};
+use super::input::{Fault, Input, listpack};
+use super::template::Templates;
+use super::{Error, kind, module_name, stream, template, ziplist, zipmap};
 use crate::base::double;
 use crate::base::limits::MAX_ZSET_MEMBERS;
 use crate::data::types::EncodingConfig;
@@ -28,6 +29,8 @@ pub struct Builder {
     object: Object,
     /// The same, of a stream.
     stream: Option<Box<stream::Builder>>,
+    /// The same, of a compact hash.
+    compact: Option<template::Builder>,
 }
 
 /// What a value turned out to be.
@@ -44,7 +47,15 @@ const EMPTY: Result<Built, Error> = Ok(Built::Empty);
 impl Builder {
     /// For a value in the form `kind`.
     pub fn new(kind: u8) -> Result<Builder, Error> {
+        let is_compact = matches!(
+            kind,
+            kind::HASH_TEMPLATE_LISTPACK
+                | kind::HASH_TEMPLATE_LISTPACK_REF
+                | kind::HASH_TEMPLATE_ARRAY
+                | kind::HASH_TEMPLATE_ARRAY_REF
+        );
         let object = match kind {
+            _ if is_compact => Object::Hash(Hash::new()),
             kind::LIST | kind::QUICKLIST | kind::QUICKLIST_2 => Object::List(List::default()),
             kind::SET => Object::Set(Set::new()),
             kind::ZSET | kind::ZSET_2 => Object::Zset(Zset::default()),
@@ -63,14 +74,19 @@ impl Builder {
         let is_stream =
             matches!(kind, kind::STREAM | kind::STREAM_2 | kind::STREAM_3 | kind::STREAM_4 | kind::STREAM_5);
         let stream = is_stream.then(|| Box::new(stream::Builder::new(kind)));
-        Ok(Builder { kind, left: None, start: 0, object, stream })
+        Ok(Builder { kind, left: None, start: 0, object, stream, compact: is_compact.then(template::Builder::default) })
     }
 
     /// Reads on. When the input is too short, what was read of it stays read, and the rest is wanted again.
-    pub fn read(&mut self, input: &mut Input<'_>, encoding: EncodingConfig<'_>) -> Result<Built, Fault> {
+    pub(super) fn read(
+        &mut self,
+        input: &mut Input<'_>,
+        templates: &Templates,
+        encoding: EncodingConfig<'_>,
+    ) -> Result<Built, Fault> {
         loop {
             let start = input.position();
-            match self.part(input, encoding) {
+            match self.part(input, templates, encoding) {
                 Ok(Some(built)) => return Ok(built),
                 Ok(None) => {}
                 Err(fault) => {
@@ -82,9 +98,19 @@ impl Builder {
     }
 
     /// Reads the next part of the value, as small as can be; the value, if that was the last.
-    fn part(&mut self, input: &mut Input<'_>, encoding: EncodingConfig<'_>) -> Result<Option<Built>, Fault> {
+    fn part(
+        &mut self,
+        input: &mut Input<'_>,
+        templates: &Templates,
+        encoding: EncodingConfig<'_>,
+    ) -> Result<Option<Built>, Fault> {
         if let Some(stream) = &mut self.stream {
             return Ok(stream.part(input)?.map(|stream| Built::Value(Object::Stream(Box::new(stream)))));
+        }
+        if let Some(compact) = &mut self.compact {
+            return Ok(compact
+                .part(self.kind, input, templates, encoding)?
+                .map(|hash| Built::Value(Object::Hash(hash))));
         }
         if let Object::String(_) = self.object {
             return Ok(Some(self.whole(input, encoding)?));
@@ -204,10 +230,6 @@ fn node(list: &mut List, kind: u8, input: &mut Input<'_>, encoding: EncodingConf
         _ => return Err(CORRUPT.into()),
     }
     Ok(())
-}
-
-fn listpack(bytes: Vec<u8>) -> Result<Listpack, Error> {
-    Listpack::from_bytes(bytes).ok_or(Error::Corrupt("Listpack integrity check failed."))
 }
 
 /// The entries of a ziplist; `problem`: what to say of one that is damaged.

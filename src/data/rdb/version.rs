@@ -12,8 +12,8 @@ pub struct Version(pub u16);
 pub(super) const HEADER: usize = 9;
 /// Valkey's first own version.
 const VALKEY: u16 = 80;
-/// The newest versions that are known: those of Redis 8.8 and Valkey 9.1.
-const NEWEST: [u16; 2] = [14, 80];
+/// The newest versions that are known: those of Redis 8.10 and Valkey 9.1.
+const NEWEST: [u16; 2] = [15, 80];
 
 impl Version {
     /// Redis 7.0's.
@@ -64,7 +64,8 @@ mod tests {
         for (header, strict, relaxed) in [
             (&b"REDIS0001"[..], Some(1), Some(1)),
             (b"REDIS0014", Some(14), Some(14)),
-            (b"REDIS0015", None, Some(15)),
+            (b"REDIS0015", Some(15), Some(15)),
+            (b"REDIS0016", None, Some(16)),
             (b"REDIS0080", None, None),
             (b"VALKEY080", Some(80), Some(80)),
             (b"VALKEY081", None, Some(81)),

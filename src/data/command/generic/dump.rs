@@ -4,6 +4,7 @@ use super::{peek, read};
 use crate::base::notify::Class;
 use crate::base::number::parse_i64;
 use crate::data::exec::Exec;
+use crate::data::load::leniency;
 use crate::data::rdb::dump;
 use crate::data::rdb::write::Style;
 use crate::data::store::Deadline;
@@ -46,7 +47,8 @@ pub fn restore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         }
     };
     let trusted = exec.store(key.slot).policy.trusts_checksums;
-    if !dump::is_intact(payload, trusted) {
+    let is_readable = if leniency(exec.settings).any_version { dump::has_valid_checksum } else { dump::is_intact };
+    if !is_readable(payload, trusted) {
         return Err(Error::new("ERR DUMP payload version or checksum are wrong"));
     }
     let encoding = EncodingConfig { limits: &exec.settings.encodings, hasher: exec.hasher };

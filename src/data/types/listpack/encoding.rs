@@ -141,6 +141,21 @@ pub const fn back_length_len(length: usize) -> usize {
     }
 }
 
+/// Converts the back lengths at the offsets `narrow` to Redis 7.0's form. For lengths of exactly 2^14 - 1, 2^21 - 1 and 2^28 - 1,
+/// Redis 8.8 and Valkey 9.1 omit its leading zero byte.
+#[cold]
+pub fn widen_back_lengths(listpack: &[u8], narrow: &[usize]) -> Option<Vec<u8>> {
+    let mut out = u32::try_from(listpack.len() + narrow.len()).ok()?.to_le_bytes().to_vec();
+    let mut copied = out.len();
+    for &at in narrow {
+        out.extend_from_slice(&listpack[copied..at]);
+        out.extend([0, 0xFF]);
+        copied = at + 1;
+    }
+    out.extend_from_slice(&listpack[copied..]);
+    Some(out)
+}
+
 pub fn sign_extended(value: u64, bits: u32) -> i64 {
     (value << (64 - bits)) as i64 >> (64 - bits)
 }

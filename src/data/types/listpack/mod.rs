@@ -20,7 +20,9 @@ use super::block::Block;
 use crate::base::bytes::are_equal;
 use crate::base::heap::{Defrag, Relocator};
 use crate::base::number::parse_i64;
-use encoding::{Encoded, back_length, back_length_len, checked_length, entry_length, entry_size, sign_extended};
+use encoding::{
+    Encoded, back_length, back_length_len, checked_length, entry_length, entry_size, sign_extended, widen_back_lengths,
+};
 
 const HEADER: usize = 6;
 const END: u8 = 0xFF;
@@ -131,16 +133,22 @@ impl Listpack {
         if told as usize != bytes.len() {
             return None;
         }
-        let (mut at, mut count) = (HEADER, 0);
+        let (mut at, mut count, mut narrow) = (HEADER, 0, Vec::new());
         while at < end {
             let length = checked_length(&bytes[at..end])?;
             let (back, back_len) = back_length(length);
-            if bytes.get(at + length..(at + length + back_len).min(end))? != &back[..back_len] {
+            at += length;
+            if bytes[at..end].starts_with(&back[..back_len]) {
+                at += back_len;
+            } else if back[0] == 0 && bytes[at] == 0x7F && bytes[at + 1..end].starts_with(&back[2..back_len]) {
+                narrow.push(at);
+                at += back_len - 1;
+            } else {
                 return None;
             }
-            at += length + back_len;
             count += 1;
         }
+        let bytes = if narrow.is_empty() { bytes } else { widen_back_lengths(&bytes, &narrow)? };
         let listpack = Listpack { bytes: Block::of(bytes) };
         let told = listpack.told_count();
         (told == COUNT_UNKNOWN || usize::from(told) == count).then_some(listpack)
