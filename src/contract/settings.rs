@@ -81,6 +81,30 @@ pub struct EncodingLimits {
     pub stream_node_bytes: usize,
     /// Entries of a stream node; 0: no limit.
     pub stream_node_entries: usize,
+    /// The limits that a stream gets when it first uses duplicate detection.
+    pub stream_idempotency: IdempotencyLimits,
+}
+
+/// How much a stream remembers for `XADD IDMP`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct IdempotencyLimits {
+    /// The lifetime of an idempotent ID.
+    pub seconds: u64,
+    /// Idempotent IDs per producer.
+    pub max_size: u64,
+}
+
+impl IdempotencyLimits {
+    /// The largest allowed values. The smallest are 1.
+    pub const MAX: IdempotencyLimits = IdempotencyLimits { seconds: 86_400, max_size: 10_000 };
+    /// The default values.
+    pub const DEFAULT: IdempotencyLimits = IdempotencyLimits { seconds: 100, max_size: 100 };
+}
+
+impl Default for IdempotencyLimits {
+    fn default() -> Self {
+        Self::DEFAULT
+    }
 }
 
 /// What a data core needs to know of the configuration.
@@ -241,6 +265,7 @@ impl Default for EncodingLimits {
             hll_sparse_bytes: 3000,
             stream_node_bytes: 4096,
             stream_node_entries: 100,
+            stream_idempotency: IdempotencyLimits::DEFAULT,
         }
     }
 }

@@ -84,6 +84,11 @@ impl<'t> Exec<'t> {
         self.now == 0
     }
 
+    /// Returns the Unix time in milliseconds. Unlike `now`, it is also valid while applying.
+    pub fn wall_clock(&mut self, key: &Key<'_>) -> u64 {
+        if self.is_applying() { self.store(key.slot).clock.at_zero } else { self.now }
+    }
+
     /// Returns the bytes to which this command can grow a string.
     pub fn max_string_len(&self) -> u64 {
         let least = if self.is_applying() { limits::MAX_APPLIED_STRING } else { 0 };

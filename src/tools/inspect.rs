@@ -5,7 +5,6 @@ use crate::base::{escape, text_file};
 use crate::cluster::nodes_conf::NodesConf;
 use crate::contract::settings::EncodingLimits;
 use crate::contract::topology::NodeFlags;
-use crate::data::command::foreign::Foreign;
 use crate::data::key::KeyHasher;
 use crate::data::plane::registry::Registry;
 use crate::data::rdb::read::{Item, Leniency, Reader, Record};
@@ -192,9 +191,7 @@ fn log_file(path: &Path, registry: &Registry, is_last: bool) -> Finding {
     let (mut unit, mut units) = (Vec::new(), 0);
     let ended = loop {
         unit.clear();
-        match scan.next(&mut unit, |words| {
-            registry.find_logged(words).is_some() || Foreign::of(words[0]) == Some(Foreign::Producers)
-        }) {
+        match scan.next(&mut unit, |words| registry.find_logged(words).is_some()) {
             Ok(true) => units += 1,
             Ok(false) => break Ok(()),
             Err(fault) => break Err(fault),

@@ -1,6 +1,9 @@
 //! Snapshots of newer versions of Redis and Valkey are read as those wrote them. `scripts/check/record-samples` made the samples.
 
-use crate::common::client::encode;
+mod compact_hashes;
+mod stream_state;
+
+use crate::common::client::{Client, Raw, encode};
 use crate::common::{Node, eventually};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,6 +11,13 @@ use tempfile::TempDir;
 
 fn sample(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/formats").join(name)
+}
+
+/// Copies a key with DUMP and RESTORE.
+fn transfer(from: &mut Client, to: &mut Client, key: &str) -> Raw {
+    let reply = from.call(&["DUMP", key]);
+    let start = reply.iter().position(|byte| *byte == b'\n').expect("a bulk string") + 1;
+    to.call(&[b"RESTORE", key.as_bytes(), b"0", &reply[start..reply.len() - 2], b"REPLACE"])
 }
 
 /// A folder with the sample as its snapshot.
@@ -159,4 +169,17 @@ fn commands_are_read_as_redis_8_8_logs_them() {
     let replies = ["XLEN t", "HPEXPIRETIME h FIELDS 1 a", "DBSIZE"].map(|line| node.connect().run(line).text());
     assert_eq!(replies, [":2\r\n", "*1\r\n:4000000000000\r\n", ":2\r\n"]);
     assert!(node.log().contains("1 commands on keys") && !node.log().contains("CRITICAL"), "{}", node.log());
+}
+
+#[test]
+fn listpack_entries_at_a_back_length_boundary_are_read_from_every_server() {
+    let node = Node::start(&[]);
+    for source in [Node::redis(&[]), Node::newer("redis-server", &[]), Node::newer("valkey-server", &[])] {
+        let (mut theirs, mut ours) = (source.connect(), node.connect());
+        // With their 5-byte header, these entries take 2^14 - 1 and 2^21 - 1 bytes.
+        let (short, long) = ("x".repeat(16_378), "y".repeat(2_097_146));
+        theirs.call(&["XADD", "s", "1", "a", &short, "b", &long, "c", &short]);
+        assert_eq!(transfer(&mut theirs, &mut ours, "s"), "+OK\r\n");
+        assert!(ours.run("XREVRANGE s + -") == theirs.run("XREVRANGE s + -"));
+    }
 }

@@ -120,13 +120,18 @@ pub(super) struct StreamCursor {
     group: Option<Vec<u8>>,
     /// The next entry, or the group's next pending entry. `None` at the start of either.
     next: Option<Id>,
+    /// The last producer written. Producers come between the entries and the groups.
+    producer: Option<Vec<u8>>,
 }
 
 impl StreamCursor {
     /// Continues until `out` has `end` bytes, or the stream is complete.
     pub(super) fn write(&mut self, out: &mut Vec<u8>, key: &[u8], stream: &Stream, end: usize) -> ControlFlow<()> {
         if self.group.is_none() {
-            self.write_entries(out, key, stream, end)?;
+            if self.producer.is_none() {
+                self.write_entries(out, key, stream, end)?;
+            }
+            self.write_producers(out, key, stream, end)?;
         }
         let first = self.group.take().map_or(Bound::Unbounded, Bound::Included);
         stream.groups.range((first, Bound::Unbounded)).try_for_each(|(name, group)| {
@@ -157,6 +162,22 @@ impl StreamCursor {
         }
         let (last, added, deleted) = (text(stream.last_id), text(stream.entries_added), text(stream.max_deleted_id));
         command(out, &[b"XSETID", key, &last, b"ENTRIESADDED", &added, b"MAXDELETEDID", &deleted]);
+        ControlFlow::Continue(())
+    }
+
+    fn write_producers(&mut self, out: &mut Vec<u8>, key: &[u8], stream: &Stream, end: usize) -> ControlFlow<()> {
+        let Some(state) = &stream.idempotency else { return ControlFlow::Continue(()) };
+        if self.producer.is_none() {
+            let (seconds, max_size) = (text(state.limits().seconds), text(state.limits().max_size));
+            command(out, &[b"XCFGSET", key, b"IDMP-DURATION", &seconds, b"IDMP-MAXSIZE", &max_size]);
+        }
+        while let Some((name, producer)) = state.producer_after(self.producer.as_deref()) {
+            producer.iids().for_each(|(iid, id)| command(out, &[b"XIDMPRECORD", key, name, iid, &text(id)]));
+            self.producer = Some(name.to_vec());
+            if out.len() >= end {
+                return ControlFlow::Break(());
+            }
+        }
         ControlFlow::Continue(())
     }
 

@@ -2,6 +2,7 @@
 
 use super::checksum::checksum;
 use super::input::{Fault, Input};
+use super::stream::supplement;
 use super::template::Templates;
 use super::value::{Builder, Built};
 use super::version::Version;
@@ -17,6 +18,9 @@ const FOOTER: usize = 10;
 pub fn dump(value: Value<'_>, style: Style) -> Vec<u8> {
     let mut out = vec![write::kind_of(value, style)];
     write::value(&mut out, value, style);
+    if let Value::Stream(stream) = value {
+        supplement::put(&mut out, stream, style.for_valkey);
+    }
     out.extend(write::version_of(value, style).0.to_le_bytes());
     let sum = checksum(&out);
     out.extend(sum.to_le_bytes());
@@ -75,7 +79,12 @@ pub fn restore(payload: &[u8], encoding: EncodingConfig<'_>) -> Result<Object, E
         return Err(CORRUPT);
     };
     let kind = kind::of(byte, Version(u16::from_le_bytes([low, high])));
-    match Builder::new(kind)?.read(&mut Input::new(value), &Templates::default(), encoding) {
+    let mut input = Input::new(value);
+    let mut built = Builder::new(kind)?.read(&mut input, &Templates::default(), encoding);
+    if let Ok(Built::Value(Object::Stream(stream))) = &mut built {
+        supplement::read_trailer(stream, &mut input).map_err(|_| CORRUPT)?;
+    }
+    match built {
         Ok(Built::Value(object)) => Ok(object),
         Ok(Built::Empty) => Err(CORRUPT),
         Err(Fault::Short(_)) => Err(Error::Truncated),

@@ -212,7 +212,7 @@ impl Frozen {
                 });
                 element.is_some()
             }
-            Content::Stream(stream, writer) => writer.0.piece(out, stream, &mut put),
+            Content::Stream(stream, writer) => writer.0.piece(out, stream, style.for_valkey, &mut put),
         };
         (work, more)
     }

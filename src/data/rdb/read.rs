@@ -6,6 +6,7 @@
 use super::checksum::Checksum;
 use super::input::{Fault, Input};
 use super::shape::{self, Part, Passage};
+use super::stream::supplement;
 use super::template::Templates;
 use super::value::{Builder, Built};
 use super::version::{HEADER, Version};
@@ -14,6 +15,7 @@ use crate::base::ids::Db;
 use crate::contract::settings::EncodingLimits;
 use crate::data::key::KeyHasher;
 use crate::data::types::EncodingConfig;
+use crate::data::types::value::Object;
 
 /// Read bytes that are kept in the buffer before the others are moved down.
 const KEPT: usize = 64 * 1024;
@@ -81,6 +83,7 @@ pub struct Reader {
     deadline: Option<u64>,
     idle: Option<u64>,
     frequency: Option<u8>,
+    supplement: Option<Vec<u8>>,
     total: u64,
 }
 
@@ -115,6 +118,7 @@ impl Reader {
             deadline: None,
             idle: None,
             frequency: None,
+            supplement: None,
             total: 0,
         }
     }
@@ -198,7 +202,10 @@ impl Reader {
         let result = match &mut self.state {
             State::Value(_, builder) => {
                 let encoding = EncodingConfig { limits: &self.limits, hasher: self.hasher };
-                let built = builder.read(input, &self.templates, encoding)?;
+                let mut built = builder.read(input, &self.templates, encoding)?;
+                if let (Some(value), Built::Value(Object::Stream(stream))) = (self.supplement.take(), &mut built) {
+                    supplement::apply(stream, &value)?;
+                }
                 return Ok(self.record(built).filter(|_| !self.looks));
             }
             State::Passing(passage, item) => {
@@ -226,7 +233,10 @@ impl Reader {
 
     fn opcode(&mut self, input: &mut Input<'_>) -> Result<Option<Item>, Fault> {
         match input.byte()? {
-            opcode::AUX => return Ok(Some(Item::Aux(input.string()?.into_owned(), input.string()?.into_owned()))),
+            opcode::AUX => match (input.string()?.into_owned(), input.string()?.into_owned()) {
+                (name, value) if name == supplement::NAME => self.supplement = Some(value),
+                (name, value) => return Ok(Some(Item::Aux(name, value))),
+            },
             opcode::FUNCTION2 => return Ok(Some(Item::Function(input.string()?.into_owned()))),
             opcode::FUNCTION => return Err(Error::Corrupt("Pre-release function format not supported.").into()),
             opcode::MODULE_AUX => {

@@ -1,10 +1,14 @@
 //! Streams, written and read: the nodes, what is told of the stream, then its groups with what they have given out.
 
+mod idempotency;
+pub mod supplement;
+
 use super::encode::{put_length, put_string};
 use super::input::{Fault, Input};
 use super::{Error, kind};
+use crate::contract::settings::IdempotencyLimits;
 use crate::data::types::listpack::Listpack;
-use crate::data::types::stream::{ConsumerNumber, Group, Id, Node, Pending, Stream};
+use crate::data::types::stream::{Consumer, ConsumerNumber, Group, Id, Node, Pending, Stream};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
@@ -14,11 +18,16 @@ const UNKNOWN: u64 = u64::MAX;
 /// Pending entries that make a piece.
 const PIECE: usize = 256;
 
+/// Returns whether a stream is written in Redis 8.6's format, with its producers, instead of Redis 7.0's.
+pub fn has_producers(stream: &Stream, for_valkey: bool) -> bool {
+    !for_valkey && stream.idempotency.as_ref().is_some_and(|state| state.producer_count() > 0)
+}
+
 /// Writes a stream.
-pub fn put_stream(out: &mut Vec<u8>, stream: &Stream, compressed: bool) {
+pub fn put_stream(out: &mut Vec<u8>, stream: &Stream, compressed: bool, for_valkey: bool) {
     let (mut writer, mut put) =
         (StreamWriter::default(), |out: &mut Vec<u8>, text: &[u8]| put_string(out, text, compressed));
-    while writer.piece(out, stream, &mut put) {}
+    while writer.piece(out, stream, for_valkey, &mut put) {}
 }
 
 /// How far a stream is written.
@@ -35,11 +44,19 @@ enum Stage {
     Pending(Vec<u8>, Option<Id>),
     Consumer(Vec<u8>, Option<Vec<u8>>),
     Claim(Vec<u8>, Vec<u8>, Option<Id>),
+    /// With the name of a producer.
+    Producer(Option<Vec<u8>>),
 }
 
 impl StreamWriter {
     /// Writes the next piece of `stream`, strings by `put`; false: there was none. It is the same stream each time.
-    pub fn piece(&mut self, out: &mut Vec<u8>, stream: &Stream, put: &mut impl FnMut(&mut Vec<u8>, &[u8])) -> bool {
+    pub fn piece(
+        &mut self,
+        out: &mut Vec<u8>,
+        stream: &Stream,
+        for_valkey: bool,
+        put: &mut impl FnMut(&mut Vec<u8>, &[u8]),
+    ) -> bool {
         self.0 = match std::mem::take(&mut self.0) {
             Stage::Nothing => {
                 put_length(out, stream.node_count() as u64);
@@ -59,7 +76,10 @@ impl StreamWriter {
             Stage::Group(last) => {
                 let after = last.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
                 let next = stream.groups.range::<[u8], _>((after, Bound::Unbounded)).next();
-                let Some((name, group)) = next else { return false };
+                let Some((name, group)) = next else {
+                    self.0 = Stage::Producer(None);
+                    return has_producers(stream, for_valkey);
+                };
                 put(out, name);
                 put_id(out, group.last_id);
                 put_length(out, group.entries_read.unwrap_or(UNKNOWN));
@@ -82,6 +102,9 @@ impl StreamWriter {
                     Some(consumer) => {
                         put(out, &consumer.name);
                         out.extend(consumer.seen.to_le_bytes());
+                        if has_producers(stream, for_valkey) {
+                            put_active_time(out, consumer);
+                        }
                         put_length(out, consumer.pending.len() as u64);
                         Stage::Claim(name, consumer.name.clone(), None)
                     }
@@ -96,6 +119,12 @@ impl StreamWriter {
                     Some(last) => Stage::Claim(name, consumer, Some(last)),
                     None => Stage::Consumer(name, Some(consumer)),
                 }
+            }
+            Stage::Producer(last) => {
+                let next =
+                    stream.idempotency.as_ref().and_then(|state| idempotency::put_part(out, state, last.as_deref()));
+                let Some(name) = next else { return false };
+                Stage::Producer(Some(name.to_vec()))
             }
         };
         true
@@ -136,6 +165,15 @@ fn put_claims(out: &mut Vec<u8>, claims: &BTreeSet<Id>, last: Option<Id>) -> Opt
 
 fn behind(last: Option<Id>) -> (Bound<Id>, Bound<Id>) {
     (last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)
+}
+
+/// Writes -1 for a consumer that was never active.
+fn put_active_time(out: &mut Vec<u8>, consumer: &Consumer) {
+    out.extend(consumer.active.unwrap_or(UNKNOWN).to_le_bytes());
+}
+
+fn active_time(input: &mut Input<'_>) -> Result<Option<u64>, Fault> {
+    Ok(Some(u64::from_le_bytes(input.array()?)).filter(|time| *time != UNKNOWN))
 }
 
 fn put_id(out: &mut Vec<u8>, id: Id) {
@@ -179,12 +217,7 @@ enum State {
         groups: u64,
         left: u64,
     },
-    /// What producers have sent, by which Redis 8.6 knows entries that come again. Nothing of it is kept.
-    Producers(u64),
-    Sent {
-        producers: u64,
-        left: u64,
-    },
+    Producers(idempotency::Builder),
 }
 
 impl Builder {
@@ -214,25 +247,15 @@ impl Builder {
                 self.nodes.push((key, node.ok_or(Error::Corrupt("Stream listpack integrity check failed."))?));
                 State::Nodes(left - 1)
             }
-            State::Groups(0) if self.kind >= kind::STREAM_4 => {
-                // For how long entries are known, and how many.
-                _ = (input.length()?, input.length()?);
-                State::Producers(input.length()?)
-            }
+            State::Groups(0) if self.kind >= kind::STREAM_4 => State::Producers(idempotency::Builder::new(input)?),
             State::Groups(0) => return Ok(Some(std::mem::take(&mut self.stream))),
-            State::Producers(0) => {
-                // How many were known, and how many came again.
-                _ = (input.length()?, input.length()?);
+            State::Producers(ref mut builder) => {
+                let Some(state) = builder.part(input)? else { return Ok(None) };
+                // Redis also writes this section for streams that never used it.
+                let is_used =
+                    state.added > 0 || state.producer_count() > 0 || state.limits() != IdempotencyLimits::DEFAULT;
+                self.stream.idempotency = is_used.then_some(state);
                 return Ok(Some(std::mem::take(&mut self.stream)));
-            }
-            State::Producers(left) => {
-                input.string()?;
-                State::Sent { producers: left - 1, left: input.length()? }
-            }
-            State::Sent { producers, left: 0 } => State::Producers(producers),
-            State::Sent { producers, left } => {
-                _ = (input.string()?, id(input)?);
-                State::Sent { producers, left: left - 1 }
             }
             State::Groups(left) => self.group(input, left - 1)?,
             State::Pending { groups, left: 0 } => State::Consumers { groups, left: input.length()? },
@@ -327,16 +350,14 @@ impl Builder {
 
     fn consumer(&mut self, input: &mut Input<'_>, groups: u64, consumers: u64) -> Result<State, Fault> {
         let (name, seen) = (input.string()?, u64::from_le_bytes(input.array()?));
-        if !matches!(self.kind, kind::STREAM | kind::STREAM_2) {
-            // When it last got something.
-            input.array::<8>()?;
-        }
+        let active = if self.kind >= kind::STREAM_3 { active_time(input)? } else { Some(seen) };
         let left = input.length()?;
         let Some((_, group)) = &mut self.group else { return Err(Error::Corrupt("a consumer without group").into()) };
         let (consumer, is_new) = group.consumer_named(&name, seen);
         if !is_new {
             return Err(Error::Corrupt("Duplicate stream consumer detected.").into());
         }
+        group.set_active(consumer, active);
         Ok(State::Claims { groups, consumers, consumer, left })
     }
 }

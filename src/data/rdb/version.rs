@@ -20,7 +20,9 @@ impl Version {
     pub const REDIS_7_0: Version = Version(10);
     /// Redis 7.4's, the first with deadlines of fields.
     pub const REDIS_7_4: Version = Version(12);
-    /// Valkey 9.0's, its own first one with them.
+    /// Redis 8.6's, the first with idempotent IDs in streams.
+    pub const REDIS_8_6: Version = Version(13);
+    /// Valkey 9.0's, its own first one with field TTLs.
     pub const VALKEY_9_0: Version = Version(VALKEY);
 
     /// Returns whether Valkey made it after it had parted from Redis.

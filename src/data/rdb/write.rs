@@ -1,7 +1,7 @@
 //! Values, records and the frame around them, written as Redis 7.0 writes them.
 
 use super::encode::{put_length, put_lzf, put_string, work_of};
-use super::stream::put_stream;
+use super::stream::{has_producers, put_stream, supplement};
 use super::version::Version;
 use super::{kind, opcode};
 use crate::base::ids::Db;
@@ -22,7 +22,7 @@ pub struct Style {
     pub compressed: bool,
     /// What is told about the use of keys.
     pub usage: Usage,
-    /// Hashes with deadlines are written as Valkey does, not as Redis.
+    /// Hashes with field TTLs and streams with idempotent IDs are written so that Valkey can read them.
     pub for_valkey: bool,
 }
 
@@ -110,6 +110,9 @@ pub fn work_of_value(value: Value<'_>, compressed: bool) -> usize {
 
 /// Writes a key up to its value.
 pub fn record_head(out: &mut Vec<u8>, record: &Record<'_>, style: Style) {
+    if let Value::Stream(stream) = record.value {
+        supplement::put(out, stream, style.for_valkey);
+    }
     if let Some(deadline) = record.deadline {
         out.push(opcode::DEADLINE_MS);
         out.extend(deadline.to_le_bytes());
@@ -155,6 +158,7 @@ pub(super) fn kind_of(value: Value<'_>, style: Style) -> u8 {
             Form::Expiring(_) if style.for_valkey => kind::VALKEY_HASH_2 & !kind::OF_VALKEY,
             Form::Expiring(_) => kind::HASH_EXPIRING,
         },
+        Value::Stream(stream) if has_producers(stream, style.for_valkey) => kind::STREAM_4,
         Value::Stream(_) => kind::STREAM_2,
     }
 }
@@ -169,6 +173,7 @@ pub(super) fn version_of(value: Value<'_>, style: Style) -> Version {
                 Version::REDIS_7_4
             }
         }
+        Value::Stream(stream) if has_producers(stream, style.for_valkey) => Version::REDIS_8_6,
         _ => Version::REDIS_7_0,
     }
 }
@@ -186,7 +191,7 @@ pub(super) fn value(out: &mut Vec<u8>, value: Value<'_>, style: Style) {
         }
         Value::Zset(zset) => put_zset(out, zset, compressed),
         Value::Hash(hash) => put_hash(out, hash, style),
-        Value::Stream(stream) => put_stream(out, stream, compressed),
+        Value::Stream(stream) => put_stream(out, stream, compressed, style.for_valkey),
     }
 }
 

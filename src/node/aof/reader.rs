@@ -244,9 +244,9 @@ impl LogFile<'_> {
     fn commands(&mut self, scan: &mut Scan<BufReader<File>>) -> Result<(), Fault> {
         let (registry, target) = (self.request.registry, &self.request.target);
         let (skips, passed) = (self.request.settings.rdb_skip_unsupported_keys, Cell::new(0));
-        let passes = |foreign: Foreign| {
-            passed.set(passed.get() + u64::from(skips && foreign != Foreign::Producers));
-            foreign.is_passed(skips)
+        let passes = |_: Foreign| {
+            passed.set(passed.get() + u64::from(skips));
+            skips
         };
         let knows =
             |words: &[&[u8]]| registry.find_logged(words).is_some() || Foreign::of(words[0]).is_some_and(passes);

@@ -6,7 +6,9 @@ use crate::base::notify::Class;
 use crate::cluster::options::EndpointType;
 use crate::contract::ack_policy::AckPolicy;
 use crate::contract::settings::ProxySettings;
-use crate::contract::settings::{EncodingLimits, EvictionPolicy, Fsync, LargeCommands, OutputLimit, Settings};
+use crate::contract::settings::{
+    EncodingLimits, EvictionPolicy, Fsync, IdempotencyLimits, LargeCommands, OutputLimit, Settings,
+};
 
 impl Config {
     /// The settings for the data cores as of now.
@@ -155,6 +157,10 @@ impl Config {
             hll_sparse_bytes: self.number("hll-sparse-max-bytes"),
             stream_node_bytes: self.number("stream-node-max-bytes"),
             stream_node_entries: self.number("stream-node-max-entries"),
+            stream_idempotency: IdempotencyLimits {
+                seconds: self.number("stream-idmp-duration"),
+                max_size: self.number("stream-idmp-maxsize"),
+            },
         }
     }
 

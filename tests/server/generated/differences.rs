@@ -15,15 +15,11 @@ const NOT_IMPLEMENTED: &[&str] = &[
     "module|load",
     "module|loadex",
     "module|unload",
-    "xcfgset",
-    "xidmprecord",
-    "xadd IDMP",
-    "xadd IDMPAUTO",
     "shutdown SAFE",
     "shutdown FAILOVER",
 ];
 
-/// Fields of XINFO that coreslot does not have, or that depend on the memory layout.
+/// Fields of XINFO that not all servers have, or that depend on the clock or the memory layout.
 pub const XINFO_FIELDS: &[&str] =
     &["radix-tree-", "inactive", "active-time", "idmp-", "pids-", "iids-", "nacked-count"];
 

@@ -125,7 +125,7 @@ pub fn pick(command: &Command, name: &str, kind: &str, keys: &Keys, random: &mut
         ("id", _) if command.name == "xreadgroup" => ">|>|>|>|0|1",
         ("id", _) if command.name == "xread" => "$|$|+|0|2|4",
         ("id", _) if command.name == "xadd" => "5|6-1|4-*|9-*|1",
-        ("id" | "lastid" | "last-id" | "max-deleted-id" | "threshold", _) => "1|1|2|3|4-0|0|9",
+        ("id" | "lastid" | "stream-id" | "last-id" | "max-deleted-id" | "threshold", _) => "1|1|2|3|4-0|0|9",
         ("start", "stream") => "-|0|2|(1",
         ("end", "stream") => "+|+|3|(3",
         ("min" | "max", _) if command.name.contains("lex") => "-|+|[a|(b|[c",

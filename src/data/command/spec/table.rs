@@ -205,7 +205,7 @@ mod tests {
     #[test]
     fn there_are_the_commands_of_redis_7_0_and_those_of_newer_versions() {
         // On deadlines of fields, on strings, on streams, CLUSTERSCAN, COMMANDLOG, HOTKEYS, TRIMSLOTS, WAITAOF.
-        let newer = 12 + 5 + 3 + 5;
+        let newer = 12 + 5 + 5 + 5;
         // Of CLIENT, CLUSTER, COMMANDLOG, HOTKEYS and SCRIPT.
         let subcommands = 6 + 8 + 4 + 5 + 1;
         assert_eq!((TOP_LEVEL, COUNT), (240 + newer, 366 + newer + subcommands));

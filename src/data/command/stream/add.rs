@@ -2,6 +2,7 @@
 
 use super::Done;
 use super::args::{self, NewId};
+use super::idempotency::{self, Token};
 use super::references::Deleted;
 use crate::base::notify::Class;
 use crate::data::command::collection::edit_or_create;
@@ -10,8 +11,11 @@ use crate::data::types::stream::{Id, NodeLimits, Stream};
 use crate::resp::Error;
 use smallvec::SmallVec;
 
-/// `XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id
-/// field value [field value ...]`
+/// Expired idempotent IDs that one XADD frees.
+const EXPIRED_PER_ADD: usize = 8;
+
+/// `XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO pid | IDMP pid iid]
+/// [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value [field value ...]`
 pub fn xadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let limits = limits(exec);
     let options = args::options(args, true, limits.entries)?;
@@ -23,14 +27,13 @@ pub fn xadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         return Err(Error::new("ERR The ID specified in XADD must be greater than 0-0"));
     }
     let (key, now) = (exec.key(args[1]), exec.now);
-    // Only a primary's commands have time 0. It has given an id to each entry that it did not know yet.
-    match (options.has_producer, now, new) {
-        (true, 0, NewId::Auto) => return Ok(()),
-        (true, 1.., _) => {
-            return Err(Error::new("ERR IDMP and IDMPAUTO are not supported: give entries ids of their own"));
-        }
-        _ => {}
+    let token = options.producer.map(|producer| Token::new(producer, options.iid, pairs));
+    if let Some(token) = &token
+        && idempotency::reply_if_duplicate(exec, &key, token, new)?
+    {
+        return Ok(());
     }
+    let wall_clock = exec.wall_clock(&key);
     if options.no_new && super::edit(exec, &key, |_, _| ((), false))?.is_none() {
         exec.reply.null();
         return Ok(());
@@ -41,6 +44,9 @@ pub fn xadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
             Err(error) => return (Err(error), false),
         };
         stream.push(id, pairs, limits);
+        if let Some(state) = &mut stream.idempotency {
+            state.expire(wall_clock, EXPIRED_PER_ADD);
+        }
         let trimmed = options.trim.map(|trim| Deleted::by_trim(stream, trim, options.references));
         (Ok((id, trimmed, stream.len())), true)
     })?;
@@ -54,15 +60,18 @@ pub fn xadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         exec.changed(trimmed.entries());
         exec.notify(Class::STREAM, "xtrim", &key);
     }
+    if options.references.is_some() || token.is_some() {
+        exec.replicate_as(&[&[b"XADD", key.bytes, id.text().as_bytes()], pairs].concat());
+        if let Some(token) = &token {
+            idempotency::record(exec, &key, token, id)?;
+        }
+        trimmed.replicate(exec, &key, length);
+        return Ok(());
+    }
     if !exec.effects.logged {
         return Ok(());
     }
     let id = id.text();
-    if options.references.is_some() || options.has_producer {
-        exec.replicate_as(&[&[b"XADD", key.bytes, id.as_bytes()], pairs].concat());
-        trimmed.replicate(exec, &key, length);
-        return Ok(());
-    }
     let mut digits = itoa::Buffer::new();
     let mut command = SmallVec::<[&[u8]; 16]>::new();
     if options.trim.is_some_and(|trim| trim.about) {

@@ -71,17 +71,32 @@ pub struct Trim {
 
 /// The options of XADD, up to its id, and of XTRIM.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Options {
+pub struct Options<'a> {
     /// How much to keep.
     pub trim: Option<Trim>,
     /// NOMKSTREAM.
     pub no_new: bool,
     /// KEEPREF, DELREF, ACKED, if one is said.
     pub references: Option<References>,
-    /// Whether IDMP or IDMPAUTO names a producer.
-    pub has_producer: bool,
+    /// The producer of IDMP or IDMPAUTO.
+    pub producer: Option<&'a [u8]>,
+    /// The idempotent ID of IDMP.
+    pub iid: Option<&'a [u8]>,
     /// XADD's id and its place.
     pub id: Option<(NewId, usize)>,
+}
+
+impl<'a> Options<'a> {
+    fn set_producer(&mut self, producer: &'a [u8], iid: Option<&'a [u8]>) -> Result<(), Error> {
+        self.iid = iid;
+        Err(Error::new(match (self.producer.replace(producer), producer, iid) {
+            (Some(_), ..) => "ERR syntax error, IDMP/IDMPAUTO specified multiple times",
+            (_, [], None) => "ERR syntax error, IDMPAUTO requires a non-empty producer ID",
+            (_, [], _) => "ERR syntax error, IDMP requires a non-empty producer ID",
+            (_, _, Some([])) => "ERR syntax error, IDMP requires a non-empty idempotent ID",
+            _ => return Ok(()),
+        }))
+    }
 }
 
 /// Reads what becomes of references to deleted entries; `None`: the word says nothing of that.
@@ -95,7 +110,7 @@ pub fn references(word: &[u8]) -> Option<References> {
 }
 
 /// Reads them. `node_entries`: entries of a node, by which the default limit goes.
-pub fn options(args: &[&[u8]], adds: bool, node_entries: usize) -> Result<Options, Error> {
+pub fn options<'a>(args: &[&'a [u8]], adds: bool, node_entries: usize) -> Result<Options<'a>, Error> {
     let mut options = Options::default();
     let mut limit = None;
     let mut place = 2;
@@ -130,9 +145,13 @@ pub fn options(args: &[&[u8]], adds: bool, node_entries: usize) -> Result<Option
                 let number = u64::try_from(number);
                 limit = Some(number.map_err(|_| Error::new("ERR The LIMIT argument must be >= 0."))?);
             }
-            word @ (b"idmp" | b"idmpauto") if adds && more > 2 => {
-                options.has_producer = true;
-                place += if word == b"idmp" { 2 } else { 1 };
+            b"idmp" if adds && more > 1 => {
+                options.set_producer(args[place + 1], Some(args[place + 2]))?;
+                place += 2;
+            }
+            b"idmpauto" if adds && more > 0 => {
+                options.set_producer(args[place + 1], None)?;
+                place += 1;
             }
             b"nomkstream" if adds => options.no_new = true,
             word if references(word).is_some() => {
@@ -156,7 +175,7 @@ pub fn options(args: &[&[u8]], adds: bool, node_entries: usize) -> Result<Option
     finish(options, limit, adds, node_entries)
 }
 
-fn finish(mut options: Options, limit: Option<u64>, adds: bool, node_entries: usize) -> Result<Options, Error> {
+fn finish(mut options: Options<'_>, limit: Option<u64>, adds: bool, node_entries: usize) -> Result<Options<'_>, Error> {
     match &mut options.trim {
         None if limit.is_some_and(|limit| limit > 0) => {
             Err(Error::new("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"))

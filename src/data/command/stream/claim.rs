@@ -15,6 +15,8 @@ struct Claim<'a> {
     consumer: &'a [u8],
     min_idle: u64,
     delivered: u64,
+    /// The consumer's new seen and active time.
+    seen: u64,
     retries: Option<u64>,
     force: bool,
     just_id: bool,
@@ -45,7 +47,8 @@ impl Claim<'_> {
         if old.is_none() && !self.force || self.min_idle > 0 && idle < self.min_idle {
             return Result1::Left;
         }
-        let (consumer, _) = group.consumer_named(self.consumer, now);
+        let (consumer, _) = group.consumer_named(self.consumer, self.seen);
+        group.set_active(consumer, Some(self.seen));
         let before = old.map_or(0, |old| old.count);
         let count = self.retries.unwrap_or(if self.just_id { before } else { Pending::once_more(before) });
         // What XCLAIM makes by FORCE counts as given once, as in Redis.
@@ -74,7 +77,9 @@ pub fn xclaim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let min_idle = number(args[4], "ERR Invalid min-idle-time argument for XCLAIM")?.max(0) as u64;
     let count = args[5..].iter().take_while(|text| args::id(text, 0).is_ok()).count();
     let ids: Vec<Id> = args[5..5 + count].iter().filter_map(|text| args::id(text, 0).ok()).collect();
-    let mut claim = Claim { consumer: args[3], min_idle, delivered: now, retries: None, force: false, just_id: false };
+    let seen = exec.wall_clock(&key);
+    let mut claim =
+        Claim { consumer: args[3], min_idle, delivered: now, seen, retries: None, force: false, just_id: false };
     let (mut time, mut last_id) = (None, None);
     let mut words = args[5 + count..].iter();
     while let Some(word) = words.next() {
@@ -111,7 +116,7 @@ pub fn xclaim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
 
 /// Creates the claiming consumer if its group exists, even if it will get no entry.
 fn ensure_consumer(exec: &mut Exec<'_>, key: &Key<'_>, args: &[&[u8]]) -> Done {
-    let now = exec.now;
+    let now = exec.wall_clock(key);
     let created = edit(exec, key, |stream, _| {
         let created = stream.groups.get_mut(args[2]).is_some_and(|group| group.consumer_named(args[3], now).1);
         (created, created)
@@ -193,7 +198,8 @@ pub fn xautoclaim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         }
     }
     let (key, now, proto) = (exec.key(args[1]), exec.now, exec.reply.proto());
-    let claim = Claim { consumer: args[3], min_idle, delivered: now, retries: None, force: false, just_id };
+    let seen = exec.wall_clock(&key);
+    let claim = Claim { consumer: args[3], min_idle, delivered: now, seen, retries: None, force: false, just_id };
     ensure_consumer(exec, &key, args)?;
     let all = edit(exec, &key, |stream, _| {
         let group = match group_of(stream, args) {

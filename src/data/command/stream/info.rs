@@ -5,7 +5,7 @@ use crate::base::number::parse_i64;
 use crate::data::command::collection;
 use crate::data::command::help::{self as usage, syntax_error};
 use crate::data::exec::Exec;
-use crate::data::types::stream::{Group, Id, Stream};
+use crate::data::types::stream::{Group, Id, Idempotency, Stream};
 use crate::resp::{Error, Reply};
 
 const ALL: (Id, Id) = (Id::ZERO, Id::MAX);
@@ -28,7 +28,7 @@ fn reply_of(exec: &mut Exec<'_>, args: &[&[u8]], write: impl FnOnce(&Stream, u64
 
 /// `XINFO STREAM key [FULL [COUNT count]]`
 pub fn stream(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
-    reply_of(exec, args, |stream, _, reply| {
+    reply_of(exec, args, |stream, now, reply| {
         let full = match &args[3..] {
             [] => None,
             [word] if word.eq_ignore_ascii_case(b"full") => Some(10),
@@ -38,7 +38,8 @@ pub fn stream(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
             }
             _ => return Err(syntax_error(args)),
         };
-        reply.map(if full.is_some() { 9 } else { 10 });
+        let idempotency = stream.idempotency.as_deref().map(|state| idempotency_fields(state, now));
+        reply.map(if full.is_some() { 9 } else { 10 } + idempotency.map_or(0, |fields| fields.len()));
         for (name, value) in [
             ("length", stream.len()),
             ("radix-tree-keys", stream.node_count() as u64),
@@ -55,12 +56,28 @@ pub fn stream(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         reply.int(stream.entries_added as i64);
         reply.bulk(b"recorded-first-entry-id");
         write_id(reply, stream.first_id());
+        for (name, value) in idempotency.into_iter().flatten() {
+            reply.bulk(name.as_bytes());
+            reply.int(value as i64);
+        }
         match full {
             None => ends(stream, reply),
             Some(count) => whole(stream, count, reply),
         }
         Ok(())
     })
+}
+
+fn idempotency_fields(state: &Idempotency, now: u64) -> [(&'static str, u64); 6] {
+    let (producers, iids) = state.tracked(now);
+    [
+        ("idmp-duration", state.limits().seconds),
+        ("idmp-maxsize", state.limits().max_size),
+        ("pids-tracked", producers as u64),
+        ("iids-tracked", iids as u64),
+        ("iids-added", state.added),
+        ("iids-duplicates", state.duplicates),
+    ]
 }
 
 fn ends(stream: &Stream, reply: &mut Reply<'_>) {
@@ -99,11 +116,13 @@ fn whole(stream: &Stream, count: usize, reply: &mut Reply<'_>) {
         reply.bulk(b"consumers");
         reply.array(group.consumers().len());
         for consumer in group.consumers() {
-            reply.map(4);
+            reply.map(5);
             reply.bulk(b"name");
             reply.bulk(&consumer.name);
             reply.bulk(b"seen-time");
             reply.int(consumer.seen as i64);
+            reply.bulk(b"active-time");
+            reply.int(consumer.active.map_or(-1, |time| time as i64));
             reply.bulk(b"pel-count");
             reply.int(consumer.pending.len() as i64);
             reply.bulk(b"pending");
@@ -161,13 +180,15 @@ pub fn consumers(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         })?;
         reply.array(group.consumers().len());
         for consumer in group.consumers() {
-            reply.map(3);
+            reply.map(4);
             reply.bulk(b"name");
             reply.bulk(&consumer.name);
             reply.bulk(b"pending");
             reply.int(consumer.pending.len() as i64);
             reply.bulk(b"idle");
             reply.int(now.saturating_sub(consumer.seen) as i64);
+            reply.bulk(b"inactive");
+            reply.int(consumer.active.map_or(-1, |time| now.saturating_sub(time) as i64));
         }
         Ok(())
     })

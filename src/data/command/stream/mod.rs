@@ -4,6 +4,7 @@ pub mod add;
 pub mod args;
 pub mod claim;
 pub mod group;
+pub mod idempotency;
 pub mod info;
 pub mod pending;
 pub mod range;
@@ -29,6 +30,7 @@ pub const HANDLERS: &[(&str, Handler)] = &[
     ("xackdel", references::xackdel),
     ("xadd", add::xadd),
     ("xautoclaim", claim::xautoclaim),
+    ("xcfgset", idempotency::xcfgset),
     ("xclaim", claim::xclaim),
     ("xdel", trim::xdel),
     ("xdelex", references::xdelex),
@@ -38,6 +40,7 @@ pub const HANDLERS: &[(&str, Handler)] = &[
     ("xgroup|destroy", group::destroy),
     ("xgroup|help", group::help),
     ("xgroup|setid", group::set_id),
+    ("xidmprecord", idempotency::xidmprecord),
     ("xinfo|consumers", info::consumers),
     ("xinfo|groups", info::groups),
     ("xinfo|help", info::help),

@@ -353,6 +353,9 @@ fn give(
             given.claimed.extend(Claimed::of(group, id));
         }
     }
+    if !given.claimed.is_empty() {
+        group.set_active(consumer, Some(now));
+    }
     if options.no_ack && moves {
         given.moved = Some((group.last_id, group.entries_read));
     }

@@ -149,7 +149,6 @@ impl Plane {
                 Run::Script => self.apply_script(db, args, command),
             },
             None => match Foreign::of(args[0]) {
-                Some(Foreign::Producers) => Ok(()),
                 Some(_) if self.settings.rdb_skip_unsupported_keys => {
                     self.send(self.bus(), Message::Tell(Notice::SkippedWrite(shown(args[0]).into())));
                     Ok(())

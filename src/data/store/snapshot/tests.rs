@@ -3,7 +3,7 @@
 use super::super::model_tests::store;
 use super::super::{Collection, Deadline, StoreOptions};
 use super::*;
-use crate::contract::settings::EncodingLimits;
+use crate::contract::settings::{EncodingLimits, IdempotencyLimits};
 use crate::data::key::KeyHasher;
 use crate::data::rdb::dump;
 use crate::data::rdb::read::{Item, Reader};
@@ -118,6 +118,7 @@ const LIMITS: EncodingLimits = EncodingLimits {
     hll_sparse_bytes: 3000,
     stream_node_bytes: 100,
     stream_node_entries: 3,
+    stream_idempotency: IdempotencyLimits::DEFAULT,
 };
 
 /// Changes a collection, made of `fresh` if there is none.

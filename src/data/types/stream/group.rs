@@ -33,6 +33,8 @@ pub struct Consumer {
     pub name: Vec<u8>,
     /// When it last asked for something, Unix ms.
     pub seen: u64,
+    /// When it last received a new or claimed pending entry, Unix ms.
+    pub active: Option<u64>,
     /// The entries it has.
     pub pending: BTreeSet<Id>,
 }
@@ -125,9 +127,17 @@ impl Group {
         }
         let number = ConsumerNumber(self.next);
         self.next += 1;
-        self.consumers.insert(number, Consumer { name: name.to_vec(), seen: now, pending: BTreeSet::new() });
+        self.consumers
+            .insert(number, Consumer { name: name.to_vec(), seen: now, active: None, pending: BTreeSet::new() });
         self.by_name.insert(name.to_vec(), number);
         (number, true)
+    }
+
+    /// Sets a consumer's active time.
+    pub fn set_active(&mut self, number: ConsumerNumber, time: Option<u64>) {
+        if let Some(consumer) = self.consumers.get_mut(&number) {
+            consumer.active = time;
+        }
     }
 
     /// The consumer that has what others have given back. It has no name, and is one like any other to Redis 7.0.

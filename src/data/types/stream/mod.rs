@@ -8,6 +8,7 @@
 mod group;
 mod groups;
 mod id;
+mod idempotency;
 mod node;
 mod references;
 
@@ -17,6 +18,7 @@ mod tests;
 pub use group::{Consumer, ConsumerNumber, Group, Pending};
 pub use groups::Groups;
 pub use id::Id;
+pub use idempotency::{Idempotency, Producer};
 pub use node::{Node, View};
 pub use references::References;
 
@@ -57,6 +59,8 @@ pub struct Stream {
     pub entries_added: u64,
     /// The groups by name.
     pub groups: Groups,
+    /// Present once XCFGSET or an idempotent ID has been used.
+    pub idempotency: Option<Box<Idempotency>>,
     /// Bytes of the nodes.
     node_bytes: usize,
 }
@@ -82,7 +86,8 @@ impl Stream {
 
     /// Bytes it has on the heap, about.
     pub fn heap_bytes(&self) -> usize {
-        self.node_bytes + self.groups.heap_bytes() + if self.nodes.is_empty() { 0 } else { ROOT_BYTES }
+        let idempotency = self.idempotency.as_deref().map_or(0, Idempotency::heap_bytes);
+        idempotency + self.node_bytes + self.groups.heap_bytes() + if self.nodes.is_empty() { 0 } else { ROOT_BYTES }
     }
 
     /// The word OBJECT ENCODING answers with.
@@ -102,7 +107,13 @@ impl Stream {
         {
             self.groups.remove(&name);
         }
-        !self.nodes.is_empty() || !self.groups.is_empty()
+        self.idempotency.take_if(|state| !state.expire(u64::MAX, budget));
+        !self.nodes.is_empty() || !self.groups.is_empty() || self.idempotency.is_some()
+    }
+
+    /// Returns a stream that only owns `idempotency`, for freeing that incrementally.
+    pub fn holding(idempotency: Box<Idempotency>) -> Stream {
+        Stream { idempotency: Some(idempotency), ..Stream::default() }
     }
 
     /// The id of its first entry; zero if it has none.

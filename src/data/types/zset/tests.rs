@@ -1,6 +1,7 @@
 //! What it promises, by examples and against a model.
 
 use super::*;
+use crate::contract::settings::IdempotencyLimits;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
@@ -15,6 +16,7 @@ const LIMITS: EncodingLimits = EncodingLimits {
     hll_sparse_bytes: 0,
     stream_node_bytes: 0,
     stream_node_entries: 0,
+    stream_idempotency: IdempotencyLimits::DEFAULT,
 };
 
 fn set_of(pairs: &[(&str, f64)]) -> Zset {

@@ -2,6 +2,7 @@
 
 use super::newer::newer;
 use super::{INT, INT_MIN, LONG};
+use crate::contract::settings::IdempotencyLimits;
 use crate::node::config::directive::{Directive, memory, number};
 
 pub(super) const ROWS: &[Directive] = &[
@@ -26,9 +27,25 @@ pub(super) const ROWS: &[Directive] = &[
     memory("hll-sparse-max-bytes", 0, LONG, "3000", "Maximum size of a sparse HyperLogLog."),
     memory("stream-node-max-bytes", 0, LONG, "4kb", "Maximum size of a stream node; 0 is no limit."),
     number("stream-node-max-entries", 0, LONG, "100", "Maximum entries in a stream node; 0 is no limit."),
-    newer("set-max-listpack-entries", "128", "Members up to which a set has Redis 7.2's small encoding."),
-    newer("set-max-listpack-value", "64", "The longest member of a set in that encoding."),
-    newer("locale-collate", "", "The locale by which strings are compared."),
-    newer("stream-idmp-duration", "100", "Seconds for which a stream knows what a producer has sent."),
-    newer("stream-idmp-maxsize", "100", "How many such entries it knows."),
+    number(
+        "stream-idmp-duration",
+        1,
+        IdempotencyLimits::MAX.seconds as i128,
+        "100",
+        "Default seconds for which XADD IDMP detects a duplicate.",
+    ),
+    number(
+        "stream-idmp-maxsize",
+        1,
+        IdempotencyLimits::MAX.max_size as i128,
+        "100",
+        "Default number of idempotent IDs that a stream keeps per producer.",
+    ),
+    newer(
+        "set-max-listpack-entries",
+        "128",
+        "Maximum members in a listpack-encoded set. Sets do not use that encoding.",
+    ),
+    newer("set-max-listpack-value", "64", "Maximum member size in a listpack-encoded set."),
+    newer("locale-collate", "", "The locale for comparing strings. SORT ALPHA and Lua always compare bytes."),
 ];

@@ -24,6 +24,10 @@ pub(in super::super) const DOCS: &[Doc] = &[
             key("key", 0),
             word("nomkstream", "NOMKSTREAM").optional().since("6.2.0"),
             REFERENCES.since("8.2.0"),
+            one_of("idmp").optional().since("8.6.0").of(&[
+                string("pid").token("IDMPAUTO"),
+                block("idmp").token("IDMP").of(&[string("pid"), string("iid")]),
+            ]),
             block("trim").optional().of(&[
                 one_of("strategy").of(&[word("maxlen", "MAXLEN"), word("minid", "MINID").since("6.2.0")]),
                 one_of("operator").optional().of(&[word("equal", "="), word("approximately", "~")]),
@@ -49,6 +53,11 @@ pub(in super::super) const DOCS: &[Doc] = &[
             integer("count").token("COUNT").optional(),
             word("justid", "JUSTID").optional(),
         ]),
+    doc("xcfgset", "8.6.0", "Sets the duplicate detection limits of a stream.").complexity("O(1)").args(&[
+        key("key", 0),
+        integer("idmp-duration").token("IDMP-DURATION").optional(),
+        integer("idmp-maxsize").token("IDMP-MAXSIZE").optional(),
+    ]),
     doc("xclaim", "5.0.0", "Hands pending messages to another consumer.")
         .complexity("O(log N) with N being the number of messages in the PEL of the consumer group.")
         .args(&[
@@ -107,6 +116,9 @@ pub(in super::super) const DOCS: &[Doc] = &[
                     integer("entries_read").token("ENTRIESREAD").optional(),
                 ]),
         ]),
+    doc("xidmprecord", "8.6.2", "Records the idempotent ID of a stream entry, for replication.")
+        .complexity("O(log N)")
+        .args(&[key("key", 0), string("pid"), string("iid"), string("stream-id")]),
     doc("xinfo", "5.0.0", "Container of commands that tell about streams.")
         .complexity("Depends on subcommand.")
         .subcommands(&[

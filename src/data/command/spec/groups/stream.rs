@@ -14,6 +14,7 @@ pub(crate) const ROWS: &[Row] = &[
         .keys(&[at(1, RW | UPDATE).note("UPDATE instead of INSERT because of the optional trimming feature")])
         .tips(&["nondeterministic_output"]),
     row("xautoclaim", -6, WRITE | FAST).acl(acl::STREAM).keys(&[at(1, RW | DELETE)]).tips(&["nondeterministic_output"]),
+    row("xcfgset", -2, WRITE | FAST).acl(acl::STREAM).keys(&[at(1, RW | UPDATE)]),
     row("xclaim", -6, WRITE | FAST).acl(acl::STREAM).keys(&[at(1, RW | UPDATE)]).tips(&["nondeterministic_output"]),
     row("xdel", -3, WRITE | FAST).acl(acl::STREAM).keys(&[at(1, RW | DELETE)]),
     row("xdelex", -5, WRITE | FAST).acl(acl::STREAM).keys(&[at(1, RW | DELETE)]),
@@ -25,6 +26,7 @@ pub(crate) const ROWS: &[Row] = &[
         row("xgroup|help", 2, LOADING | STALE).acl(acl::STREAM),
         row("xgroup|setid", -5, WRITE).acl(acl::STREAM).keys(&[at(2, RW | UPDATE)]),
     ]),
+    row("xidmprecord", 5, WRITE | DENYOOM | FAST).acl(acl::STREAM).keys(&[at(1, RW | UPDATE)]),
     container("xinfo").subcommands(&[
         row("xinfo|consumers", 4, READONLY)
             .acl(acl::STREAM)

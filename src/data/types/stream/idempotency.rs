@@ -1,0 +1,177 @@
+//! Duplicate detection for `XADD IDMP`: the idempotent IDs (IIDs) that each producer has sent recently.
+//!
+//! An IID's age is that of its entry's ID. Lookups ignore expired IIDs, and XADD frees a few at a time. The maps are
+//! copy-on-write, so a snapshot's copy takes constant time.
+
+use super::Id;
+use crate::base::shared_map::SharedMap;
+use crate::contract::settings::IdempotencyLimits;
+use std::ops::Bound;
+use std::sync::Arc;
+use xxhash_rust::xxh3::Xxh3Default;
+
+/// Approximate bytes of an IID and of a producer, without their names.
+const IID_BYTES: usize = 112;
+const PRODUCER_BYTES: usize = 384;
+
+type Name = Arc<[u8]>;
+
+/// The IIDs of one producer. Never empty while it is in a stream.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Producer {
+    by_iid: SharedMap<Name, Id>,
+    by_age: SharedMap<(Id, Name), ()>,
+}
+
+impl Producer {
+    /// Returns the number of IIDs.
+    pub fn count(&self) -> usize {
+        self.by_iid.len()
+    }
+
+    /// Returns the IIDs and their entries, the oldest first.
+    pub fn iids(&self) -> impl Iterator<Item = (&[u8], Id)> {
+        self.by_age.range(..).map(|((id, iid), ())| (&**iid, *id))
+    }
+
+    fn oldest(&self) -> Option<(Id, Name)> {
+        self.by_age.first().map(|(oldest, ())| oldest.clone())
+    }
+}
+
+/// A stream's duplicate detection state.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Idempotency {
+    limits: IdempotencyLimits,
+    producers: SharedMap<Name, Producer>,
+    /// The producers, ordered by their oldest entry.
+    by_age: SharedMap<(Id, Name), ()>,
+    iids: usize,
+    name_bytes: usize,
+    /// IIDs ever recorded.
+    pub added: u64,
+    /// Duplicates ever detected.
+    pub duplicates: u64,
+}
+
+impl Idempotency {
+    /// Returns an empty state.
+    pub fn new(limits: IdempotencyLimits) -> Box<Idempotency> {
+        Box::new(Idempotency { limits, ..Idempotency::default() })
+    }
+
+    /// Returns the IID that IDMPAUTO derives from fields and values, in any order. It equals Redis 8.8's, so that a retry is
+    /// still detected after a switch between the servers.
+    pub fn iid_of(pairs: &[&[u8]]) -> [u8; 16] {
+        let (mut low, mut high, mut xor) = (0_u64, 0_u64, 0_u128);
+        for pair in pairs.chunks_exact(2) {
+            let mut hasher = Xxh3Default::new();
+            hasher.update(pair[0]);
+            hasher.update(&(pair[0].len() as u64).to_le_bytes());
+            hasher.update(pair[1]);
+            let hash = hasher.digest128();
+            (low, high, xor) = (low.wrapping_add(hash as u64), high.wrapping_add((hash >> 64) as u64), xor ^ hash);
+        }
+        low ^= ((xor >> 64) as u64).rotate_left(1);
+        high ^= (xor as u64).rotate_left(1);
+        (u128::from(high) << 64 | u128::from(low)).to_le_bytes()
+    }
+
+    /// Returns its limits.
+    pub fn limits(&self) -> IdempotencyLimits {
+        self.limits
+    }
+
+    /// Approximate bytes on the heap.
+    pub fn heap_bytes(&self) -> usize {
+        size_of::<Self>() + self.producers.len() * PRODUCER_BYTES + self.iids * IID_BYTES + self.name_bytes
+    }
+
+    /// Returns the number of producers, including expired ones.
+    pub fn producer_count(&self) -> usize {
+        self.producers.len()
+    }
+
+    /// Returns the producer after the one with this name, or the first.
+    pub fn producer_after(&self, name: Option<&[u8]>) -> Option<(&[u8], &Producer)> {
+        let after = name.map_or(Bound::Unbounded, |name| Bound::Excluded(Name::from(name)));
+        self.producers.range((after, Bound::Unbounded)).next().map(|(name, producer)| (&**name, producer))
+    }
+
+    /// Returns the numbers of unexpired producers and IIDs.
+    pub fn tracked(&self, now: u64) -> (usize, usize) {
+        let (mut producers, mut iids) = (self.producers.len(), self.iids);
+        let overdue = self.by_age.range(..).take_while(|((id, _), ())| self.is_expired(*id, now));
+        for producer in overdue.filter_map(|((_, name), ())| self.producers.get(name)) {
+            let expired = producer.iids().take_while(|(_, id)| self.is_expired(*id, now)).count();
+            producers -= usize::from(expired == producer.count());
+            iids -= expired;
+        }
+        (producers, iids)
+    }
+
+    /// Returns the entry that was added with this IID, unless the IID has expired.
+    pub fn find(&self, producer: &[u8], iid: &[u8], now: u64) -> Option<Id> {
+        self.producers.get(producer)?.by_iid.get(iid).copied().filter(|id| !self.is_expired(*id, now))
+    }
+
+    /// Records or replaces an IID. A producer that exceeds the size limit loses its oldest one.
+    pub fn record(&mut self, producer: &[u8], iid: &[u8], id: Id) {
+        self.added = self.added.saturating_add(1);
+        self.edit(producer.into(), |state, producer| {
+            let iid = Name::from(iid);
+            state.remove(producer, iid.clone());
+            state.iids += 1;
+            state.name_bytes += iid.len();
+            producer.by_iid.insert(iid.clone(), id);
+            producer.by_age.insert((id, iid), ());
+            if producer.count() as u64 > state.limits.max_size {
+                state.remove_oldest(producer);
+            }
+        });
+    }
+
+    /// Frees up to `budget` expired IIDs. Returns whether there may be more.
+    pub fn expire(&mut self, now: u64, budget: usize) -> bool {
+        for _ in 0..budget {
+            match self.by_age.first() {
+                Some(((id, name), ())) if self.is_expired(*id, now) => self.edit(name.clone(), Self::remove_oldest),
+                _ => return false,
+            }
+        }
+        true
+    }
+
+    fn is_expired(&self, id: Id, now: u64) -> bool {
+        id.ms.saturating_add(self.limits.seconds * 1000) <= now
+    }
+
+    /// Changes a producer, creating or removing it as needed.
+    fn edit(&mut self, name: Name, change: impl FnOnce(&mut Self, &mut Producer)) {
+        let mut producer = self.producers.remove(&name).unwrap_or_default();
+        if let Some((id, _)) = producer.oldest() {
+            self.by_age.remove(&(id, name.clone()));
+            self.name_bytes -= name.len();
+        }
+        change(self, &mut producer);
+        if let Some((id, _)) = producer.oldest() {
+            self.name_bytes += name.len();
+            self.by_age.insert((id, name.clone()), ());
+            self.producers.insert(name, producer);
+        }
+    }
+
+    fn remove_oldest(&mut self, producer: &mut Producer) {
+        if let Some((_, iid)) = producer.oldest() {
+            self.remove(producer, iid);
+        }
+    }
+
+    fn remove(&mut self, producer: &mut Producer, iid: Name) {
+        if let Some(id) = producer.by_iid.remove(&iid) {
+            self.iids -= 1;
+            self.name_bytes -= iid.len();
+            producer.by_age.remove(&(id, iid));
+        }
+    }
+}
