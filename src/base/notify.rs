@@ -33,6 +33,26 @@ impl Class {
     pub const MODULE: Class = Class(1 << 13);
     /// n: new keys.
     pub const NEW: Class = Class(1 << 14);
+    /// o: keys whose whole value is replaced.
+    pub const OVERWRITTEN: Class = Class(1 << 15);
+    /// c: keys whose type changes.
+    pub const TYPE_CHANGED: Class = Class(1 << 16);
+    /// a: arrays. Like module events, these never occur.
+    pub const ARRAY: Class = Class(1 << 17);
+    /// S: publish hash fields to `__subkeyspace@db__:key`.
+    pub const SUBKEYSPACE: Class = Class(1 << 18);
+    /// T: publish hash fields to `__subkeyevent@db__:event`.
+    pub const SUBKEYEVENT: Class = Class(1 << 19);
+    /// I: publish to `__subkeyspaceitem@db__:key\nfield`.
+    pub const SUBKEYSPACE_ITEM: Class = Class(1 << 20);
+    /// V: publish hash fields to `__subkeyspaceevent@db__:event|key`.
+    pub const SUBKEYSPACE_EVENT: Class = Class(1 << 21);
+
+    /// The channels that name hash fields.
+    pub const SUBKEY_CHANNELS: Class =
+        Class(Self::SUBKEYSPACE.0 | Self::SUBKEYEVENT.0 | Self::SUBKEYSPACE_ITEM.0 | Self::SUBKEYSPACE_EVENT.0);
+    /// The events that depend on what a key held before a write.
+    pub const REPLACEMENT: Class = Class(Self::NEW.0 | Self::OVERWRITTEN.0 | Self::TYPE_CHANGED.0);
 
     /// Returns whether any of `other`'s kinds is among these.
     pub fn contains(self, other: Class) -> bool {

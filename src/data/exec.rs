@@ -4,6 +4,7 @@ use super::key::{Key, KeyHasher};
 use super::rewritten::Rewritten;
 use super::store::{Handle, Store, Stores};
 use super::types::EncodingConfig;
+use super::types::value::Kind;
 use crate::base::ids::Db;
 use crate::base::limits;
 use crate::base::notify::Class;
@@ -113,7 +114,62 @@ impl<'t> Exec<'t> {
     /// Says what happened to a key, for keyspace notifications.
     pub fn notify(&mut self, class: Class, event: &'static str, key: &Key<'_>) {
         if self.settings.notify.contains(class) {
-            self.effects.events.push(Event { class, event, key: key.bytes.into(), db: self.db });
+            self.effects.events.push(Event::new(event, self.db, key.bytes.into()));
+        }
+    }
+
+    /// Reports an event of these hash fields.
+    #[inline]
+    pub fn notify_fields<'a, 'f: 'a>(
+        &mut self,
+        event: &'static str,
+        key: &Key<'_>,
+        fields: impl IntoIterator<Item = &'a &'f [u8]>,
+    ) {
+        if self.settings.notify.contains(Class::HASH) {
+            let mut event = Event::new(event, self.db, key.bytes.into());
+            if self.settings.notify.contains(Class::SUBKEY_CHANNELS) {
+                event.fields.extend(fields.into_iter().map(|field| Box::from(*field)));
+            }
+            self.effects.events.push(event);
+        }
+    }
+
+    /// Returns the type of `key`, without marking it used.
+    pub fn kind_of(&mut self, db: Db, key: &Key<'_>) -> Option<Kind> {
+        let store = self.stores.of(key.slot);
+        store.peek(db, key, self.now).map(|handle| store.kind(handle))
+    }
+
+    /// Reports that `key` is about to be created or overwritten with a value of this type.
+    #[inline(always)]
+    pub fn notify_replacing(&mut self, key: &Key<'_>, kind: Kind) {
+        #[cold]
+        fn report(exec: &mut Exec<'_>, key: &Key<'_>, kind: Kind) {
+            match exec.kind_of(exec.db, key) {
+                None => exec.notify(Class::NEW, "new", key),
+                Some(old) => exec.notify_overwrite(exec.db, key, old != kind),
+            }
+        }
+        if self.settings.notify.contains(Class::REPLACEMENT) {
+            report(self, key, kind);
+        }
+    }
+
+    /// Reports that `key` has been overwritten, if it had an `old` type.
+    pub fn notify_replaced(&mut self, db: Db, key: &Key<'_>, old: Option<Kind>) {
+        if old.is_some() && self.settings.notify.contains(Class::REPLACEMENT) {
+            let changes_type = self.kind_of(db, key) != old;
+            self.notify_overwrite(db, key, changes_type);
+        }
+    }
+
+    fn notify_overwrite(&mut self, db: Db, key: &Key<'_>, changes_type: bool) {
+        if self.settings.notify.contains(Class::OVERWRITTEN) {
+            self.effects.events.push(Event::new("overwritten", db, key.bytes.into()));
+        }
+        if changes_type && self.settings.notify.contains(Class::TYPE_CHANGED) {
+            self.effects.events.push(Event::new("type_changed", db, key.bytes.into()));
         }
     }
 
@@ -216,12 +272,47 @@ impl TimeoutReply {
 
 /// One keyspace event.
 pub struct Event {
-    /// Which kind, as notify-keyspace-events selects them.
-    pub class: Class,
     /// Its name (`set`, `expired` ...).
     pub event: &'static str,
     /// The key it happened to.
     pub key: Box<[u8]>,
     /// The database the key is in.
     pub db: Db,
+    /// The affected hash fields.
+    pub fields: Vec<Box<[u8]>>,
+}
+
+impl Event {
+    /// Returns an event without fields.
+    pub fn new(event: &'static str, db: Db, key: Box<[u8]>) -> Event {
+        Event { event, key, db, fields: Vec::new() }
+    }
+
+    /// Calls `publish` with the name and message of each enabled channel.
+    pub fn publish(&self, enabled: Class, mut publish: impl FnMut(&[u8], &[u8])) {
+        let (event, key) = (self.event.as_bytes(), &*self.key);
+        let mut send = |class, prefix: &str, suffix: &[&[u8]], message: &[u8]| {
+            if enabled.contains(class) {
+                let mut channel = format!("__{prefix}@{}__:", self.db).into_bytes();
+                suffix.iter().for_each(|part| channel.extend_from_slice(part));
+                publish(&channel, message);
+            }
+        };
+        send(Class::KEYSPACE, "keyspace", &[key], event);
+        send(Class::KEYEVENT, "keyevent", &[event], key);
+        if self.fields.is_empty() || !enabled.contains(Class::SUBKEY_CHANNELS) {
+            return;
+        }
+        let with_length = |name: &[u8]| [format!("{}:", name.len()).as_bytes(), name].concat();
+        let fields = self.fields.iter().map(|field| with_length(field)).collect::<Vec<_>>().join(&b',');
+        send(Class::SUBKEYSPACE, "subkeyspace", &[key], &[event, b"|", &fields].concat());
+        send(Class::SUBKEYEVENT, "subkeyevent", &[event], &[&with_length(key)[..], b"|", &fields].concat());
+        // A newline in the key would make the channel ambiguous.
+        if !key.contains(&b'\n') {
+            for field in &self.fields {
+                send(Class::SUBKEYSPACE_ITEM, "subkeyspaceitem", &[key, b"\n", field], event);
+            }
+        }
+        send(Class::SUBKEYSPACE_EVENT, "subkeyspaceevent", &[event, b"|", key], &fields);
+    }
 }

@@ -278,9 +278,9 @@ impl KeyspaceCounts {
         if self.keys > 0 {
             let average = self.ttl_sum.checked_div(self.expires).unwrap_or(0);
             text.push_str(&format!("db{db}:keys={},expires={},avg_ttl={average}", self.keys, self.expires));
-            // Who uses none gets the line of Redis 7.0.
+            // Valkey's and Redis's names for the same count. Without field TTLs, the line is that of Redis 7.0.
             if self.expiring_hashes > 0 {
-                text.push_str(&format!(",subexpiry={}", self.expiring_hashes));
+                text.push_str(&format!(",keys_with_volatile_items={0},subexpiry={0}", self.expiring_hashes));
             }
             text.push_str("\r\n");
         }

@@ -40,7 +40,9 @@ pub struct Bench {
 impl Bench {
     /// An empty core that knows the commands of `handlers`.
     pub fn new(handlers: &[Handlers]) -> Bench {
-        let settings = Settings { notify: Class(u32::MAX), ..Settings::default() };
+        // The recorded servers have every class except these.
+        let notify = Class(!(Class::OVERWRITTEN.0 | Class::TYPE_CHANGED.0));
+        let settings = Settings { notify, ..Settings::default() };
         let hasher = KeyHasher::new(0);
         Bench {
             stores: Stores::single(Store::new(StoreOptions { databases: 16, hasher, ..StoreOptions::default() })),

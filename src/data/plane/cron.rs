@@ -215,10 +215,10 @@ impl Plane {
             };
             let emptied = removed.emptied.then(|| removed.key.clone());
             if notify.contains(class) {
-                events.push(Event { class, event, key: removed.key, db: removed.db });
+                events.push(Event { event, key: removed.key, db: removed.db, fields: removed.fields });
             }
             if let Some(key) = emptied.filter(|_| notify.contains(Class::GENERIC)) {
-                events.push(Event { class: Class::GENERIC, event: "del", key, db: removed.db });
+                events.push(Event::new("del", removed.db, key));
             }
         }
         self.announce(events);

@@ -1,7 +1,7 @@
 //! Active expiry of hash fields.
 //!
-//! A database keeps the names of the hashes with field TTLs, ordered by the time of their next check. Deleting a key leaves its
-//! name there. A sweep drops such names, and continues while they are more than a tenth of what it sees.
+//! A database keeps the names of the hashes with field TTLs, ordered by the time of their next check. Dropping a slot leaves its
+//! names there. A sweep drops such names, and continues while they are more than a tenth of what it sees.
 
 use super::{Handle, Removed, Store};
 use crate::base::heap::rounded;
@@ -93,7 +93,7 @@ impl Store {
         index.take_if(|names| names.names.is_empty());
     }
 
-    /// Returns how many hashes have fields with deadlines. One that was deleted counts until the walk has come to it.
+    /// Returns how many hashes have fields with deadlines. One in a dropped slot counts until the walk has come to it.
     pub fn expiring_len(&self, db: Db) -> usize {
         self.databases[db.index()].expiring.as_ref().map_or(0, |names| names.names.len())
     }

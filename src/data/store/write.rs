@@ -267,6 +267,9 @@ impl Store {
         let (handle, header) = match found {
             Some(((place, old_handle), _)) => {
                 let old = Header::read(self.arena.memory(), old_handle);
+                if old.kind() == Kind::Hash {
+                    self.forget_expiring(db, key.bytes);
+                }
                 self.discard_object(old_handle);
                 let clock = self.clock.used(old.clock(), now, &mut self.random);
                 let flags = flags | if old.has(LONG_KEY) { LONG_KEY } else { 0 };
@@ -361,6 +364,10 @@ impl Store {
             // Those who wait for a stream are told when it is gone, whoever deletes it.
             let key: Box<[u8]> = key_at(self.arena.memory(), &self.long_keys, handle).into();
             self.mark_ready(db, &self.hasher.key(&key));
+        }
+        if self.databases[db.index()].expiring.is_some() && self.kind(Handle(handle)) == Kind::Hash {
+            let key: Box<[u8]> = self.key_of(Handle(handle)).into();
+            self.forget_expiring(db, &key);
         }
         if self.snapshot.is_some() {
             self.before_unlink(db, slot, handle);

@@ -2,9 +2,10 @@
 
 use crate::base::bytes::to_lower;
 use crate::base::notify::Class;
-use crate::data::command::string::{announce_new, missed, read};
+use crate::data::command::string::{missed, read};
 use crate::data::exec::Exec;
 use crate::data::store::Deadline;
+use crate::data::types::value::Kind;
 use crate::resp::Error;
 
 #[derive(Clone, Copy, PartialEq)]
@@ -124,7 +125,7 @@ pub fn bitop(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let key = exec.key(args[2]);
     let (db, now, length) = (exec.db, exec.now, result.len());
     if length > 0 {
-        announce_new(exec, &key);
+        exec.notify_replacing(&key, Kind::String);
         if operation.is_new() {
             exec.replicate_as(&[b"SET", key.bytes, &result]);
         }

@@ -18,11 +18,13 @@ pub fn copy(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     }
 
     let (from, to) = (exec.key(args[1]), exec.key(args[2]));
+    let old = if replace { exec.kind_of(target, &to) } else { None };
     let copied = copy_value(exec, &from, &to, target, replace);
     exec.reply.int(i64::from(copied));
     if copied {
         notify_in(exec, target, Class::NEW, "new", &to);
         notify_in(exec, target, Class::GENERIC, "copy_to", &to);
+        exec.notify_replaced(target, &to, old);
         exec.changed(1);
     }
     Ok(())

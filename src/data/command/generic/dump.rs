@@ -30,7 +30,8 @@ pub fn dump(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 pub fn restore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let options = Options::parse(&args[4..])?;
     let (key, payload) = (exec.key(args[1]), args[3]);
-    let is_there = peek(exec, &key).is_some();
+    let old = peek(exec, &key).map(|handle| exec.store(key.slot).kind(handle));
+    let is_there = old.is_some();
     if is_there && !options.replace {
         return Err(Error::new("BUSYKEY Target key name already exists."));
     }
@@ -63,7 +64,7 @@ pub fn restore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     exec.reply.ok();
     if deadline.is_some_and(|at| at <= now) {
         if is_there {
-            exec.replicate_as(&[b"DEL", key.bytes]);
+            exec.replicate_as(&[if exec.settings.lazyfree_server_del { b"UNLINK" } else { b"DEL" }, key.bytes]);
             exec.notify(Class::GENERIC, "del", &key);
             exec.changed(1);
         }
@@ -89,6 +90,7 @@ pub fn restore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     exec.signal_ready(&key);
     exec.notify(Class::NEW, "new", &key);
     exec.notify(Class::GENERIC, "restore", &key);
+    exec.notify_replaced(db, &key, old);
     exec.changed(1);
     Ok(())
 }

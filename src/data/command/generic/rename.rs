@@ -28,6 +28,7 @@ fn rename_unless(exec: &mut Exec<'_>, args: &[&[u8]], keep_target: bool) -> Resu
         return Ok(false);
     }
 
+    let old = exec.kind_of(db, &to);
     exec.store(to.slot).remove(db, &to, now);
     let value = exec.store(from.slot).take(db, &from, now).ok_or(Error::NoSuchKey)?;
     exec.store(to.slot).put(db, &to, value, now);
@@ -35,6 +36,7 @@ fn rename_unless(exec: &mut Exec<'_>, args: &[&[u8]], keep_target: bool) -> Resu
     exec.notify(Class::NEW, "new", &to);
     exec.notify(Class::GENERIC, "rename_from", &from);
     exec.notify(Class::GENERIC, "rename_to", &to);
+    exec.notify_replaced(db, &to, old);
     exec.changed(1);
     Ok(true)
 }

@@ -1,6 +1,5 @@
 //! Deadlines of fields: HEXPIRE, HTTL and their kin, and HPERSIST. Refusals are those of Redis 8.
 
-use crate::base::notify::Class;
 use crate::base::number::parse_i64;
 use crate::data::command::collection::{missed, read, remove_emptied};
 use crate::data::exec::Exec;
@@ -100,6 +99,15 @@ pub fn replicate(exec: &mut Exec<'_>, words: &[&[u8]], fields: &[&[u8]]) {
 pub fn expire_lazily(exec: &mut Exec<'_>, key: &Key<'_>, fields: &[&[u8]]) {
     let (db, now) = (exec.db, exec.now);
     exec.store(key.slot).expire_lazily(db, key, fields, now);
+}
+
+/// Counts and announces expired fields that a command has overwritten or deleted.
+#[inline]
+pub fn report_expired(exec: &mut Exec<'_>, key: &Key<'_>, fields: &[&[u8]]) {
+    if !fields.is_empty() {
+        exec.store(key.slot).stats.expired_fields += fields.len() as u64;
+        exec.notify_fields("hexpired", key, fields);
+    }
 }
 
 /// Which fields get the deadline.
@@ -216,11 +224,11 @@ pub fn tell(exec: &mut Exec<'_>, key: &Key<'_>, set: &[&[u8]], deadline: u64, de
     let db = exec.db;
     if !set.is_empty() {
         exec.store(key.slot).note_expiring(db, key.bytes);
-        exec.notify(Class::HASH, "hexpire", key);
+        exec.notify_fields("hexpire", key, set);
         replicate(exec, &[b"HPEXPIREAT", key.bytes, deadline.to_string().as_bytes()], set);
     }
     if !deleted.is_empty() {
-        exec.notify(Class::HASH, "hdel", key);
+        exec.notify_fields("hdel", key, deleted);
         exec.replicate_as(&[&[&b"HDEL"[..], key.bytes], deleted].concat());
     }
     exec.changed((set.len() + deleted.len()) as u64);
@@ -292,7 +300,7 @@ pub fn hpersist(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 /// Tells that fields lost their deadlines.
 pub fn tell_persisted(exec: &mut Exec<'_>, key: &Key<'_>, fields: &[&[u8]]) {
     if !fields.is_empty() {
-        exec.notify(Class::HASH, "hpersist", key);
+        exec.notify_fields("hpersist", key, fields);
         replicate(exec, &[b"HPERSIST", key.bytes], fields);
         exec.changed(fields.len() as u64);
     }

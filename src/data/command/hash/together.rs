@@ -1,7 +1,7 @@
 //! Values and deadlines of fields in one command: HGETEX, HSETEX and HGETDEL. Refusals are those of Redis 8.
 
 use super::expiry::{self, NO_COUNT, Unit, fields};
-use crate::base::notify::Class;
+use super::write::delete_fields;
 use crate::base::number::parse_i64;
 use crate::data::command::collection::{edit_or_create, remove_emptied};
 use crate::data::exec::Exec;
@@ -75,28 +75,11 @@ fn reply_values(exec: &mut Exec<'_>, values: &[Option<Vec<u8>>]) {
 /// `HGETDEL key FIELDS count field [field ...]`
 pub fn hgetdel(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let fields = fields(&args[2..], NO_COUNT)?;
-    let (key, db, now) = (exec.key(args[1]), exec.db, exec.now);
-    let found = exec.store(key.slot).edit(db, &key, now, |hash: &mut Hash| {
-        let mut deleted = 0;
-        let mut take = |field: &[u8]| {
-            let value = hash.at(now).get(field).map(Entry::to_vec);
-            deleted += u64::from(hash.remove(field));
-            value
-        };
-        let values: Vec<Option<Vec<u8>>> = fields.iter().map(|field| take(field)).collect();
-        ((values, deleted, hash.is_empty(), hash.expiring().is_none()), deleted > 0)
-    })?;
-    let (values, deleted, is_empty, is_plain) = found.unwrap_or_else(|| (vec![None; fields.len()], 0, false, false));
-    if is_plain {
-        exec.store(key.slot).forget_expiring(db, key.bytes);
-    }
-    if deleted > 0 {
-        exec.notify(Class::HASH, "hdel", &key);
-        exec.replicate_as(&[&[&b"HDEL"[..], key.bytes], fields].concat());
-        exec.changed(deleted);
-    }
-    if is_empty {
-        remove_emptied(exec, &key);
+    let (mut values, changes) = (Vec::with_capacity(fields.len()), exec.effects.changed);
+    delete_fields(exec, args[1], fields, |hash, field| values.push(hash.get(field).map(Entry::to_vec)))?;
+    values.resize(fields.len(), None);
+    if exec.effects.changed > changes {
+        exec.replicate_as(&[&[&b"HDEL"[..], args[1]], fields].concat());
     }
     reply_values(exec, &values);
     Ok(())
@@ -196,30 +179,28 @@ pub fn hsetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         return Ok(());
     }
     exec.changed(pairs.len() as u64 / 2);
+    expiry::report_expired(exec, &key, &new.iter().step_by(2).copied().collect::<Vec<_>>());
+    exec.notify_fields("hset", &key, pairs.iter().step_by(2));
     match change {
         Change::Set(deadline) if deadline <= now => {
             let fields: Vec<&[u8]> = pairs.iter().step_by(2).copied().collect();
             exec.replicate_as(&[&[&b"HDEL"[..], key.bytes], &fields[..]].concat());
-            exec.notify(Class::HASH, "hset", &key);
-            exec.notify(Class::HASH, "hdel", &key);
+            exec.notify_fields("hdel", &key, &fields);
         }
         Change::Set(deadline) => {
             set_as(exec, &[b"HSETEX", key.bytes, b"PXAT", deadline.to_string().as_bytes()], pairs);
             let db = exec.db;
             exec.store(key.slot).note_expiring(db, key.bytes);
-            exec.notify(Class::HASH, "hset", &key);
-            exec.notify(Class::HASH, "hexpire", &key);
+            exec.notify_fields("hexpire", &key, pairs.iter().step_by(2));
         }
         Change::Clear => {
             exec.replicate_as(&[&[&b"HSET"[..], key.bytes], pairs].concat());
-            exec.notify(Class::HASH, "hset", &key);
         }
         Change::Keep => {
             if !new.is_empty() {
                 exec.replicate_as(&[&[&b"HSET"[..], key.bytes], &new[..]].concat());
             }
             set_as(exec, &[b"HSETEX", key.bytes, b"KEEPTTL"], &old);
-            exec.notify(Class::HASH, "hset", &key);
         }
     }
     if is_emptied {

@@ -1,11 +1,12 @@
 //! Writing hashes: HSET, HSETNX, HMSET, HDEL, HINCRBY and HINCRBYFLOAT.
 
-use crate::base::notify::Class;
+use super::expiry::report_expired;
 use crate::base::number::{LongDouble, parse_i64};
 use crate::data::command::collection::{edit_or_create, remove_emptied};
 use crate::data::exec::Exec;
 use crate::data::types::hash::Hash;
 use crate::resp::Error;
+use smallvec::SmallVec;
 
 /// `HSET key field value [field value ...]`
 pub fn hset(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -28,12 +29,19 @@ fn set_all(exec: &mut Exec<'_>, args: &[&[u8]], name: &'static str) -> Result<i6
     }
     let (key, encoding) = (exec.key(args[1]), exec.encoding());
     let (pairs, now) = (args[2..].chunks_exact(2), exec.now);
+    let mut expired = Vec::new();
     let created = edit_or_create(exec, &key, |hash: &mut Hash| {
-        let mut set = |pair: &[&[u8]]| hash.drop_dead(pair[0], now) | hash.set(pair[0], pair[1], encoding);
-        let created = pairs.map(|pair| i64::from(set(pair))).sum();
+        let mut created = 0;
+        for pair in pairs {
+            if hash.drop_dead(pair[0], now) {
+                expired.push(pair[0]);
+            }
+            created += i64::from(hash.set(pair[0], pair[1], encoding));
+        }
         (created, true)
     })?;
-    exec.notify(Class::HASH, "hset", &key);
+    report_expired(exec, &key, &expired);
+    exec.notify_fields("hset", &key, args[2..].iter().step_by(2));
     exec.changed((args.len() as u64 - 2) / 2);
     Ok(created)
 }
@@ -51,11 +59,12 @@ pub fn hsetnx(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         (is_new, is_new)
     })?;
     if was_dead {
+        report_expired(exec, &key, &args[2..3]);
         // For a replica the field is still there.
         exec.replicate_as(&[b"HSET", args[1], args[2], args[3]]);
     }
     if is_new {
-        exec.notify(Class::HASH, "hset", &key);
+        exec.notify_fields("hset", &key, &args[2..3]);
         exec.changed(1);
     }
     exec.reply.int(i64::from(is_new));
@@ -64,27 +73,41 @@ pub fn hsetnx(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 /// `HDEL key field [field ...]`
 pub fn hdel(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let key = exec.key(args[1]);
-    let (db, now) = (exec.db, exec.now);
-    let removed = exec.store(key.slot).edit(db, &key, now, |hash: &mut Hash| {
-        let had_deadlines = hash.expiring().is_some();
-        let dead = args[2..].iter().filter(|field| hash.drop_dead(field, now)).count() as u64;
-        let removed = args[2..].iter().filter(|field| hash.remove(field)).count() as u64;
-        ((removed, dead, hash.is_empty(), had_deadlines && hash.expiring().is_none()), removed + dead > 0)
-    })?;
-    let (removed, dead, is_empty, has_lost_deadlines) = removed.unwrap_or_default();
-    if has_lost_deadlines {
-        exec.store(key.slot).forget_expiring(db, key.bytes);
-    }
-    if removed > 0 {
-        exec.notify(Class::HASH, "hdel", &key);
-    }
-    exec.changed(removed + dead);
-    if is_empty {
-        remove_emptied(exec, &key);
-    }
+    let removed = delete_fields(exec, args[1], &args[2..], |_, _| {})?;
     exec.reply.int(removed as i64);
     Ok(())
+}
+
+/// Deletes fields, calling `inspect` before each. Returns how many existed.
+pub(super) fn delete_fields(
+    exec: &mut Exec<'_>,
+    key: &[u8],
+    fields: &[&[u8]],
+    mut inspect: impl FnMut(&Hash, &[u8]),
+) -> Result<usize, Error> {
+    let (key, db, now) = (exec.key(key), exec.db, exec.now);
+    let (mut removed, mut expired) = (SmallVec::<[&[u8]; 8]>::new(), Vec::new());
+    let is_empty = exec.store(key.slot).edit(db, &key, now, |hash: &mut Hash| {
+        for field in fields {
+            if hash.drop_dead(field, now) {
+                expired.push(*field);
+            }
+            inspect(hash, field);
+            if hash.remove(field) {
+                removed.push(*field);
+            }
+        }
+        (hash.is_empty(), removed.len() + expired.len() > 0)
+    })?;
+    report_expired(exec, &key, &expired);
+    if !removed.is_empty() {
+        exec.notify_fields("hdel", &key, &removed);
+    }
+    exec.changed((removed.len() + expired.len()) as u64);
+    if is_empty == Some(true) {
+        remove_emptied(exec, &key);
+    }
+    Ok(removed.len())
 }
 
 /// `HINCRBY key field increment`
@@ -106,10 +129,11 @@ pub fn hincrby(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         (sum, changed)
     })??;
     if was_dead {
+        report_expired(exec, &key, &args[2..3]);
         // For a replica the field is still there, with its old value and deadline.
         exec.replicate_as(&[b"HSET", args[1], args[2], itoa::Buffer::new().format(sum).as_bytes()]);
     }
-    exec.notify(Class::HASH, "hincrby", &key);
+    exec.notify_fields("hincrby", &key, &args[2..3]);
     exec.changed(1);
     exec.reply.int(sum);
     Ok(())
@@ -122,9 +146,9 @@ pub fn hincrbyfloat(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         return Err(Error::new("ERR value is NaN or Infinity"));
     }
     let (key, encoding, now) = (exec.key(args[1]), exec.encoding(), exec.now);
-    let mut keeps = false;
+    let (mut keeps, mut was_dead) = (false, false);
     let text = edit_or_create(exec, &key, |hash: &mut Hash| {
-        hash.drop_dead(args[2], now);
+        was_dead = hash.drop_dead(args[2], now);
         keeps = hash.deadline(args[2]).is_some();
         let sum = sum_with(hash, args[2], increment);
         if let Ok(text) = &sum {
@@ -133,7 +157,10 @@ pub fn hincrbyfloat(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         let changed = sum.is_ok();
         (sum, changed)
     })??;
-    exec.notify(Class::HASH, "hincrbyfloat", &key);
+    if was_dead {
+        report_expired(exec, &key, &args[2..3]);
+    }
+    exec.notify_fields("hincrbyfloat", &key, &args[2..3]);
     exec.changed(1);
     // By its result, so that no difference in arithmetic can part a replica from us.
     match keeps {

@@ -8,6 +8,7 @@ use crate::data::store::{Collection, Deadline, Stores};
 use crate::data::types::EncodingConfig;
 use crate::data::types::listpack::Entry;
 use crate::data::types::set::Set;
+use crate::data::types::value::Kind;
 use crate::resp::Error;
 
 /// `SINTER key [key ...]`
@@ -187,11 +188,8 @@ fn store(exec: &mut Exec<'_>, key: &[u8], result: Set, event: &'static str) {
             exec.notify(Class::GENERIC, "del", &key);
         }
     } else {
-        let is_new = store.peek(db, &key, now).is_none();
-        store.set_object(db, &key, result.into_object(), Deadline::Clear, now);
-        if is_new {
-            exec.notify(Class::NEW, "new", &key);
-        }
+        exec.notify_replacing(&key, Kind::Set);
+        exec.store(key.slot).set_object(db, &key, result.into_object(), Deadline::Clear, now);
         exec.changed(1);
         exec.notify(Class::SET, event, &key);
     }

@@ -176,11 +176,8 @@ fn store_list(exec: &mut Exec<'_>, key: &Key<'_>, texts: &[Vec<u8>]) {
     }
     let mut list = List::default();
     texts.iter().for_each(|text| list.push(End::Tail, text, &limits));
-    let is_new = store.peek(db, key, now).is_none();
-    store.set_object(db, key, list.into_object(), Deadline::Clear, now);
-    if is_new {
-        exec.notify(Class::NEW, "new", key);
-    }
+    exec.notify_replacing(key, Kind::List);
+    exec.store(key.slot).set_object(db, key, list.into_object(), Deadline::Clear, now);
     exec.notify(Class::LIST, "sortstore", key);
     exec.signal_ready(key);
     exec.changed(texts.len() as u64);

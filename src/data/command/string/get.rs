@@ -1,7 +1,7 @@
 //! GET, and the commands that read a string and change or remove it: GETSET, GETDEL, GETEX.
 
 use super::set::reply_old_value;
-use super::{missed, read, remove, write};
+use super::{missed, read, remove, replace};
 use crate::base::limits;
 use crate::base::notify::Class;
 use crate::data::command::expiry_args::{Base, Expiry, deadline};
@@ -36,7 +36,7 @@ pub fn get(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 pub fn getset(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let key = exec.key(args[1]);
     reply_old_value(exec, &key)?;
-    write(exec, &key, args[2], Deadline::Clear, "set");
+    replace(exec, &key, args[2], Deadline::Clear);
     exec.replicate_as(&[b"SET", args[1], args[2]]);
     Ok(())
 }
@@ -65,7 +65,9 @@ pub fn getex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     };
     exec.reply.bulk(value);
     match until {
-        Some((until, Base::Epoch)) if until <= exec.now => _ = remove(exec, &key, "DEL"),
+        Some((until, Base::Epoch)) if until <= exec.now => {
+            remove(exec, &key, if exec.settings.lazyfree_expire { "UNLINK" } else { "DEL" });
+        }
         Some((until, _)) => live_until(exec, &key, until),
         None if expiry == Expiry::Persist => live_forever(exec, &key),
         None => {}

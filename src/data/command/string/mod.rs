@@ -20,7 +20,7 @@ use crate::base::notify::Class;
 use crate::data::exec::{Exec, Handler};
 use crate::data::key::Key;
 use crate::data::store::{Deadline, Stores};
-use crate::data::types::value::Object;
+use crate::data::types::value::{Kind, Object};
 use crate::resp::Error;
 
 /// The string commands by name.
@@ -95,10 +95,23 @@ pub fn announce_new(exec: &mut Exec<'_>, key: &Key<'_>) {
     }
 }
 
-/// Gives `key` the string `value`, counts the change and announces it as `event`.
+/// Replaces whatever `key` holds with the string `value`.
+#[inline]
+fn replace(exec: &mut Exec<'_>, key: &Key<'_>, value: &[u8], deadline: Deadline) {
+    exec.notify_replacing(key, Kind::String);
+    store(exec, key, value, deadline, "set");
+}
+
+/// Writes the result of modifying a string, which does not count as overwriting it.
 #[inline]
 fn write(exec: &mut Exec<'_>, key: &Key<'_>, value: &[u8], deadline: Deadline, event: &'static str) {
     announce_new(exec, key);
+    store(exec, key, value, deadline, event);
+}
+
+/// Gives `key` the string `value`, counts the change and announces it as `event`.
+#[inline]
+fn store(exec: &mut Exec<'_>, key: &Key<'_>, value: &[u8], deadline: Deadline, event: &'static str) {
     let (db, now) = (exec.db, exec.now);
     match &exec.effects.long_argument {
         Some(long) if std::ptr::eq(&long[..], value) => {

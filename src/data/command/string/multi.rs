@@ -5,7 +5,7 @@
 
 use super::condition::Condition;
 use super::set::write_until;
-use super::{exists, missed, write};
+use super::{exists, missed, replace};
 use crate::base::ids::Db;
 use crate::base::number::parse_i64;
 use crate::data::command::expiry_args::{Expiry, deadline};
@@ -86,7 +86,7 @@ pub fn msetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         (Some(until), _) => pairs.iter().for_each(|[name, value]| write_until(exec, &exec.key(name), value, until)),
         (None, Expiry::Keep) => {
             for [name, value] in pairs {
-                write(exec, &exec.key(name), value, Deadline::Keep, "set");
+                replace(exec, &exec.key(name), value, Deadline::Keep);
                 exec.replicate_as(&[b"SET", name, value, b"KEEPTTL"]);
             }
         }
@@ -125,7 +125,7 @@ fn write_all(exec: &mut Exec<'_>, pairs: &[[&[u8]; 2]]) {
     for batch in pairs.chunks(BATCH) {
         let keys = bring_near(exec, batch.iter().map(|pair| pair[0]));
         for (key, [_, value]) in keys.iter().zip(batch) {
-            write(exec, key, value, Deadline::Clear, "set");
+            replace(exec, key, value, Deadline::Clear);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! SET and its older relatives SETNX, SETEX and PSETEX.
 
 use super::condition::Condition;
-use super::{exists, missed, read, write};
+use super::{exists, missed, read, replace};
 use crate::base::notify::Class;
 use crate::data::command::expiry_args::{Base, Expiry, Unit, deadline};
 use crate::data::exec::Exec;
@@ -16,7 +16,7 @@ pub fn set(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         return set_with_options(exec, args);
     }
     let key = exec.key(args[1]);
-    write(exec, &key, args[2], Deadline::Clear, "set");
+    replace(exec, &key, args[2], Deadline::Clear);
     exec.reply.ok();
     Ok(())
 }
@@ -26,7 +26,7 @@ pub fn setnx(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let key = exec.key(args[1]);
     let absent = !exists(exec, &key);
     if absent {
-        write(exec, &key, args[2], Deadline::Clear, "set");
+        replace(exec, &key, args[2], Deadline::Clear);
     }
     exec.reply.int(i64::from(absent));
     Ok(())
@@ -71,7 +71,7 @@ fn set_with_options(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         Some(until) => write_until(exec, &key, args[2], until),
         None => {
             let deadline = if options.expiry == Expiry::Keep { Deadline::Keep } else { Deadline::Clear };
-            write(exec, &key, args[2], deadline, "set");
+            replace(exec, &key, args[2], deadline);
             if options.condition.is_on_value() {
                 let keep: &[&[u8]] = if options.expiry == Expiry::Keep { &[b"KEEPTTL"] } else { &[] };
                 exec.replicate_as(&[&[b"SET", key.bytes, args[2]], keep].concat());
@@ -102,7 +102,7 @@ pub(super) fn reply_old_value(exec: &mut Exec<'_>, key: &Key<'_>) -> Result<(), 
 /// Gives `key` the string `value` until the Unix time `until`, which may be past: then the next look at the key
 /// finds it expired. Replicates with the absolute time, since a relative one would start again at the replica.
 pub(super) fn write_until(exec: &mut Exec<'_>, key: &Key<'_>, value: &[u8], until: u64) {
-    write(exec, key, value, Deadline::At(until), "set");
+    replace(exec, key, value, Deadline::At(until));
     exec.notify(Class::GENERIC, "expire", key);
     let mut digits = itoa::Buffer::new();
     exec.replicate_as(&[b"SET", key.bytes, value, b"PXAT", digits.format(until).as_bytes()]);

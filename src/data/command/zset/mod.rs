@@ -21,6 +21,7 @@ use crate::data::command::collection::{remove_emptied, write_entry};
 use crate::data::exec::{Exec, Handler};
 use crate::data::key::Key;
 use crate::data::store::{Collection, Deadline, Stores};
+use crate::data::types::value::Kind;
 use crate::data::types::zset::{Pair, Zset};
 use crate::resp::{Error, Proto, Reply};
 
@@ -94,18 +95,15 @@ pub fn replicate_result(exec: &mut Exec<'_>, key: &Key<'_>, zset: &Zset) {
 /// Gives `key` the sorted set that is a command's result, or deletes it when that is empty.
 pub fn store_result(exec: &mut Exec<'_>, key: &Key<'_>, zset: Zset, event: &'static str) {
     let (db, now) = (exec.db, exec.now);
-    let existed = exec.store(key.slot).peek(db, key, now).is_some();
     if zset.is_empty() {
-        if existed {
+        if exec.kind_of(db, key).is_some() {
             remove_emptied(exec, key);
             exec.changed(1);
         }
         return;
     }
+    exec.notify_replacing(key, Kind::Zset);
     exec.store(key.slot).set_object(db, key, zset.into_object(), Deadline::Clear, now);
-    if !existed {
-        exec.notify(Class::NEW, "new", key);
-    }
     exec.signal_ready(key);
     exec.notify(Class::ZSET, event, key);
     exec.changed(1);

@@ -317,7 +317,7 @@ impl Plane {
             self.stores.of(key.slot).remove(db, &key, now);
             if self.settings.notify.contains(Class::GENERIC) {
                 let key = bytes.as_slice().into();
-                self.effects.events.push(Event { class: Class::GENERIC, event: "del", key, db });
+                self.effects.events.push(Event::new("del", db, key));
             }
             deleted.push(bytes);
         }

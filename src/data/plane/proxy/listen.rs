@@ -19,8 +19,12 @@ use crate::slot::Slot;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The prefix of keyspace event channels.
-const EVENTS: &[u8] = b"__key";
+/// The prefixes of keyspace event channels.
+const EVENTS: [&[u8]; 2] = [b"__key", b"__subkey"];
+
+fn is_event_channel(name: &[u8]) -> bool {
+    EVENTS.iter().any(|prefix| name.starts_with(prefix))
+}
 
 /// A command and its channel, or `PREFIX` and a prefix of keys.
 type Subscription = (&'static str, Arc<[u8]>);
@@ -28,7 +32,7 @@ type Subscription = (&'static str, Arc<[u8]>);
 /// Returns whether a pattern may match a channel of events.
 fn may_match_events(pattern: &[u8]) -> bool {
     let literal = pattern.iter().take_while(|byte| !b"*?[\\".contains(byte));
-    literal.zip(EVENTS).all(|(one, other)| one == other)
+    EVENTS.iter().any(|prefix| literal.clone().zip(*prefix).all(|(one, other)| one == other))
 }
 
 impl Plane {
@@ -51,7 +55,7 @@ impl Plane {
         }
         if let Some(heard) = &session.subscriptions {
             everywhere.extend(
-                heard.channels.iter().filter(|name| name.starts_with(EVENTS)).map(|name| ("SUBSCRIBE", name.clone())),
+                heard.channels.iter().filter(|name| is_event_channel(name)).map(|name| ("SUBSCRIBE", name.clone())),
             );
             everywhere.extend(
                 heard.patterns.iter().filter(|name| may_match_events(name)).map(|name| ("PSUBSCRIBE", name.clone())),
@@ -177,7 +181,7 @@ impl Plane {
         };
         let is_wanted = match word(0) {
             b"message" => heard.channels.contains(word(1)),
-            b"pmessage" => heard.patterns.contains(word(1)) && word(2).starts_with(EVENTS),
+            b"pmessage" => heard.patterns.contains(word(1)) && is_event_channel(word(2)),
             b"smessage" => {
                 heard.shards.contains(word(1)) && !self.routes.has_channels(Slot::of_key(word(1)), &self.topology)
             }

@@ -4,7 +4,6 @@
 
 use crate::base::ids::ClientSlot;
 use crate::base::limits;
-use crate::base::notify::Class;
 use crate::contract::publications::{Publications, Published};
 use crate::data::exec::Event;
 use crate::data::plane::Plane;
@@ -131,14 +130,10 @@ impl Plane {
     /// Publishes keyspace events.
     pub(crate) fn announce(&mut self, events: Vec<Event>) {
         let notify = self.settings.notify;
-        for Event { class: _, event, key, db } in events {
-            if notify.contains(Class::KEYSPACE) {
-                let channel = [format!("__keyspace@{db}__:").as_bytes(), &key].concat();
-                self.deliver_everywhere(&channel, event.as_bytes(), false);
-            }
-            if notify.contains(Class::KEYEVENT) {
-                self.deliver_everywhere(format!("__keyevent@{db}__:{event}").as_bytes(), &key, false);
-            }
+        for event in events {
+            event.publish(notify, |channel, message| {
+                self.deliver_everywhere(channel, message, false);
+            });
         }
     }
 }

@@ -17,6 +17,8 @@ pub trait Collection: Sized {
     fn into_object(self) -> Object;
     /// Returns the bytes that it has on the heap.
     fn heap_bytes(&self) -> usize;
+    /// Returns whether it is a hash with field TTLs.
+    fn has_field_ttls(&self) -> bool;
 }
 
 macro_rules! collections {
@@ -38,6 +40,11 @@ macro_rules! collections {
             #[inline]
             fn heap_bytes(&self) -> usize {
                 $name::heap_bytes(self)
+            }
+
+            #[inline]
+            fn has_field_ttls(&self) -> bool {
+                matches!(Value::$name(self), Value::Hash(hash) if hash.expiring().is_some())
             }
         }
     )*};
@@ -74,9 +81,12 @@ impl Store {
         let at = self.outside(Handle(handle)).ok_or(OtherType)?;
         self.before_edit(db, key);
         let collection = C::of_mut(&mut self.objects, at).ok_or(OtherType)?;
-        let before = collection.heap_bytes();
+        let (before, had_field_ttls) = (collection.heap_bytes(), collection.has_field_ttls());
         let (result, changed) = edit(collection);
         self.used.heap = self.used.heap - before + collection.heap_bytes();
+        if had_field_ttls && !collection.has_field_ttls() {
+            self.forget_expiring(db, key.bytes);
+        }
         self.record_access(Handle(handle), now, changed);
         if changed {
             self.edited(db, key);

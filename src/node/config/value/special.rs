@@ -28,8 +28,19 @@ const ALL_LETTERS: [(u8, Class); 10] = [
     (b't', Class::STREAM),
     (b'd', Class::MODULE),
 ];
-const OTHER_LETTERS: [(u8, Class); 4] =
-    [(b'n', Class::NEW), (b'K', Class::KEYSPACE), (b'E', Class::KEYEVENT), (b'm', Class::KEY_MISS)];
+const OTHER_LETTERS: [(u8, Class); 11] = [
+    (b'a', Class::ARRAY),
+    (b'n', Class::NEW),
+    (b'o', Class::OVERWRITTEN),
+    (b'c', Class::TYPE_CHANGED),
+    (b'K', Class::KEYSPACE),
+    (b'E', Class::KEYEVENT),
+    (b'm', Class::KEY_MISS),
+    (b'S', Class::SUBKEYSPACE),
+    (b'T', Class::SUBKEYEVENT),
+    (b'I', Class::SUBKEYSPACE_ITEM),
+    (b'V', Class::SUBKEYSPACE_EVENT),
+];
 
 /// A decimal integer in the only form Redis takes: no sign but `-`, no leading zero, no blank.
 pub fn integer(word: &[u8]) -> Option<i64> {
@@ -189,7 +200,7 @@ pub fn notify_letters(classes: Class) -> String {
         return letters(&ALL_LETTERS) + &letters(&OTHER_LETTERS);
     }
     // Redis leaves `n` out when it writes `A`, though `A` does not mean it.
-    format!("A{}", letters(&OTHER_LETTERS[1..]))
+    format!("A{}", letters(&OTHER_LETTERS[2..]))
 }
 
 fn all_classes() -> u32 {

@@ -1,0 +1,51 @@
+//! The notification classes of Redis 8.2 and 8.8, compared with Redis 8.8.
+
+use crate::common::Node;
+
+const WRITES: &str = "SET a 1; SET a 2 KEEPTTL; GETSET a 1; SETEX a 1000 1; MSET a 1 a 2; MSETEX 1 a 1; INCR a; APPEND a 1; \
+    INCRBYFLOAT a 1; INCREX a; SADD s 1 2; SUNIONSTORE a s; SINTERSTORE a s; ZUNIONSTORE a 1 s; ZRANGESTORE a a 0 -1; \
+    SORT s STORE a; SET b 1; BITOP NOT a b; COPY s a REPLACE; COPY b a DB 1; COPY s a DB 1 REPLACE; RENAME b a; SET s 1; \
+    SINTERSTORE a none; HSET h a 1 b 2 a 3; HSETNX h c 1; HINCRBY h c 1; HINCRBYFLOAT h c 1; HDEL h c none c; \
+    HEXPIRE h 1000 FIELDS 2 a none; HPERSIST h FIELDS 2 a b; HGETEX h EX 1000 FIELDS 2 a none; HGETEX h PXAT 1 FIELDS 1 a; \
+    HSETEX h EX 1000 FIELDS 2 a 1 d 1; HSETEX h PXAT 1 FIELDS 1 a 1; HGETDEL h FIELDS 2 d none; HSET new\nline a 1; \
+    DEBUG SET-ACTIVE-EXPIRE 0; HSETEX h PX 1 FIELDS 4 w 1 x 1 y 1 z 1; DEBUG SLEEP 0.02; HGET h w; HSETNX h x 1; HINCRBY h y 1; \
+    HGETDEL h FIELDS 1 z; RESTORE h 0 \0\x01v\n\0\0\0\0\0\0\0\0\0 REPLACE";
+
+/// Returns the messages that each write causes.
+fn events(node: &Node, classes: &str) -> Vec<Vec<Vec<String>>> {
+    let (mut client, mut listener) = (node.connect(), node.connect());
+    client.run("FLUSHALL");
+    assert_eq!(client.call(&["CONFIG", "SET", "notify-keyspace-events", classes]), "+OK\r\n");
+    listener.run("PSUBSCRIBE *");
+    let run = |line: &str| {
+        assert!(!client.call(&line.split(' ').collect::<Vec<_>>()).starts_with(b"-"), "{line}");
+        client.run("PUBLISH end end");
+        std::iter::repeat_with(|| listener.reply().strings()).take_while(|message| message[2] != "end").collect()
+    };
+    WRITES.split("; ").map(run).collect()
+}
+
+#[test]
+fn overwrite_and_subkey_events_match_redis_8() {
+    let args = ["--enable-debug-command", "yes", "--data-cores", "3"];
+    let nodes = [Node::start(&args), Node::newer("redis-server", &args[..2])];
+    for classes in ["KEAnocSTIV", "KEA", "Eo", "Kca", "hS", "hTI", "gKV"] {
+        let [ours, theirs] = nodes.each_ref().map(|node| events(node, classes));
+        for ((ours, theirs), line) in ours.iter().zip(&theirs).zip(WRITES.split("; ")) {
+            assert_eq!(ours, theirs, "{classes}: {line}");
+        }
+    }
+}
+
+#[test]
+fn info_keyspace_stops_counting_a_hash_that_loses_its_field_ttls() {
+    let node = Node::start(&[]);
+    let mut client = node.connect();
+    client.run("HSETEX other EX 1000 FIELDS 1 f v");
+    for line in ["HPERSIST h FIELDS 1 f", "HSET h f v", "HDEL h f", "DEL h", "RENAME h other", "SET h v"] {
+        client.run("HSETEX h EX 1000 FIELDS 1 f v");
+        assert!(client.run("INFO keyspace").contains("keys_with_volatile_items=2,"));
+        client.run(line);
+        assert!(client.run("INFO keyspace").contains("keys_with_volatile_items=1,"), "{line}");
+    }
+}
