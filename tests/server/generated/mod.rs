@@ -90,3 +90,15 @@ fn accepts(call: &Call, ours: &Value, expected: &[(&str, Value)]) -> Result<(), 
     let lines: Vec<String> = expected.iter().map(|(name, reply)| format!("  {name}: {reply:?}")).collect();
     Err(format!("reply differs\n  coreslot: {ours:?}\n{}", lines.join("\n")))
 }
+
+#[test]
+fn command_docs_lists_every_option_of_the_data_commands() {
+    let [ours, redis, valkey] =
+        [Node::start(&[]), start_reference("Redis 8.8", &[]), start_reference("Valkey 9.1", &[])]
+            .map(|node| grammar::read(&mut node.connect()));
+    let options = targets(&[&redis, &valkey], uses_data)
+        .into_iter()
+        .filter_map(|(command, token)| Some((command.name.clone(), token?)));
+    let missing: Vec<_> = options.filter(|(name, token)| !ours[name].tokens.contains(token)).collect();
+    assert!(missing.is_empty(), "{missing:?}");
+}

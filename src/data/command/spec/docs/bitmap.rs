@@ -51,8 +51,17 @@ pub(in super::super) const DOCS: &[Doc] = &[
                 .multiple_token()
                 .of(&[string("encoding"), integer("offset")]),
         ]),
-    doc("bitop", "2.6.0", "Combines strings bit by bit and stores the result.").complexity("O(N)").args(&[
-        string("operation"),
+    doc("bitop", "2.6.0", "Stores the result of a bitwise operation on strings.").complexity("O(N)").args(&[
+        one_of("operation").of(&[
+            word("and", "AND"),
+            word("or", "OR"),
+            word("xor", "XOR"),
+            word("not", "NOT"),
+            word("diff", "DIFF").since("8.2.0"),
+            word("diff1", "DIFF1").since("8.2.0"),
+            word("andor", "ANDOR").since("8.2.0"),
+            word("one", "ONE").since("8.2.0"),
+        ]),
         key("destkey", 0),
         key("key", 1).multiple(),
     ]),
@@ -70,8 +79,8 @@ pub(in super::super) const DOCS: &[Doc] = &[
                 ]),
             ]),
         ]),
-    doc("getbit", "2.2.0", "Tells one bit of a string.").complexity("O(1)").args(&[key("key", 0), integer("offset")]),
-    doc("setbit", "2.2.0", "Sets or clears one bit of a string, creating it if need be.").complexity("O(1)").args(&[
+    doc("getbit", "2.2.0", "Returns one bit of a string.").complexity("O(1)").args(&[key("key", 0), integer("offset")]),
+    doc("setbit", "2.2.0", "Sets or clears one bit of a string, creating it if needed.").complexity("O(1)").args(&[
         key("key", 0),
         integer("offset"),
         integer("value"),

@@ -29,19 +29,19 @@ pub(in super::super) const DOCS: &[Doc] = &[
             thus O(1)+O(1*M) where M is small, so simply O(1).",
         )
         .args(&[key("key", 0)]),
-    doc("exists", "1.0.0", "Tells how many of the keys exist.")
+    doc("exists", "1.0.0", "Counts the given keys that exist.")
         .complexity("O(N) where N is the number of keys to check.")
         .history(&[("3.0.3", "Accepts multiple `key` arguments.")])
         .args(&[key("key", 0).multiple()]),
-    doc("expire", "1.0.0", "Sets after how many seconds a key expires.")
+    doc("expire", "1.0.0", "Sets the TTL of a key in seconds.")
         .complexity("O(1)")
         .history(&[("7.0.0", "Added options: `NX`, `XX`, `GT` and `LT`.")])
         .args(&[key("key", 0), integer("seconds"), EXPIRE_IF.since("7.0.0")]),
-    doc("expireat", "1.2.0", "Sets at which Unix time in seconds a key expires.")
+    doc("expireat", "1.2.0", "Sets the expiry time of a key as Unix seconds.")
         .complexity("O(1)")
         .history(&[("7.0.0", "Added options: `NX`, `XX`, `GT` and `LT`.")])
         .args(&[key("key", 0), unix_time("unix-time-seconds"), EXPIRE_IF.since("7.0.0")]),
-    doc("expiretime", "7.0.0", "Tells at which Unix time in seconds a key expires.")
+    doc("expiretime", "7.0.0", "Returns the expiry time of a key as Unix seconds.")
         .complexity("O(1)")
         .args(&[key("key", 0)]),
     doc("keys", "1.0.0", "Lists the keys that match a pattern.")
@@ -50,7 +50,7 @@ pub(in super::super) const DOCS: &[Doc] = &[
             in the database and the given pattern have limited length.",
         )
         .args(&[pattern("pattern")]),
-    doc("migrate", "2.6.0", "Moves keys to another server as one step.")
+    doc("migrate", "2.6.0", "Atomically transfers keys to another server.")
         .complexity(
             "This command actually executes a DUMP+DEL in the source instance, and a RESTORE in the target \
             instance. See the pages of these commands for time complexity. Also an O(N) data transfer between the \
@@ -81,44 +81,44 @@ pub(in super::super) const DOCS: &[Doc] = &[
             key("key", 1).token("KEYS").optional().multiple().since("3.0.6"),
         ]),
     doc("move", "1.0.0", "Moves a key to another database.").complexity("O(1)").args(&[key("key", 0), integer("db")]),
-    doc("object", "2.2.3", "Container of commands about how a value is kept.")
+    doc("object", "2.2.3", "Commands that inspect how a value is stored.")
         .complexity("Depends on subcommand.")
         .subcommands(&[
-            doc("object|encoding", "2.2.3", "Tells which encoding a value is kept in.")
+            doc("object|encoding", "2.2.3", "Returns the encoding of a value.")
                 .complexity("O(1)")
                 .args(&[key("key", 0)]),
-            doc("object|freq", "4.0.0", "Tells how often a key is used, on a logarithmic scale.")
+            doc("object|freq", "4.0.0", "Returns the logarithmic access frequency of a key.")
                 .complexity("O(1)")
                 .args(&[key("key", 0)]),
             doc("object|help", "6.2.0", "Lists the subcommands.").complexity("O(1)"),
-            doc("object|idletime", "2.2.3", "Tells for how many seconds a key has not been used.")
+            doc("object|idletime", "2.2.3", "Returns the seconds since a key was last accessed.")
                 .complexity("O(1)")
                 .args(&[key("key", 0)]),
-            doc("object|refcount", "2.2.3", "Tells how many references to a value there are.")
+            doc("object|refcount", "2.2.3", "Returns the reference count of a value.")
                 .complexity("O(1)")
                 .args(&[key("key", 0)]),
         ]),
-    doc("persist", "2.2.0", "Removes the expiry of a key.").complexity("O(1)").args(&[key("key", 0)]),
-    doc("pexpire", "2.6.0", "Sets after how many milliseconds a key expires.")
+    doc("persist", "2.2.0", "Removes the TTL of a key.").complexity("O(1)").args(&[key("key", 0)]),
+    doc("pexpire", "2.6.0", "Sets the TTL of a key in milliseconds.")
         .complexity("O(1)")
         .history(&[("7.0.0", "Added options: `NX`, `XX`, `GT` and `LT`.")])
         .args(&[key("key", 0), integer("milliseconds"), EXPIRE_IF.since("7.0.0")]),
-    doc("pexpireat", "2.6.0", "Sets at which Unix time in milliseconds a key expires.")
+    doc("pexpireat", "2.6.0", "Sets the expiry time of a key as Unix milliseconds.")
         .complexity("O(1)")
         .history(&[("7.0.0", "Added options: `NX`, `XX`, `GT` and `LT`.")])
         .args(&[key("key", 0), unix_time("unix-time-milliseconds"), EXPIRE_IF.since("7.0.0")]),
-    doc("pexpiretime", "7.0.0", "Tells at which Unix time in milliseconds a key expires.")
+    doc("pexpiretime", "7.0.0", "Returns the expiry time of a key as Unix milliseconds.")
         .complexity("O(1)")
         .args(&[key("key", 0)]),
-    doc("pttl", "2.6.0", "Tells after how many milliseconds a key expires.")
+    doc("pttl", "2.6.0", "Returns the TTL of a key in milliseconds.")
         .complexity("O(1)")
         .history(&[("2.8.0", "Added the -2 reply.")])
         .args(&[key("key", 0)]),
-    doc("randomkey", "1.0.0", "Tells the name of some key.").complexity("O(1)"),
-    doc("rename", "1.0.0", "Gives a key another name, replacing what had it.")
+    doc("randomkey", "1.0.0", "Returns a random key.").complexity("O(1)"),
+    doc("rename", "1.0.0", "Renames a key, overwriting the destination.")
         .complexity("O(1)")
         .args(&[key("key", 0), key("newkey", 1)]),
-    doc("renamenx", "1.0.0", "Gives a key another name, unless that is taken.")
+    doc("renamenx", "1.0.0", "Renames a key unless the destination exists.")
         .complexity("O(1)")
         .history(&[("3.2.0", "The command no longer returns an error when source and destination names are the same.")])
         .args(&[key("key", 0), key("newkey", 1)]),
@@ -143,7 +143,7 @@ pub(in super::super) const DOCS: &[Doc] = &[
             integer("seconds").token("IDLETIME").optional().since("5.0.0"),
             integer("frequency").token("FREQ").optional().since("5.0.0"),
         ]),
-    doc("scan", "2.8.0", "Walks through the keys of the database in steps.")
+    doc("scan", "2.8.0", "Incrementally iterates over the keys of the database.")
         .complexity(
             "O(1) for every call. O(N) for a complete iteration, including enough command calls for the \
             cursor to return back to 0. N is the number of elements inside the collection.",
@@ -155,7 +155,7 @@ pub(in super::super) const DOCS: &[Doc] = &[
             integer("count").token("COUNT").optional(),
             string("type").token("TYPE").optional().since("6.0.0"),
         ]),
-    doc("sort", "1.0.0", "Sorts the elements of a list, set or sorted set, and tells or stores them.")
+    doc("sort", "1.0.0", "Sorts the elements of a list, set or sorted set, and returns or stores them.")
         .complexity(
             "O(N+M*log(M)) where N is the number of elements in the list or set to sort, and M the number of \
             returned elements. When the elements are not sorted, complexity is O(N).",
@@ -169,7 +169,7 @@ pub(in super::super) const DOCS: &[Doc] = &[
             word("sorting", "ALPHA").optional(),
             key("destination", 2).token("STORE").optional(),
         ]),
-    doc("sort_ro", "7.0.0", "Sorts the elements of a list, set or sorted set and tells them.")
+    doc("sort_ro", "7.0.0", "Sorts the elements of a list, set or sorted set and returns them.")
         .complexity(
             "O(N+M*log(M)) where N is the number of elements in the list or set to sort, and M the number of \
             returned elements. When the elements are not sorted, complexity is O(N).",
@@ -182,14 +182,14 @@ pub(in super::super) const DOCS: &[Doc] = &[
             one_of("order").optional().of(&[word("asc", "ASC"), word("desc", "DESC")]),
             word("sorting", "ALPHA").optional(),
         ]),
-    doc("touch", "3.2.1", "Marks keys as just used and tells how many exist.")
+    doc("touch", "3.2.1", "Updates the access time of keys and counts those that exist.")
         .complexity("O(N) where N is the number of keys that will be touched.")
         .args(&[key("key", 0).multiple()]),
-    doc("ttl", "1.0.0", "Tells after how many seconds a key expires.")
+    doc("ttl", "1.0.0", "Returns the TTL of a key in seconds.")
         .complexity("O(1)")
         .history(&[("2.8.0", "Added the -2 reply.")])
         .args(&[key("key", 0)]),
-    doc("type", "1.0.0", "Tells which type of value a key holds.").complexity("O(1)").args(&[key("key", 0)]),
+    doc("type", "1.0.0", "Returns the type of a key.").complexity("O(1)").args(&[key("key", 0)]),
     doc("unlink", "4.0.0", "Deletes keys; their memory is freed in the background.")
         .complexity(
             "O(1) for each key removed regardless of its size. Then the command does O(N) work in a \
@@ -197,10 +197,10 @@ pub(in super::super) const DOCS: &[Doc] = &[
             where composed of.",
         )
         .args(&[key("key", 0).multiple()]),
-    doc("wait", "3.0.0", "Waits until enough replicas have this connection's writes.")
+    doc("wait", "3.0.0", "Blocks until enough replicas acknowledge this connection's writes.")
         .complexity("O(1)")
         .args(&[integer("numreplicas"), integer("timeout")]),
-    doc("waitaof", "7.2.0", "Waits until enough disks have this connection's writes in their append-only files.")
+    doc("waitaof", "7.2.0", "Blocks until this connection's writes are fsynced locally or on replicas.")
         .complexity("O(1)")
         .args(&[integer("numlocal"), integer("numreplicas"), integer("timeout")]),
 ];

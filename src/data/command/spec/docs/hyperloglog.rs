@@ -3,16 +3,16 @@
 use super::super::doc::{Doc, doc, key, string};
 
 pub(in super::super) const DOCS: &[Doc] = &[
-    doc("pfadd", "2.8.9", "Counts elements in a HyperLogLog, creating it if need be.")
+    doc("pfadd", "2.8.9", "Adds elements to a HyperLogLog, creating it if needed.")
         .complexity("O(1) to add every element.")
         .args(&[key("key", 0), string("element").optional().multiple()]),
-    doc("pfcount", "2.8.9", "Estimates how many different elements HyperLogLogs have seen together.")
+    doc("pfcount", "2.8.9", "Estimates the cardinality of the union of HyperLogLogs.")
         .complexity(
             "O(1) with a very small average constant time when called with a single key. O(N) with N being \
             the number of keys, and much bigger constant times, when called with multiple keys.",
         )
         .args(&[key("key", 0).multiple()]),
-    doc("pfdebug", "2.8.9", "Shows the inside of a HyperLogLog, for developers.")
+    doc("pfdebug", "2.8.9", "Inspects the representation of a HyperLogLog.")
         .complexity("N/A")
         .internal()
         .args(&[string("subcommand"), key("key", 0)]),

@@ -7,13 +7,13 @@ const REFERENCES: Arg =
 const IDS: Arg = block("ids").token("IDS").of(&[integer("numids"), string("id").multiple()]);
 
 pub(in super::super) const DOCS: &[Doc] = &[
-    doc("xack", "5.0.0", "Marks messages as done by a consumer group.")
+    doc("xack", "5.0.0", "Acknowledges pending entries of a consumer group.")
         .complexity("O(1) for each message ID processed.")
         .args(&[key("key", 0), string("group"), string("id").multiple()]),
-    doc("xackdel", "8.2.0", "Marks messages as dealt with, and deletes them as far as other groups allow.")
+    doc("xackdel", "8.2.0", "Acknowledges pending entries and conditionally deletes them.")
         .complexity("O(1) for each entry ID processed.")
         .args(&[key("key", 0), string("group"), REFERENCES, IDS]),
-    doc("xadd", "5.0.0", "Appends an entry to a stream, creating it if need be.")
+    doc("xadd", "5.0.0", "Appends an entry to a stream, creating it if needed.")
         .complexity("O(1) when adding a new entry, O(N) when trimming where N being the number of entries evicted.")
         .history(&[
             ("6.2.0", "Added the `NOMKSTREAM` option, `MINID` trimming strategy and the `LIMIT` option."),
@@ -37,7 +37,7 @@ pub(in super::super) const DOCS: &[Doc] = &[
             one_of("id_or_auto").of(&[word("auto_id", "*"), string("id")]),
             block("field_value").multiple().of(&[string("field"), string("value")]),
         ]),
-    doc("xautoclaim", "6.2.0", "Hands pending messages that nobody works on to another consumer, in steps.")
+    doc("xautoclaim", "6.2.0", "Scans for idle pending entries and transfers them to a consumer.")
         .complexity("O(1) if COUNT is small.")
         .history(&[(
             "7.0.0",
@@ -58,7 +58,7 @@ pub(in super::super) const DOCS: &[Doc] = &[
         integer("idmp-duration").token("IDMP-DURATION").optional(),
         integer("idmp-maxsize").token("IDMP-MAXSIZE").optional(),
     ]),
-    doc("xclaim", "5.0.0", "Hands pending messages to another consumer.")
+    doc("xclaim", "5.0.0", "Transfers pending entries to a consumer.")
         .complexity("O(log N) with N being the number of messages in the PEL of the consumer group.")
         .args(&[
             key("key", 0),
@@ -76,12 +76,11 @@ pub(in super::super) const DOCS: &[Doc] = &[
     doc("xdel", "5.0.0", "Deletes entries from a stream.")
         .complexity("O(1) for each single item to delete in the stream, regardless of the stream size.")
         .args(&[key("key", 0), string("id").multiple()]),
-    doc("xdelex", "8.2.0", "Deletes entries from a stream, with regard to the groups that refer to them.")
+    doc("xdelex", "8.2.0", "Deletes stream entries, with control over consumer group references.")
         .complexity("O(1) for each single item to delete in the stream, regardless of the stream size.")
         .args(&[key("key", 0), REFERENCES, IDS]),
-    doc("xgroup", "5.0.0", "Container of commands that change consumer groups.")
-        .complexity("Depends on subcommand.")
-        .subcommands(&[
+    doc("xgroup", "5.0.0", "Commands that manage consumer groups.").complexity("Depends on subcommand.").subcommands(
+        &[
             doc("xgroup|create", "5.0.0", "Creates a consumer group.")
                 .complexity("O(1)")
                 .history(&[("7.0.0", "Added the `entries_read` named argument.")])
@@ -106,7 +105,7 @@ pub(in super::super) const DOCS: &[Doc] = &[
                 .complexity("O(N) where N is the number of entries in the group's pending entries list (PEL).")
                 .args(&[key("key", 0), string("groupname")]),
             doc("xgroup|help", "5.0.0", "Lists the subcommands.").complexity("O(1)"),
-            doc("xgroup|setid", "5.0.0", "Sets the last entry a consumer group has been given.")
+            doc("xgroup|setid", "5.0.0", "Sets the last delivered ID of a consumer group.")
                 .complexity("O(1)")
                 .history(&[("7.0.0", "Added the optional `entries_read` argument.")])
                 .args(&[
@@ -115,38 +114,37 @@ pub(in super::super) const DOCS: &[Doc] = &[
                     one_of("id").of(&[string("id"), word("new_id", "$")]),
                     integer("entries_read").token("ENTRIESREAD").optional(),
                 ]),
-        ]),
+        ],
+    ),
     doc("xidmprecord", "8.6.2", "Records the idempotent ID of a stream entry, for replication.")
         .complexity("O(log N)")
         .args(&[key("key", 0), string("pid"), string("iid"), string("stream-id")]),
-    doc("xinfo", "5.0.0", "Container of commands that tell about streams.")
-        .complexity("Depends on subcommand.")
-        .subcommands(&[
-            doc("xinfo|consumers", "5.0.0", "Lists the consumers of a group.")
-                .complexity("O(1)")
-                .args(&[key("key", 0), string("groupname")]),
-            doc("xinfo|groups", "5.0.0", "Lists the consumer groups of a stream.")
-                .complexity("O(1)")
-                .history(&[("7.0.0", "Added the `entries-read` and `lag` fields")])
-                .args(&[key("key", 0)]),
-            doc("xinfo|help", "5.0.0", "Lists the subcommands.").complexity("O(1)"),
-            doc("xinfo|stream", "5.0.0", "Tells the state of a stream.")
-                .complexity("O(1)")
-                .history(&[
-                    ("6.0.0", "Added the `FULL` modifier."),
-                    (
-                        "7.0.0",
-                        "Added the `max-deleted-entry-id`, `entries-added`, `recorded-first-entry-id`, \
+    doc("xinfo", "5.0.0", "Commands that inspect streams.").complexity("Depends on subcommand.").subcommands(&[
+        doc("xinfo|consumers", "5.0.0", "Lists the consumers of a group.")
+            .complexity("O(1)")
+            .args(&[key("key", 0), string("groupname")]),
+        doc("xinfo|groups", "5.0.0", "Lists the consumer groups of a stream.")
+            .complexity("O(1)")
+            .history(&[("7.0.0", "Added the `entries-read` and `lag` fields")])
+            .args(&[key("key", 0)]),
+        doc("xinfo|help", "5.0.0", "Lists the subcommands.").complexity("O(1)"),
+        doc("xinfo|stream", "5.0.0", "Returns the state of a stream.")
+            .complexity("O(1)")
+            .history(&[
+                ("6.0.0", "Added the `FULL` modifier."),
+                (
+                    "7.0.0",
+                    "Added the `max-deleted-entry-id`, `entries-added`, `recorded-first-entry-id`, \
                         `entries-read` and `lag` fields",
-                    ),
-                ])
-                .args(&[
-                    key("key", 0),
-                    block("full").token("FULL").optional().of(&[integer("count").token("COUNT").optional()]),
-                ]),
-        ]),
-    doc("xlen", "5.0.0", "Tells how many entries a stream has.").complexity("O(1)").args(&[key("key", 0)]),
-    doc("xnack", "8.8.0", "Gives pending messages back, so that any consumer can claim them at once.")
+                ),
+            ])
+            .args(&[
+                key("key", 0),
+                block("full").token("FULL").optional().of(&[integer("count").token("COUNT").optional()]),
+            ]),
+    ]),
+    doc("xlen", "5.0.0", "Returns the number of entries in a stream.").complexity("O(1)").args(&[key("key", 0)]),
+    doc("xnack", "8.8.0", "Releases pending entries so that any consumer can claim them immediately.")
         .complexity("O(log N) for each entry ID processed.")
         .args(&[
             key("key", 0),
@@ -156,7 +154,7 @@ pub(in super::super) const DOCS: &[Doc] = &[
             integer("count").token("RETRYCOUNT").optional(),
             word("force", "FORCE").optional(),
         ]),
-    doc("xpending", "5.0.0", "Tells which messages of a consumer group are pending.")
+    doc("xpending", "5.0.0", "Returns the pending entries of a consumer group.")
         .complexity(
             "O(N) with N being the number of elements returned, so asking for a small fixed number of \
             entries per call is O(1). O(M), where M is the total number of entries scanned when used with the IDLE \
@@ -175,14 +173,14 @@ pub(in super::super) const DOCS: &[Doc] = &[
                 string("consumer").optional(),
             ]),
         ]),
-    doc("xrange", "5.0.0", "Tells the entries of a stream between two IDs.")
+    doc("xrange", "5.0.0", "Returns the entries of a stream between two IDs.")
         .complexity(
             "O(N) with N being the number of elements being returned. If N is constant (e.g. always asking \
             for the first 10 elements with COUNT), you can consider it O(1).",
         )
         .history(&[("6.2.0", "Added exclusive ranges.")])
         .args(&[key("key", 0), string("start"), string("end"), integer("count").token("COUNT").optional()]),
-    doc("xread", "5.0.0", "Tells the entries of streams after given IDs, waiting for some if asked to.")
+    doc("xread", "5.0.0", "Returns stream entries after the given IDs, optionally blocking.")
         .complexity(
             "For each stream mentioned: O(N) with N being the number of elements being returned, it means \
             that XREAD-ing with a fixed COUNT is O(1). Note that when the BLOCK option is used, XADD will pay O(M) \
@@ -193,7 +191,7 @@ pub(in super::super) const DOCS: &[Doc] = &[
             integer("milliseconds").token("BLOCK").optional(),
             block("streams").token("STREAMS").of(&[key("key", 0).multiple(), string("id").multiple()]),
         ]),
-    doc("xreadgroup", "5.0.0", "Gives new or pending entries of streams to a consumer of a group.")
+    doc("xreadgroup", "5.0.0", "Delivers new or pending entries to a consumer, optionally blocking.")
         .complexity(
             "For each stream mentioned: O(M) with M being the number of elements returned. If M is constant \
             (e.g. always asking for the first 10 elements with COUNT), you can consider it O(1). On the other side \
@@ -208,7 +206,7 @@ pub(in super::super) const DOCS: &[Doc] = &[
             word("noack", "NOACK").optional(),
             block("streams").token("STREAMS").of(&[key("key", 0).multiple(), string("id").multiple()]),
         ]),
-    doc("xrevrange", "5.0.0", "Tells the entries of a stream between two IDs, newest first.")
+    doc("xrevrange", "5.0.0", "Returns the entries of a stream between two IDs, newest first.")
         .complexity(
             "O(N) with N being the number of elements returned. If N is constant (e.g. always asking for the \
             first 10 elements with COUNT), you can consider it O(1).",
