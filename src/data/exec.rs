@@ -90,6 +90,11 @@ impl<'t> Exec<'t> {
         if self.is_applying() { self.store(key.slot).clock.at_zero } else { self.now }
     }
 
+    /// Returns whether setting this expiry time deletes the key or field immediately. In `import-mode` it never does.
+    pub fn expires_at_once(&self, time: u64) -> bool {
+        time <= self.now && !self.settings.server.import_mode
+    }
+
     /// Returns the bytes to which this command can grow a string.
     pub fn max_string_len(&self) -> u64 {
         let least = if self.is_applying() { limits::MAX_APPLIED_STRING } else { 0 };

@@ -62,7 +62,7 @@ pub fn restore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         exec.store(key.slot).remove(db, &key, now);
     }
     exec.reply.ok();
-    if deadline.is_some_and(|at| at <= now) {
+    if deadline.is_some_and(|at| exec.expires_at_once(at)) {
         if is_there {
             exec.replicate_as(&[if exec.settings.lazyfree_server_del { b"UNLINK" } else { b"DEL" }, key.bytes]);
             exec.notify(Class::GENERIC, "del", &key);

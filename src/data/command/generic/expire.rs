@@ -44,7 +44,7 @@ fn run(exec: &mut Exec<'_>, args: &[&[u8]], unit: Unit, base: Base, name: &'stat
     if !allowed {
         return Ok(());
     }
-    if deadline <= now as i64 && !exec.settings.server.import_mode {
+    if exec.expires_at_once(deadline.max(0) as u64) {
         remove(exec, &key);
     } else {
         set(exec, &key, deadline.max(1) as u64, &args[3..]);
@@ -67,7 +67,7 @@ fn remove(exec: &mut Exec<'_>, key: &Key<'_>) {
     let (db, now) = (exec.db, exec.now);
     exec.store(key.slot).remove(db, key, now);
     exec.notify(Class::GENERIC, "del", key);
-    exec.replicate_as(&[b"DEL", key.bytes]);
+    exec.replicate_as(&[if exec.settings.lazyfree_expire { b"UNLINK" } else { b"DEL" }, key.bytes]);
 }
 
 /// The Unix time in milliseconds that `number` names; may lie in the past, even before 1970. `None`: beyond 63 bits.

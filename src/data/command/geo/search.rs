@@ -200,7 +200,7 @@ impl<'a> Asked<'a> {
                     self.store_distances = true;
                     rest
                 }
-                (b"frommember", [member, rest @ ..]) if is_search && !self.from_place => {
+                (b"frommember", [member, rest @ ..]) if is_search && !self.from_place && self.polygon.is_none() => {
                     if let Some(zset) = zset {
                         self.center = Some(point_of(zset, member)?);
                     }

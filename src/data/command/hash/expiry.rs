@@ -194,11 +194,12 @@ fn set_deadlines(
     condition: Condition,
 ) -> Result<Vec<i64>, Error> {
     let (db, now, hasher) = (exec.db, exec.now, exec.hasher);
+    let (deletes, deadline) = (exec.expires_at_once(deadline), deadline.max(1));
     let replies = exec.store(key.slot).edit(db, key, now, |hash: &mut Hash| {
         let mut set = |field: &[u8]| match hash.at(now).contains(field) {
             false => MISSING,
             true if !condition.allows(hash.deadline(field), deadline) => 0,
-            true if deadline <= now => {
+            true if deletes => {
                 hash.remove(field);
                 2
             }

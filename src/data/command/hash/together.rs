@@ -16,13 +16,15 @@ enum Change {
     Keep,
     Clear,
     Set(u64),
+    /// The new expiry time has passed.
+    Delete,
 }
 
 /// `HGETEX key [EX seconds | PX milliseconds | EXAT ... | PXAT ... | PERSIST] FIELDS count field [field ...]`
 pub fn hgetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let args = &*expiry::options_first(args, 1);
     let (change, words) = match Unit::of(args[2]) {
-        Some(unit) => (Change::Set(unit.deadline(args[3], exec.now, args[0])?), &args[4..]),
+        Some(unit) => (Change::until(exec, unit.deadline(args[3], exec.now, args[0])?), &args[4..]),
         None if args[2].eq_ignore_ascii_case(b"PERSIST") => (Change::Clear, &args[3..]),
         None => (Change::Keep, &args[2..]),
     };
@@ -40,7 +42,7 @@ pub fn hgetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
                 && match change {
                     Change::Keep => false,
                     Change::Clear => hash.clear_deadline(field),
-                    Change::Set(deadline) if deadline <= now => hash.remove(field),
+                    Change::Delete => hash.remove(field),
                     Change::Set(deadline) => {
                         hash.set_deadline(field, deadline, hasher);
                         true
@@ -54,7 +56,7 @@ pub fn hgetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     })?;
     let (values, changed, is_empty) = found.unwrap_or_else(|| (vec![None; fields.len()], Vec::new(), false));
     match change {
-        Change::Set(deadline) if deadline <= now => expiry::tell(exec, &key, &[], deadline, &changed, is_empty),
+        Change::Delete => expiry::tell(exec, &key, &[], now, &changed, is_empty),
         Change::Set(deadline) => expiry::tell(exec, &key, &changed, deadline, &[], is_empty),
         Change::Keep | Change::Clear => expiry::tell_persisted(exec, &key, &changed),
     }
@@ -97,7 +99,7 @@ struct Options<'a, 'b> {
 }
 
 impl<'a, 'b> Options<'a, 'b> {
-    fn parse(args: &'a [&'b [u8]], now: u64) -> Result<Self, Error> {
+    fn parse(args: &'a [&'b [u8]], exec: &Exec<'_>) -> Result<Self, Error> {
         const CONDITIONS: &str = "ERR Only one of FXX or FNX arguments can be specified";
         const TIMES: &str = "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified";
         let (mut all_there, mut key_there, mut change, mut words) = (None, None, None, &args[2..]);
@@ -132,7 +134,7 @@ impl<'a, 'b> Options<'a, 'b> {
                 }
                 [word, time, rest @ ..] if Unit::of(word).is_some() => {
                     let unit = Unit::of(word).unwrap_or(Unit::EX);
-                    if change.replace(Change::Set(unit.deadline(time, now, args[0])?)).is_some() {
+                    if change.replace(Change::until(exec, unit.deadline(time, exec.now, args[0])?)).is_some() {
                         return Err(Error::new(TIMES));
                     }
                     rest
@@ -157,7 +159,7 @@ impl<'a, 'b> Options<'a, 'b> {
 pub fn hsetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (key, encoding, now) = (exec.key(args[1]), exec.encoding(), exec.now);
     let args = &*expiry::options_first(args, 2);
-    let options = Options::parse(args, now)?;
+    let options = Options::parse(args, exec)?;
     let Options { change, pairs, .. } = options;
     // Fields that were past their deadline are new: they have none to keep.
     let (mut new, mut old): (Vec<&[u8]>, Vec<&[u8]>) = (Vec::new(), Vec::new());
@@ -168,7 +170,7 @@ pub fn hsetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         }
         for pair in pairs.chunks_exact(2) {
             if hash.drop_dead(pair[0], now) { &mut new } else { &mut old }.extend(pair);
-            change.set(hash, pair, now, encoding);
+            change.set(hash, pair, encoding);
         }
         let is_empty = hash.is_empty();
         ((true, is_empty && !was_empty), !(is_empty && was_empty))
@@ -182,7 +184,7 @@ pub fn hsetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     expiry::report_expired(exec, &key, &new.iter().step_by(2).copied().collect::<Vec<_>>());
     exec.notify_fields("hset", &key, pairs.iter().step_by(2));
     match change {
-        Change::Set(deadline) if deadline <= now => {
+        Change::Delete => {
             let fields: Vec<&[u8]> = pairs.iter().step_by(2).copied().collect();
             exec.replicate_as(&[&[&b"HDEL"[..], key.bytes], &fields[..]].concat());
             exec.notify_fields("hdel", &key, &fields);
@@ -210,10 +212,15 @@ pub fn hsetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 impl Change {
+    fn until(exec: &Exec<'_>, time: u64) -> Change {
+        // A replica would delete a field that expires at 0.
+        if exec.expires_at_once(time) { Change::Delete } else { Change::Set(time.max(1)) }
+    }
+
     /// Sets a field, and does this to its deadline.
-    fn set(self, hash: &mut Hash, pair: &[&[u8]], now: u64, encoding: EncodingConfig<'_>) {
+    fn set(self, hash: &mut Hash, pair: &[&[u8]], encoding: EncodingConfig<'_>) {
         match self {
-            Change::Set(deadline) if deadline <= now => _ = hash.remove(pair[0]),
+            Change::Delete => _ = hash.remove(pair[0]),
             Change::Set(deadline) => {
                 hash.set(pair[0], pair[1], encoding);
                 hash.set_deadline(pair[0], deadline, encoding.hasher);

@@ -45,7 +45,7 @@ pub fn spop(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     exec.notify(Class::SET, "spop", &key);
     // By its result: another draw would take others.
     if is_empty && count.is_some() {
-        exec.replicate_as(&[b"DEL", args[1]]);
+        exec.replicate_as(&[if exec.settings.lazyfree_server_del { b"UNLINK" } else { b"DEL" }, args[1]]);
     } else {
         members.iter().for_each(|member| exec.replicate_as(&[b"SREM", args[1], member]));
     }

@@ -65,7 +65,7 @@ pub fn getex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     };
     exec.reply.bulk(value);
     match until {
-        Some((until, Base::Epoch)) if until <= exec.now => {
+        Some((until, Base::Epoch)) if exec.expires_at_once(until) => {
             remove(exec, &key, if exec.settings.lazyfree_expire { "UNLINK" } else { "DEL" });
         }
         Some((until, _)) => live_until(exec, &key, until),
