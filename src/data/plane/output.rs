@@ -159,6 +159,10 @@ impl Out {
     /// Appends a published message. Deliveries alternate between subscribers, so a spill buffer avoids moving the
     /// segment each time.
     pub fn push_message(&mut self, client: &mut Client, message: &[u8]) {
+        if let Some(transaction) = client.session.multi.as_mut().filter(|transaction| transaction.running.is_some()) {
+            transaction.bytes += message.len();
+            return transaction.messages.extend_from_slice(message);
+        }
         if !client.takes_messages_at_once() {
             return client.tail().extend_from_slice(message);
         }

@@ -49,3 +49,14 @@ fn info_keyspace_stops_counting_a_hash_that_loses_its_field_ttls() {
         assert!(client.run("INFO keyspace").contains("keys_with_volatile_items=1,"), "{line}");
     }
 }
+
+#[test]
+fn a_subscriber_receives_its_own_messages_after_the_exec_reply() {
+    let node = Node::start(&["--data-cores", "3", "--notify-keyspace-events", "E$"]);
+    let mut client = node.connect();
+    for line in ["HELLO 3", "PSUBSCRIBE *", "MULTI", "PUBLISH channel text", "MSET a 1 b 2", "DBSIZE"] {
+        client.run(line);
+    }
+    assert_eq!(client.run("EXEC"), "*3\r\n:1\r\n+OK\r\n:2\r\n");
+    assert_eq!([(); 3].map(|()| client.reply().strings().remove(3)), ["text", "a", "b"]);
+}

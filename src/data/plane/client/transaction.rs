@@ -16,7 +16,7 @@ use std::sync::Arc;
 pub struct Transaction {
     /// The queued commands.
     pub commands: Queue,
-    /// Bytes of their arguments.
+    /// Bytes of their arguments, and of `messages`.
     pub bytes: usize,
     /// Flags that any of them has.
     pub flags: u32,
@@ -44,6 +44,8 @@ pub struct Transaction {
     pub unit: Unit,
     /// Replies to its next commands, which the bus core has executed together with an earlier one.
     pub replies: VecDeque<Vec<u8>>,
+    /// Published messages that must not appear inside the EXEC reply.
+    pub messages: Vec<u8>,
 }
 
 /// Conditions that reject writes. Evaluated once before a transaction or script, so that it cannot fail halfway.

@@ -420,6 +420,9 @@ impl Plane {
         client.session.asking = false;
         client.refresh_fast_path();
         if let Some(transaction) = transaction {
+            if !transaction.messages.is_empty() {
+                self.output.replies.push_message(client, &transaction.messages);
+            }
             self.replication.log.end(transaction.unit);
             self.unlock_shards(&transaction.running.unwrap_or_default());
             self.apply_deferred_changes();
