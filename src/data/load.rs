@@ -5,6 +5,7 @@
 
 use crate::base::escape;
 use crate::base::ids::{CoreId, Db};
+use crate::base::user_data;
 use crate::contract::settings::Settings;
 use crate::data::key::KeyHasher;
 use crate::data::rdb::read::{Item, Leniency, Reader, Record};
@@ -124,7 +125,7 @@ impl Loader {
                 Item::Skipped(db, key, what) => {
                     self.loaded.skipped += 1;
                     if self.loaded.skipped <= KEYS_TOLD {
-                        log::warn!("Left out key '{}' in DB {db}: it is {what}", shown(&key));
+                        log::warn!("Left out key '{}' in DB {db}: it is {what}", user_data::show(shown(&key)));
                     }
                 }
                 Item::End => return Ok(true),
@@ -160,7 +161,7 @@ impl Loader {
         }
         let Built::Value(value) = value else {
             if self.loaded.empty < KEYS_TOLD {
-                log::info!("Loading RDB: skipping empty key: {}", escape::line(&bytes[..]));
+                log::info!("Loading RDB: skipping empty key: {}", user_data::show(escape::line(&bytes[..])));
             }
             self.loaded.empty += 1;
             return Ok(());

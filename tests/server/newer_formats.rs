@@ -139,6 +139,8 @@ fn loading_refuses_or_skips_keys_of_unknown_types() {
     let dir = folder.path().to_str().expect("a name");
     let (status, log) = Node::refused(&["--dir", dir]);
     assert!(!status.success() && log.contains("Key 'points' in DB 0 is a vector set"), "{log}");
+    let (_, log) = Node::refused(&["--dir", dir, "--hide-user-data-from-log", "yes"]);
+    assert!(log.contains("Key '*redacted*' in DB 0 is a vector set"), "{log}");
     let file = fs::read(folder.path().join("dump.rdb")).expect("the snapshot");
     assert_eq!(file, fs::read(sample("redis-8.0-vector-set.rdb")).expect("the sample"));
     let (node, _folder) = loads("redis-8.0-vector-set", &["--rdb-skip-unsupported-keys", "yes"]);

@@ -1,5 +1,6 @@
 //! Commands that newer servers write to their replicas and append-only files, and that no client can say here.
 
+use crate::base::user_data;
 use crate::data::rdb;
 
 /// The type of key that such a command writes.
@@ -22,5 +23,5 @@ impl Foreign {
 /// Returns what is to be added to the message that a command is unknown.
 pub fn explain(words: &[&[u8]]) -> String {
     let (Some(Foreign(what)), Some(key)) = (Foreign::of(words[0]), words.get(1)) else { return String::new() };
-    format!(". Key '{}' is {what}, {}", rdb::shown(key), rdb::NOT_HERE)
+    format!(". Key '{}' is {what}, {}", user_data::show(rdb::shown(key)), rdb::NOT_HERE)
 }

@@ -38,6 +38,7 @@ mod tests;
 pub use crate::base::checksum;
 use crate::base::escape;
 use crate::base::ids::Db;
+use crate::base::user_data;
 
 /// The version of the format that is written.
 pub const VERSION: u16 = version::Version::REDIS_7_0.0;
@@ -150,7 +151,7 @@ pub enum Error {
         got: u64,
     },
     /// A key that can't be held here.
-    #[error("Key '{}' in DB {db} is {what}, {NOT_HERE}", shown(key))]
+    #[error("Key '{}' in DB {db} is {what}, {NOT_HERE}", user_data::show(shown(key)))]
     Unsupported {
         /// The database.
         db: Db,
@@ -166,7 +167,7 @@ pub enum Error {
     #[error("Data file was created with a Redis server configured to handle more than {0} databases")]
     Databases(usize),
     /// The same key twice.
-    #[error("RDB has duplicated key '{}' in DB {db}", escape::line(key))]
+    #[error("RDB has duplicated key '{}' in DB {db}", user_data::show(escape::line(key)))]
     Duplicate {
         /// The database.
         db: Db,
