@@ -350,3 +350,17 @@ fn who_comes_upon_an_expired_field_deletes_it_for_the_log_too() {
     assert_eq!(client.run("DEBUG LOADAOF"), "+OK\r\n");
     assert_eq!(client.run("DBSIZE").int(), 0);
 }
+
+#[test]
+fn a_blocking_command_that_times_out_counts_as_a_successful_call() {
+    let node = Node::start(&["--data-cores", "3"]);
+    let mut client = node.connect();
+    for keys in ["a", "b", "c", "a b c"] {
+        assert_eq!(client.run(&format!("BLPOP {keys} 0.01")), "*-1\r\n");
+    }
+    let stats = client.run("INFO commandstats").text();
+    assert!(
+        stats.lines().any(|line| line.starts_with("cmdstat_blpop:calls=4,") && line.ends_with("failed_calls=0")),
+        "{stats}"
+    );
+}

@@ -278,8 +278,13 @@ impl Plane {
         let mut reply = Vec::new();
         write(&mut Reply::new(&mut reply, self.proto(at)));
         let client = self.clients[at].reference;
+        let command = self.clients[at].session.activity.last;
         let Some(waiting) = self.cross_core.blocked.disarm(&mut self.clients[at]) else { return };
         let id = WaiterId { home: self.options.core, client, number: waiting.number };
+        if let Some(spec) = command {
+            self.stats.counters.commands += 1;
+            self.stats.commands.called(spec.id() as u16, 1, 0, reply.starts_with(b"-"), self.settings.latency_tracking);
+        }
         // The first core decides whether it is still blocked.
         let first = waiting.cores[0];
         self.notify_queue(first, id, Some(reply));
@@ -342,10 +347,6 @@ impl Plane {
         match error {
             Some(error) => self.unblock_with(at, &error),
             None => self.unblock(at, |reply| timeout_reply.write(reply)),
-        }
-        // Either way the command counts as one that failed, as in Redis.
-        if let Some(spec) = self.clients.at(at).and_then(|client| client.session.activity.last) {
-            self.stats.commands.called(spec.id() as u16, 1, 0, true, self.settings.latency_tracking);
         }
         true
     }
