@@ -1,6 +1,6 @@
-//! The notification classes of Redis 8.2 and 8.8, compared with Redis 8.8.
+//! Keyspace events, published messages and MONITOR lines, as newer servers deliver them.
 
-use crate::common::Node;
+use crate::common::{Node, eventually};
 
 const WRITES: &str = "SET a 1; SET a 2 KEEPTTL; GETSET a 1; SETEX a 1000 1; MSET a 1 a 2; MSETEX 1 a 1; INCR a; APPEND a 1; \
     INCRBYFLOAT a 1; INCREX a; SADD s 1 2; SUNIONSTORE a s; SINTERSTORE a s; ZUNIONSTORE a 1 s; ZRANGESTORE a a 0 -1; \
@@ -59,4 +59,18 @@ fn a_subscriber_receives_its_own_messages_after_the_exec_reply() {
     }
     assert_eq!(client.run("EXEC"), "*3\r\n:1\r\n+OK\r\n:2\r\n");
     assert_eq!([(); 3].map(|()| client.reply().strings().remove(3)), ["text", "a", "b"]);
+}
+
+#[test]
+fn a_replica_shows_each_replicated_command_to_monitors_once() {
+    let primary = Node::start(&["--repl-diskless-sync-delay", "0"]);
+    let replica = Node::start(&["--data-cores", "3", "--replicaof", "127.0.0.1", &primary.port().to_string()]);
+    let (mut client, mut monitor) = (primary.connect(), replica.connect());
+    eventually("the link is up", || monitor.run("INFO replication").contains("master_link_status:up"));
+    monitor.run("MONITOR");
+    for line in ["SET a 1", "PUBLISH c m", "MSET a 1 b 2 c 3", "FLUSHALL", "SET b 1"] {
+        client.run(line);
+        let shown = monitor.reply().text().replace('"', "");
+        assert!(shown.ends_with(&format!("[0 127.0.0.1:{}] {line}\r\n", primary.port())), "{shown}");
+    }
 }

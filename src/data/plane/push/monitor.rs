@@ -155,6 +155,23 @@ impl Plane {
         }
     }
 
+    /// Records a command from this node's primary.
+    #[cold]
+    pub(crate) fn monitor_replicated(&mut self, db: Db, request: &Request<'_>) {
+        let state = &self.replication.state;
+        let (Some(command), Some(primary), false) = (request.command, state.primary.clone(), state.disk.loading) else {
+            return;
+        };
+        // Every core applies a PUBLISH, unless one holds all shards.
+        let is_copy = command.spec.full_name().ends_with("publish")
+            && !self.cross_core.lock.is_locked()
+            && self.core() != CoreId(0);
+        if !is_copy && !command.spec.is(flag::SKIP_MONITOR | flag::ADMIN) {
+            self.add_line(db, &primary, request.args, command);
+            self.push.monitors.keep();
+        }
+    }
+
     fn add_line(&mut self, db: Db, whose: &str, args: &[&[u8]], command: &Command) {
         let at = (self.options.wall_clock)();
         let (seconds, rest) = (at / 1_000_000, at % 1_000_000);

@@ -121,6 +121,9 @@ impl Plane {
 
     /// Executes a command, reporting any failure to the bus core.
     fn apply_or_report(&mut self, window: u64, db: Db, request: &Request<'_>) {
+        if self.push.monitors.is_on() {
+            self.monitor_replicated(db, request);
+        }
         let result = self.apply_command(db, request);
         request.outcome.set(if result.is_ok() { Outcome::Done } else { Outcome::Failed });
         if let Err(error) = result {
