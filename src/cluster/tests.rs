@@ -372,7 +372,7 @@ fn replies_have_the_shapes_of_redis() {
     assert_eq!(node.says("CLUSTER COUNT-FAILURE-REPORTS x".replace('x', &id).as_str()), ":0|");
     assert_eq!(node.says("CLUSTER KEYSLOT a"), ":15495|");
     assert!(node.says_in("CLUSTER NODES", Proto::Resp3).starts_with("="));
-    assert!(node.says("CLUSTER HELP").starts_with("*64|+CLUSTER <subcommand> [<arg> [value] [opt] ...]."));
+    assert!(node.says("CLUSTER HELP").starts_with("*66|+CLUSTER <subcommand> [<arg> [value] [opt] ...]."));
 }
 
 #[test]

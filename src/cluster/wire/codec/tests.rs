@@ -141,7 +141,7 @@ fn what_makes_no_sense_is_dropped_with_its_reason() {
 fn unknown_extensions_are_skipped() {
     let mut bytes = bytes(&ping(0, Some("host")));
     bytes[2215] = 2;
-    bytes.extend_from_slice(b"\0\0\0\x10\0\x03\0\0whatever");
+    bytes.extend_from_slice(b"\0\0\0\x10\0\x63\0\0whatever");
     let length = bytes.len() as u32;
     bytes[4..8].copy_from_slice(&length.to_be_bytes());
     let Body::Gossip { extensions, .. } = decode(&bytes).unwrap().body else { panic!("a ping is gossip") };
@@ -157,7 +157,7 @@ fn any_slots() -> impl Strategy<Value = Box<SlotBits>> {
 }
 
 fn any_flags() -> impl Strategy<Value = NodeFlags> {
-    (0..=KNOWN_FLAGS).prop_map(NodeFlags)
+    (0..=KNOWN_FLAGS).prop_map(|bits| NodeFlags(bits & KNOWN_FLAGS))
 }
 
 fn any_entry() -> impl Strategy<Value = GossipEntry> {

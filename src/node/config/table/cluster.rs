@@ -94,8 +94,7 @@ pub(super) const ROWS: &[Directive] = &[
     .hidden(),
     number("cluster-ping-interval", 0, LONG, "0", "Milliseconds between pings to a node; 0 is half the node timeout.")
         .hidden(),
-    number("cluster-blacklist-ttl", 0, ULONG, "60", "Seconds for which gossip cannot re-add a forgotten node.")
-        .hidden(),
+    number("cluster-blacklist-ttl", 0, LONG, "60", "Seconds for which gossip cannot re-add a forgotten node.").hidden(),
     number(
         "cluster-manual-failover-timeout",
         1,
