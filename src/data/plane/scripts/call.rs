@@ -22,10 +22,19 @@ use crate::data::script::registration::Flags;
 use crate::resp::{Error, Proto};
 use crate::slot::Slot;
 use bumpalo::Bump;
+use smallvec::SmallVec;
 
 const NOT_FROM_SCRIPT: &str = "ERR This Redis command is not allowed from script";
 
 const NOT_LOCAL: &str = "ERR Script attempted to access a non local key in a cluster node";
+
+/// Returns the slot of each key of a call. The request has already hashed a single key.
+pub(super) fn slots_of(request: &Request<'_>, command: &Command) -> SmallVec<[Slot; 8]> {
+    match request.key {
+        Some(key) if command.is_simple => SmallVec::from_slice(&[key.slot]),
+        _ => command_keys(command, request.args).into_iter().map(Slot::of_key).collect(),
+    }
+}
 
 impl Plane {
     /// Executes the script's pending call. Returns `None` if it completes asynchronously.
@@ -226,8 +235,11 @@ impl Plane {
         if !self.settings.cluster_enabled || !command.spec.has_keys() || self.replication.applying {
             return Ok(());
         }
-        self.admit_open_slot(request, command)?;
-        for slot in command_keys(command, request.args).into_iter().map(Slot::of_key) {
+        let slots = slots_of(request, command);
+        if slots.first().is_some_and(|slot| self.routes.core(*slot).is_none()) {
+            self.admit_open_slot(request, command, slots[0])?;
+        }
+        for slot in slots {
             let Some(job) = &mut self.scripts.job else { continue };
             if !job.may_cross_slots() && *job.slot.get_or_insert(slot) != slot {
                 return Err(Error::new("ERR Script attempted to access keys that do not hash to the same slot"));
@@ -237,14 +249,10 @@ impl Plane {
     }
 
     /// Checks a script's command on a slot that is not served unconditionally.
-    fn admit_open_slot(&mut self, request: &Request<'_>, command: &Command) -> Result<(), Error> {
+    fn admit_open_slot(&mut self, request: &Request<'_>, command: &Command, slot: Slot) -> Result<(), Error> {
         let slot_access = self.scripts.job.as_ref().map(|job| job.slot_access).unwrap_or_default();
         let slot_access = SlotAccess { write: command.spec.is(flag::WRITE), ..slot_access };
         let keys = command_keys(command, request.args);
-        let Some(slot) = keys.first().map(|key| Slot::of_key(key)) else { return Ok(()) };
-        if self.routes.core(slot).is_some() {
-            return Ok(());
-        }
         let down = !self.topology.cluster_ok() && self.topology.owner(slot).is_some();
         let served = self.routes.service(slot, slot_access, &self.topology);
         let db = self.scripts.job.as_ref().map_or(Db(0), |job| job.db);

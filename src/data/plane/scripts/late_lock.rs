@@ -32,12 +32,12 @@ use crate::data::plane::Plane;
 use crate::data::plane::message::script::LateLock;
 use crate::data::plane::message::{Message, Notice};
 use crate::data::plane::request::{Command, Request, Run, command_keys};
+use crate::data::plane::scripts::call::slots_of;
 use crate::data::plane::scripts::job::{Caller, Job, Reach, Scripts};
 use crate::data::plane::shard_lock::Holder;
 use crate::data::plane::shard_lock::Purpose;
 use crate::data::script::reach::{concerns_all_keys, keeps_to_keys};
 use crate::resp::{Error, Proto};
-use crate::slot::Slot;
 use bumpalo::Bump;
 
 /// For how many turns a script waits for the permit.
@@ -49,8 +49,7 @@ impl Plane {
         if matches!(command.run, Run::Node(_)) && concerns_all_keys(command.spec) {
             return !self.cores_away().is_empty();
         }
-        let keys = command_keys(command, request.args);
-        keys.into_iter().any(|key| self.stores.at(self.routes.owners().of(Slot::of_key(key))).is_none())
+        slots_of(request, command).iter().any(|slot| self.stores.at(self.routes.owners().of(*slot)).is_none())
     }
 
     fn cores_away(&mut self) -> Vec<CoreId> {
