@@ -4,6 +4,7 @@
 //! them. A transaction remains one unit in this node's log.
 
 use crate::base::ids::Db;
+use crate::base::user_data;
 use crate::contract::log::Place;
 use crate::contract::replica_info::FOR_SLOTS;
 use crate::data::command::foreign::{self, Foreign};
@@ -128,7 +129,8 @@ impl Plane {
         request.outcome.set(if result.is_ok() { Outcome::Done } else { Outcome::Failed });
         if let Err(error) = result {
             let name = shown(request.args[0]);
-            let key = request.key.map(|key| format!(" on key '{}'", shown(key.bytes))).unwrap_or_default();
+            let key =
+                request.key.map(|key| format!(" on key '{}'", user_data::show(shown(key.bytes)))).unwrap_or_default();
             let source = if self.replication.importing {
                 "a slot migration"
             } else if self.replication.state.disk.loading {
@@ -136,7 +138,11 @@ impl Plane {
             } else {
                 "the primary"
             };
-            log::warn!("== CRITICAL == Cannot apply '{name}'{key} in DB {} from {source}: {error}", db.0);
+            log::warn!(
+                "== CRITICAL == Cannot apply '{name}'{key} in DB {} from {source}: {}",
+                db.0,
+                user_data::show(&error)
+            );
             self.send(self.bus(), Message::Tell(Notice::CannotApply(window, name.into(), Box::new(error))));
         }
     }
