@@ -10,8 +10,9 @@ use socket2::Socket;
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
-/// Maximum consecutive accepts per listener.
-const AT_ONCE: usize = 64;
+/// Maximum consecutive accepts per listener. Turns are long during a connection storm, and an overflow of the listen
+/// backlog costs a client a second.
+const AT_ONCE: usize = 512;
 
 /// A set of listeners behind one pollable descriptor.
 pub struct Acceptor {
