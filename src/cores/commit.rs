@@ -108,7 +108,8 @@ impl GroupCommit {
         let mut guard = lock(&self.path);
         let Some(WritePath { log, aof, aof_db, ordered }) = guard.as_mut() else { return Committed::default() };
         let batches = std::mem::take(&mut lock(&self.queue).batches);
-        let (mut bytes, mut marks) = (Vec::new(), Vec::new());
+        let size = if aof.is_some() { batches.iter().map(|batch| batch.bytes.len()).sum() } else { 0 };
+        let (mut bytes, mut marks) = (Vec::with_capacity(size), Vec::new());
         for batch in batches {
             log.push(batch, |batch| {
                 if aof.is_some() {

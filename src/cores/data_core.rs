@@ -446,13 +446,16 @@ impl DataCore {
         if self.has_round {
             self.port.order_next_flush();
         }
+        let is_lazy = self.backlog.iter().all(|(to, message)| *to != bus || matches!(message, Message::Applied(_)));
         let fits = self.port.push_all(&mut self.backlog);
         self.plane.stats.counters.mesh_overflows += u64::from(!fits);
         self.has_round &= !self.backlog.is_empty() || self.reply_gate.has_messages();
         let (ring, rings, waker) = (&mut self.ring, &self.rings, &self.bus_waker);
-        self.port.flush(|peer| match rings.get(usize::from(ThreadId::at(peer).0)) {
-            Some(target) => ring.wake(*target),
-            None => waker.ring(),
+        self.port.flush_lazily(is_lazy.then(|| bus.into()), |peer| {
+            match rings.get(usize::from(ThreadId::at(peer).0)) {
+                Some(target) => ring.wake(*target),
+                None => waker.ring(),
+            }
         });
         self.plane.hold_writes(self.backlog.len() > limits::MAX_UNSENT || self.log_full);
     }

@@ -185,8 +185,8 @@ pub struct Endpoint<T> {
     latest: u64,
     /// What `published` was when last looked at.
     seen: Vec<u64>,
-    /// The stamps of the oldest messages of each peer that may be taken.
-    heads: BinaryHeap<Reverse<(u64, usize)>>,
+    /// The stamps of the oldest messages of each peer that may be taken, as `stamp << 64 | peer`.
+    heads: BinaryHeap<Reverse<u128>>,
     /// Up to this stamp messages may be taken.
     horizon: u64,
     /// The stamp of the message that was taken last.
@@ -299,7 +299,12 @@ impl<T: Send> Endpoint<T> {
     ///
     /// `wake` must end that peer's sleep in the kernel, also if that sleep is only about to begin. With
     /// nothing staged this costs no fence.
-    pub fn flush(&mut self, mut wake: impl FnMut(usize)) {
+    pub fn flush(&mut self, wake: impl FnMut(usize)) {
+        self.flush_lazily(None, wake);
+    }
+
+    /// Like [`flush`](Endpoint::flush), but does not wake the peer `lazy` while it [polls](Endpoint::set_polling).
+    pub fn flush_lazily(&mut self, lazy: Option<usize>, mut wake: impl FnMut(usize)) {
         self.staged.iter().for_each(|peer| _ = self.senders[*peer].flush());
         if let Some(predecessor) = self.predecessor {
             // Acquire: pairs with the store below.
@@ -318,7 +323,8 @@ impl<T: Send> Endpoint<T> {
         }
         let published = Published::now();
         for peer in self.staged.drain(..) {
-            if self.unparkers[peer].wake_needed(&published) {
+            let unparker = &self.unparkers[peer];
+            if !(lazy == Some(peer) && unparker.is_polling(&published)) && unparker.wake_needed(&published) {
                 wake(peer);
             }
         }
@@ -337,8 +343,8 @@ impl<T: Send> Endpoint<T> {
         }
         for peer in 0..self.nodes() {
             self.see(peer);
-            if self.head(peer) != NOTHING {
-                self.horizon = self.horizon.max(self.seen[peer]);
+            if self.seen[peer] > self.horizon && self.head(peer) != NOTHING {
+                self.horizon = self.seen[peer];
             }
         }
         self.see_causes();
@@ -366,7 +372,7 @@ impl<T: Send> Endpoint<T> {
     fn push_head(&mut self, peer: usize) {
         let stamp = self.head(peer);
         if stamp <= self.horizon {
-            self.heads.push(Reverse((stamp, peer)));
+            self.heads.push(Reverse(u128::from(stamp) << 64 | peer as u128));
         }
     }
 
@@ -378,6 +384,7 @@ impl<T: Send> Endpoint<T> {
     }
 
     /// The stamp of the oldest message of a peer, if that was seen to be published.
+    #[inline(always)]
     fn head(&mut self, peer: usize) -> u64 {
         let seen = self.seen[peer];
         self.receivers[peer].peek().map(|(stamp, _)| *stamp).filter(|stamp| *stamp <= seen).unwrap_or(NOTHING)
@@ -389,7 +396,8 @@ impl<T: Send> Endpoint<T> {
         if self.horizon == 0 {
             return None;
         }
-        let Reverse((stamp, peer)) = self.heads.pop()?;
+        let Reverse(head) = self.heads.pop()?;
+        let (stamp, peer) = ((head >> 64) as u64, head as u64 as usize);
         let receiver = &mut self.receivers[peer];
         let message = match receiver.peek_mut()? {
             (_, Entry::Many(messages)) if messages.len() > 1 => messages.pop_front()?,
@@ -422,6 +430,11 @@ impl<T: Send> Endpoint<T> {
             self.parker.end_park();
         }
         idle
+    }
+
+    /// Announces whether a timer is about to wake this node. After turning that off, check for messages.
+    pub fn set_polling(&mut self, is_polling: bool) {
+        self.parker.set_polling(is_polling);
     }
 
     /// Announces that this node is awake. To be called after each sleep, whatever ended it.

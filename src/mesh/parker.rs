@@ -20,21 +20,33 @@
 //!
 //! A wake-up can come too late, when the sleeper is up again: callers take it as a spurious one. The kernel
 //! must keep a wake-up that comes between S3 and S4 (a ring's completion and an eventfd both do).
+//!
+//! A sleeper with a short timer can announce that it is *polling*. Producers then skip P3 for messages that are not urgent.
+//! Clearing that flag is followed by a fence and a look at the queues, so the same argument applies.
 
 use crate::mesh::sync::{Arc, AtomicBool, Ordering, Padded, fence};
 
 /// Makes the two ends of a node: its own, and the one by which others wake it.
 pub fn pair() -> (Parker, Unparker) {
     let asleep = Arc::new(Padded(AtomicBool::new(false)));
-    (Parker { asleep: asleep.clone() }, Unparker { asleep })
+    let polling = Arc::new(AtomicBool::new(false));
+    (Parker { asleep: asleep.clone(), polling: polling.clone() }, Unparker { asleep, polling })
 }
 
 /// The sleeper's end. Belongs to one thread.
 pub struct Parker {
     asleep: Arc<Padded<AtomicBool>>,
+    polling: Arc<AtomicBool>,
 }
 
 impl Parker {
+    /// Starts or stops polling.
+    pub fn set_polling(&mut self, is_polling: bool) {
+        self.polling.store(is_polling, Ordering::Relaxed);
+        // Pairs with the fence in `Published::now`.
+        fence(Ordering::SeqCst);
+    }
+
     /// Says that this node is going to sleep (S1, S2). It must look at all its queues again before it does.
     pub fn prepare_park(&mut self) {
         // Relaxed: the fence orders it; no data is handed over by it.
@@ -54,9 +66,15 @@ impl Parker {
 #[derive(Clone)]
 pub struct Unparker {
     asleep: Arc<Padded<AtomicBool>>,
+    polling: Arc<AtomicBool>,
 }
 
 impl Unparker {
+    /// Returns whether the node will soon find what was published without a wake-up.
+    pub fn is_polling(&self, _published: &Published) -> bool {
+        self.polling.load(Ordering::Relaxed)
+    }
+
     /// Returns whether the caller must wake the node (P3). Of several producers only one is told to.
     pub fn wake_needed(&self, _published: &Published) -> bool {
         // Relaxed: `Published` has fenced. The load first, so that an awake node's line stays shared.
@@ -81,6 +99,22 @@ impl Published {
 mod tests {
     use super::*;
     use crate::mesh::sync::model;
+
+    #[test]
+    fn a_message_is_not_missed_when_polling_stops() {
+        model(|| {
+            let ((mut parker, unparker), tail) = (pair(), Arc::new(AtomicBool::new(false)));
+            parker.set_polling(true);
+            let sent = tail.clone();
+            let producer = crate::mesh::sync::thread::spawn(move || {
+                sent.store(true, Ordering::Relaxed);
+                !unparker.is_polling(&Published::now())
+            });
+            parker.set_polling(false);
+            let is_seen = tail.load(Ordering::Relaxed);
+            assert!(producer.join().unwrap() || is_seen);
+        });
+    }
 
     #[test]
     fn only_a_sleeper_is_woken_and_only_once() {

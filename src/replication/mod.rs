@@ -84,6 +84,8 @@ pub enum Action {
     HearOut(LinkId),
     /// Stop reading from it, or go on.
     Pause(LinkId, bool),
+    /// Wait this long before the next read from it.
+    DelayRead(LinkId, std::time::Duration),
     /// Apply [`Options::stall_timeout`] to it.
     SetStallTimeout(LinkId, Option<u64>),
     /// Delete all keys, and go on with the snapshot that was kept, if one was.

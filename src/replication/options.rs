@@ -60,4 +60,6 @@ pub struct Options {
     /// Set if `ack-policy` waits for replicas: a replica replaces a stalled connection after so many milliseconds, instead of
     /// waiting out TCP's backoff, and a primary keeps what it needs to continue.
     pub stall_timeout: Option<u64>,
+    /// The pause between reads of a fast stream: twice `batch-wait-us`.
+    pub read_delay: std::time::Duration,
 }

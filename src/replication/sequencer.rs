@@ -64,6 +64,12 @@ struct Part {
     part: LogPart,
 }
 
+impl Part {
+    fn size(&self) -> usize {
+        if let LogPart::Commands { end, .. } = self.part { end - self.start } else { 0 }
+    }
+}
+
 /// A round of which shares are missing.
 struct Round {
     missing: u32,
@@ -160,24 +166,36 @@ impl Sequencer {
         let (core, number) = (batch.core.index(), self.taken());
         self.begun.resize_with(self.begun.len().max(core + 1), Vec::new);
         let (mut place, mut start, mut count) = (Place::behind(0), 0, 0);
-        for part in batch.parts.iter().copied() {
+        // Consecutive parts usually share a stamp and their rounds, so look those up once per run.
+        let (mut run, mut noted) = (None::<(u64, &mut Vec<Part>)>, None);
+        for (index, part) in batch.parts.iter().copied().enumerate() {
             match part {
                 LogPart::At(next) => place = next,
                 LogPart::Begin(share, stamp) => {
                     self.rounds.entry(share).or_insert_with(|| Round::new(share, stamp)).note_stamp(stamp);
                     self.begun[core].push(share);
+                    noted = None;
                 }
-                LogPart::End(share) => self.end_share(core, share),
+                LogPart::End(share) => {
+                    run = None;
+                    self.end_share(core, share);
+                }
                 LogPart::Commands { .. } | LogPart::Cut(_) => {
-                    for share in &self.begun[core] {
-                        self.rounds.get_mut(share).into_iter().for_each(|round| round.note_place(place));
+                    let class = (place.stamp, place == Place::behind(place.stamp));
+                    if noted.replace(class) != Some(class) {
+                        for share in &self.begun[core] {
+                            self.rounds.get_mut(share).into_iter().for_each(|round| round.note_place(place));
+                        }
                     }
-                    self.parts.entry(place.stamp).or_default().push(Part {
-                        order: place.order,
-                        batch: number,
-                        start,
-                        part,
-                    });
+                    let parts = match run {
+                        Some((stamp, parts)) if stamp == place.stamp => parts,
+                        _ => self
+                            .parts
+                            .entry(place.stamp)
+                            .or_insert_with(|| Vec::with_capacity((batch.parts.len() - index).min(64))),
+                    };
+                    parts.push(Part { order: place.order, batch: number, start, part });
+                    run = Some((place.stamp, parts));
                     count += 1;
                     if let LogPart::Commands { end, .. } = part {
                         start = end;
@@ -229,6 +247,7 @@ impl Sequencer {
         while let Some(first) = self.parts.first_entry().filter(|first| *first.key() < stamp) {
             let mut parts = first.remove();
             parts.sort_by_key(|part| part.order);
+            self.output.reserve(parts.iter().map(Part::size).sum());
             for Part { batch, start, part, .. } in parts {
                 let held = &mut self.batches[(batch - self.released) as usize];
                 held.waiting -= 1;

@@ -4,6 +4,7 @@
 //! Invariant: a byte's place counts from 0, so `end` is both the offset and the place of the next byte. (PSYNC counts
 //! bytes from 1.)
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 
 /// Bytes of a block: what is let go at once. It is the least that `repl-backlog-size` can be.
@@ -67,7 +68,7 @@ impl Stream {
         }
         while !bytes.is_empty() {
             if self.blocks.back().is_none_or(|block| block.len() == BLOCK) {
-                self.blocks.push_back(Vec::with_capacity(BLOCK.min(bytes.len().max(1024))));
+                self.blocks.push_back(Vec::with_capacity(BLOCK));
             }
             let Some(block) = self.blocks.back_mut() else { return };
             let (now, later) = bytes.split_at(bytes.len().min(BLOCK - block.len()));
@@ -91,6 +92,13 @@ impl Stream {
     /// Returns whether the bytes from `place` on are there.
     pub fn has(&self, place: u64) -> bool {
         self.active && (self.start..=self.end).contains(&place)
+    }
+
+    /// Like [`copy`](Self::copy), but borrows bytes that are contiguous.
+    pub fn read(&self, place: u64, most: usize) -> Cow<'_, [u8]> {
+        let (at, count) = ((place - self.start) as usize, most.min((self.end - place) as usize));
+        let contiguous = self.blocks.get(at / BLOCK).and_then(|block| block.get(at % BLOCK..at % BLOCK + count));
+        contiguous.map_or_else(|| self.copy(place, most).into(), Cow::Borrowed)
     }
 
     /// At most `most` bytes from `place` on, which is kept.
@@ -123,8 +131,8 @@ mod tests {
         stream.activate();
         let bytes: Vec<u8> = (0..300_000_u32).map(|number| number as u8).collect();
         bytes.chunks(777).for_each(|part| stream.append(part));
-        assert_eq!(stream.copy(6, 400_000), bytes);
-        assert_eq!(stream.copy(100_006, 3), bytes[100_000..100_003]);
+        assert_eq!(stream.read(6, 400_000), bytes);
+        assert_eq!(*stream.read(100_006, 3), bytes[100_000..100_003]);
         stream.trim(100_000, u64::MAX);
         assert!(!stream.has(6) && stream.has(200_006) && stream.kept() < 100_000 + 2 * BLOCK as u64);
         assert_eq!(stream.copy(250_006, usize::MAX), bytes[250_000..]);

@@ -8,11 +8,14 @@ use crate::base::ids::{CoreId, Db};
 use crate::resp::parse::{self, Args, Limits, ParseState, Parsed, Span};
 use std::sync::Arc;
 
-/// Bytes from which a window is not made longer: a core executes it in one go.
+/// A window ends when one core's part has this many bytes, because a core executes its part without interruption.
 pub const WINDOW_BYTES: usize = 60 * 1024;
 
-/// The same for arguments, which take longer than their bytes if they are short.
-const WINDOW_ARGUMENTS: usize = 512;
+/// The least that an argument counts toward that limit. Short arguments take longer than their size suggests.
+const ARGUMENT_BYTES: usize = WINDOW_BYTES / 512;
+
+/// The limit for all parts together.
+const TOTAL_BYTES: usize = 4 * WINDOW_BYTES;
 
 /// Memory that is kept for what comes: about as much as waits when a primary sends faster than the cores execute.
 const KEPT: usize = 4 * crate::base::limits::LINK_INPUT;
@@ -70,6 +73,30 @@ struct Mark {
     db: Db,
 }
 
+/// The work of each core in the open window, in bytes.
+#[derive(Default)]
+struct Loads {
+    cores: Vec<usize>,
+    largest: usize,
+    /// Work that all cores do or wait for.
+    shared: usize,
+}
+
+impl Loads {
+    #[inline]
+    fn add(&mut self, target: Target, bytes: usize) {
+        let Target::Core(core) = target else {
+            self.shared += bytes;
+            return;
+        };
+        if self.cores.len() <= core.index() {
+            self.cores.resize(core.index() + 1, 0);
+        }
+        self.cores[core.index()] += bytes;
+        self.largest = self.largest.max(self.cores[core.index()]);
+    }
+}
+
 /// The part of the stream that came and was not given out yet.
 #[derive(Default)]
 pub struct StreamSplitter {
@@ -84,6 +111,7 @@ pub struct StreamSplitter {
     parsed: usize,
     /// The end of the last command or transaction that is whole.
     whole: Mark,
+    loads: Loads,
     /// Whether that is one that needs several cores, and all there is.
     alone: bool,
     in_transaction: bool,
@@ -125,7 +153,7 @@ impl StreamSplitter {
     /// # Errors
     /// What came is not a stream of commands.
     pub fn next(&mut self, target: impl Fn(&[&[u8]]) -> Target) -> Result<Option<Window>, String> {
-        while !self.alone && !self.wants_ack && self.whole.bytes < WINDOW_BYTES && self.whole.spans < WINDOW_ARGUMENTS {
+        while !self.alone && !self.wants_ack && !self.is_full() {
             let first = self.spans.len();
             let start = self.parsed;
             match parse::parse(&self.bytes[self.given + start..], &mut self.state, &Limits::primary(), &mut self.spans)
@@ -133,7 +161,7 @@ impl StreamSplitter {
                 Parsed::Command { consumed } => {
                     self.parsed += consumed;
                     self.spans[first..].iter_mut().for_each(|span| span.start += start);
-                    if let Some(window) = self.take(first, &target) {
+                    if let Some(window) = self.take(first, consumed, &target) {
                         return Ok(Some(window));
                     }
                 }
@@ -157,8 +185,14 @@ impl StreamSplitter {
         Ok(window)
     }
 
+    #[inline]
+    fn is_full(&self) -> bool {
+        !self.in_transaction
+            && (self.whole.bytes >= TOTAL_BYTES || self.loads.largest + self.loads.shared >= WINDOW_BYTES)
+    }
+
     /// Takes the command whose arguments begin at span `first`. Returns what came before it, if it has to stand alone.
-    fn take(&mut self, first: usize, target: &impl Fn(&[&[u8]]) -> Target) -> Option<Window> {
+    fn take(&mut self, first: usize, length: usize, target: &impl Fn(&[&[u8]]) -> Target) -> Option<Window> {
         let spans = &self.spans[first..];
         let (mut few, many): ([&[u8]; FEW], Vec<&[u8]>);
         let bytes = &self.bytes[self.given..];
@@ -186,7 +220,10 @@ impl StreamSplitter {
             said = Some(Command { target: target(args), db: self.db, args: args.len(), follows });
         }
         match said {
-            Some(command) => self.commands.push(command),
+            Some(command) => {
+                self.loads.add(command.target, length.max(command.args * ARGUMENT_BYTES));
+                self.commands.push(command);
+            }
             None => self.spans.truncate(first),
         }
         if self.in_transaction {
@@ -228,6 +265,7 @@ impl StreamSplitter {
         }
         let stream = Arc::new(self.give(bytes));
         self.parsed -= bytes;
+        self.loads = Loads::default();
         let window = Window {
             stream,
             spans: self.spans.drain(..spans).collect(),
@@ -322,6 +360,14 @@ mod tests {
             "SET 1x y@0",
         ];
         assert_eq!(windows(&lines, 10_000).0, expected);
+    }
+
+    #[test]
+    fn windows_grow_with_the_cores_that_share_them() {
+        let first = |lines: &[&str]| windows(&lines.repeat(1000), usize::MAX).0[0].split(", ").count();
+        assert_eq!(first(&["SET 3a x"]), 171);
+        assert_eq!(first(&["SET 0a x", "SET 1a x", "SET 2a x", "SET 3a x"]), 4 * 170 + 1);
+        assert_eq!(first(&["FLUSHALL"]), 512);
     }
 
     #[test]

@@ -13,6 +13,7 @@ mod acknowledging;
 mod executing;
 mod following;
 mod handshake;
+mod pacing;
 
 use super::divergence::Cause;
 use super::options::Load;
@@ -143,6 +144,7 @@ pub struct Upstream {
     /// Where the stream goes on after the snapshot, under which name.
     target: Option<(String, u64)>,
     splitter: StreamSplitter,
+    pacing: pacing::Pacing,
     /// The database selected behind all that was handed to the cores.
     db: Db,
     /// A window that waits until all before it is done, or for the end of CLIENT PAUSE.
@@ -292,6 +294,7 @@ impl Upstream {
             input: Vec::new(),
             target: None,
             splitter: StreamSplitter::default(),
+            pacing: pacing::Pacing::default(),
             db: Db(0),
             next: None,
             under_way: VecDeque::new(),

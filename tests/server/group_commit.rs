@@ -3,6 +3,8 @@
 use crate::common::client::encode;
 use crate::common::{Node, eventually};
 
+mod load;
+
 const WRITERS: usize = 4;
 
 /// Pipelines appends to two lists until the node dies. Returns how many pairs were acknowledged.

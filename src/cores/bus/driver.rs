@@ -276,6 +276,15 @@ impl Handle {
 }
 
 impl replica_links::Listener for Handle {
+    fn read_delayed(&self, is_delayed: bool) {
+        let Some(bus) = self.0.upgrade() else { return };
+        let mut bus = bus.borrow_mut();
+        bus.port.set_polling(is_delayed);
+        if !is_delayed && bus.port.has_messages() && (!bus.work() || bus.controller.is_over()) {
+            bus.own_waker.ring();
+        }
+    }
+
     fn stream_opened(&self, link: replication::LinkId) {
         self.dispatch(|bus| bus.controller.stream_opened(link, &mut bus.outgoing));
     }

@@ -48,6 +48,8 @@ pub enum StreamCommand {
     Send(LinkId, Vec<u8>),
     /// Pause or resume reading.
     Pause(LinkId, bool),
+    /// In response to input: wait this long before the next read.
+    DelayRead(LinkId, Duration),
     /// End an open outgoing connection when sent data stays unacknowledged for so many milliseconds.
     SetStallTimeout(LinkId, Option<u64>),
     /// Pause or resume reading on all streams, independently of `Pause`.
@@ -64,6 +66,8 @@ pub(crate) trait Listener: Clone + 'static {
     fn stream_received(&self, link: LinkId, bytes: &[u8]);
     fn stream_sent(&self, link: LinkId, count: usize);
     fn stream_ended(&self, link: LinkId, reason: &str);
+    /// Reports the start and the end of a [`StreamCommand::DelayRead`].
+    fn read_delayed(&self, _is_delayed: bool) {}
 }
 
 #[derive(Default)]
@@ -76,6 +80,8 @@ struct Stream {
     paused: Cell<bool>,
     /// Set by [`StreamCommand::HoldAll`].
     held: Cell<bool>,
+    /// The pause before the next read.
+    delay: Cell<Option<Duration>>,
     /// The remaining read budget in bytes, while draining.
     left: Cell<Option<usize>>,
     /// Wakes the reader when a flag changes.
@@ -169,6 +175,11 @@ impl Streams {
                     stream.set(&stream.paused, paused);
                 }
             }
+            StreamCommand::DelayRead(link, delay) => {
+                if let Some(stream) = self.0.get(&link) {
+                    stream.delay.set(Some(delay));
+                }
+            }
             StreamCommand::SetStallTimeout(link, ms) => {
                 if let Some(socket) = self.0.get(&link).and_then(|stream| stream.dialed.get()) {
                     set_stall_timeout(socket, ms);
@@ -242,7 +253,11 @@ impl Streams {
                 stream.send_queue.closed().await;
                 None
             });
-            if let Some(reason) = end.await {
+            let end = end.await;
+            if stream.delay.take().is_some() {
+                listener.read_delayed(false);
+            }
+            if let Some(reason) = end {
                 listener.stream_ended(link, &reason);
             }
         };
@@ -253,6 +268,7 @@ impl Streams {
 /// Reads and writes until either fails, and returns the reason.
 async fn serve(connection: Connection, link: LinkId, stream: &Stream, listener: &impl Listener) -> String {
     let (mut reading, mut writing) = futures_lite::io::split(connection);
+    let has_delayed = Cell::new(false);
     let read = async {
         let (mut chunk, mut waited) = (vec![0; limits::STREAM_READ], Duration::ZERO);
         loop {
@@ -282,12 +298,23 @@ async fn serve(connection: Connection, link: LinkId, stream: &Stream, listener: 
             if stream.send_queue.is_closed() {
                 return String::new();
             }
+            if let Some(delay) = stream.delay.get() {
+                has_delayed.set(true);
+                listener.read_delayed(true);
+                sleep(delay).await;
+                stream.delay.set(None);
+                listener.read_delayed(false);
+            }
             runtime::yield_if_needed().await;
         }
     };
     let write = async {
         while let Some(frame) = stream.send_queue.next().await {
             if let Err(error) = writing.write_all(&frame.bytes).await {
+                if has_delayed.get() {
+                    // The socket may hold the primary's last writes. The reader fails after them.
+                    break;
+                }
                 return error.to_string();
             }
             stream.send_queue.sent(frame.bytes.len());
@@ -476,5 +503,28 @@ mod tests {
             );
             assert_eq!(*wake_socket.0.ends.borrow(), [DRAINED]);
         });
+    }
+
+    #[test]
+    fn a_failed_write_does_not_discard_input_that_waits_for_a_delayed_read() {
+        for runtime in [runtime::Runtime::on_uring, runtime::Runtime::on_epoll] {
+            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            let ours = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+            let mut primary = listener.accept().unwrap().0;
+            primary.set_nodelay(true).unwrap();
+            socket2::SockRef::from(&primary).set_linger(Some(Duration::ZERO)).unwrap();
+            runtime().unwrap().run(async move {
+                let (mut streams, link, events) = (Streams::default(), LinkId(1), Recorder::default());
+                streams.execute(StreamCommand::Adopt(link, ours.into(), true, None), &events);
+                streams.execute(StreamCommand::DelayRead(link, Duration::from_millis(100)), &events);
+                primary.write_all(b"a").unwrap();
+                events.0.until(|events| !events.bytes.borrow().is_empty()).await;
+                primary.write_all(b"b").unwrap();
+                drop(primary);
+                streams.execute(StreamCommand::Send(link, b"ack".to_vec()), &events);
+                events.0.until(|events| !events.ends.borrow().is_empty()).await;
+                assert_eq!(*events.0.bytes.borrow(), b"ab");
+            });
+        }
     }
 }

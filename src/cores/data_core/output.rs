@@ -52,12 +52,14 @@ impl DataCore {
         counters.submission_overflows += overflows.submissions;
         counters.completion_overflows += overflows.completions;
         counters.receive_buffer_shortages += overflows.buffers;
-        for completion in std::mem::take(&mut self.fresh) {
+        let mut fresh = std::mem::take(&mut self.fresh);
+        for completion in fresh.drain(..) {
             match completion {
                 Completion::SendShort(index, result) => self.sent_short(index, result),
                 other => self.completions.push_back(other),
             }
         }
+        self.fresh = fresh;
         self.send_buffer.clear_sends();
         self.close_finished();
         self.begin_relocations();

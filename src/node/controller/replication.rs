@@ -166,6 +166,7 @@ pub fn options(config: &Config) -> Options {
         announced: config.flag("replica-announced"),
         min_replicas: config.number("min-replicas-to-write"),
         stall_timeout: config.ack_policy().needs_replicas().then_some(crate::base::limits::STALL_TIMEOUT_MS),
+        read_delay: 2 * std::time::Duration::from_micros(config.number("batch-wait-us")),
         max_lag: config.number("min-replicas-max-lag"),
         output_limit: config.settings().output_limit_replica,
     }
@@ -284,6 +285,7 @@ impl Controller {
             }
             Action::HearOut(link) => outgoing.streams.push(StreamCommand::Drain(link)),
             Action::Pause(link, pause) => outgoing.streams.push(StreamCommand::Pause(link, pause)),
+            Action::DelayRead(link, delay) => outgoing.streams.push(StreamCommand::DelayRead(link, delay)),
             Action::SetStallTimeout(link, ms) => outgoing.streams.push(StreamCommand::SetStallTimeout(link, ms)),
             Action::Empty => self.flush_for_sync(outgoing),
             Action::BeginLoad { spooled } => self.begin_load(spooled, outgoing),

@@ -31,6 +31,11 @@ impl Output {
         self.ready.pop_front()
     }
 
+    /// Reserves capacity for parts of this total size.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.open.bytes.reserve(bytes);
+    }
+
     /// Adds the part of a batch whose bytes begin at `start`.
     pub fn copy(&mut self, from: &LogBatch, start: usize, part: LogPart, in_transaction: bool) {
         if from.of_replica != self.open.of_replica {

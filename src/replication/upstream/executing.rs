@@ -34,6 +34,7 @@ impl Replication {
                 upstream.next = Some(window);
                 break;
             }
+            upstream.pacing.record(&window, self.now);
             upstream.windows += 1;
             upstream.db = window.db;
             upstream.under_way.push_back(UnderWay {

@@ -72,6 +72,7 @@ impl Replication {
             State::Up => {
                 upstream.splitter.push(bytes);
                 self.dispatch();
+                self.pace_reads(bytes.len());
             }
             _ => {
                 upstream.input.extend_from_slice(bytes);

@@ -60,7 +60,7 @@ pub(super) const ROWS: &[Directive] = &[
         10000,
         "500",
         "Maximum microseconds a busy core waits to batch requests; 0 is off. Shorter under light load, and up \
-         to four times longer for group commit.",
+         to four times longer for group commit. A replica waits twice as long between reads of a fast stream.",
     ),
     number(
         "busy-poll-us",

@@ -45,6 +45,13 @@ pub(crate) fn spread(number: u64, window: Window, cores: usize) -> Vec<(ThreadId
         return vec![(ThreadId(0), Message::GlobalOp(QueryId(0), Box::new(GlobalOp::Apply(Box::new(batch)))))];
     }
     let mut batches: Vec<Option<Box<ApplyBatch>>> = (0..cores).map(|_| None).collect();
+    // Slightly more than an even share, so that most batches never grow.
+    let share = |count: usize| count.min(count * 5 / 4 / cores + 16);
+    let presized = || ApplyBatch {
+        spans: Vec::with_capacity(share(window.spans.len())),
+        commands: Vec::with_capacity(share(window.commands.len())),
+        ..fresh()
+    };
     let mut spans = window.spans.as_slice();
     for command in &window.commands {
         let (args, rest) = spans.split_at(command.args);
@@ -54,7 +61,7 @@ pub(crate) fn spread(number: u64, window: Window, cores: usize) -> Vec<(ThreadId
             Target::All | Target::Several => 0..cores,
         };
         for batch in &mut batches[concerned] {
-            let batch = batch.get_or_insert_with(|| Box::new(fresh()));
+            let batch = batch.get_or_insert_with(|| Box::new(presized()));
             batch.spans.extend_from_slice(args);
             batch.commands.push((command.db, command.args, command.follows));
         }

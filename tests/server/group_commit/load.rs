@@ -1,0 +1,37 @@
+//! A replica batches its reads of a fast stream.
+
+use crate::common::{Node, eventually};
+
+#[test]
+fn a_replica_that_batches_reads_catches_up_and_keeps_the_last_writes() {
+    for ending in ["idle", "wait", "kill"] {
+        let primary = Node::start(&["--data-cores", "1", "--repl-diskless-sync-delay", "0"]);
+        let replica = Node::start(&["--data-cores", "2", "--appendonly", "yes", "--batch-wait-us", "10000"]);
+        let (mut writer, mut reader) = (primary.connect(), replica.connect());
+        reader.run(&format!("REPLICAOF 127.0.0.1 {}", primary.port()));
+        for value in ["snapshot", "stream"] {
+            writer.call(&["SET", "ready", value]);
+            eventually("the replica follows", || reader.run("GET ready").contains(value));
+        }
+        // One transaction, so that the stream counts as fast on any machine.
+        writer.call(&["EVAL", "for i = 1, 1000 do redis.call('incr', 'a') end", "0"]);
+        for _ in 0..10 {
+            writer.run("INCR b");
+        }
+        match ending {
+            "idle" => {
+                let info = writer.run("INFO replication").text();
+                let offset = |info: &str| -> u64 {
+                    info.lines().find_map(|line| line.strip_prefix("master_repl_offset:")).unwrap().parse().unwrap()
+                };
+                eventually("the offset advances", || offset(&reader.run("INFO replication").text()) >= offset(&info));
+            }
+            "wait" => assert_eq!(writer.run("WAIT 1 0").int(), 1),
+            _ => {
+                primary.signal("KILL");
+                reader.run("REPLICAOF NO ONE");
+            }
+        }
+        assert_eq!(reader.run("MGET a b").strings(), ["1000", "10"], "{ending}");
+    }
+}
