@@ -289,6 +289,9 @@ fn run_scaling(name: &str, count: usize) {
         "publish" => ("PUBLISH news V", 16),
         _ => panic!("choose get, set, script or publish"),
     };
+    // With a limit, stores reserve address space on demand. Valgrind has too little for 64 full reservations.
+    let limit = rlimit::Resource::AS.get_soft().expect("the limit is readable").min(1 << 40);
+    rlimit::Resource::AS.set(limit, limit).expect("a limit can be lowered");
     let endpoints = Mesh::new(128, clock).begin(count + 1).into_iter().skip(1);
     let mut cores: Vec<Core> =
         planes(count, true).into_iter().zip(endpoints).map(|(plane, endpoint)| Core { plane, endpoint }).collect();
@@ -303,7 +306,9 @@ fn run_scaling(name: &str, count: usize) {
         let mut each = || command(template, random.next_u64() % 10_000, &mut random);
         (0..SCALING_REQUESTS / depth).map(|_| (0..depth).flat_map(|_| each()).collect()).collect()
     };
-    for wave in pipelines(if name == "get" { "SET K V" } else { template }).chunks(count * CLIENTS_PER_CORE) {
+    // Creates the keys, and grows the buffers of all batches to their working size.
+    let fill = if name == "get" { pipelines("SET K V") } else { Vec::new() };
+    for wave in [fill, pipelines(template)].concat().chunks(count * CLIENTS_PER_CORE) {
         serve_wave(&mut cores, wave, &mut bump);
     }
     let messages = measured_waves(&mut cores, &pipelines(template), &mut bump);
