@@ -215,3 +215,26 @@ fn a_long_argument_counts_for_the_input_limit() {
     assert!(node.connect().try_call(&[b"SET", &b"a"[..], &make_value(0)]).is_err());
     assert!(node.connect().run("INFO stats").contains("client_query_buffer_limit_disconnections:1"));
 }
+
+#[test]
+fn a_script_reads_similar_documents_as_fast_as_distinct_ones() {
+    const READ: &str = "local documents, seen = redis.call('lrange', KEYS[1], 0, -1), {} \
+        for index, document in ipairs(documents) do seen[document] = index end \
+        collectgarbage() \
+        assert(seen[documents[7]:sub(1, 40) .. documents[7]:sub(41)] == 7) \
+        return #documents";
+    let node = Node::start(&["--data-cores", "1"]);
+    let mut client = node.connect();
+    // Stock Lua hashes every 18th of 550 bytes, counting from the end, which misses a number at the start.
+    let [similar, distinct] = [("similar", 1), ("distinct", 110)].map(|(key, repeats)| {
+        let documents = (0..20_000).map(|number| format!("{:x<550}", format!("{number:05}").repeat(repeats)));
+        client.call(&["RPUSH".to_owned(), key.to_owned()].into_iter().chain(documents).collect::<Vec<_>>());
+        let times = (0..3).map(|_| {
+            let started = std::time::Instant::now();
+            assert_eq!(client.call(&["EVAL", READ, "1", key]).int(), 20_000);
+            started.elapsed()
+        });
+        times.min().unwrap()
+    });
+    assert!(similar < 10 * distinct, "{similar:?} and {distinct:?}");
+}
