@@ -15,26 +15,17 @@ use crate::data::plane::execute::Call;
 use crate::data::plane::push::tracking::reads;
 use crate::data::plane::request::{Command, Flow, Outcome, Request, Run, command_keys};
 use crate::data::plane::scripts::job::{Caller, NO_ENGINE};
-use crate::data::plane::scripts::late_lock::restart_reply;
+use crate::data::plane::scripts::late_lock::{restart_reply, slots_of};
 use crate::data::route::SlotAccess;
 use crate::data::script::Engine;
 use crate::data::script::registration::Flags;
 use crate::resp::{Error, Proto};
 use crate::slot::Slot;
 use bumpalo::Bump;
-use smallvec::SmallVec;
 
 const NOT_FROM_SCRIPT: &str = "ERR This Redis command is not allowed from script";
 
 const NOT_LOCAL: &str = "ERR Script attempted to access a non local key in a cluster node";
-
-/// Returns the slot of each key of a call. The request has already hashed a single key.
-pub(super) fn slots_of(request: &Request<'_>, command: &Command) -> SmallVec<[Slot; 8]> {
-    match request.key {
-        Some(key) if command.is_simple => SmallVec::from_slice(&[key.slot]),
-        _ => command_keys(command, request.args).into_iter().map(Slot::of_key).collect(),
-    }
-}
 
 impl Plane {
     /// Executes the script's pending call. Returns `None` if it completes asynchronously.

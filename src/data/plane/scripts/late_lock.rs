@@ -32,13 +32,14 @@ use crate::data::plane::Plane;
 use crate::data::plane::message::script::LateLock;
 use crate::data::plane::message::{Message, Notice};
 use crate::data::plane::request::{Command, Request, Run, command_keys};
-use crate::data::plane::scripts::call::slots_of;
 use crate::data::plane::scripts::job::{Caller, Job, Reach, Scripts};
 use crate::data::plane::shard_lock::Holder;
 use crate::data::plane::shard_lock::Purpose;
 use crate::data::script::reach::{concerns_all_keys, keeps_to_keys};
 use crate::resp::{Error, Proto};
+use crate::slot::Slot;
 use bumpalo::Bump;
+use smallvec::SmallVec;
 
 /// For how many turns a script waits for the permit.
 const PERMIT_TURNS: u32 = 200;
@@ -215,3 +216,11 @@ pub(crate) fn restart_reply() -> Vec<u8> {
 /// The error for a script that must yield.
 const DENIED: &str = "TRYAGAIN Script attempted to access keys that another script is using; \
                       scripts should name the keys they use";
+
+/// Returns the slot of each key of a call. The request has already hashed a single key.
+pub(super) fn slots_of(request: &Request<'_>, command: &Command) -> SmallVec<[Slot; 8]> {
+    match request.key {
+        Some(key) if command.is_simple => SmallVec::from_slice(&[key.slot]),
+        _ => command_keys(command, request.args).into_iter().map(Slot::of_key).collect(),
+    }
+}
