@@ -3,9 +3,14 @@
 //! glibc's allocator defers work and then does it in one call, which stalled a core for milliseconds after a million frees.
 //! jemalloc gives each thread a cache, and its own arena as long as there are at most four threads per CPU.
 
-#[cfg_attr(any(miri, fuzzing), path = "heap/system.rs")]
+#[cfg(not(any(miri, fuzzing)))]
 mod allocator;
 mod relocator;
+#[cfg(any(miri, fuzzing))]
+mod system;
+
+#[cfg(any(miri, fuzzing))]
+use system as allocator;
 
 pub use allocator::{give_back_in_background, init, purge, stats};
 pub use relocator::{Defrag, Relocator};

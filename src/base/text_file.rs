@@ -83,7 +83,7 @@ fn reject_utf16(text: &[u8]) -> Result<()> {
     // Without its mark, every other byte of Latin letters is zero.
     let zeros = |start: usize| text.len() > 3 && text.iter().take(64).skip(start).step_by(2).all(|byte| *byte == 0);
     if marked || zeros(0) || zeros(1) {
-        return Err(Error::new(ErrorKind::InvalidData, "The file is in UTF-16. Cure: save it as UTF-8"));
+        return Err(Error::new(ErrorKind::InvalidData, "The file is in UTF-16: save it as UTF-8"));
     }
     Ok(())
 }

@@ -316,6 +316,18 @@ pub struct ProxySettings {
     pub tls: bool,
 }
 
+impl Default for DefragSettings {
+    fn default() -> Self {
+        DefragSettings { enabled: true, ignore_bytes: 1 << 20, thresholds: [10, 100], efforts: [1, 25], step_us: 500 }
+    }
+}
+
+impl Default for ProxySettings {
+    fn default() -> Self {
+        ProxySettings { timeout_ms: 30_000, closes_in_doubt: true, max_links: 4096, max_lag_ms: None, tls: false }
+    }
+}
+
 impl Default for Settings {
     /// The defaults of the config table, which a test holds these to.
     fn default() -> Self {
@@ -335,13 +347,7 @@ impl Default for Settings {
             output_limit_pubsub: OutputLimit { hard: 32 * MIB, soft: 8 * MIB, soft_seconds: 60 },
             output_limit_replica: OutputLimit { hard: 256 * MIB, soft: 64 * MIB, soft_seconds: 60 },
             maxmemory: 0,
-            defrag: DefragSettings {
-                enabled: true,
-                ignore_bytes: MIB,
-                thresholds: [10, 100],
-                efforts: [1, 25],
-                step_us: 500,
-            },
+            defrag: DefragSettings::default(),
             maxmemory_policy: EvictionPolicy::NoEviction,
             maxmemory_samples: 5,
             maxmemory_eviction_tenacity: 10,
@@ -385,13 +391,7 @@ impl Default for Settings {
             replica_ignore_maxmemory: true,
             min_replicas_to_write: 0,
             min_replicas_max_lag: 10,
-            proxy: ProxySettings {
-                timeout_ms: 30_000,
-                closes_in_doubt: true,
-                max_links: 4096,
-                max_lag_ms: None,
-                tls: false,
-            },
+            proxy: ProxySettings::default(),
             ack_policy: AckPolicy::default(),
             reads_need_lease: false,
             acks_in_mixed_cluster: false,

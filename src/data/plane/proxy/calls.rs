@@ -119,8 +119,7 @@ impl Plane {
         let listener = is_tracked.then(|| self.link_to(forwarder, place, Purpose::Pushes)).transpose()?;
         if self.proxy.links.all.len() >= self.settings.proxy.max_links {
             let idle = self.proxy.links.select(|link| link.identity.owner.is_none() && link.expected.is_empty());
-            let full =
-                Error::new("ERR The proxy has as many connections to nodes as it may. Cure: raise proxy-max-links");
+            let full = Error::new("ERR The proxy has as many connections to nodes as it may: raise proxy-max-links");
             self.proxy.links.close(*idle.first().ok_or(full)?);
         }
         let link = self.proxy.links.open(node, purpose, &forwarder.identity, now);

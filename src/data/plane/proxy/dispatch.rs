@@ -52,7 +52,7 @@ pub(super) fn common_slot(name: &str, slots: impl IntoIterator<Item = Slot>) -> 
         return Ok(first);
     }
     Err(Error::new(format!(
-        "ERR The keys of '{name}' lie in several slots. Cure: one hash tag for all, as in {{user1}}:a and {{user1}}:b"
+        "ERR The keys of '{name}' lie in several slots. Use one hash tag for all, as in {{user1}}:a and {{user1}}:b"
     )))
 }
 
@@ -87,7 +87,7 @@ pub(super) fn plan(command: &Command, args: &[&[u8]]) -> Result<Plan, Error> {
         "scan" => Plan::Scan,
         "spublish" => Plan::One(Slot::of_key(args[1]), Kind::Write),
         "monitor" | "sync" | "psync" | "clusterscan" => {
-            return Err(Error::new(format!("ERR '{name}' would show one node only. Cure: use each node's own port")));
+            return Err(Error::new(format!("ERR '{name}' would show one node only: use each node's own port")));
         }
         _ if !command.spec.has_keys() => Plan::Here,
         _ => {

@@ -11,7 +11,7 @@ use crate::data::plane::request::{Command, Request, Run};
 use crate::resp::Error;
 
 const MIXED: &str = "ERR This cluster has nodes that are not coreslot, or too old, so ack-policy replicas and read-policy lease \
-                     can't be kept in a failover. Cure: replace them, or CONFIG SET ack-in-mixed-cluster try";
+                     can't be kept in a failover. Replace them, or CONFIG SET ack-in-mixed-cluster try";
 const NO_LOG: &str = "ERR ack-policy disk needs appendonly yes, and an appendfsync other than no";
 
 impl Plane {
