@@ -170,7 +170,22 @@ impl Out {
             self.open(client);
             return self.bytes.extend_from_slice(message);
         }
-        let index = client.segment as usize;
+        self.spill(client.segment as usize, message);
+    }
+
+    /// Starts a client's output in a spill buffer, if the open segment is longer and would have to move. Returns whether it did.
+    pub fn try_spill(&mut self, client: &mut Client, reply: &[u8]) -> bool {
+        let is_longer = |open: u32| self.bytes.len() > self.segments[open as usize].start + reply.len();
+        let spills = client.segment == NO_SEGMENT && self.open.is_some_and(is_longer);
+        if spills {
+            client.segment = self.segments.len() as u32;
+            self.segments.push(Segment { client: client.reference, start: 0, end: 0 });
+            self.spill(client.segment as usize, reply);
+        }
+        spills
+    }
+
+    fn spill(&mut self, index: usize, message: &[u8]) {
         self.spills.resize_with(self.spills.len().max(index + 1), Vec::new);
         self.spills[index].extend_from_slice(message);
         self.spilled += message.len();

@@ -256,7 +256,7 @@ impl Plane {
 
     /// Delivers the reply to a blocked command.
     pub(crate) fn answer_waiting(&mut self, to: ClientRef, number: u32, reply: &[u8], slow: Option<SlowCommand>) {
-        self.deliver(to, number, reply);
+        self.deliver_unblocked(to, number, reply);
         if self.clients.get(to).is_none() {
             return;
         }

@@ -16,6 +16,19 @@ impl Plane {
         }
     }
 
+    /// Delivers the reply to a blocked command, which arrives between the replies to the writer's pipeline.
+    pub(crate) fn deliver_unblocked(&mut self, to: ClientRef, number: u32, reply: &[u8]) {
+        let Some(client) = self.clients.get_mut(to) else { return };
+        let is_only_reply =
+            client.front == number && client.queue.len() == 1 && matches!(client.queue[0], PendingReply::Waiting);
+        if is_only_reply && self.output.replies.try_spill(client, reply) {
+            client.queue.pop_front();
+            client.front = client.front.wrapping_add(1);
+        } else {
+            self.deliver(to, number, reply);
+        }
+    }
+
     /// Delivers a batch's replies. Returns whether any of its clients may be stalled.
     pub(super) fn deliver_batch(&mut self, from: ThreadId, batch: &HopBatch) -> bool {
         if !batch.deferred.is_empty() || !batch.attachments.is_empty() || !batch.is_done() {
