@@ -34,7 +34,7 @@ fn run(gauge: &HeapGauge) {
         if Instant::now() >= next_measurement || is_near_limit && rss.abs_diff(last_rss) > notable {
             let (before, stats) = (gauge.stats(), heap::stats());
             gauge.publish(stats);
-            if is_near_limit && rss > limit && stats.dirty > 4 * notable {
+            if is_near_limit && rss > limit && stats.dirty > 2 * notable {
                 heap::purge();
             }
             let is_changing = is_near_limit && stats.fragmented.abs_diff(before.fragmented) > notable;

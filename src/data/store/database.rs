@@ -219,9 +219,15 @@ impl Database {
             return None;
         }
         let mut rank = random.index(self.len);
-        let group = self.groups.iter().position(|&keys| holds(&mut rank, keys as usize))?;
+        // Sums of 16 groups take a few vector instructions each.
+        let (blocks, _) = self.groups.as_chunks::<16>();
+        let block = blocks.iter().position(|groups| holds(&mut rank, groups.iter().sum::<u32>() as usize))?;
+        let group = block * 16 + blocks[block].iter().position(|&keys| holds(&mut rank, keys as usize))?;
         let slot = (group * GROUP..).take(GROUP).find(|&slot| holds(&mut rank, self.slot_len(slot)))?;
         let (_, table) = self.slot_tables(slot, 0).find(|(_, table)| holds(&mut rank, table.len()))?;
+        if table.lines() <= 2 {
+            return table.iter(memory).nth(rank);
+        }
         loop {
             // Tables are never nearly empty, so this ends soon.
             let (line, index) = (random.index(table.lines()), random.index(PLACES));

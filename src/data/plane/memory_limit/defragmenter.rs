@@ -117,6 +117,8 @@ pub struct Defragmenter {
     next_check: u64,
     arena_residue: Residue,
     heap_residue: Residue,
+    /// The measurement at the end of the last heap pass, which does not show its effect yet.
+    outdated: HeapStats,
     cycle: Option<Cycle>,
 }
 
@@ -130,8 +132,8 @@ fn effort_for(settings: &DefragSettings, fragmented: u64, used: u64) -> Option<u
 impl Defragmenter {
     /// Creates an idle one.
     pub fn new(gauge: HeapGauge) -> Defragmenter {
-        let (purges, (arena_residue, heap_residue)) = (gauge.purges.get(0), Default::default());
-        Defragmenter { gauge, purges, checked_at: 0, next_check: 0, arena_residue, heap_residue, cycle: None }
+        let (purges, (arena_residue, heap_residue, outdated)) = (gauge.purges.get(0), Default::default());
+        Defragmenter { gauge, purges, checked_at: 0, next_check: 0, arena_residue, heap_residue, outdated, cycle: None }
     }
 
     /// Returns whether it is time for [`check`](Self::check).
@@ -157,6 +159,7 @@ impl Defragmenter {
         let arena = self.arena_residue.subtract_from(store.arena_fragmented() as u64 * node.cores, now);
         let heap = if heap_used == 0 { 0 } else { self.gauge.stats().fragmented + vacant as u64 * node.cores };
         let heap = self.heap_residue.subtract_from(heap, now);
+        let heap = if self.cycle.is_none() && self.gauge.stats() == self.outdated { 0 } else { heap };
         let (limit, fragmented, enabled) = (settings.maxmemory, arena + heap, settings.defrag.enabled);
         let allowed = limit
             .saturating_sub(node.bytes)
@@ -174,7 +177,7 @@ impl Defragmenter {
             if is_forced || heap > fragmented / 2 {
                 cycle
                     .heap
-                    .get_or_insert_with(|| HeapPass { expected_bytes: heap / node.cores / 64, ..HeapPass::default() });
+                    .get_or_insert_with(|| HeapPass { expected_bytes: heap / node.cores / 8, ..HeapPass::default() });
             }
         }
         let elapsed = now.saturating_sub(std::mem::replace(&mut self.checked_at, now)).min(1000 * MS);
@@ -210,6 +213,7 @@ impl Defragmenter {
             }
             if let Some(pass) = cycle.heap.take_if(|pass| !store.defrag_heap(&mut pass.cursor, &mut pass.relocator)) {
                 let (pass_ns, moved) = (std::mem::take(&mut cycle.spent_ns), pass.relocator.moved().1);
+                self.outdated = self.gauge.stats();
                 if moved <= pass.expected_bytes {
                     self.heap_residue.accept(turn_started, pass_ns);
                 } else if moved > store.heap_usage().0 as u64 / 8 {

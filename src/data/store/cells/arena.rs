@@ -32,8 +32,8 @@ const FINE_CLASSES: usize = FINE / GRANULE;
 /// Above, a class for each way to share a run out fairly: into 15 cells, 14 ... down to 1.
 const COARSE_CLASSES: usize = 15;
 const CLASSES: usize = FINE_CLASSES + COARSE_CLASSES;
-/// Empty runs kept resident for whoever needs one next, at least; otherwise 1/64 of those in use.
-const KEEP_WARM: usize = 16;
+/// Empty runs kept resident for whoever needs one next, at least; otherwise 1/128 of those in use.
+const KEEP_WARM: usize = 8;
 /// How far above the frontier pages may stay resident.
 const KEEP_ABOVE: usize = 256 << 10;
 /// How much memory is fetched at once at the frontier.
@@ -304,7 +304,7 @@ impl Arena {
             return true;
         }
         for _ in 0..TRIM_STEP / RUN / 4 {
-            if self.warm.len() <= KEEP_WARM.max(self.live / RUN / 64) {
+            if self.warm.len() <= KEEP_WARM.max(self.live / RUN / 128) {
                 return false;
             }
             let number = self.warm.swap_remove(0);
