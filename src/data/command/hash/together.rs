@@ -77,6 +77,8 @@ fn reply_values(exec: &mut Exec<'_>, values: &[Option<Vec<u8>>]) {
 /// `HGETDEL key FIELDS count field [field ...]`
 pub fn hgetdel(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let fields = fields(&args[2..], NO_COUNT)?;
+    let key = exec.key(args[1]);
+    expiry::expire_lazily(exec, &key, fields);
     let (mut values, changes) = (Vec::with_capacity(fields.len()), exec.effects.changed);
     delete_fields(exec, args[1], fields, |hash, field| values.push(hash.get(field).map(Entry::to_vec)))?;
     values.resize(fields.len(), None);

@@ -86,24 +86,23 @@ pub(super) fn delete_fields(
     mut inspect: impl FnMut(&Hash, &[u8]),
 ) -> Result<usize, Error> {
     let (key, db, now) = (exec.key(key), exec.db, exec.now);
-    let (mut removed, mut expired) = (SmallVec::<[&[u8]; 8]>::new(), Vec::new());
+    let (mut removed, mut expired) = (SmallVec::<[&[u8]; 8]>::new(), 0_usize);
     let is_empty = exec.store(key.slot).edit(db, &key, now, |hash: &mut Hash| {
         for field in fields {
             if hash.drop_dead(field, now) {
-                expired.push(*field);
+                expired += 1;
             }
             inspect(hash, field);
             if hash.remove(field) {
                 removed.push(*field);
             }
         }
-        (hash.is_empty(), removed.len() + expired.len() > 0)
+        (hash.is_empty(), removed.len() + expired > 0)
     })?;
-    report_expired(exec, &key, &expired);
     if !removed.is_empty() {
         exec.notify_fields("hdel", &key, &removed);
     }
-    exec.changed((removed.len() + expired.len()) as u64);
+    exec.changed((removed.len() + expired) as u64);
     if is_empty == Some(true) {
         remove_emptied(exec, &key);
     }
