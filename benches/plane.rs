@@ -85,6 +85,10 @@ struct Core {
 }
 
 impl Core {
+    fn has_pending_replies(&self) -> bool {
+        self.plane.clients.iter().any(|client| !client.queue.is_empty())
+    }
+
     /// Ends a turn: hands over what is for others.
     fn hand_over(&mut self) {
         if self.plane.end_turn() {
@@ -201,12 +205,12 @@ fn measured_hops(cores: &mut [Core], clients: usize, pipelines: &[Vec<u8>], bump
         there.hand_over();
         here.take_messages(bump);
         // A core answers its own share of a round by a queue, too.
-        if here.plane.awaits_others() {
+        if here.has_pending_replies() {
             here.hand_over();
             here.take_messages(bump);
         }
         here.plane.output.replies.close();
-        assert!(here.plane.output.replies.segments.len() == turn.len() && !here.plane.awaits_others());
+        assert!(here.plane.output.replies.segments.len() == turn.len() && !here.has_pending_replies());
         here.plane.output.replies.clear();
         (0..turn.len()).for_each(|client| here.plane.clients[ClientSlot(client as u32)].segment = NO_SEGMENT);
         bump.reset();
@@ -271,7 +275,7 @@ fn serve_wave(cores: &mut [Core], pipelines: &[Vec<u8>], bump: &mut Bump) -> usi
             bump.reset();
         }
     }
-    assert!(cores.iter().all(|core| !core.plane.awaits_others()));
+    assert!(cores.iter().all(|core| !core.has_pending_replies()));
     messages
 }
 
