@@ -97,6 +97,7 @@ fn replicas_by_primary(cluster: &Cluster) -> BTreeMap<NodeIx, Vec<NodeIx>> {
     replicas
 }
 
+/// Only for CLUSTER SLOTS: go-redis rejects unknown fields in CLUSTER SHARDS.
 fn zone_field(node: &Node) -> Option<(&str, &str)> {
     node.attributes.zone.as_ref().map(|zone| ("availability-zone", zone.as_str()))
 }
@@ -189,7 +190,7 @@ impl NodeWriter<'_> {
             reply.bulk(name.as_bytes());
             reply.bulk(value.as_bytes());
         };
-        reply.map(6 + ports.clone().count() + usize::from(!node.hostname.is_empty()) + zone_field(node).iter().len());
+        reply.map(6 + ports.clone().count() + usize::from(!node.hostname.is_empty()));
         text(reply, "id", node.id.as_str());
         for (name, port) in ports {
             reply.bulk(name.as_bytes());
@@ -204,9 +205,6 @@ impl NodeWriter<'_> {
         reply.bulk(b"replication-offset");
         reply.int(self.offset_of(node) as i64);
         text(reply, "health", self.health(node));
-        if let Some((name, zone)) = zone_field(node) {
-            text(reply, name, zone);
-        }
     }
 
     fn health(&self, node: &Node) -> &'static str {

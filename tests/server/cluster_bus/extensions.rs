@@ -145,8 +145,9 @@ fn check_client_address(asked: Node, owner: Node) {
     await_reply(&asked, "GET foo", "-MOVED 12182 192.0.2.1:81\r\n");
     for mut client in [asked.connect(), owner.connect()] {
         assert!(client.run("CLUSTER NODES").contains(" 192.0.2.1:81@"));
+        assert!(client.run("CLUSTER SLOTS").contains("availability-zone\r\n$5\r\nnorth"));
         for reply in [client.run("CLUSTER SLOTS"), client.run("CLUSTER SHARDS")] {
-            let fields = ["192.0.2.1", ":81\r\n", "availability-zone\r\n$5\r\nnorth"];
+            let fields = ["192.0.2.1", ":81\r\n"];
             assert!(fields.iter().all(|field| reply.contains(field)), "{reply:?}");
         }
     }
