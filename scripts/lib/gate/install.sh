@@ -53,7 +53,8 @@ install_for() {
       scripts/check/newer-servers >/dev/null
       scripts/check/stock-files >/dev/null
       ;;
-    sim | loom | asan | unstable)
+    unstable) install_for sim && { command -v go >/dev/null || apt_install golang-go; } ;;
+    sim | loom | asan)
       install_pip
       install_nextest
       ;;

@@ -388,7 +388,7 @@ mod tests {
 
     #[test]
     fn docs_leave_out_what_is_not_known() {
-        let summary = "Gives up a transaction.";
+        let summary = "Discards the queued commands of a transaction.";
         assert_eq!(
             ask(Proto::Resp3, "COMMAND DOCS discard nope", |_| true),
             format!(
