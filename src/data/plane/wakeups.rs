@@ -50,7 +50,7 @@ impl Wakeups {
     ) -> Option<Arc<Waiter>> {
         loop {
             let store = stores.of(key.slot);
-            let exists = store.contains(db, key, now);
+            let exists = store.peek(db, key, now).is_some();
             let (found, waiter) = store
                 .waiters_from(db, key, position.next, exists)
                 .find(|waiter| !position.skips(waiter))

@@ -35,11 +35,6 @@ impl Store {
         self.locate_live(db, key, now).map(|(_, handle)| Handle(handle))
     }
 
-    /// Returns whether `key` exists. An expired key is absent, but is not deleted.
-    pub fn contains(&self, db: Db, key: &Key<'_>, now: u64) -> bool {
-        self.locate(db, key).is_some_and(|(_, handle)| self.is_live(handle, now))
-    }
-
     /// Marks an entry as used, without counting a hit.
     #[inline(always)]
     pub fn touch(&mut self, handle: Handle, now: u64) {
