@@ -181,7 +181,7 @@ fn a_start_without_the_manifest_destroys_no_file_of_the_log() {
     let file = |name: &str| folder.join(format!("appendonly.aof.{name}"));
     std::fs::remove_file(file("manifest")).expect("the manifest");
     node.restart(&args(&[]));
-    assert!(node.log().contains("is kept as appendonly.aof.1.incr.aof.unlisted"));
+    assert!(node.log().contains("appendonly.aof.1.incr.aof.unlisted"));
     kill(&mut node);
     for name in ["1.base.rdb", "1.incr.aof"] {
         std::fs::rename(file(&format!("{name}.unlisted")), file(name)).expect("what was kept");

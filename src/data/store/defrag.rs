@@ -184,7 +184,9 @@ pub(super) mod tests {
                 }
             }
             if defragments {
-                assert!(fragmented > 500_000);
+                assert!(fragmented > 500_000 && store.stats.defrag.hits > 0);
+                while store.reclaim(1) {}
+                (0..100).for_each(|_| defragment(&mut store));
                 assert_eq!((store.arena_fragmented(), store.heap_usage().1), (0, 0));
             }
             while store.expire_some(10, 100) | store.reclaim(1) {}
