@@ -19,7 +19,7 @@ pub fn get(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         missed(exec, &key);
         return Ok(());
     };
-    let value = store.string(entry).ok_or(Error::WrongType)?;
+    let Some(value) = store.string(entry) else { return Err(Error::WrongType) };
     if value.len() >= limits::ATTACHED_FROM
         && exec.may_block
         && let Some(shared) = store.share_string(entry)

@@ -100,12 +100,14 @@ impl Clients {
 impl std::ops::Index<ClientSlot> for Clients {
     type Output = Client;
 
+    #[inline]
     fn index(&self, index: ClientSlot) -> &Client {
         self.at(index).expect("a client that is being served lives")
     }
 }
 
 impl std::ops::IndexMut<ClientSlot> for Clients {
+    #[inline]
     fn index_mut(&mut self, index: ClientSlot) -> &mut Client {
         self.at_mut(index).expect("a client that is being served lives")
     }
