@@ -2,7 +2,7 @@
 //!
 //! A diverged replica keeps applying the stream, but acknowledges and advertises only the offset up to which its data is
 //! complete. WAIT, `ack-policy` and elections therefore treat it as a lagging replica and need no rule of their own. That
-//! offset is never below one that was already acknowledged, which the proof in `cluster/failover/heir.rs` relies on.
+//! offset is never below one that was already acknowledged, which the proof in `cluster/failover/eligibility.rs` relies on.
 
 use super::{LinkId, Replication};
 

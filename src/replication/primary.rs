@@ -495,7 +495,7 @@ struct Ack {
     /// What the replica has, and what of it is on its disk.
     offset: u64,
     on_disk: Option<u64>,
-    /// Whether an election would go by that: `cluster/failover/heir.rs`.
+    /// Whether an election would go by that: `cluster/failover/eligibility.rs`.
     is_heir: bool,
 }
 
