@@ -136,6 +136,14 @@ fn finish(exec: &mut Exec<'_>, options: &Options<'_>, elements: Vec<Vec<u8>>) ->
     let count = elements.len() * options.get.len().max(1);
     if let Some(destination) = options.store {
         let texts = if options.get.is_empty() { elements } else { got(exec, options, &elements) };
+        if exec.settings.cluster_enabled && (matches!(options.by, By::Pattern(_)) || !options.get.is_empty()) {
+            // Redis 7.0 replicas and slot imports reject patterns.
+            exec.replicate_as(&[b"DEL", destination]);
+            for chunk in texts.chunks(1024) {
+                let elements = chunk.iter().map(Vec::as_slice);
+                exec.replicate_as(&[b"RPUSH", destination].into_iter().chain(elements).collect::<Vec<_>>());
+            }
+        }
         let destination = exec.key(destination);
         store_list(exec, &destination, &texts);
         exec.reply.int(count as i64);

@@ -1,8 +1,10 @@
 //! What SORT is asked for.
 
 use crate::base::number::parse_i64;
+use crate::data::command::keyspace::slot_of_pattern;
 use crate::data::command::spec::options::{Parsed, SortOption};
 use crate::resp::Error;
+use crate::slot::Slot;
 use std::ops::Range;
 
 /// What elements are sorted by.
@@ -34,7 +36,7 @@ pub struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    /// Parses a whole command. In a cluster patterns are refused: they might lead to other nodes.
+    /// Parses a whole command. In a cluster, a pattern needs a hash tag of the key's slot.
     pub fn parse(args: &[&'a [u8]], may_store: bool, cluster: bool) -> Result<Options<'a>, Error> {
         let mut options = Options {
             by: By::Element,
@@ -45,6 +47,7 @@ impl<'a> Options<'a> {
             start: 0,
             count: -1,
         };
+        let leaves_slot = |pattern| cluster && slot_of_pattern(pattern) != Some(Slot::of_key(args[1]).index());
         for parsed in SortOption::scan(args) {
             let Parsed { option, values, .. } = parsed?;
             match option {
@@ -58,9 +61,13 @@ impl<'a> Options<'a> {
                 SortOption::Store if may_store => options.store = Some(values[0]),
                 SortOption::Store => return Err(Error::Syntax),
                 SortOption::By if !values[0].contains(&b'*') => options.by = By::Nothing,
-                SortOption::By if cluster => return Err(Error::new("ERR BY option of SORT denied in Cluster mode.")),
+                SortOption::By if leaves_slot(values[0]) => {
+                    return Err(Error::new("ERR BY option of SORT denied in Cluster mode."));
+                }
                 SortOption::By => options.by = By::Pattern(values[0]),
-                SortOption::Get if cluster => return Err(Error::new("ERR GET option of SORT denied in Cluster mode.")),
+                SortOption::Get if values[0] != b"#" && leaves_slot(values[0]) => {
+                    return Err(Error::new("ERR GET option of SORT denied in Cluster mode."));
+                }
                 SortOption::Get => options.get.push(values[0]),
             }
         }

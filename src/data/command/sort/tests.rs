@@ -81,10 +81,16 @@ fn patterns_lead_to_strings_and_to_fields_of_hashes() {
         bench,
         &[
             ("SORT l BY w*", "-ERR BY option of SORT denied in Cluster mode."),
-            ("SORT l GET #", "-ERR GET option of SORT denied in Cluster mode."),
+            ("SORT l BY *{l}", "-ERR BY option of SORT denied in Cluster mode."),
+            ("SORT l GET {other}*", "-ERR GET option of SORT denied in Cluster mode."),
+            ("SORT l GET {l*}", "-ERR GET option of SORT denied in Cluster mode."),
             ("SORT l BY nosort", "1 2 3"),
+            ("SET {l}1 9", "+OK"),
+            ("SORT l BY {l}* GET #", "2 3 1"),
+            ("SORT l BY {l}* STORE {l}out", ":3"),
         ],
     );
+    assert_eq!(bench.replicated(), ["DEL {l}out", "RPUSH {l}out 2 3 1"]);
 }
 
 #[test]
