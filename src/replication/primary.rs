@@ -453,12 +453,12 @@ impl Replication {
         if self.options.min_replicas == 0 { 0 } else { self.replicas.iter().filter(good).count() }
     }
 
-    /// Bytes of the stream that are kept, those of them that are the backlog's, and bytes that are on their way to
-    /// replicas.
+    /// Returns the bytes of the stream in memory: all, the backlog's share, and what is held for replicas.
     pub fn memory(&self) -> [u64; 3] {
-        let (kept, in_flight) =
-            (self.stream.kept(), self.replicas.iter().map(|replica| replica.in_flight as u64).sum());
-        [kept, kept.min(self.options.backlog_size), in_flight]
+        let kept = self.stream.kept();
+        let backlog = kept.min(self.options.backlog_size);
+        let in_flight: u64 = self.replicas.iter().map(|replica| replica.in_flight as u64).sum();
+        [kept, backlog, if self.replicas.is_empty() { 0 } else { in_flight.max(kept - backlog) }]
     }
 
     /// The replicas.
