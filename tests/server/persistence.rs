@@ -173,6 +173,17 @@ fn a_key_that_expires_before_a_reload_does_not_take_what_is_written_after_it_wit
 }
 
 #[test]
+fn a_failed_reload_does_not_make_the_next_load_merge() {
+    let node = Node::start(&args(&[]));
+    let mut client = node.connect();
+    client.run("RPUSH list a");
+    std::fs::create_dir(node.folder().join("dump.rdb")).expect("a directory that makes saving fail");
+    assert_eq!(client.run("DEBUG RELOAD NOFLUSH").text(), "ERR");
+    assert_eq!(client.run("DEBUG LOADAOF").text(), "OK");
+    assert_eq!(client.run("LRANGE list 0 -1").strings(), ["a"]);
+}
+
+#[test]
 fn a_start_without_the_manifest_destroys_no_file_of_the_log() {
     let mut node = Node::start(&args(&[]));
     node.connect().run("SET precious 1");

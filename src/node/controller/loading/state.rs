@@ -211,7 +211,7 @@ impl LoadState {
     }
 
     pub fn end_reload(&mut self) {
-        self.reloads = false;
+        (self.reloads, self.mode) = (false, MergeMode::Replace);
     }
 
     pub fn request(&mut self, kind: LoadKind) {
@@ -338,6 +338,6 @@ impl LoadState {
     }
 
     pub fn abort(&mut self) {
-        (self.kind, self.load, self.mode) = (None, None, MergeMode::Replace);
+        (self.kind, self.load) = (None, None);
     }
 }
