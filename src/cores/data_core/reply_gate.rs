@@ -150,7 +150,7 @@ mod tests {
 
     fn peers(reply_gate: &mut ReplyGate, new: &[u16]) -> Vec<u16> {
         let mut leaving = VecDeque::new();
-        let message = |peer: &u16| (ThreadId(*peer), Message::Tell(Notice::WaitNoMore(ClientId(0))));
+        let message = |peer: &u16| (ThreadId(*peer), Message::Tell(Notice::CancelWait(ClientId(0))));
         reply_gate.messages(new.iter().map(message), ThreadId(9), &mut leaving);
         leaving.into_iter().map(|(peer, _)| peer.0).collect()
     }

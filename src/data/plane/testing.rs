@@ -400,7 +400,7 @@ impl Node {
                     Message::Ask(number, Query::Command(_)) if self.unanswered.is_some() => {
                         self.unanswered.iter_mut().for_each(|numbers| numbers.push((core, number)));
                     }
-                    Message::Tell(Notice::CountAnew(Some((client, number)))) => {
+                    Message::Tell(Notice::ResetChangeCount(Some((client, number)))) => {
                         self.unsaved.push((core, client, number))
                     }
                     message => answers.extend(bus_answer(message).map(|answer| (ThreadId(core as u16), answer))),

@@ -55,7 +55,7 @@ impl Controller {
         });
         self.retry_unconfirmed(outgoing);
         if let Some(time) = self.cluster.as_mut().and_then(|driver| driver.cluster.take_level_time()) {
-            self.cores.notify(|| Notice::LevelAt(time), outgoing);
+            self.cores.notify(|| Notice::CaughtUpAt(time), outgoing);
         }
     }
 

@@ -41,7 +41,7 @@ impl Controller {
             return Err(Error::new("ERR Slots are being imported: try again when they have arrived"));
         }
         // The reload needs every shard, so a requesting transaction must release its locks.
-        outgoing.push((requester.core, Message::Tell(Notice::LetGo(requester.id))));
+        outgoing.push((requester.core, Message::Tell(Notice::ReleaseLocks(requester.id))));
         self.loading.queue_reload(reload, requester);
         self.pause.set(Holder::Reload, INDEFINITELY, &mut self.cores, outgoing);
         Ok(())

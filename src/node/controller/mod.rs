@@ -321,8 +321,8 @@ impl ControlPlane for Controller {
             Message::Snapshot(chunk) => self.on_chunk(chunk, outgoing),
             Message::Depart(handoff) => self.accept_handoff(*handoff, outgoing),
             Message::Tell(Notice::FlushedAll) => self.on_flushall(outgoing),
-            Message::Tell(Notice::CountAnew(owed)) => self.rdb.reset_changes(from, owed, outgoing),
-            Message::Tell(Notice::WaitNoMore(client)) => self.cancel_wait(client),
+            Message::Tell(Notice::ResetChangeCount(owed)) => self.rdb.reset_changes(from, owed, outgoing),
+            Message::Tell(Notice::CancelWait(client)) => self.cancel_wait(client),
             // The server log is flushed before this is sent.
             Message::Tell(Notice::Said(number)) => outgoing.push((from, Message::Tell(Notice::Written(number)))),
             Message::Tell(Notice::WasStopped(number)) => self.was_stopped(from, number, outgoing),

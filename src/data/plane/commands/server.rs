@@ -158,19 +158,19 @@ impl Plane {
             let client = &mut self.clients[at];
             Some((client.reference, client.owe()))
         };
-        self.count_anew(owed);
+        self.reset_change_count(owed);
         !in_script
     }
 
     /// Resets all cores' change counters after FLUSHALL, before their shards are unlocked. The bus core delivers `owed`
     /// after saving.
-    pub(crate) fn count_anew(&mut self, owed: Option<(ClientRef, u32)>) {
+    pub(crate) fn reset_change_count(&mut self, owed: Option<(ClientRef, u32)>) {
         self.stats.counters.changed = 0;
         let me = self.core().into();
         for peer in self.data_cores().filter(|peer| *peer != me).collect::<Vec<_>>() {
-            self.send(peer, Message::Tell(Notice::CountAnew(None)));
+            self.send(peer, Message::Tell(Notice::ResetChangeCount(None)));
         }
-        self.send(self.bus(), Message::Tell(Notice::CountAnew(owed)));
+        self.send(self.bus(), Message::Tell(Notice::ResetChangeCount(owed)));
     }
 }
 

@@ -346,11 +346,11 @@ impl Plane {
                 let failed = self.replication.confirmations.settle(&mut self.clients, ticket, verdict);
                 (0..failed).for_each(|_| self.stats.errors.replied(b"UNCONFIRMED "));
             }
-            Notice::LevelAt(time) => self.replication.caught_up_at_ms = time,
+            Notice::CaughtUpAt(time) => self.replication.caught_up_at_ms = time,
             Notice::Relocated(former) => self.end_relocation(former),
             Notice::CloseRelocated(id) => self.find_client(id).into_iter().for_each(|client| self.close(client.index)),
             Notice::Functions(change) => self.follow_functions(change),
-            Notice::CountAnew(_) => self.stats.counters.changed = 0,
+            Notice::ResetChangeCount(_) => self.stats.counters.changed = 0,
             Notice::Script(body) => self.scripts.known.learn(body),
             Notice::MultiCoreScript(name) => {
                 self.scripts.multi_core.insert(&name);
@@ -362,7 +362,7 @@ impl Plane {
             Notice::Revoked(waiter, denied) => self.reject_revoked(&waiter, denied),
             Notice::Cancel(id, reply) => self.cancelled(&id, reply),
             Notice::RoomMade(made) => self.room_made(made),
-            Notice::LetGo(question) => self.let_go(question),
+            Notice::ReleaseLocks(question) => self.let_go(question),
             Notice::ChangesRole(question) => self.change_role_within(question),
             Notice::EvictClients => self.evict_clients(),
             Notice::MakePart(number) => self.want_part(number),
@@ -378,7 +378,7 @@ impl Plane {
             Notice::Logged(_) | Notice::HoldWrites(_) | Notice::FlushedAll | Notice::PauseCron(_) => {}
             Notice::Stop
             | Notice::LeadCommit
-            | Notice::WaitNoMore(_)
+            | Notice::CancelWait(_)
             | Notice::CannotApply(..)
             | Notice::SkippedWrite(_)
             | Notice::EndWait(..)

@@ -4,12 +4,12 @@
 //! ACL permissions or pause state is deferred until then, and so is its acknowledgement. Redis gets the same from its single thread.
 //!
 //! A lock holder must never wait for a thread that waits for its locks. If the bus core needs shards or such a change to answer a
-//! transaction, it sends [`Notice::LetGo`](crate::data::plane::message::Notice::LetGo), and the transaction releases its locks:
+//! transaction, it sends [`Notice::ReleaseLocks`](crate::data::plane::message::Notice::ReleaseLocks), and the transaction releases its locks:
 //!
 //! ```text
 //! transaction's core                bus core                          a core whose shard is locked
 //!   REPLICAOF NO ONE  ------------>  the primary's last writes ----->  deferred
-//!   unlocks           <-- LetGo ---                            ----->  executed
+//!   unlocks           <-- ReleaseLocks ---                            ----->  executed
 //!   locks again       <-- OK ------
 //! ```
 

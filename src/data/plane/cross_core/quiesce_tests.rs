@@ -256,10 +256,10 @@ fn a_transaction_lets_its_stores_go_while_its_answer_depends_on_them() {
         node.settle();
         assert!(node.take_replies(other).is_empty(), "nobody comes between two commands of a transaction");
         // For another question it does not.
-        node.bus_says(ThreadId(core as u16), Message::Tell(Notice::LetGo(QueryId(number.0 + 1))));
+        node.bus_says(ThreadId(core as u16), Message::Tell(Notice::ReleaseLocks(QueryId(number.0 + 1))));
         node.settle();
         assert!(node.take_replies(other).is_empty());
-        node.bus_says(ThreadId(core as u16), Message::Tell(Notice::LetGo(number)));
+        node.bus_says(ThreadId(core as u16), Message::Tell(Notice::ReleaseLocks(number)));
         node.settle();
         assert_eq!(node.take_replies(other), b"+OK\r\n");
         let answer = Answer::Reply(Ok(b"+OK\r\n".to_vec()));

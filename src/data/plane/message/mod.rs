@@ -244,7 +244,7 @@ pub enum Notice {
     /// The number of tracked keys in the sender's store.
     Readers(usize),
     /// The transaction that sent this query must release its shard locks until it is answered.
-    LetGo(QueryId),
+    ReleaseLocks(QueryId),
     /// This query changes the node's role. The transaction that sent it must not defer the change.
     ChangesRole(QueryId),
     /// Asks the receiver to evict keys for `maxmemory` and report back.
@@ -263,7 +263,7 @@ pub enum Notice {
     FlushedAll,
     /// Resets the change counter after FLUSHALL with save points. For the bus core, names the client and reply number
     /// to answer after the save.
-    CountAnew(Option<(ClientRef, u32)>),
+    ResetChangeCount(Option<(ClientRef, u32)>),
     /// Cancels this snapshot.
     EndSnapshot(u64),
     /// Reports to the bus core that a replicated command of this window failed.
@@ -271,7 +271,7 @@ pub enum Notice {
     /// The sender dropped this replicated command because of `rdb-skip-unsupported-keys`; for the bus core.
     SkippedWrite(Box<str>),
     /// Notifies the bus core that a client stopped waiting for replicas.
-    WaitNoMore(ClientId),
+    CancelWait(ClientId),
     /// A busy script's status.
     BusyScript(News),
     /// Ends a client's wait for replicas, with this error or the current acknowledgement count.
@@ -289,7 +289,7 @@ pub enum Notice {
     /// Log batches wait for this core to commit them.
     LeadCommit,
     /// This replica has caught up with its primary as of this monotonic time in milliseconds.
-    LevelAt(u64),
+    CaughtUpAt(u64),
     /// Asks the bus core to confirm this ticket once all writes logged so far meet the policy.
     Confirm(u64, AckPolicy),
     /// The result of `Confirm`.

@@ -132,7 +132,7 @@ impl Halted {
     }
 
     /// Publishes the new store sizes. Otherwise the first core to resume would count moved keys twice and evict.
-    pub fn show_usage(&self, shared: &SharedState) {
+    pub fn publish_store_sizes(&self, shared: &SharedState) {
         for core in self.ways.iter().flatten() {
             shared.correct_keys(*core, self.holdings[*core].store.used_bytes() as u64);
         }

@@ -214,7 +214,7 @@ impl Plane {
     pub(super) fn apply_flushall(&mut self) {
         self.flush_stores(Scope::All);
         if self.settings.has_save_points && !self.replication.state.disk.loading {
-            self.count_anew(None);
+            self.reset_change_count(None);
         }
     }
 

@@ -189,7 +189,7 @@ impl Plane {
     /// Cancels the client's wait for replicas, if any.
     pub(crate) fn stop_waiting_for_bus(&mut self, at: ClientSlot) {
         if let Some(id) = self.waits_for_replicas(at) {
-            self.send(self.bus(), Message::Tell(Notice::WaitNoMore(id)));
+            self.send(self.bus(), Message::Tell(Notice::CancelWait(id)));
         }
     }
 

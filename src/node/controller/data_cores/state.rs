@@ -202,6 +202,6 @@ impl CoreResizer {
                 self.moved += 1;
             }
         }
-        halted.show_usage(self.starter.shared_state());
+        halted.publish_store_sizes(self.starter.shared_state());
     }
 }

@@ -44,7 +44,7 @@ impl Controller {
         if let Some(Requester { core, id }) = command {
             // Draining the primary's stream needs the shards. Becoming a replica only needs a transaction's consent.
             let leaves = primary.is_none() && self.replication.is_replica();
-            let notice = if leaves { Notice::LetGo(id) } else { Notice::ChangesRole(id) };
+            let notice = if leaves { Notice::ReleaseLocks(id) } else { Notice::ChangesRole(id) };
             outgoing.push((core, Message::Tell(notice)));
         }
         self.replication_driver.pending.extend(command);
