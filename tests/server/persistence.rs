@@ -178,8 +178,8 @@ fn a_failed_reload_does_not_make_the_next_load_merge() {
     let mut client = node.connect();
     client.run("RPUSH list a");
     std::fs::create_dir(node.folder().join("dump.rdb")).expect("a directory that makes saving fail");
-    assert_eq!(client.run("DEBUG RELOAD NOFLUSH").text(), "ERR");
-    assert_eq!(client.run("DEBUG LOADAOF").text(), "OK");
+    assert_eq!(client.run("DEBUG RELOAD NOFLUSH").text(), "-ERR\r\n");
+    assert_eq!(client.run("DEBUG LOADAOF").text(), "+OK\r\n");
     assert_eq!(client.run("LRANGE list 0 -1").strings(), ["a"]);
 }
 
