@@ -1,7 +1,7 @@
 //! Decides when a core defragments its store, and how much time that gets.
 //!
 //! A cycle starts at the configured threshold, and takes the configured share of the CPU. If fragmentation pushes the node over
-//! `maxmemory`, it starts regardless and takes up to [`URGENT_EFFORT`], which slows the writes that cause it.
+//! `maxmemory`, it starts regardless with [`URGENT_EFFORT`], and takes more as the excess grows. That slows the writes causing it.
 
 use crate::base::heap::{HeapStats, Relocator};
 use crate::contract::settings::{DefragSettings, Settings};
@@ -102,7 +102,8 @@ struct Cycle {
     arena: Option<ArenaPass>,
     heap: Option<HeapPass>,
     effort: u64,
-    is_urgent: bool,
+    /// Replaces `effort` and the credit.
+    urgent_effort: Option<u64>,
     is_forced: bool,
     credit_ns: i64,
     spent_ns: u64,
@@ -129,6 +130,11 @@ fn effort_for(settings: &DefragSettings, fragmented: u64, used: u64) -> Option<u
     Some((least + above * most.saturating_sub(least) / upper.saturating_sub(lower).max(1)).min(most))
 }
 
+/// Returns the CPU percentage if more than `allowed` is fragmented. The clients' share falls with the square of the excess.
+fn urgent_effort_for(fragmented: u64, allowed: u64) -> Option<u64> {
+    (fragmented > allowed).then(|| 100 - ((100 - URGENT_EFFORT) * allowed / fragmented * allowed / fragmented).max(1))
+}
+
 impl Defragmenter {
     /// Creates an idle one.
     pub fn new(gauge: HeapGauge) -> Defragmenter {
@@ -145,7 +151,7 @@ impl Defragmenter {
     /// Returns whether it is time for [`step`](Self::step).
     #[inline]
     pub fn wants_time(&self) -> bool {
-        self.cycle.as_ref().is_some_and(|cycle| cycle.is_urgent || cycle.credit_ns > 0)
+        self.cycle.as_ref().is_some_and(|cycle| cycle.urgent_effort.is_some() || cycle.credit_ns > 0)
     }
 
     /// Measures fragmentation, and starts, paces or stops a cycle.
@@ -165,9 +171,9 @@ impl Defragmenter {
             .saturating_sub(node.bytes)
             .saturating_add(limit / 100 * TOLERATED_PERCENT)
             .max(node.bytes / 100 * TOLERATED_PERCENT);
-        let is_urgent = is_forced || enabled && limit > 0 && fragmented > allowed.max(1 << 20);
+        let urgent_effort = urgent_effort_for(fragmented, allowed.max(1 << 20)).filter(|_| enabled && limit > 0);
         let effort = effort_for(&settings.defrag, fragmented, node.bytes).filter(|_| enabled);
-        if is_urgent || effort.is_some() {
+        if is_forced || urgent_effort.or(effort).is_some() {
             let cycle = self.cycle.get_or_insert_with(|| Cycle { started_at: now, ..Cycle::default() });
             (cycle.effort, cycle.is_forced) =
                 (cycle.effort.max(effort.unwrap_or(settings.defrag.efforts[1])), cycle.is_forced || is_forced);
@@ -183,10 +189,10 @@ impl Defragmenter {
         let elapsed = now.saturating_sub(std::mem::replace(&mut self.checked_at, now)).min(1000 * MS);
         self.next_check = now + if limit > 0 || self.cycle.is_some() { 2 * MS } else { 50 * MS };
         let Some(cycle) = &mut self.cycle else { return };
-        cycle.is_urgent = is_urgent || cycle.is_forced;
+        cycle.urgent_effort = urgent_effort.or(cycle.is_forced.then_some(URGENT_EFFORT));
         cycle.credit_ns = (cycle.credit_ns + (elapsed * cycle.effort / 100) as i64).min(100 * MS as i64);
         let stats = &mut store.stats.defrag;
-        stats.effort = if cycle.is_urgent { URGENT_EFFORT } else { cycle.effort };
+        stats.effort = cycle.urgent_effort.unwrap_or(cycle.effort);
         stats.current_ms = now.saturating_sub(cycle.started_at) / MS;
         if !enabled && !cycle.is_forced {
             self.finish(store);
@@ -196,10 +202,9 @@ impl Defragmenter {
     /// Works for a time in proportion to the turn, which began at `turn_started`. Returns [`wants_time`](Self::wants_time).
     pub fn step(&mut self, store: &mut Store, settings: &Settings, turn_started: u64, clock: fn() -> u64) -> bool {
         let Some(cycle) = &mut self.cycle else { return false };
-        let (effort, longest) = if cycle.is_urgent {
-            (URGENT_EFFORT, MAX_URGENT_STEP_NS)
-        } else {
-            (cycle.effort, settings.defrag.step_us * 1000)
+        let (effort, longest) = match cycle.urgent_effort {
+            Some(effort) => (effort, MAX_URGENT_STEP_NS),
+            None => (cycle.effort, settings.defrag.step_us * 1000),
         };
         let started = clock();
         let length = (started.saturating_sub(turn_started) * effort / (100 - effort)).max(MIN_STEP_NS).min(longest);
@@ -231,7 +236,7 @@ impl Defragmenter {
         }
         let spent = clock().saturating_sub(started);
         cycle.spent_ns += spent;
-        cycle.credit_ns -= if cycle.is_urgent { 0 } else { spent as i64 };
+        cycle.credit_ns -= if cycle.urgent_effort.is_some() { 0 } else { spent as i64 };
         self.wants_time()
     }
 
@@ -259,5 +264,11 @@ mod tests {
         residue.accept(0, 0);
         assert_eq!([100, 130, 40, 100].map(|bytes| residue.subtract_from(bytes, MS)), [0, 30, 0, 60]);
         assert_eq!(residue.subtract_from(100, 2000 * MS), 100);
+    }
+
+    #[test]
+    fn backpressure_grows_with_fragmentation_but_never_stops_clients() {
+        let efforts = [1000, 1001, 2000, 1 << 40].map(|fragmented| urgent_effort_for(fragmented, 1000));
+        assert_eq!(efforts, [None, Some(77), Some(94), Some(99)]);
     }
 }
