@@ -288,6 +288,11 @@ impl Node {
         self.flags.any(NodeFlags::FAIL)
     }
 
+    /// Returns whether connecting has failed. A link that is still being opened for the first time does not count.
+    pub fn is_unreachable(&self) -> bool {
+        self.link.is_none() && (self.dialing.failures > 0 || self.has_no_address())
+    }
+
     pub fn is_suspected(&self) -> bool {
         self.flags.any(NodeFlags::PFAIL)
     }

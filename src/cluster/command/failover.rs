@@ -19,7 +19,7 @@ pub(super) fn failover(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Err
     }
     let primary = cluster.myself().replicaof.ok_or(Refusal::PrimaryUnknown)?;
     let node = &cluster.view.nodes[primary];
-    if mode == Mode::Coordinated && (node.has_failed() || node.link.is_none()) {
+    if mode == Mode::Coordinated && (node.has_failed() || node.is_unreachable()) {
         return Err(Refusal::PrimaryIsDown.into());
     }
     cluster.begin_manual_failover(primary, mode, call.now);

@@ -96,6 +96,10 @@ impl ManualFailover {
         matches!(self.0, Some((Side::Primary(_), deadline)) if now.mono_ms > deadline)
     }
 
+    pub fn awaits_pause(&self) -> bool {
+        matches!(self.0, Some((Side::Replica { primary_offset: None }, _)))
+    }
+
     pub fn may_start(&self) -> bool {
         matches!(self.0, Some((Side::MayStart, _)))
     }

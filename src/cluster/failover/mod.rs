@@ -228,7 +228,7 @@ impl Cluster {
         match mode {
             Mode::Coordinated => {
                 log::warn!("Manual failover user request accepted.");
-                self.send_to(primary, Body::ManualFailoverStart);
+                self.request_pause(primary);
             }
             Mode::Forced => {
                 log::warn!("Forced failover user request accepted.");
@@ -239,6 +239,13 @@ impl Cluster {
                 self.view.epochs.bump(&mut self.view.nodes, self.view.me);
                 self.replace_primary(now);
             }
+        }
+    }
+
+    /// Sends MFSTART if a manual failover waits for `node` to pause. Runs for each new link too, because the request needs one.
+    pub(super) fn request_pause(&mut self, node: NodeIx) {
+        if self.failover.manual.awaits_pause() && self.myself().replicaof == Some(node) {
+            self.send_to(node, Body::ManualFailoverStart);
         }
     }
 

@@ -58,7 +58,7 @@ impl Cluster {
 
     pub(in crate::cluster) fn primary_steps_down(&mut self, primary: NodeIx, now: Now) {
         let can_take_over = self.view.replication.link_up && !self.view.replication.data_missing;
-        if can_take_over && self.view.nodes[primary].link.is_some() && !self.is_in_manual_failover() {
+        if can_take_over && !self.view.nodes[primary].is_unreachable() && !self.is_in_manual_failover() {
             log::warn!("The primary is shutting down and requests a failover.");
             self.begin_manual_failover(primary, Mode::Coordinated, now);
         }

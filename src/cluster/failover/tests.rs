@@ -376,6 +376,18 @@ fn a_manual_failover_waits_for_the_offset_of_the_paused_primary() {
 }
 
 #[test]
+fn a_manual_failover_requested_before_the_bus_link_opens_completes() {
+    let mut network = three_shards(Options::default());
+    let (primary, now) = (network.id(0).to_string(), network.now);
+    let actions = network.members[3].cluster.kill_links(primary.as_bytes(), b"all", now).unwrap();
+    network.act(3, actions);
+    assert_eq!(network.says(3, "CLUSTER FAILOVER"), "+OK|");
+    network.run(300);
+    network.members[0].cluster.replication(Replication { offset: 100, writes_paused: true, ..Replication::default() });
+    network.run_until(500, |network| all_agree(network, 3));
+}
+
+#[test]
 fn writes_that_were_held_back_go_on_when_they_are_sent_to_the_new_primary_not_before() {
     let mut network = three_shards(Options::default());
     network.says(3, "CLUSTER FAILOVER");

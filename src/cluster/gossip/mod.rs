@@ -97,6 +97,7 @@ impl Cluster {
         entry.flags = entry.flags.without(NodeFlags::MEET);
         self.send_gossip(link, kind, Some(node));
         self.view.nodes[node].ping_sent = waiting.or(Some(now));
+        self.request_pause(node);
         self.sync_replicas();
     }
 
