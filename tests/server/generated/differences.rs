@@ -41,6 +41,17 @@ pub fn is_excluded(call: &Call) -> bool {
             "client|list" => call.is_mutated() && (call.has("ID") || call.has("NOT-ID")),
             // Valkey accepts NOT-ID without an ID. coreslot rejects it.
             "client|kill" => call.is_mutated() && call.has("NOT-ID"),
+            // Valkey ignores arguments after the timeout. coreslot rejects them.
+            "cluster|setslot" => call.args.iter().rev().skip(2).any(|arg| arg.eq_ignore_ascii_case("TIMEOUT")),
+            // coreslot accepts a negative cursor as Redis 7.0 does, which cannot confirm that for these options.
+            "hscan" | "zscan" if call.has("NOVALUES") || call.has("NOSCORES") => {
+                call.args.get(2).is_some_and(|cursor| cursor.starts_with('-'))
+            }
+            // Redis replies twice: with the value, then with an error about the digest.
+            "set" if call.has("GET") => call
+                .args
+                .windows(2)
+                .any(|pair| ["IFDEQ", "IFDNE"].contains(&pair[0].to_uppercase().as_str()) && pair[1].len() != 16),
             "cluster|migration" => call.args.len() == 3,
             // Redis merges ranges before it checks them, and so accepts some that end before they start.
             "trimslots" => {
