@@ -75,8 +75,7 @@ impl Pipelines {
             for key in (first..first + options.pipeline).map(|place| keys[place % keys.len()].as_bytes()) {
                 let words: &[&[u8]] = if options.writes { &[b"SET", key, &VALUE] } else { &[b"GET", key] };
                 let mut request = Reply::new(&mut bytes, Proto::Resp2);
-                request.array(words.len());
-                words.iter().for_each(|word| request.bulk(word));
+                request.bulks(words);
             }
             bytes
         };

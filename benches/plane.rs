@@ -94,7 +94,7 @@ impl Core {
         if self.plane.end_turn() {
             self.endpoint.order_next_flush();
         }
-        for (to, message) in self.plane.output.messages.drain(..) {
+        for (to, message) in self.plane.outbox.queue().drain(..) {
             assert!(self.endpoint.push(to.into(), message).is_ok(), "the queue has room");
         }
         self.endpoint.flush(|_| {});

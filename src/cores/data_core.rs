@@ -393,7 +393,7 @@ impl DataCore {
     fn issue_log_barrier(&mut self) {
         if log_barrier::take() {
             let number = self.reply_gate.said();
-            self.plane.output.messages.push((self.plane.bus(), Message::Tell(Notice::Said(number))));
+            self.plane.outbox.queue().push((ThreadId::BUS, Message::Tell(Notice::Said(number))));
         }
     }
 
@@ -417,7 +417,7 @@ impl DataCore {
             self.connections[0] = clients;
         } else if clients != self.clients_reported {
             self.clients_reported = clients;
-            self.plane.output.messages.push((ThreadId(0), Message::Tell(Notice::Clients(clients))));
+            self.plane.outbox.queue().push((ThreadId(0), Message::Tell(Notice::Clients(clients))));
         }
     }
 
@@ -441,8 +441,8 @@ impl DataCore {
         if self.reply_gate.must_wait(self.plane.awaited_batch()) {
             self.plane.pass_on_awaited();
         }
-        let bus = self.plane.bus();
-        self.reply_gate.messages(self.plane.output.messages.drain(..), bus, &mut self.backlog);
+        let bus = ThreadId::BUS;
+        self.reply_gate.messages(self.plane.outbox.queue().drain(..), bus, &mut self.backlog);
         if self.has_round {
             self.port.order_next_flush();
         }

@@ -147,6 +147,20 @@ impl<'b> Reply<'b> {
         }
     }
 
+    /// Writes the key of a map entry. Its value follows.
+    pub fn field(&mut self, name: impl AsRef<[u8]>) -> &mut Self {
+        self.bulk(name.as_ref());
+        self
+    }
+
+    /// Writes an array of bulk strings.
+    #[inline]
+    pub fn bulks(&mut self, items: impl IntoIterator<Item: AsRef<[u8]>, IntoIter: ExactSizeIterator>) {
+        let items = items.into_iter();
+        self.array(items.len());
+        items.for_each(|item| self.bulk(item.as_ref()));
+    }
+
     /// The start of a set of `len` replies.
     pub fn set(&mut self, len: usize) {
         self.prefixed(if self.proto == Proto::Resp3 { b'~' } else { b'*' }, len as i64);

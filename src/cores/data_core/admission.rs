@@ -52,7 +52,7 @@ impl DataCore {
         if core == me {
             self.adopt(*new);
         } else {
-            self.plane.output.messages.push((ThreadId(core), Message::Adopt(new)));
+            self.plane.outbox.queue().push((ThreadId(core), Message::Adopt(new)));
         }
     }
 

@@ -7,7 +7,7 @@ use crate::data::plane::message::{Message, Notice};
 impl DataCore {
     /// Queues this turn's log batches, and leads a commit if one is due.
     pub(super) fn commit(&mut self) {
-        let messages = &mut self.plane.output.messages;
+        let messages = self.plane.outbox.queue();
         let mut from = 0;
         while let Some(found) = messages[from..].iter().position(|(_, message)| matches!(message, Message::Log(_))) {
             from += found;

@@ -5,8 +5,8 @@
 //! duplicate descriptor from the start.
 
 use crate::cores::data_core::DataCore;
-use crate::data::plane::message::Message;
 use crate::data::plane::message::replication::ReplicaHandoff;
+use crate::data::plane::message::{Message, ThreadId};
 use crate::ring::Socket;
 use std::any::Any;
 use std::collections::HashMap;
@@ -66,8 +66,8 @@ impl DataCore {
             Ok(fd) => {
                 handoff.fd = Some(fd);
                 handoff.tls = self.secure.take(socket).map(|session| session as Box<dyn Any + Send>);
-                let bus = self.plane.bus();
-                self.plane.output.messages.push((bus, Message::Depart(handoff)));
+                let bus = ThreadId::BUS;
+                self.plane.outbox.queue().push((bus, Message::Depart(handoff)));
             }
             Err(error) => log::warn!("Failed to detach a replica connection from the ring: {error}"),
         }

@@ -54,8 +54,8 @@ impl DataCore {
         let confirmations = &self.plane.replication.confirmations;
         let is_gated = self.reply_gate.must_wait(self.plane.awaited_batch());
         Outstanding {
-            short_hop: self.plane.awaits_short_hop(),
-            query_or_lock: self.plane.awaits_more_than_hops(),
+            short_hop: self.plane.outbox.awaits_short_hop(),
+            query_or_lock: self.plane.cross_core.awaits_more_than_hops(),
             replies: is_gated || confirmations.waiting_clients() > 0,
             postponed: confirmations.postponed_since().is_some(),
             sync: confirmations.group.is_active(self.plane.now.mono_ns).then(|| {
@@ -69,7 +69,7 @@ impl DataCore {
     /// Postpones this turn's confirmation requests if more clients are about to share their fsync.
     pub(super) fn postpone_confirmations(&mut self) {
         let (confirmations, now) = (&self.plane.replication.confirmations, self.plane.now.mono_ns);
-        if !confirmations.group.is_active(now) || self.plane.awaits_more_than_hops() {
+        if !confirmations.group.is_active(now) || self.plane.cross_core.awaits_more_than_hops() {
             return;
         }
         let missing =

@@ -6,7 +6,7 @@ use crate::data::command::slowlog::{Kind, SlowLog};
 use crate::data::command::spec::flag;
 use crate::data::plane::Plane;
 use crate::data::plane::client::session::CommandTimer;
-use crate::data::plane::request::{Command, Outcome, Request};
+use crate::data::plane::request::{Command, Outcome, Request, borrowed, owned};
 
 impl Plane {
     /// Counts and times commands of client `at`, and notes one that was slow.
@@ -53,7 +53,7 @@ impl Plane {
             && session.activity.timer.is_none()
         {
             request.outcome.set(Outcome::Later);
-            let args = request.args.iter().map(|arg| arg.to_vec()).collect();
+            let args = owned(request.args);
             session.activity.timer = Some(Box::new(CommandTimer { command, args, began_ns: self.now.mono_ns }));
         }
     }
@@ -74,7 +74,7 @@ impl Plane {
         let elapsed = (self.options.clock)().saturating_sub(began_ns);
         self.stats.counters.commands += 1;
         self.stats.commands.called(command.id(), 1, elapsed, false, self.settings.latency_tracking);
-        let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+        let args = borrowed(&args);
         self.note_slowness(at, command, &args, elapsed / 1000);
         self.log_if_large(at, command, &args, bytes);
     }

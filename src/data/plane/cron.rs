@@ -10,7 +10,7 @@ use crate::base::user_data;
 use crate::data::exec::Event;
 use crate::data::plane::Plane;
 use crate::data::plane::holds::{self, Reason};
-use crate::data::plane::message::{Message, Notice, ThreadId};
+use crate::data::plane::message::{Notice, ThreadId};
 use crate::data::store::Removed;
 use crate::resp::parse::ProtocolError;
 use crate::resp::quote::quote;
@@ -83,7 +83,7 @@ impl Plane {
         if self.settings.cluster_enabled {
             self.cron.stops += 1;
             self.hold(Reason::Suspended, holds::Scope::Writes);
-            self.send(self.bus(), Message::Tell(Notice::WasStopped(self.cron.stops)));
+            self.outbox.notify(ThreadId::BUS, Notice::WasStopped(self.cron.stops));
         }
     }
 
@@ -125,7 +125,7 @@ impl Plane {
         let samples = std::mem::take(&mut self.stats.sampler.samples);
         self.choose_relocations(&samples);
         if !samples.is_empty() {
-            self.send(self.bus(), Message::Tell(Notice::Load(samples.into_iter().map(|(_, slot)| slot).collect())));
+            self.outbox.notify(ThreadId::BUS, Notice::Load(samples.into_iter().map(|(_, slot)| slot).collect()));
         }
         if self.cron.paused {
             return self.idle_work();
@@ -134,7 +134,7 @@ impl Plane {
         self.expire_own();
         self.push.invalidations.limit_readers(&mut self.stores, self.settings.tracking_table_max_keys);
         if let Some(size) = self.push.invalidations.take_size_change() {
-            self.other_cores().for_each(|peer| self.send(peer, Message::Tell(Notice::Readers(size))));
+            self.outbox.broadcast(|| Notice::Readers(size));
         }
         self.check_clients();
         self.cron.more_to_expire = true;
@@ -320,11 +320,5 @@ impl Plane {
         let (reason, line) = (error.to_string(), self.client_log_line(at));
         let reason = reason.trim_start_matches("ERR Protocol error: ");
         log::debug!("Protocol error ({reason}) from client: {line}. Query buffer during protocol error: {sample}");
-    }
-
-    /// Takes the pending messages for other threads.
-    pub fn take_outgoing(&mut self) -> Vec<(ThreadId, Message)> {
-        self.flush_publications();
-        std::mem::take(&mut self.output.messages)
     }
 }

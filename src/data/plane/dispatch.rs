@@ -11,7 +11,7 @@ use crate::data::key::Key;
 use crate::data::origin::Origin;
 use crate::data::plane::execute::{Call, HandlerContext};
 use crate::data::plane::holds::Reason;
-use crate::data::plane::request::{Command, Flow, Outcome, Request, Run, SessionHandler, StallReason};
+use crate::data::plane::request::{Command, Done, Flow, Outcome, Request, Run, SessionHandler, StallReason};
 use crate::data::plane::wakeups;
 use crate::data::route::{Route, SlotService};
 use crate::resp::{Error, parse};
@@ -360,7 +360,7 @@ impl Plane {
     }
 
     /// Resumes a suspended session command. `next` writes its reply.
-    pub(super) fn resume(&mut self, at: ClientSlot, next: impl FnOnce(&mut Plane) -> Result<Flow, Error>) -> Flow {
+    pub(super) fn resume(&mut self, at: ClientSlot, next: impl FnOnce(&mut Plane) -> Done) -> Flow {
         let (before, had) = (self.out_position(at), self.replied_to(at));
         match next(self) {
             Ok(flow) => {

@@ -21,12 +21,14 @@ pub mod connection_end;
 pub mod cron;
 pub mod cross_core;
 pub mod dispatch;
+mod events;
 pub(crate) mod execute;
 pub mod holds;
 pub mod input;
 pub mod links;
 pub mod memory_limit;
 pub mod message;
+pub mod outbox;
 pub mod output;
 mod profile;
 pub mod proxy;
@@ -37,6 +39,7 @@ pub mod replication;
 pub mod request;
 pub mod sampler;
 pub mod scripts;
+mod shard;
 pub mod shard_lock;
 mod slot_access;
 pub mod stall;
@@ -69,6 +72,7 @@ use crate::data::plane::output::Output;
 use crate::data::plane::push::Push;
 use crate::data::plane::registry::Registry;
 use crate::data::plane::replication::Replication;
+use crate::data::plane::request::{Done, Flow};
 use crate::data::plane::scripts::job::Scripts;
 use crate::data::route::Routes;
 use crate::data::store::{Store, Stores};
@@ -76,7 +80,8 @@ use crate::resp::{Proto, Reply};
 use crate::slot::owner::OwnerMap;
 use client::table::Clients;
 use holds::{Hold, Holds, Reason, Scope};
-use message::{Message, ThreadId};
+use message::ThreadId;
+use outbox::Outbox;
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::SeedableRng;
 use std::sync::Arc;
@@ -140,8 +145,10 @@ pub struct Plane {
     random: Xoshiro256PlusPlus,
     /// Effects of the command that is being executed.
     effects: Effects,
-    /// This turn's replies, messages and driver actions.
+    /// This turn's replies and driver actions.
     pub output: Output,
+    /// This turn's messages to other threads.
+    pub outbox: Outbox,
     /// ACL users and the ACL log.
     pub access: Access,
     /// Cross-core work.
@@ -184,8 +191,9 @@ impl Plane {
             random: Xoshiro256PlusPlus::seed_from_u64(options.seed),
             effects: Effects::default(),
             output: Output::default(),
+            outbox: Outbox::new(options.core, options.cores),
             access: Access::default(),
-            cross_core: CrossCore::new(options.cores, options.common.awaited.clone()),
+            cross_core: CrossCore::new(options.common.awaited.clone()),
             scripts: Scripts::default(),
             replication: Replication::new(options.core, options.cores),
             proxy: proxy::Proxy::default(),
@@ -207,20 +215,9 @@ impl Plane {
         self.options.core
     }
 
-    /// The bus core.
-    pub fn bus(&self) -> ThreadId {
-        ThreadId::BUS
-    }
-
     /// Returns all data cores, including this one.
     pub fn data_cores(&self) -> impl Iterator<Item = ThreadId> + use<> {
         (0..self.options.cores as u16).map(ThreadId)
-    }
-
-    /// All data cores but this one.
-    fn other_cores(&self) -> impl Iterator<Item = ThreadId> + use<> {
-        let me = ThreadId::from(self.core());
-        self.data_cores().filter(move |peer| *peer != me)
     }
 
     /// All data cores and the bus core.
@@ -235,17 +232,20 @@ impl Plane {
         Reply::new(self.output.replies.buffer_for(client, &mut self.output.unwanted), proto)
     }
 
+    /// Completes a command with the reply that `write` produces.
+    fn respond(&mut self, at: ClientSlot, write: impl FnOnce(&mut Reply<'_>)) -> Done {
+        write(&mut self.reply(at));
+        Ok(Flow::Done)
+    }
+
+    /// Completes a command with OK.
+    fn ok(&mut self, at: ClientSlot) -> Done {
+        self.respond(at, |reply| reply.ok())
+    }
+
     /// The protocol client `at` speaks.
     pub fn proto(&self, at: ClientSlot) -> Proto {
         self.clients[at].session.proto
-    }
-
-    /// Sends a message after flushing pending hops, because it may depend on them.
-    fn send(&mut self, to: ThreadId, message: Message) {
-        if self.cross_core.has_hops {
-            self.flush_batches();
-        }
-        self.output.messages.push((to, message));
     }
 
     /// Returns whether commands need no checks but those for [`Reason::Confirmation`].

@@ -1,10 +1,9 @@
-//! The output of a turn: replies, messages to other threads and driver actions.
+//! The output of a turn: replies and driver actions.
 //!
 //! Each client's replies form one segment of a shared buffer. Long strings are attached by reference.
 
 use super::client::withheld::Guard;
 use super::client::{Client, NO_SEGMENT};
-use super::message::{Message, ThreadId};
 use crate::base::ids::ClientRef;
 use crate::base::limits;
 use crate::base::parcel::{Parcel, interleave};
@@ -17,8 +16,6 @@ use std::sync::Arc;
 pub struct Output {
     /// Replies of this turn.
     pub replies: Out,
-    /// Messages to other threads, to be sent in this order.
-    pub messages: Vec<(ThreadId, Message)>,
     /// Clients to close once they have their replies.
     pub closing: Vec<ClientRef>,
     /// Pending driver actions.

@@ -3,12 +3,11 @@
 //! The executing core records costs, and the client's core logs large requests and replies. With profiling off, the
 //! overhead is one comparison with [`Profile::notable_reply`].
 
-use crate::base::ids::{ClientSlot, CoreId};
+use crate::base::ids::ClientSlot;
 use crate::base::limits::SLOTS;
 use crate::data::command::hotkeys::{Order, Tracker};
 use crate::data::command::slowlog::Kind;
 use crate::data::plane::Plane;
-use crate::data::plane::message::query::Answer;
 use crate::data::plane::request::{Command, Request, command_keys};
 use crate::resp::Error;
 use crate::slot::Slot;
@@ -94,32 +93,21 @@ impl Plane {
         }
     }
 
-    /// Returns per-slot key counts for a held store, with costs if it is this core's.
-    pub(crate) fn report_slot_stats(&mut self, core: CoreId) -> Answer {
-        let costs = if core == self.core() { self.stats.profile.slots.as_slice() } else { &[] };
-        let Some(store) = self.stores.at(core) else { return Answer::Done };
-        let figures = Slot::all().map(|slot| {
-            let [time, read, written] = costs.get(slot.index()).copied().unwrap_or_default();
-            (slot, [store.slot_size(slot) as u64, time.div_ceil(1000), read, written])
-        });
-        Answer::SlotStats(figures.filter(|(_, figures)| *figures != [0; 4]).collect())
-    }
-
     /// Returns this core's HOTKEYS summary, if any.
-    pub(crate) fn report_hotkeys(&mut self) -> Answer {
+    pub(crate) fn report_hotkeys(&mut self) -> Option<Tracker> {
         self.refresh_profile();
-        self.stats.profile.hotkeys.as_ref().map_or(Answer::Done, |tracker| Answer::Hotkeys(tracker.summary().into()))
+        self.stats.profile.hotkeys.as_ref().map(|tracker| tracker.summary())
     }
 
-    /// Handles HOTKEYS START, STOP and RESET.
-    pub(crate) fn order_hotkeys(&mut self, order: &Order) -> Answer {
+    /// Handles HOTKEYS START, STOP and RESET. Returns whether there was anything to do.
+    pub(crate) fn order_hotkeys(&mut self, order: &Order) -> Result<bool, Error> {
         self.refresh_profile();
-        let refuse = |text: &'static str| Answer::Reply(Err(Error::new(text)));
+        let refuse = |text: &'static str| Err(Error::new(text));
         let hotkeys = &mut self.stats.profile.hotkeys;
         match (order, hotkeys.as_mut().filter(|tracker| tracker.is_active)) {
             (Order::Start(_), Some(_)) => return refuse("ERR hotkey tracking session already in progress"),
             (Order::Reset, Some(_)) => return refuse("ERR hotkey tracking session in progress, stop tracking first"),
-            (Order::Stop, None) => return Answer::Count(0),
+            (Order::Stop, None) => return Ok(false),
             (Order::Stop, Some(tracker)) => tracker.is_active = false,
             (Order::Start(plan), None) => {
                 *hotkeys = Some(Tracker::new(plan.clone(), (self.options.cpu_clock)()).into())
@@ -127,6 +115,6 @@ impl Plane {
             (Order::Reset, None) => *hotkeys = None,
         }
         self.refresh_profile();
-        Answer::Count(1)
+        Ok(true)
     }
 }

@@ -5,7 +5,6 @@ use crate::data::command::spec::{Keys, Spec, keys};
 use crate::data::exec::Handler;
 use crate::data::key::Key;
 use crate::data::plane::Plane;
-use crate::data::plane::message::query::Answer;
 use crate::resp::Error;
 use bumpalo::Bump;
 use std::cell::Cell;
@@ -64,7 +63,7 @@ pub enum Run {
 }
 
 /// A handler with access to the plane and the connection. It writes one reply, fails, or stalls the client.
-pub type SessionHandler = fn(&mut Plane, ClientSlot, &Request<'_>) -> Result<Flow, Error>;
+pub type SessionHandler = fn(&mut Plane, ClientSlot, &Request<'_>) -> Done;
 
 /// A command with its arguments.
 #[derive(Clone)]
@@ -153,16 +152,23 @@ impl StallReason {
     }
 }
 
-/// A callback for a query's answers, which are in recipient order.
-pub type Finish = Box<dyn FnOnce(&mut Plane, ClientSlot, Vec<Answer>)>;
-
-/// Like [`Finish`], but may fail or wait again.
-pub type Next = Box<dyn FnOnce(&mut Plane, ClientSlot, Vec<Answer>) -> Result<Flow, Error>>;
-
 /// A callback that runs with all shards locked.
 pub type Work = Box<dyn FnOnce(&mut Plane, ClientSlot)>;
 
 /// A command's keys.
 pub(crate) fn command_keys<'a>(command: &Command, args: &[&'a [u8]]) -> Keys<'a> {
     command.spec.keys_in(args)
+}
+
+/// The result of a [`SessionHandler`].
+pub type Done = Result<Flow, Error>;
+
+/// Copies arguments for use in a later turn.
+pub(crate) fn owned(args: &[&[u8]]) -> Vec<Vec<u8>> {
+    args.iter().map(|arg| arg.to_vec()).collect()
+}
+
+/// The inverse of [`owned`].
+pub(crate) fn borrowed(args: &[impl AsRef<[u8]>]) -> Vec<&[u8]> {
+    args.iter().map(AsRef::as_ref).collect()
 }

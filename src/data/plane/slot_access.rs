@@ -7,14 +7,17 @@ use crate::base::ids::{ClientSlot, CoreId, Db};
 use crate::data::command::spec::{Keys, flag};
 use crate::data::plane::Plane;
 use crate::data::plane::client::Client;
-use crate::data::plane::message::query::{Answer, Query, StoreQuery};
-use crate::data::plane::request::{Command, Flow, Next, Request, Run, StallReason, command_keys};
+use crate::data::plane::message::ThreadId;
+use crate::data::plane::request::{Command, Flow, Request, Run, StallReason, borrowed, command_keys, owned};
+use crate::data::plane::shard::{Shard, try_again};
 use crate::data::route::{SlotAccess, SlotService};
 use crate::data::script::known::shebang;
 use crate::data::script::registration::Flags;
 use crate::resp::Error;
 use crate::slot::Slot;
 use bumpalo::Bump;
+
+type KeyCheck = Box<dyn Fn(Shard<'_>) -> Result<(), Error> + Send + Sync>;
 
 impl Plane {
     /// Returns the access mode of `command` for client `at`.
@@ -74,7 +77,7 @@ impl Plane {
             return Ok(());
         }
         self.check_other_database(command, request.args)?;
-        self.check_keys_here(service, self.clients[at].session.db, &command_keys(command, request.args))
+        self.check_keys(service, self.clients[at].session.db, &command_keys(command, request.args))
     }
 
     /// Checks a command on an open slot. This core must hold the store.
@@ -109,62 +112,30 @@ impl Plane {
     ) -> Flow {
         let may_be_open = request.key.is_some_and(|key| self.routes.core(key.slot).is_none());
         let keys = if may_be_open { command_keys(command, request.args) } else { Keys::new() };
-        let Some((owner, question)) = self.key_check_query(at, command, &keys) else {
+        let Some((owner, check)) = self.remote_key_check(at, command, &keys) else {
             return self.queue_command(at, request, command);
         };
         if !self.clients[at].queue.is_empty() {
             return Flow::Retry(StallReason::Drain);
         }
-        let args: Vec<Vec<u8>> = request.args.iter().map(|arg| arg.to_vec()).collect();
-        let next: Next = Box::new(move |plane, at, answers| {
-            let error = refusal_in(answers);
+        let args = owned(request.args);
+        let flow = self.on_shards(at, [owner], check, move |plane, mut results| {
             let Some(transaction) = &mut plane.clients[at].session.multi else { return Ok(Flow::Done) };
-            if let Some(error) = error {
+            if let Some(Err(error)) = results.pop() {
                 transaction.broken = true;
                 return Err(error);
             }
             let bump = Bump::new();
-            let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+            let args = borrowed(&args);
             Ok(plane.queue_command(at, &plane.resolve(&args, &bump), command))
         });
-        self.ask_then(at, std::iter::once(owner.into()), question, next).unwrap_or(Flow::Done)
+        flow.unwrap_or(Flow::Done)
     }
 
-    /// Returns the query that checks `keys` and its recipient, if their slot is open and on another core.
-    pub(crate) fn key_check_query(&self, at: ClientSlot, command: &Command, keys: &[&[u8]]) -> Option<(CoreId, Query)> {
-        let slot = Slot::of_key(keys.first()?);
-        let owner = self.routes.owners().of(slot);
-        if !self.settings.cluster_enabled || owner == self.core() || self.routes.core(slot).is_some() {
-            return None;
-        }
-        let service = self.routes.service(slot, self.slot_access(at, command), &self.topology).ok()?;
-        let (db, keys) = (self.clients[at].session.db, keys.iter().map(|key| Box::from(*key)).collect());
-        (service != SlotService::Full).then_some((owner, Query::Store(StoreQuery::CheckKeys(service, db, keys))))
-    }
-
-    /// Calls [`check_keys`](Plane::check_keys) if this core holds the store. Otherwise the check happens later.
-    pub(crate) fn check_keys_here(&mut self, service: SlotService, db: Db, keys: &[&[u8]]) -> Result<(), Error> {
-        let core = keys.first().map(|key| self.routes.owners().of(Slot::of_key(key)));
-        let here = core.is_some_and(|core| self.stores.at(core).is_some());
-        if here { self.check_keys(service, db, keys) } else { Ok(()) }
-    }
-
-    /// Checks that the keys needed to serve an open slot exist. This core must hold the store.
+    /// Checks the keys of an open slot if this core holds the store. Otherwise the check happens later.
     pub(crate) fn check_keys(&mut self, service: SlotService, db: Db, keys: &[&[u8]]) -> Result<(), Error> {
-        let Some((first, rest)) = keys.split_first().filter(|_| service != SlotService::Full) else { return Ok(()) };
-        let (slot, hasher, now) = (Slot::of_key(first), self.options.hasher, self.now.unix_ms);
-        let store = self.stores.of(slot);
-        let existing = keys.iter().filter(|bytes| store.peek(db, &hasher.key(bytes), now).is_some()).count();
-        let all = keys.len();
-        let several = rest.iter().any(|key| key != first);
-        match (service, self.topology.migrating_to(slot)) {
-            (SlotService::Migrating { transport }, Some(target)) if existing == 0 => {
-                Err(Error::new(format!("ASK {}", target.redirection(slot, transport))))
-            }
-            (SlotService::Migrating { .. }, _) if existing < all => Err(try_again()),
-            (SlotService::Importing, _) if several && existing < all => Err(try_again()),
-            _ => Ok(()),
-        }
+        let core = keys.first().map(|key| self.routes.owners().of(Slot::of_key(key)));
+        core.and_then(|core| self.shard(core)).map_or(Ok(()), |mut shard| shard.check_keys(service, db, keys))
     }
 
     /// Deletes the keys that `core` has in `slots`, which another node now owns.
@@ -195,13 +166,22 @@ impl Plane {
             }
         }
     }
-}
 
-fn try_again() -> Error {
-    Error::new("TRYAGAIN Multiple keys request during rehashing of slot")
-}
-
-/// Returns the first error among `answers`.
-pub(crate) fn refusal_in(answers: Vec<Answer>) -> Option<Error> {
-    answers.into_iter().find_map(|answer| if let Answer::Reply(Err(error)) = answer { Some(error) } else { None })
+    /// Returns the core that has to check `keys` and its task, if their slot is open and on another core.
+    pub(crate) fn remote_key_check(
+        &self,
+        at: ClientSlot,
+        command: &Command,
+        keys: &[&[u8]],
+    ) -> Option<(ThreadId, KeyCheck)> {
+        let slot = Slot::of_key(keys.first()?);
+        let owner = self.routes.owners().of(slot);
+        if !self.settings.cluster_enabled || owner == self.core() || self.routes.core(slot).is_some() {
+            return None;
+        }
+        let service = self.routes.service(slot, self.slot_access(at, command), &self.topology).ok()?;
+        let (db, keys) = (self.clients[at].session.db, owned(keys));
+        let check: KeyCheck = Box::new(move |mut shard| shard.check_keys(service, db, &borrowed(&keys)));
+        (service != SlotService::Full).then_some((owner.into(), check))
+    }
 }

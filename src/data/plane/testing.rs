@@ -294,7 +294,7 @@ impl Node {
             self.save();
             let works = |plane: &Plane| {
                 // A client that is closed at the end of a turn leaves word for the next.
-                let speaks = !plane.output.messages.is_empty();
+                let speaks = !plane.outbox.is_empty();
                 speaks || plane.has_end_of_turn_work() || plane.wants_parts() || plane.scripts.wants_time()
             };
             let under_way = !self.unread.is_empty()

@@ -9,8 +9,7 @@ use crate::data::command::help;
 use crate::data::command::spec::{acl, all, flag};
 use crate::data::plane::Plane;
 use crate::data::plane::message::hop::RunAs;
-use crate::data::plane::message::query::{Answer, Query};
-use crate::data::plane::request::{Command, Finish, Flow, Request, SessionHandler, Work};
+use crate::data::plane::request::{Command, Done, Flow, Request, SessionHandler, Work, borrowed, owned};
 use crate::resp::{Error, Reply};
 use bumpalo::Bump;
 use std::sync::Arc;
@@ -52,16 +51,13 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("acl|setuser", to_bus),
 ];
 
-type Done = Result<Flow, Error>;
-
 fn to_bus(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     plane.ask_bus(at, request.args)
 }
 
 fn who_am_i(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     let user = plane.clients[at].session.login.user.clone();
-    plane.reply(at).bulk(&user.name);
-    Ok(Flow::Done)
+    plane.respond(at, |reply| reply.bulk(&user.name))
 }
 
 fn list(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
@@ -110,15 +106,12 @@ fn get_user(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         return Ok(Flow::Done);
     };
     reply.map(6 + usize::from(user.root().database_rules().is_some()));
-    reply.bulk(b"flags");
-    reply.set(user.flags().count());
+    reply.field("flags").set(user.flags().count());
     user.flags().for_each(|flag| reply.bulk(flag.as_bytes()));
-    reply.bulk(b"passwords");
-    reply.array(user.passwords().len());
+    reply.field("passwords").array(user.passwords().len());
     user.passwords().for_each(|hash| reply.bulk(hash));
     write_selector(user.root(), &mut reply);
-    reply.bulk(b"selectors");
-    reply.array(user.others().len());
+    reply.field("selectors").array(user.others().len());
     for selector in user.others() {
         reply.map(3 + usize::from(selector.database_rules().is_some()));
         write_selector(selector, &mut reply);
@@ -127,15 +120,11 @@ fn get_user(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 }
 
 fn write_selector(selector: &Selector, reply: &mut Reply<'_>) {
-    reply.bulk(b"commands");
-    reply.bulk(selector.command_rules());
-    reply.bulk(b"keys");
-    reply.bulk(&selector.key_rules());
-    reply.bulk(b"channels");
-    reply.bulk(&selector.channel_rules());
+    reply.field("commands").bulk(selector.command_rules());
+    reply.field("keys").bulk(&selector.key_rules());
+    reply.field("channels").bulk(&selector.channel_rules());
     if let Some(rules) = selector.database_rules() {
-        reply.bulk(b"databases");
-        reply.bulk(&rules);
+        reply.field("databases").bulk(&rules);
     }
 }
 
@@ -149,25 +138,21 @@ fn dry_run(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     spec.check_arity(args.len())?;
     let (kind, what) = match user.check(spec, args, plane.client_db_context(at)) {
         Ok(()) => {
-            plane.reply(at).ok();
-            return Ok(Flow::Done);
+            return plane.ok(at);
         }
         Err(Denied::Command) => {
             let text = format!("This user has no permissions to run the '{}' command", spec.full_name());
-            plane.reply(at).bulk(text.as_bytes());
-            return Ok(Flow::Done);
+            return plane.respond(at, |reply| reply.bulk(text.as_bytes()));
         }
         Err(Denied::Database(place)) => {
             let text = format!("This user has no permissions to access database {}", shown(args[place]));
-            plane.reply(at).bulk(text.as_bytes());
-            return Ok(Flow::Done);
+            return plane.respond(at, |reply| reply.bulk(text.as_bytes()));
         }
         Err(Denied::Key(place)) => ("key", args[place]),
         Err(Denied::Channel(place)) => ("channel", args[place]),
     };
     let text = [b"This user has no permissions to access the '", what, b"' ", kind.as_bytes()].concat();
-    plane.reply(at).bulk(&text);
-    Ok(Flow::Done)
+    plane.respond(at, |reply| reply.bulk(&text))
 }
 
 fn log(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
@@ -175,18 +160,16 @@ fn log(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let count = match request.args {
         [_, _] => SHOWN,
         [_, _, word] if word.eq_ignore_ascii_case(b"reset") => {
-            return plane.broadcast_and_reply_ok(at, Query::DenialsReset);
+            return plane.update_cores(at, |plane| plane.access.denials.reset());
         }
         [_, _, count] => number::parse_i64(count).ok_or(Error::NotAnInteger)?.max(0) as usize,
         args => return Err(help::syntax_error(args)),
     };
-    let finish: Finish = Box::new(move |plane, at, answers| {
-        let logs =
-            answers.into_iter().map(|answer| if let Answer::Denials(entries) = answer { entries } else { Vec::new() });
-        let (limit, now) = (plane.settings.acllog_max_len, plane.now.unix_ms);
-        DenialLog::merge(logs, limit).write(count, now, &mut plane.reply(at));
-    });
-    plane.ask(at, plane.data_cores(), Query::Denials, finish)
+    let entries = |plane: &mut Plane| plane.access.denials.entries();
+    plane.on_cores(at, plane.data_cores(), entries, move |plane, logs| {
+        let (log, now) = (DenialLog::merge(logs, plane.settings.acllog_max_len), plane.now.unix_ms);
+        plane.respond(at, |reply| log.write(count, now, reply))
+    })
 }
 
 impl Plane {
@@ -271,9 +254,9 @@ impl Plane {
 
     /// Wraps `work` so that admission is rechecked once its shards are locked.
     pub(crate) fn while_allowed(request: &Request<'_>, work: Work) -> Work {
-        let args: Vec<Vec<u8>> = request.args.iter().map(|arg| arg.to_vec()).collect();
+        let args = owned(request.args);
         Box::new(move |plane, at| {
-            let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+            let args = borrowed(&args);
             let bump = Bump::new();
             let request = plane.resolve(&args, &bump);
             match request.command.map(|command| plane.admit_again(at, &request, command)) {

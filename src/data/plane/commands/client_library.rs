@@ -6,7 +6,7 @@ use crate::base::number::parse_i64;
 use crate::contract::ack_policy::AckPolicy;
 use crate::data::command::spec::flag;
 use crate::data::plane::Plane;
-use crate::data::plane::request::{Command, Flow, Request, SessionHandler};
+use crate::data::plane::request::{Command, Done, Request, SessionHandler};
 use crate::resp::Error;
 
 /// Handlers of this file.
@@ -21,8 +21,6 @@ pub const HANDLERS: &[(&str, SessionHandler)] = &[
 pub const NODE_HANDLERS: &[(&str, SessionHandler)] =
     &[("client|route", route), ("client|import-source", super::import::import_source)];
 
-type Done = Result<Flow, Error>;
-
 fn setinfo(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let (option, value) = (request.args[2], request.args[3]);
     let is_name = option.eq_ignore_ascii_case(b"lib-name");
@@ -36,8 +34,7 @@ fn setinfo(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     }
     let library = plane.clients[at].session.library.get_or_insert_default();
     *if is_name { &mut library.name } else { &mut library.version } = value.to_vec();
-    plane.reply(at).ok();
-    Ok(Flow::Done)
+    plane.ok(at)
 }
 
 /// Ignores unknown capabilities.
@@ -46,8 +43,7 @@ fn capa(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         plane.clients[at].session.library.get_or_insert_default().redirects = true;
         plane.clients[at].refresh_fast_path();
     }
-    plane.reply(at).ok();
-    Ok(Flow::Done)
+    plane.ok(at)
 }
 
 fn no_touch(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
@@ -58,8 +54,7 @@ fn no_touch(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     };
     plane.clients[at].session.library.get_or_insert_default().no_touch = is_on;
     plane.clients[at].refresh_fast_path();
-    plane.reply(at).ok();
-    Ok(Flow::Done)
+    plane.ok(at)
 }
 
 /// `CLIENT ACK-POLICY [DEFAULT | MEMORY | DISK | REPLICAS n | REPLICAS-DISK n]`
@@ -67,8 +62,7 @@ fn ack_policy(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done 
     let policy = match &request.args[2..] {
         [] => {
             let policy = plane.ack_policy(at).to_string();
-            plane.reply(at).bulk(policy.as_bytes());
-            return Ok(Flow::Done);
+            return plane.respond(at, |reply| reply.bulk(policy.as_bytes()));
         }
         [word] if word.eq_ignore_ascii_case(b"default") => None,
         words => Some(AckPolicy::parse(words).ok_or_else(|| Error::new(format!("ERR {}", AckPolicy::USAGE)))?),
@@ -76,8 +70,7 @@ fn ack_policy(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done 
     plane.check_policy(policy.unwrap_or_default(), true)?;
     plane.clients[at].session.library.get_or_insert_default().ack_policy = policy;
     plane.clients[at].refresh_fast_path();
-    plane.reply(at).ok();
-    Ok(Flow::Done)
+    plane.ok(at)
 }
 
 /// `CLIENT ROUTE DIRECT | PROXY | REPLICA max-lag-ms`
@@ -103,8 +96,7 @@ fn route(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     session.library.get_or_insert_default().max_lag_ms = max_lag_ms;
     client.refresh_fast_path();
     plane.renew_proxied(at);
-    plane.reply(at).ok();
-    Ok(Flow::Done)
+    plane.ok(at)
 }
 
 impl Plane {

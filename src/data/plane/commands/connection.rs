@@ -11,7 +11,7 @@ use crate::data::plane::client::session::{Login, ReplyMode};
 use crate::data::plane::holds;
 use crate::data::plane::message::client_filter::{Asker, ClientFilter};
 use crate::data::plane::message::query::{Answer, Pause, Query};
-use crate::data::plane::request::{Finish, Flow, Next, Request, SessionHandler};
+use crate::data::plane::request::{Done, Flow, Request, SessionHandler};
 use crate::resp::{Error, Proto};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -67,8 +67,6 @@ impl Plane {
     }
 }
 
-type Done = Result<Flow, Error>;
-
 fn ping(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let subscribed = plane.clients[at].session.subscriptions.is_some() && plane.proto(at) == Proto::Resp2;
     let text = match request.args {
@@ -90,8 +88,7 @@ fn ping(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 }
 
 fn echo(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    plane.reply(at).bulk(request.args[1]);
-    Ok(Flow::Done)
+    plane.respond(at, |reply| reply.bulk(request.args[1]))
 }
 
 fn hello(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
@@ -142,23 +139,15 @@ fn hello(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let zone = plane.settings.server.availability_zone.clone();
     let mut reply = plane.reply(at);
     reply.map(7 + usize::from(!zone.is_empty()));
-    reply.bulk(b"server");
-    reply.bulk(b"redis");
-    reply.bulk(b"version");
-    reply.bulk(limits::REDIS_VERSION.as_bytes());
-    reply.bulk(b"proto");
-    reply.int(if proto == Proto::Resp3 { 3 } else { 2 });
-    reply.bulk(b"id");
-    reply.int(id.0 as i64);
-    reply.bulk(b"mode");
-    reply.bulk(mode.as_bytes());
-    reply.bulk(b"role");
-    reply.bulk(role.as_bytes());
-    reply.bulk(b"modules");
-    reply.array(0);
+    reply.field("server").bulk(b"redis");
+    reply.field("version").bulk(limits::REDIS_VERSION.as_bytes());
+    reply.field("proto").int(if proto == Proto::Resp3 { 3 } else { 2 });
+    reply.field("id").int(id.0 as i64);
+    reply.field("mode").bulk(mode.as_bytes());
+    reply.field("role").bulk(role.as_bytes());
+    reply.field("modules").array(0);
     if !zone.is_empty() {
-        reply.bulk(b"availability_zone");
-        reply.bulk(zone.as_bytes());
+        reply.field("availability_zone").bulk(zone.as_bytes());
     }
     Ok(Flow::Done)
 }
@@ -176,8 +165,7 @@ fn auth(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         [_, user, password] => plane.authenticate(at, user, password, request.args[0])?,
         _ => return Err(Error::Syntax),
     }
-    plane.reply(at).ok();
-    Ok(Flow::Done)
+    plane.ok(at)
 }
 
 fn select(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
@@ -187,8 +175,7 @@ fn select(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     }
     let db = Db::named(index, plane.settings.databases).ok_or(Error::NoSuchDatabase)?;
     plane.clients[at].session.db = db;
-    plane.reply(at).ok();
-    Ok(Flow::Done)
+    plane.ok(at)
 }
 
 fn quit(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
@@ -222,8 +209,7 @@ fn reset(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     let open = user.is_open();
     session.login = Login { user, identified: open, authenticated: open, password: None };
     plane.clients[at].refresh_fast_path();
-    plane.reply(at).simple("RESET");
-    Ok(Flow::Done)
+    plane.respond(at, |reply| reply.simple("RESET"))
 }
 
 fn asking(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
@@ -233,26 +219,22 @@ fn asking(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     let client = &mut plane.clients[at];
     client.session.asking = true;
     client.refresh_fast_path();
-    plane.reply(at).ok();
-    Ok(Flow::Done)
+    plane.ok(at)
 }
 
 fn client_id(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     let id = plane.clients[at].session.id;
-    plane.reply(at).int(id.0 as i64);
-    Ok(Flow::Done)
+    plane.respond(at, |reply| reply.int(id.0 as i64))
 }
 
 fn getname(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     let name = plane.clients[at].session.name.clone();
-    plane.reply(at).bulk_or_null((!name.is_empty()).then_some(&name));
-    Ok(Flow::Done)
+    plane.respond(at, |reply| reply.bulk_or_null((!name.is_empty()).then_some(&name)))
 }
 
 fn setname(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     plane.clients[at].session.name = valid_name(request.args[2])?;
-    plane.reply(at).ok();
-    Ok(Flow::Done)
+    plane.ok(at)
 }
 
 fn valid_name(name: &[u8]) -> Result<Vec<u8>, Error> {
@@ -295,19 +277,17 @@ fn no_evict(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         _ => return Err(Error::Syntax),
     };
     plane.mark_memory_changed(at);
-    plane.reply(at).ok();
-    Ok(Flow::Done)
+    plane.ok(at)
 }
 
 fn client_info(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     let line = plane.client_line(at);
-    plane.reply(at).verbatim(format!("{line}\n").as_bytes());
-    Ok(Flow::Done)
+    plane.respond(at, |reply| reply.verbatim(format!("{line}\n").as_bytes()))
 }
 
 fn client_list(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let filter = Arc::new(ClientFilter::for_list(&request.args[2..], plane.asker(at))?);
-    let finish: Finish = Box::new(|plane, at, answers| {
+    plane.ask(at, plane.everybody(), Query::ClientList(filter), move |plane, answers| {
         let mut lines: Vec<(ClientId, String)> = answers
             .into_iter()
             .flat_map(|answer| if let Answer::Clients(lines) = answer { lines } else { Vec::new() })
@@ -316,13 +296,13 @@ fn client_list(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done
         lines.dedup_by_key(|(id, _)| *id);
         let text: String = lines.into_iter().map(|(_, line)| line + "\n").collect();
         plane.reply(at).verbatim(text.as_bytes());
-    });
-    plane.ask(at, plane.everybody(), Query::ClientList(filter), finish)
+        Ok(Flow::Done)
+    })
 }
 
 fn client_kill(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let (filter, old_style) = ClientFilter::for_kill(&request.args[2..], plane.asker(at))?;
-    let next: Next = Box::new(move |plane, at, answers| {
+    plane.ask(at, plane.everybody(), Query::ClientKill(Arc::new(filter)), move |plane, answers| {
         // A relocating client is reported by both cores.
         let ids =
             answers.into_iter().flat_map(|answer| if let Answer::Counts(ids) = answer { ids } else { Vec::new() });
@@ -334,8 +314,7 @@ fn client_kill(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done
             (false, count) => reply.int(count as i64),
         }
         Ok(Flow::Done)
-    });
-    plane.ask_then(at, plane.everybody(), Query::ClientKill(Arc::new(filter)), next)
+    })
 }
 
 fn client_pause(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
@@ -354,14 +333,9 @@ fn client_pause(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Don
         pause.all |= matches!(current.scope, holds::Scope::Commands);
     }
     // Drain writes in flight before acknowledging the pause.
-    let next: Next = Box::new(|plane, at, _| {
-        if plane.transacting(at) {
-            plane.reply(at).ok();
-            return Ok(Flow::Done);
-        }
-        broadcast_with_bus(plane, at, Query::Quiet)
-    });
-    plane.ask_then(at, plane.everybody(), Query::Pause(Some(pause)), next)
+    plane.ask(at, plane.everybody(), Query::Pause(Some(pause)), move |plane, _| {
+        if plane.transacting(at) { plane.ok(at) } else { broadcast_with_bus(plane, at, Query::Quiet) }
+    })
 }
 
 fn client_unpause(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
@@ -370,7 +344,7 @@ fn client_unpause(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
 
 /// Replies OK when the data cores have answered, and the bus core, which pauses the primary's stream.
 fn broadcast_with_bus(plane: &mut Plane, at: ClientSlot, query: Query) -> Done {
-    plane.ask(at, plane.everybody(), query, Box::new(|plane, at, _| plane.reply(at).ok()))
+    plane.ask(at, plane.everybody(), query, move |plane, _| plane.ok(at))
 }
 
 fn client_unblock(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
@@ -381,12 +355,10 @@ fn client_unblock(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> D
         Some(_) => return Err(Error::new("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
     };
     let id = number::parse_i64(request.args[2]).ok_or(Error::NotAnInteger)?;
-    let id = ClientId(id as u64);
-    let finish: Finish = Box::new(|plane, at, answers| {
-        let found = answers.iter().any(|answer| matches!(answer, Answer::Count(1)));
-        plane.reply(at).int(i64::from(found));
-    });
-    plane.ask(at, plane.data_cores(), Query::Unblock { id, with_error }, finish)
+    let unblock = move |plane: &mut Plane| plane.unblock_client(ClientId(id as u64), with_error);
+    plane.on_cores(at, plane.data_cores(), unblock, move |plane, found| {
+        plane.respond(at, |reply| reply.int(found.contains(&true).into()))
+    })
 }
 
 fn client_help(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
@@ -470,13 +442,7 @@ impl Plane {
             return Err(Error::new("ERR This instance has cluster support disabled"));
         }
         self.clients[at].session.readonly = readonly;
-        self.reply(at).ok();
-        Ok(Flow::Done)
-    }
-
-    /// Sends a query to all data cores, then replies OK.
-    pub(crate) fn broadcast_and_reply_ok(&mut self, at: ClientSlot, query: Query) -> Done {
-        self.ask(at, self.data_cores(), query, Box::new(|plane, at, _| plane.reply(at).ok()))
+        self.ok(at)
     }
 
     fn asker(&self, at: ClientSlot) -> Asker<'_> {

@@ -3,48 +3,47 @@
 use crate::base::ids::{ClientSlot, Db};
 use crate::base::number;
 use crate::base::user_data;
+use crate::data::command::debug::{listpack_text, object_line, table_text};
 use crate::data::command::{digest, help};
 use crate::data::plane::Plane;
-use crate::data::plane::message::query::{Answer, DebugAction, Populate, Query, StoreDebug, StoreQuery};
-use crate::data::plane::message::{Message, Notice};
-use crate::data::plane::request::{Finish, Flow, Next, Request, SessionHandler, Work};
-use crate::data::store::Store;
+use crate::data::plane::message::query::{DebugAction, Query};
+use crate::data::plane::message::{Notice, ThreadId};
+use crate::data::plane::request::{Done, Flow, Request, SessionHandler, Work, owned};
+use crate::data::plane::shard::Shard;
+use crate::data::store::{Deadline, Store};
 use crate::data::types::list;
 use crate::resp::{Error, Proto};
 use crate::slot::Slot;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// Handlers of this file.
 pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[("debug", debug)];
 
-fn debug(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Result<Flow, Error> {
+fn debug(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let [_, subcommand, args @ ..] = request.args else { return Err(Error::Arity("debug".into())) };
     let name = subcommand.to_ascii_lowercase();
     match (name.as_slice(), args) {
         (b"sleep", [seconds]) => {
             let seconds = std::str::from_utf8(seconds).ok().and_then(|text| text.parse::<f64>().ok());
             let time = Duration::try_from_secs_f64(seconds.unwrap_or(0.0)).unwrap_or_default();
-            sleep(plane, at, time)
+            // The whole node blocks, as in Redis, so that peers notice. The bus core makes the data cores sleep with it.
+            plane.ask(at, [ThreadId::BUS], Query::Debug(DebugAction::Sleep(time)), move |plane, _| plane.ok(at))
         }
         (b"set-active-expire", [on]) => {
             let on = number::parse_i64(on).ok_or(Error::NotAnInteger)? != 0;
-            plane.broadcast_and_reply_ok(at, Query::Debug(DebugAction::ActiveExpire(on)))
+            plane.update_cores(at, move |plane| plane.cron.keeps_expired = !on)
         }
         (b"pause-cron", [on]) => {
             let on = number::parse_i64(on).ok_or(Error::NotAnInteger)? != 0;
-            plane.send(plane.bus(), Message::Tell(Notice::PauseCron(on)));
-            plane.broadcast_and_reply_ok(at, Query::Debug(DebugAction::PauseCron(on)))
+            plane.outbox.notify(ThreadId::BUS, Notice::PauseCron(on));
+            plane.update_cores(at, move |plane| plane.cron.paused = on)
         }
         (b"set-disable-deny-scripts", [on]) => {
             let on = number::parse_i64(on).ok_or(Error::NotAnInteger)? != 0;
-            plane.broadcast_and_reply_ok(at, Query::Debug(DebugAction::ScriptsMayAll(on)))
+            plane.update_cores(at, move |plane| plane.scripts.may_all = on)
         }
         (b"replybuffer", [what, value]) => reply_buffer(plane, at, what, value),
-        (b"populate", [count, rest @ ..]) if rest.len() <= 2 => {
-            let populate = Populate::parse(plane.clients[at].session.db, count, rest)?;
-            plane.broadcast_and_reply_ok(at, Query::Store(StoreQuery::Debug(StoreDebug::Populate(Arc::new(populate)))))
-        }
+        (b"populate", [count, rest @ ..]) if rest.len() <= 2 => populate(plane, at, count, rest),
         (b"object", [key]) => object(plane, at, key),
         (b"digest", []) => digest(plane, at),
         (b"digest-value", keys) => digest_values(plane, at, keys),
@@ -67,15 +66,11 @@ fn debug(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Result<Flo
         (b"clusterlink", [kill, _, _]) if kill.eq_ignore_ascii_case(b"kill") => plane.ask_bus(at, request.args),
         (b"log", [message]) => {
             log::info!("DEBUG LOG: {}", String::from_utf8_lossy(message));
-            plane.reply(at).ok();
-            Ok(Flow::Done)
+            plane.ok(at)
         }
         (b"error", [message]) => Err(Error::new(String::from_utf8_lossy(message).into_owned())),
         (b"change-repl-id", []) => plane.ask_bus(at, request.args),
-        (b"help", []) => {
-            help::write(&mut plane.reply(at), "DEBUG", HELP);
-            Ok(Flow::Done)
-        }
+        (b"help", []) => plane.respond(at, |reply| help::write(reply, "DEBUG", HELP)),
         _ => Err(Error::new(format!(
             "ERR unknown subcommand or wrong number of arguments for '{}'. Try DEBUG HELP.",
             String::from_utf8_lossy(subcommand)
@@ -84,15 +79,14 @@ fn debug(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Result<Flo
 }
 
 /// Checks DEBUG REPLYBUFFER. Replies of all clients share a core's one buffer, which is not resized: there is nothing to set.
-fn reply_buffer(plane: &mut Plane, at: ClientSlot, what: &[u8], value: &[u8]) -> Result<Flow, Error> {
+fn reply_buffer(plane: &mut Plane, at: ClientSlot, what: &[u8], value: &[u8]) -> Done {
     let word = |word: &str| what.eq_ignore_ascii_case(word.as_bytes());
     let time = || ["never", "reset"].iter().any(|word| value.eq_ignore_ascii_case(word.as_bytes()));
     let fits = word("peak-reset-time") && time() || number::parse_i64(value).is_some();
     if !(word("peak-reset-time") || word("resizing")) || !fits {
         return Err(Error::Syntax);
     }
-    plane.reply(at).ok();
-    Ok(Flow::Done)
+    plane.ok(at)
 }
 
 const HELP: &[&str] = &[
@@ -170,67 +164,44 @@ impl Plane {
     }
 }
 
-/// Blocks the whole node, as in Redis, so that peers notice. The bus core makes all data cores sleep along with it.
-fn sleep(plane: &mut Plane, at: ClientSlot, time: Duration) -> Result<Flow, Error> {
-    let finish: Finish = Box::new(|plane, at, _| plane.reply(at).ok());
-    plane.ask(at, std::iter::once(plane.bus()), Query::Debug(DebugAction::Sleep(time)), finish)
-}
-
 /// Runs DEBUG OBJECT where the key lives, as the keyed command it is.
-fn object(plane: &mut Plane, at: ClientSlot, key: &[u8]) -> Result<Flow, Error> {
-    let db = plane.clients[at].session.db;
-    let owner = plane.routes.owners().of(Slot::of_key(key));
-    let next: Next = Box::new(|plane, at, answers| match answers.into_iter().next() {
-        Some(Answer::Strings(lines)) if !lines.is_empty() => {
-            plane.reply(at).simple(&String::from_utf8_lossy(&lines[0]));
-            Ok(Flow::Done)
-        }
-        _ => Err(Error::NoSuchKey),
-    });
-    let query = Query::Store(StoreQuery::Debug(StoreDebug::DebugObject { db, key: Arc::from(key) }));
-    plane.ask_then(at, std::iter::once(owner.into()), query, next)
+fn object(plane: &mut Plane, at: ClientSlot, key: &[u8]) -> Done {
+    let (db, owner, key) = (plane.clients[at].session.db, plane.routes.owners().of(Slot::of_key(key)), key.to_vec());
+    let describe =
+        move |shard: Shard<'_>| object_line(shard.store, db, &shard.hasher.key(&key), shard.settings, shard.now);
+    plane.on_shards(at, [owner.into()], describe, move |plane, mut lines| {
+        let line = lines.pop().flatten().ok_or(Error::NoSuchKey)?;
+        plane.respond(at, |reply| reply.simple(&line))
+    })
 }
 
 /// Writes DEBUG LISTPACK output to the server log.
-fn listpack(plane: &mut Plane, at: ClientSlot, key: &[u8]) -> Result<Flow, Error> {
-    let db = plane.clients[at].session.db;
-    let owner = plane.routes.owners().of(Slot::of_key(key));
-    let next: Next = Box::new(|plane, at, answers| {
-        if let Some(Answer::Reply(text)) = answers.into_iter().next() {
-            String::from_utf8_lossy(&text?).lines().for_each(|line| log::warn!("{}", user_data::show(line)));
-            plane.reply(at).simple("Listpack structure printed in the log");
-        }
-        Ok(Flow::Done)
-    });
-    plane.ask_then(
-        at,
-        std::iter::once(owner.into()),
-        Query::Store(StoreQuery::Debug(StoreDebug::DebugListpack { db, key: Arc::from(key) })),
-        next,
-    )
+fn listpack(plane: &mut Plane, at: ClientSlot, key: &[u8]) -> Done {
+    let (db, owner, key) = (plane.clients[at].session.db, plane.routes.owners().of(Slot::of_key(key)), key.to_vec());
+    let describe = move |shard: Shard<'_>| listpack_text(shard.store, db, &shard.hasher.key(&key));
+    plane.on_shards(at, [owner.into()], describe, move |plane, mut texts| {
+        texts.pop().ok_or(Error::NoSuchKey)??.lines().for_each(|line| log::warn!("{}", user_data::show(line)));
+        plane.respond(at, |reply| reply.simple("Listpack structure printed in the log"))
+    })
 }
 
 /// DEBUG HTSTATS: the tables of all cores together. What Redis calls a slot is a line of a table here, its chain the
 /// entries in it.
-fn table_stats(plane: &mut Plane, at: ClientSlot, db: &[u8]) -> Result<Flow, Error> {
+fn table_stats(plane: &mut Plane, at: ClientSlot, db: &[u8]) -> Done {
     let db = number::parse_i64(db).ok_or(Error::NotAnInteger)?;
     let db = Db::named(db, plane.settings.databases).ok_or(Error::new("ERR Out of range database"))?;
-    let finish: Finish = Box::new(|plane, at, answers| {
-        let counts = answers.into_iter().filter_map(|answer| match answer {
-            Answer::Counts(counts) => Some(counts),
-            _ => None,
-        });
-        let sums = counts.reduce(|sums, counts| sums.iter().zip(counts).map(|(sum, count)| sum + count).collect());
+    let count = move |shard: Shard<'_>| shard.store.table_lines(db);
+    plane.on_shards(at, plane.data_cores(), count, move |plane, counts| {
+        let sums = counts.into_iter().reduce(|sums, counts| sums.iter().zip(counts).map(|(a, b)| a + b).collect());
         if let Some([lines @ .., deadlines]) = sums.as_deref() {
-            let text = crate::data::command::debug::table_text(lines, *deadlines);
-            plane.reply(at).verbatim(text.as_bytes());
+            plane.reply(at).verbatim(table_text(lines, *deadlines).as_bytes());
         }
-    });
-    plane.ask(at, plane.data_cores(), Query::Store(StoreQuery::Debug(StoreDebug::TableLines(db))), finish)
+        Ok(Flow::Done)
+    })
 }
 
 /// Sets the size from which list elements get their own nodes.
-fn packed_threshold(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, size: &[u8]) -> Result<Flow, Error> {
+fn packed_threshold(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, size: &[u8]) -> Done {
     // Source: Redis 7.0 `quicklistisSetPackedThreshold`.
     const BEYOND: u64 = (1 << 32) - (1 << 20);
     let size = number::parse_bytes(size).filter(|size| *size <= BEYOND);
@@ -250,49 +221,46 @@ fn set_in_stores(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, set: 
     plane.with_all_stores(at, request.bump, work)
 }
 
-fn digest(plane: &mut Plane, at: ClientSlot) -> Result<Flow, Error> {
-    let finish: Finish = Box::new(|plane, at, answers| {
+fn digest(plane: &mut Plane, at: ClientSlot) -> Done {
+    let by_db = |Shard { store, .. }: Shard<'_>| {
+        Vec::from_iter(Db::all(store.databases()).map(|db| digest::database(store, db)))
+    };
+    plane.on_shards(at, plane.data_cores(), by_db, move |plane, shards| {
         let mut sums = vec![None; plane.settings.databases];
-        for (db, digest) in answers.into_iter().flat_map(digests).flat_map(|digests| digests.into_iter().enumerate()) {
+        for (db, digest) in shards.into_iter().flat_map(|digests| digests.into_iter().enumerate()) {
             let Some(digest) = digest else { continue };
             let sum = sums[db].get_or_insert(digest::Digest::default());
             sum.iter_mut().zip(digest).for_each(|(byte, other)| *byte ^= other);
         }
-        plane.reply(at).simple(&digest::show(&digest::all(&sums)));
-    });
-    plane.ask(at, plane.data_cores(), Query::Store(StoreQuery::Debug(StoreDebug::Digest)), finish)
+        plane.respond(at, |reply| reply.simple(&digest::show(&digest::all(&sums))))
+    })
 }
 
-fn digests(answer: Answer) -> Option<Vec<Option<digest::Digest>>> {
-    if let Answer::Digests(digests) = answer { Some(digests) } else { None }
-}
-
-fn digest_values(plane: &mut Plane, at: ClientSlot, keys: &[&[u8]]) -> Result<Flow, Error> {
-    let db = plane.clients[at].session.db;
-    let count = keys.len();
-    let finish: Finish = Box::new(move |plane, at, answers| {
-        let answers: Vec<_> = answers.into_iter().filter_map(digests).collect();
-        let mut reply = plane.reply(at);
-        reply.array(count);
-        for key in 0..count {
-            // Only the owner has a digest. A missing key has the zero digest.
-            let digest = answers.iter().find_map(|digests| digests[key]).unwrap_or_default();
-            reply.simple(&digest::show(&digest));
-        }
-    });
-    let keys = keys.iter().map(|key| Box::from(*key)).collect();
-    plane.ask(at, plane.data_cores(), Query::Store(StoreQuery::Debug(StoreDebug::DigestValues(db, keys))), finish)
+fn digest_values(plane: &mut Plane, at: ClientSlot, keys: &[&[u8]]) -> Done {
+    let (db, count, keys) = (plane.clients[at].session.db, keys.len(), owned(keys));
+    let by_key = move |shard: Shard<'_>| {
+        Vec::from_iter(keys.iter().map(|key| {
+            let (handle, mut digest) = (shard.store.peek(db, &shard.hasher.key(key), 0)?, digest::Digest::default());
+            digest::value(shard.store, handle, &mut digest);
+            Some(digest)
+        }))
+    };
+    plane.on_shards(at, plane.data_cores(), by_key, move |plane, shards| {
+        plane.reply(at).array(count);
+        // Only the owner has a digest. A missing key has the zero digest.
+        let digests = (0..count).map(|key| shards.iter().find_map(|digests| digests[key]).unwrap_or_default());
+        plane.respond(at, |reply| digests.for_each(|digest| reply.simple(&digest::show(&digest))))
+    })
 }
 
 /// Logs a command without executing it.
-fn replicate(plane: &mut Plane, at: ClientSlot, command: &[&[u8]]) -> Result<Flow, Error> {
+fn replicate(plane: &mut Plane, at: ClientSlot, command: &[&[u8]]) -> Done {
     let db = plane.clients[at].session.db;
     plane.log_as_sent(db, command);
-    plane.reply(at).ok();
-    Ok(Flow::Done)
+    plane.ok(at)
 }
 
-fn protocol(plane: &mut Plane, at: ClientSlot, kind: &[u8]) -> Result<Flow, Error> {
+fn protocol(plane: &mut Plane, at: ClientSlot, kind: &[u8]) -> Done {
     let resp3 = plane.proto(at) == Proto::Resp3;
     let mut reply = plane.reply(at);
     match kind.to_ascii_lowercase().as_slice() {
@@ -318,8 +286,7 @@ fn protocol(plane: &mut Plane, at: ClientSlot, kind: &[u8]) -> Result<Flow, Erro
         b"attrib" => {
             if resp3 {
                 reply.raw(b"|1\r\n");
-                reply.bulk(b"key-popularity");
-                reply.array(2);
+                reply.field("key-popularity").array(2);
                 reply.bulk(b"key:123");
                 reply.int(90);
             }
@@ -345,4 +312,23 @@ fn protocol(plane: &mut Plane, at: ClientSlot, kind: &[u8]) -> Result<Flow, Erro
         }
     }
     Ok(Flow::Done)
+}
+
+/// `DEBUG POPULATE count [prefix] [size]`. Existing keys stay as they are.
+fn populate(plane: &mut Plane, at: ClientSlot, count: &[u8], rest: &[&[u8]]) -> Done {
+    let parse = |text| number::parse_i64(text).and_then(|n| usize::try_from(n).ok()).ok_or(Error::NotAnInteger);
+    let (count, size) = (parse(count)?, rest.get(1).copied().map(parse).transpose()?);
+    let (db, prefix) = (plane.clients[at].session.db, rest.first().copied().unwrap_or(b"key").to_vec());
+    let fill = move |shard: Shard<'_>| {
+        for number in 0..count {
+            let bytes = [&prefix, format!(":{number}").as_bytes()].concat();
+            let key = shard.hasher.key(&bytes);
+            if shard.owns(key.slot) && shard.store.peek(db, &key, shard.now).is_none() {
+                let mut value = format!("value:{number}").into_bytes();
+                value.resize(size.unwrap_or(value.len()), 0);
+                shard.store.set_string(db, &key, &value, Deadline::Clear, shard.now);
+            }
+        }
+    };
+    plane.on_shards(at, plane.data_cores(), fill, move |plane, _| plane.ok(at))
 }

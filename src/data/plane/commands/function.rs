@@ -5,9 +5,10 @@ use crate::base::glob::{self, Case};
 use crate::base::ids::{ClientSlot, Db};
 use crate::data::command::help;
 use crate::data::plane::Plane;
+use crate::data::plane::commands::script::kill;
+use crate::data::plane::message::Notice;
 use crate::data::plane::message::script::{Change, SlowScript};
-use crate::data::plane::message::{Message, Notice};
-use crate::data::plane::request::{Flow, Request, SessionHandler};
+use crate::data::plane::request::{Done, Flow, Request, SessionHandler, owned};
 use crate::data::plane::scripts::job::Scripts;
 use crate::data::rdb::dump;
 use crate::data::rdb::write::{self, Style};
@@ -21,7 +22,7 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("function|dump", dump_all),
     ("function|flush", change),
     ("function|help", function_help),
-    ("function|kill", |plane, at, _| plane.kill_scripts(at, true)),
+    ("function|kill", |plane, at, _| kill(plane, at, true)),
     ("function|list", list),
     ("function|load", change),
     ("function|restore", change),
@@ -63,17 +64,9 @@ impl Plane {
     /// Changes the libraries on all cores. All shards must be held.
     pub(crate) fn change_all_functions(&mut self, change: &Change) -> Result<Vec<u8>, Error> {
         let answer = self.change_functions(change)?;
-        self.broadcast_function_change(change);
+        self.outbox.broadcast(|| Notice::Functions(change.clone()));
         self.stats.counters.changed += 1;
         Ok(answer)
-    }
-
-    /// Broadcasts a library change.
-    fn broadcast_function_change(&mut self, change: &Change) {
-        let me = self.core().into();
-        for peer in self.data_cores().filter(|peer| *peer != me).collect::<Vec<_>>() {
-            self.send(peer, Message::Tell(Notice::Functions(change.clone())));
-        }
     }
 
     /// Replaces the libraries on all cores.
@@ -88,7 +81,7 @@ impl Plane {
         }
         let change = Change::Restore(codes.into(), policy);
         self.change_functions(&change)?;
-        self.broadcast_function_change(&change);
+        self.outbox.broadcast(|| Notice::Functions(change.clone()));
         Ok(())
     }
 
@@ -103,7 +96,7 @@ impl Plane {
 
     /// Changes the libraries of all cores, and writes the reply: what the change answers, or OK.
     fn change_all(&mut self, at: ClientSlot, request: &Request<'_>, change: Change) -> Flow {
-        let args: Vec<Vec<u8>> = request.args.iter().map(|arg| arg.to_vec()).collect();
+        let args = owned(request.args);
         let work = Plane::while_allowed(
             request,
             Box::new(move |plane, at| match plane.change_for_client(at, &change, &args) {
@@ -178,7 +171,7 @@ fn restore_of(args: &[&[u8]]) -> Result<Change, Error> {
     Ok(Change::Restore(codes.into(), policy))
 }
 
-fn change(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Result<Flow, Error> {
+fn change(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let change = change_of(request.args)?;
     if let Some(command) = request.command
         && plane.lacks_room(command.spec.flags(), &[plane.core()])
@@ -188,14 +181,13 @@ fn change(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Result<Fl
     Ok(plane.change_all(at, request, change))
 }
 
-fn dump_all(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Result<Flow, Error> {
+fn dump_all(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     let libraries = plane.scripts.libraries.libraries.values();
     let payload = dump::dump_libraries(libraries.map(|library| &*library.code));
-    plane.reply(at).bulk(&payload);
-    Ok(Flow::Done)
+    plane.respond(at, |reply| reply.bulk(&payload))
 }
 
-fn list(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Result<Flow, Error> {
+fn list(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let (mut with_code, mut pattern) = (false, None);
     let mut words = request.args[2..].iter();
     while let Some(word) = words.next() {
@@ -216,18 +208,13 @@ fn list(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Result<Flow
     reply.array(listed.len());
     for (name, library) in listed {
         reply.map(if with_code { 4 } else { 3 });
-        reply.bulk(b"library_name");
-        reply.bulk(name);
-        reply.bulk(b"engine");
-        reply.bulk(b"LUA");
-        reply.bulk(b"functions");
-        reply.array(library.functions.len());
+        reply.field("library_name").bulk(name);
+        reply.field("engine").bulk(b"LUA");
+        reply.field("functions").array(library.functions.len());
         for function in library.functions.iter().filter_map(|name| libraries.function(name)) {
             reply.map(3);
-            reply.bulk(b"name");
-            reply.bulk(&function.name);
-            reply.bulk(b"description");
-            reply.bulk_or_null(function.description.as_deref());
+            reply.field("name").bulk(&function.name);
+            reply.field("description").bulk_or_null(function.description.as_deref());
             reply.bulk(b"flags");
             let flags: Vec<&str> =
                 Flags::NAMES.iter().filter(|(_, flag)| function.flags.any(*flag)).map(|(name, _)| *name).collect();
@@ -235,19 +222,17 @@ fn list(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Result<Flow
             flags.iter().for_each(|flag| reply.simple(flag));
         }
         if with_code {
-            reply.bulk(b"library_code");
-            reply.bulk(&library.code);
+            reply.field("library_code").bulk(&library.code);
         }
     }
-    plane.reply(at).raw(&bytes);
-    Ok(Flow::Done)
+    plane.respond(at, |reply| reply.raw(&bytes))
 }
 
 fn one_line(text: &[u8]) -> Vec<u8> {
     text.iter().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte }).collect()
 }
 
-fn stats(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Result<Flow, Error> {
+fn stats(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     let running = plane.scripts.running_function()?;
     let now = (plane.options.clock)();
     let (libraries, functions) = (plane.scripts.libraries.libraries.len(), plane.scripts.libraries.count());
@@ -258,29 +243,20 @@ fn stats(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Result<Flow, Err
         None => reply.null(),
         Some(SlowScript { name, args, began_ns, .. }) => {
             reply.map(3);
-            reply.bulk(b"name");
-            reply.bulk(&name);
-            reply.bulk(b"command");
-            reply.array(args.len());
-            args.iter().for_each(|arg| reply.bulk(arg));
-            reply.bulk(b"duration_ms");
-            reply.int((now.saturating_sub(began_ns) / 1_000_000) as i64);
+            reply.field("name").bulk(&name);
+            reply.field("command").bulks(args);
+            reply.field("duration_ms").int((now.saturating_sub(began_ns) / 1_000_000) as i64);
         }
     }
-    reply.bulk(b"engines");
-    reply.map(1);
-    reply.bulk(b"LUA");
-    reply.map(2);
-    reply.bulk(b"libraries_count");
-    reply.int(libraries as i64);
-    reply.bulk(b"functions_count");
-    reply.int(functions as i64);
+    reply.field("engines").map(1);
+    reply.field("LUA").map(2);
+    reply.field("libraries_count").int(libraries as i64);
+    reply.field("functions_count").int(functions as i64);
     Ok(Flow::Done)
 }
 
-fn function_help(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Result<Flow, Error> {
-    help::write(&mut plane.reply(at), "FUNCTION", HELP);
-    Ok(Flow::Done)
+fn function_help(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
+    plane.respond(at, |reply| help::write(reply, "FUNCTION", HELP))
 }
 
 const HELP: &[&str] = &[

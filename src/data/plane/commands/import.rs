@@ -6,12 +6,11 @@
 
 use crate::base::ids::ClientSlot;
 use crate::data::plane::Plane;
-use crate::data::plane::message::query::{Query, StoreQuery};
-use crate::data::plane::request::{Flow, Request};
+use crate::data::plane::request::{Done, Request};
 use crate::resp::Error;
 
 /// `CLIENT IMPORT-SOURCE ON | OFF`
-pub(super) fn import_source(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Result<Flow, Error> {
+pub(super) fn import_source(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let session = &mut plane.clients[at].session;
     let is_on = match request.args[2].to_ascii_lowercase().as_slice() {
         b"off" => false,
@@ -21,8 +20,7 @@ pub(super) fn import_source(plane: &mut Plane, at: ClientSlot, request: &Request
         _ => return Err(Error::Syntax),
     };
     session.library.get_or_insert_default().import_source = is_on;
-    plane.reply(at).ok();
-    Ok(Flow::Done)
+    plane.ok(at)
 }
 
 impl Plane {
@@ -45,17 +43,5 @@ impl Plane {
         let result = work(self);
         self.stores.iter_mut().for_each(|(_, store)| store.policy.ignore_expiry = false);
         result
-    }
-
-    /// Makes a query that lists keys include expired ones, if it comes from an import source.
-    pub(crate) fn widen_for_import(&self, at: ClientSlot, query: Query) -> Query {
-        match query {
-            Query::Store(query @ (StoreQuery::Keys { .. } | StoreQuery::Scan(_) | StoreQuery::RandomKey { .. }))
-                if self.is_import_source(at) =>
-            {
-                Query::Store(StoreQuery::IgnoringExpiry(Box::new(query)))
-            }
-            query => query,
-        }
     }
 }

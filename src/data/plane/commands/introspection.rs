@@ -5,9 +5,10 @@ use crate::data::command::slowlog::Kind;
 use crate::data::command::{hotkeys, latency, slowlog, spec};
 use crate::data::plane::Plane;
 use crate::data::plane::commands::info;
-use crate::data::plane::message::query::{Answer, Query, StatsQuery};
-use crate::data::plane::request::{Finish, Flow, Next, Request, SessionHandler};
-use crate::resp::{Error, Reply};
+use crate::data::plane::commands::stats::reply_from_report;
+use crate::data::plane::message::ThreadId;
+use crate::data::plane::request::{Done, Flow, Request, SessionHandler, borrowed, owned};
+use crate::resp::Error;
 use crate::slot::Slot;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -25,32 +26,25 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("slowlog|get", |plane, at, request| read_log(plane, at, Kind::Slow, Some(slowlog::parse_count(request.args)?))),
     ("slowlog|len", |plane, at, _| read_log(plane, at, Kind::Slow, None)),
     ("slowlog|reset", |plane, at, _| reset_log(plane, at, Kind::Slow)),
-    ("slowlog|help", |plane, at, _| written(plane, at, slowlog::write_help)),
+    ("slowlog|help", |plane, at, _| plane.respond(at, slowlog::write_help)),
     ("commandlog|get", commandlog_get),
     ("commandlog|len", |plane, at, request| read_log(plane, at, Kind::parse(request.args[2])?, None)),
     ("commandlog|reset", |plane, at, request| reset_log(plane, at, Kind::parse(request.args[2])?)),
-    ("commandlog|help", |plane, at, _| written(plane, at, slowlog::write_commandlog_help)),
+    ("commandlog|help", |plane, at, _| plane.respond(at, slowlog::write_commandlog_help)),
     ("hotkeys|start", hotkeys_start),
     ("hotkeys|stop", |plane, at, _| order_hotkeys(plane, at, hotkeys::Order::Stop)),
     ("hotkeys|reset", |plane, at, _| order_hotkeys(plane, at, hotkeys::Order::Reset)),
     ("hotkeys|get", hotkeys_get),
-    ("hotkeys|help", |plane, at, _| written(plane, at, hotkeys::write_help)),
+    ("hotkeys|help", |plane, at, _| plane.respond(at, hotkeys::write_help)),
     ("latency|latest", |plane, at, request| latency_report(plane, at, request, Report::Latest)),
     ("latency|history", |plane, at, request| latency_report(plane, at, request, Report::History)),
     ("latency|graph", |plane, at, request| latency_report(plane, at, request, Report::Graph)),
     ("latency|doctor", |plane, at, request| latency_report(plane, at, request, Report::Doctor)),
     ("latency|reset", latency_reset),
     ("latency|histogram", latency_histogram),
-    ("latency|help", |plane, at, _| written(plane, at, latency::write_help)),
+    ("latency|help", |plane, at, _| plane.respond(at, latency::write_help)),
     ("memory|purge", super::memory::purge),
 ];
-
-type Done = Result<Flow, Error>;
-
-fn written(plane: &mut Plane, at: ClientSlot, write: impl FnOnce(&mut Reply<'_>)) -> Done {
-    write(&mut plane.reply(at));
-    Ok(Flow::Done)
-}
 
 fn command(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let registry = plane.registry;
@@ -72,20 +66,18 @@ fn command(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 
 /// Replies the newest `count` entries of a log of commands, or how many it has.
 fn read_log(plane: &mut Plane, at: ClientSlot, kind: Kind, count: Option<usize>) -> Done {
-    let finish: Finish = Box::new(move |plane, at, answers| {
-        let logs =
-            answers.into_iter().map(|answer| if let Answer::SlowLog(entries) = answer { entries } else { Vec::new() });
+    let entries = move |plane: &mut Plane| plane.stats.logs[kind as usize].entries(usize::MAX).cloned().collect();
+    plane.on_cores(at, plane.data_cores(), entries, move |plane, logs| {
         let entries = slowlog::merge(logs, kind.max_len(&plane.settings));
-        match count {
-            Some(count) => slowlog::write(&entries[..entries.len().min(count)], &mut plane.reply(at)),
-            None => plane.reply(at).int(entries.len() as i64),
-        }
-    });
-    plane.ask(at, plane.data_cores(), Query::Stats(StatsQuery::SlowLog(kind)), finish)
+        plane.respond(at, |reply| match count {
+            Some(count) => slowlog::write(&entries[..entries.len().min(count)], reply),
+            None => reply.int(entries.len() as i64),
+        })
+    })
 }
 
 fn reset_log(plane: &mut Plane, at: ClientSlot, kind: Kind) -> Done {
-    plane.broadcast_and_reply_ok(at, Query::Stats(StatsQuery::SlowLogReset(kind)))
+    plane.update_cores(at, move |plane| plane.stats.logs[kind as usize].reset())
 }
 
 /// `COMMANDLOG GET count SLOW | LARGE-REQUEST | LARGE-REPLY`
@@ -96,14 +88,11 @@ fn commandlog_get(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> D
 
 /// Handles HOTKEYS START, STOP and RESET. The first core arbitrates concurrent requests.
 fn order_hotkeys(plane: &mut Plane, at: ClientSlot, order: hotkeys::Order) -> Done {
-    let query = Query::Stats(StatsQuery::OrderHotkeys(order));
-    let for_others = query.clone();
-    let next: Next = Box::new(move |plane, at, mut answers| match answers.pop() {
-        Some(Answer::Reply(Err(error))) => Err(error),
-        Some(Answer::Count(0)) => written(plane, at, |reply| reply.null()),
-        _ => plane.ask(at, plane.data_cores().skip(1), for_others, Box::new(|plane, at, _| plane.reply(at).ok())),
-    });
-    plane.ask_then(at, plane.data_cores().take(1), query, next)
+    let apply = move |plane: &mut Plane| plane.order_hotkeys(&order);
+    plane.on_cores(at, [ThreadId(0)], apply.clone(), move |plane, mut first| match first.remove(0)? {
+        true => plane.on_cores(at, plane.data_cores().skip(1), apply, move |plane, _| plane.ok(at)),
+        false => plane.respond(at, |reply| reply.null()),
+    })
 }
 
 fn hotkeys_start(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
@@ -115,17 +104,14 @@ fn hotkeys_start(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Do
 }
 
 fn hotkeys_get(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
-    let finish: Finish = Box::new(|plane, at, answers| {
-        let parts = answers
-            .into_iter()
-            .filter_map(|answer| if let Answer::Hotkeys(part) = answer { Some(*part) } else { None });
+    let summary = |plane: &mut Plane| plane.report_hotkeys();
+    plane.on_cores(at, plane.data_cores(), summary, move |plane, parts| {
         let served = Slot::all().filter(|slot| plane.has_slot(*slot)).collect();
-        match parts.reduce(hotkeys::Tracker::merge) {
-            Some(all) => all.write(&served, &mut plane.reply(at)),
-            None => plane.reply(at).null(),
-        }
-    });
-    plane.ask(at, plane.data_cores(), Query::Stats(StatsQuery::Hotkeys), finish)
+        plane.respond(at, |reply| match parts.into_iter().flatten().reduce(hotkeys::Tracker::merge) {
+            Some(all) => all.write(&served, reply),
+            None => reply.null(),
+        })
+    })
 }
 
 #[derive(Clone, Copy)]
@@ -138,13 +124,10 @@ enum Report {
 
 fn latency_report(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, report: Report) -> Done {
     let event = request.args.get(2).map(|event| event.to_vec()).unwrap_or_default();
-    let next: Next = Box::new(move |plane, at, answers| {
+    let events = |plane: &mut Plane| plane.stats.latency.clone();
+    plane.on_cores(at, plane.data_cores(), events, move |plane, parts| {
         let mut monitor = latency::Monitor::default();
-        for answer in &answers {
-            if let Answer::Latency(part) = answer {
-                monitor.merge(part);
-            }
-        }
+        parts.iter().for_each(|part| monitor.merge(part));
         let now = plane.now.unix_ms;
         let doctor = latency::doctor::report(&monitor, &plane.settings, now);
         let mut reply = plane.reply(at);
@@ -155,20 +138,15 @@ fn latency_report(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, repo
             Report::Doctor => reply.verbatim(doctor.as_bytes()),
         }
         Ok(Flow::Done)
-    });
-    plane.ask_then(at, plane.data_cores(), Query::Stats(StatsQuery::Latency), next)
+    })
 }
 
 fn latency_reset(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    let events = request.args[2..].iter().map(|event| Box::from(*event)).collect();
-    let finish: Finish = Box::new(|plane, at, answers| {
-        let names: BTreeSet<&'static str> = answers
-            .into_iter()
-            .flat_map(|answer| if let Answer::Names(names) = answer { names } else { Vec::new() })
-            .collect();
-        plane.reply(at).int(names.len() as i64);
-    });
-    plane.ask(at, plane.data_cores(), Query::Stats(StatsQuery::LatencyReset(events)), finish)
+    let events = owned(&request.args[2..]);
+    let reset = move |plane: &mut Plane| plane.stats.latency.reset(&borrowed(&events));
+    plane.on_cores(at, plane.data_cores(), reset, move |plane, names| {
+        plane.respond(at, |reply| reply.int(BTreeSet::from_iter(names.concat()).len() as i64))
+    })
 }
 
 fn latency_histogram(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
@@ -180,9 +158,7 @@ fn latency_histogram(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -
         ids.extend(members.filter(|spec| registry.runs(spec)).map(|spec| spec.id() as u16));
     }
     let ids = (request.args.len() > 2).then_some(ids);
-    let finish: Finish = Box::new(move |plane, at, answers| {
-        let report = plane.sum_reports(at, answers);
-        report.commands.histograms(ids.as_deref(), info::command_name, &mut plane.reply(at));
-    });
-    plane.ask(at, plane.data_cores(), Query::Stats(StatsQuery::Report { commands: true }), finish)
+    reply_from_report(plane, at, plane.data_cores(), true, move |report, reply| {
+        report.commands.histograms(ids.as_deref(), info::command_name, reply)
+    })
 }

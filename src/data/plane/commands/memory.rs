@@ -9,18 +9,14 @@
 use crate::base::ids::ClientSlot;
 use crate::contract::settings::EvictionPolicy;
 use crate::data::plane::Plane;
-use crate::data::plane::commands::stats::field;
-use crate::data::plane::message::query::{Query, StatsQuery};
+use crate::data::plane::commands::stats::{field, reply_from_report};
 use crate::data::plane::message::stats::{NodeState, StatsReport};
-use crate::data::plane::request::{Finish, Flow, Request, SessionHandler};
-use crate::resp::Error;
+use crate::data::plane::request::{Done, Request, SessionHandler};
 use std::fmt::Display;
 
 /// Handlers of this file; all wait for all earlier replies of their client.
 pub const NODE_HANDLERS: &[(&str, SessionHandler)] =
     &[("memory|doctor", memory_doctor), ("memory|malloc-stats", malloc_stats), ("memory|stats", memory_stats)];
-
-type Done = Result<Flow, Error>;
 
 /// Node-wide memory totals.
 struct Sums {
@@ -171,35 +167,30 @@ fn policy_name(policy: EvictionPolicy) -> &'static str {
 }
 
 fn memory_doctor(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
-    let finish: Finish = Box::new(|plane, at, answers| {
-        let report = plane.sum_reports(at, answers);
+    reply_from_report(plane, at, plane.data_cores(), false, |report, reply| {
         let text = if report.store.used_bytes < 5 << 20 {
             "Hi Sam, this instance is empty or is using very little memory, my issues detector can't be used in these conditions. Please, leave for your mission on Earth and fill it with some data. The new Sam and I will be back to our programming as soon as I finished rebooting.\n"
         } else {
             "Hi Sam, I can't find any memory issue in your instance. I can only account for what occurs on this base.\n"
         };
-        plane.reply(at).verbatim(text.as_bytes());
-    });
-    plane.ask(at, plane.data_cores(), Query::Stats(StatsQuery::Report { commands: false }), finish)
+        reply.verbatim(text.as_bytes());
+    })
 }
 
 /// Releases the allocator's free pages, and starts a defragmentation cycle on every core.
 pub(super) fn purge(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     crate::base::heap::purge();
     plane.options.common.heap.request_purge();
-    plane.reply(at).ok();
-    Ok(Flow::Done)
+    plane.ok(at)
 }
 
 fn malloc_stats(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
-    plane.reply(at).verbatim(b"Stats not supported for the current allocator");
-    Ok(Flow::Done)
+    plane.respond(at, |reply| reply.verbatim(b"Stats not supported for the current allocator"))
 }
 
 fn memory_stats(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
-    let finish: Finish = Box::new(|plane, at, answers| {
-        let report = plane.sum_reports(at, answers);
-        let sums = Sums::of(&report);
+    reply_from_report(plane, at, plane.everybody(), false, |report, reply| {
+        let sums = Sums::of(report);
         let Sums { used, peak, allocated, resident, scripts, overhead, .. } = sums;
         let keys = report.store.databases.iter().map(|database| database.keys).sum::<u64>();
         let before: [(&str, u64); 12] = [
@@ -234,34 +225,33 @@ fn memory_stats(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
         ];
         let databases: Vec<_> =
             report.store.databases.iter().enumerate().filter(|(_, database)| database.keys > 0).collect();
-        let mut reply = plane.reply(at);
+
         reply.map(before.len() + databases.len() + 2 + parts.len() + after.len() + ratios.len() + 2);
         let number = |reply: &mut crate::resp::Reply<'_>, name: &str, value: i64| {
             reply.bulk(name.as_bytes());
             reply.int(value);
         };
-        before.iter().for_each(|(name, value)| number(&mut reply, name, *value as i64));
+        before.iter().for_each(|(name, value)| number(reply, name, *value as i64));
         for (db, _) in databases {
             // Hash table overhead is included in each key's size.
             reply.bulk(format!("db.{db}").as_bytes());
             reply.map(3);
             for name in ["overhead.hashtable.main", "overhead.hashtable.expires", "overhead.hashtable.slot-to-keys"] {
-                number(&mut reply, name, 0);
+                number(reply, name, 0);
             }
         }
-        number(&mut reply, "keys.bytes-per-key", per_key as i64);
-        number(&mut reply, "dataset.bytes", report.store.used_bytes as i64);
+        number(reply, "keys.bytes-per-key", per_key as i64);
+        number(reply, "dataset.bytes", report.store.used_bytes as i64);
         for (name, part) in parts {
             reply.bulk(name.as_bytes());
             reply.double(100.0 * part);
         }
-        after.iter().for_each(|(name, value)| number(&mut reply, name, *value as i64));
+        after.iter().for_each(|(name, value)| number(reply, name, *value as i64));
         for (name, ratio) in ratios {
             reply.bulk(name.as_bytes());
             reply.double(ratio);
         }
-        number(&mut reply, "allocator-rss.bytes", resident as i64 - sums.active as i64);
-        number(&mut reply, "fragmentation.bytes", sums.fragmented_bytes());
-    });
-    plane.ask(at, plane.everybody(), Query::Stats(StatsQuery::Report { commands: false }), finish)
+        number(reply, "allocator-rss.bytes", resident as i64 - sums.active as i64);
+        number(reply, "fragmentation.bytes", sums.fragmented_bytes());
+    })
 }

@@ -7,7 +7,7 @@ use crate::data::plane::Plane;
 use crate::data::plane::client::session::Debugging;
 use crate::data::plane::message::query::{Answer, Query};
 use crate::data::plane::message::script::Kill;
-use crate::data::plane::request::{Finish, Flow, Request, SessionHandler};
+use crate::data::plane::request::{Done, Flow, Request, SessionHandler};
 use crate::data::plane::scripts::busy::{BUSY_FUNCTION, BUSY_SCRIPT};
 use crate::data::plane::scripts::job::Scripts;
 use crate::data::plane::scripts::lookup::NO_SCRIPT;
@@ -20,12 +20,12 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("script|exists", exists),
     ("script|flush", flush),
     ("script|help", script_help),
-    ("script|kill", |plane, at, _| plane.kill_scripts(at, false)),
+    ("script|kill", |plane, at, _| kill(plane, at, false)),
     ("script|load", load),
     ("script|show", show),
 ];
 
-fn exists(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Result<Flow, Error> {
+fn exists(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     plane.reply(at).array(request.args.len() - 2);
     for sha in &request.args[2..] {
         let known = plane.scripts.known.has(sha);
@@ -34,57 +34,42 @@ fn exists(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Result<Fl
     Ok(Flow::Done)
 }
 
-fn load(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Result<Flow, Error> {
-    plane.ask_then(
-        at,
-        plane.data_cores(),
-        Query::LoadScript(request.args[2].into()),
-        Box::new(|plane, at, answers| {
-            for answer in answers {
-                if let Answer::Reply(Err(error)) = answer {
-                    return Err(error);
-                }
-                if let Answer::Reply(Ok(sha)) = answer {
-                    plane.reply(at).bulk(&sha);
-                    break;
-                }
-            }
-            Ok(Flow::Done)
-        }),
-    )
+fn load(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
+    let body = request.args[2].to_vec();
+    let compile = move |plane: &mut Plane| plane.load_script(&body);
+    plane.on_cores(at, plane.data_cores(), compile, move |plane, mut results| {
+        let sha = results.swap_remove(0)?;
+        plane.respond(at, |reply| reply.bulk(&sha))
+    })
 }
 
-fn show(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Result<Flow, Error> {
+fn show(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let (_, script) = plane.scripts.known.find(request.args[2]).ok_or(Error::new(NO_SCRIPT))?;
     let body = script.body.clone();
-    plane.reply(at).bulk(&body);
-    Ok(Flow::Done)
+    plane.respond(at, |reply| reply.bulk(&body))
 }
 
-fn flush(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Result<Flow, Error> {
+fn flush(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     match request.args {
         [_, _] => {}
         [_, _, mode] if mode.eq_ignore_ascii_case(b"sync") || mode.eq_ignore_ascii_case(b"async") => {}
         _ => return Err(Error::new("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
     }
-    let finish: Finish = Box::new(|plane, at, _| plane.reply(at).ok());
-    plane.ask(at, plane.data_cores(), Query::FlushScripts, finish)
+    plane.update_cores(at, |plane| plane.scripts.flush())
 }
 
-fn debug(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Result<Flow, Error> {
+fn debug(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     plane.clients[at].session.debugging = match request.args[2].to_ascii_lowercase().as_slice() {
         b"no" => None,
         b"yes" => Some(Debugging::Undone),
         b"sync" => Some(Debugging::Kept),
         _ => return Err(Error::new("ERR Use SCRIPT DEBUG YES/SYNC/NO")),
     };
-    plane.reply(at).ok();
-    Ok(Flow::Done)
+    plane.ok(at)
 }
 
-fn script_help(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Result<Flow, Error> {
-    help::write(&mut plane.reply(at), "SCRIPT", HELP);
-    Ok(Flow::Done)
+fn script_help(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
+    plane.respond(at, |reply| help::write(reply, "SCRIPT", HELP))
 }
 
 const HELP: &[&str] = &[
@@ -103,32 +88,6 @@ const HELP: &[&str] = &[
 ];
 
 impl Plane {
-    /// SCRIPT KILL, and with `function` FUNCTION KILL.
-    pub(crate) fn kill_scripts(&mut self, at: ClientSlot, function: bool) -> Result<Flow, Error> {
-        self.ask_then(
-            at,
-            self.data_cores(),
-            Query::KillScript { function },
-            Box::new(move |plane, at, answers| {
-                let kills: Vec<Kill> = answers
-                    .into_iter()
-                    .filter_map(|answer| if let Answer::Kill(kill) = answer { Some(kill) } else { None })
-                    .collect();
-                if kills.contains(&Kill::Done) {
-                    plane.reply(at).ok();
-                    return Ok(Flow::Done);
-                }
-                Err(Error::new(if kills.contains(&Kill::Unkillable) {
-                    UNKILLABLE
-                } else if kills.contains(&Kill::OtherKind) {
-                    if function { BUSY_SCRIPT } else { BUSY_FUNCTION }
-                } else {
-                    "NOTBUSY No scripts in execution right now."
-                }))
-            }),
-        )
-    }
-
     /// Compiles a script on this core.
     pub(crate) fn load_script(&mut self, body: &[u8]) -> Result<Vec<u8>, Error> {
         self.engine()?;
@@ -161,3 +120,16 @@ impl Scripts {
 const UNKILLABLE: &str = "UNKILLABLE Sorry the script already executed write commands against the dataset. You can \
                           either wait the script termination or kill the server in a hard way using the SHUTDOWN \
                           NOSAVE command.";
+
+/// SCRIPT KILL, and with `function` FUNCTION KILL.
+pub(super) fn kill(plane: &mut Plane, at: ClientSlot, function: bool) -> Done {
+    plane.ask(at, plane.data_cores(), Query::KillScript { function }, move |plane, answers| {
+        let is_reported = |kill: &Kill| answers.iter().any(|answer| matches!(answer, Answer::Kill(it) if it == kill));
+        match [Kill::Done, Kill::Unkillable, Kill::OtherKind].into_iter().find(is_reported).unwrap_or(Kill::NotBusy) {
+            Kill::Done => plane.ok(at),
+            Kill::Unkillable => Err(Error::new(UNKILLABLE)),
+            Kill::OtherKind => Err(Error::new(if function { BUSY_SCRIPT } else { BUSY_FUNCTION })),
+            Kill::NotBusy => Err(Error::new("NOTBUSY No scripts in execution right now.")),
+        }
+    })
+}

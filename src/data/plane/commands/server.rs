@@ -8,9 +8,11 @@ use crate::data::command::keyspace::{self, FlushMode, KeyBatch};
 use crate::data::plane::Plane;
 use crate::data::plane::client::SCRIPT_CLIENT;
 use crate::data::plane::commands::info;
+use crate::data::plane::commands::stats::reply_from_report;
 use crate::data::plane::message::query::{Answer, Query, Scope, StatsQuery, StoreQuery};
-use crate::data::plane::message::{Message, Notice, ThreadId};
-use crate::data::plane::request::{Finish, Flow, Request, SessionHandler};
+use crate::data::plane::message::{Notice, ThreadId};
+use crate::data::plane::request::{Done, Flow, Request, SessionHandler, owned};
+use crate::data::plane::shard::Shard;
 use crate::resp::Error;
 use crate::slot::Slot;
 use rand_xoshiro::rand_core::Rng;
@@ -33,12 +35,7 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("config|rewrite", to_bus),
     ("config|help", to_bus),
     ("config|resetstat", |plane, at, _| {
-        plane.ask(
-            at,
-            plane.everybody(),
-            Query::Stats(StatsQuery::ResetStats),
-            Box::new(|plane, at, _| plane.reply(at).ok()),
-        )
+        plane.ask(at, plane.everybody(), Query::Stats(StatsQuery::ResetStats), move |plane, _| plane.ok(at))
     }),
     ("shutdown", to_bus),
     ("save", to_bus),
@@ -83,48 +80,41 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
 pub const HANDLERS: &[(&str, SessionHandler)] =
     &[("time", time), ("lolwut", lolwut), ("module|help", module_help), ("module|list", module_list)];
 
-type Done = Result<Flow, Error>;
-
 fn counts(answers: &[Answer]) -> u64 {
     answers.iter().map(|answer| if let Answer::Count(count) = answer { *count } else { 0 }).sum()
 }
 
 fn dbsize(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     let db = plane.clients[at].session.db;
-    let finish: Finish = Box::new(|plane, at, answers| plane.reply(at).int(counts(&answers) as i64));
-    plane.ask(at, plane.cores_seen_by(at), Query::Store(StoreQuery::Size(Scope::One(db))), finish)
+    let size = move |shard: Shard<'_>| shard.visible(|store, _| store.len(db) as i64);
+    plane.on_shards(at, plane.cores_seen_by(at), size, move |plane, sizes| {
+        plane.respond(at, |reply| reply.int(sizes.iter().sum()))
+    })
 }
 
 fn keys(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    let db = plane.clients[at].session.db;
-    let pattern = request.args[1].into();
-    let finish: Finish = Box::new(|plane, at, answers| {
+    let (db, pattern) = (plane.clients[at].session.db, request.args[1].to_vec());
+    let list = move |shard: Shard<'_>| shard.visible(|store, now| keyspace::keys(store, db, &pattern, now));
+    plane.on_shards(at, plane.cores_seen_by(at), list, move |plane, parts| {
         let mut all = KeyBatch::default();
-        for answer in &answers {
-            if let Answer::Keys(keys) = answer {
-                all.append(keys);
-            }
-        }
-        all.write(&mut plane.reply(at));
-    });
-    plane.ask(at, plane.cores_seen_by(at), Query::Store(StoreQuery::Keys { db, pattern }), finish)
+        parts.iter().for_each(|keys| all.append(keys));
+        plane.respond(at, |reply| all.write(reply))
+    })
 }
 
 fn randomkey(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     let db = plane.clients[at].session.db;
-    let finish: Finish = Box::new(|plane, at, answers| {
-        let candidates =
-            answers.into_iter().filter_map(|answer| if let Answer::Sample(sample) = answer { sample } else { None });
-        let chosen = keyspace::choose_random(candidates, plane.random.next_u64());
-        plane.reply(at).bulk_or_null(chosen.as_deref());
-    });
-    plane.ask(at, plane.cores_seen_by(at), Query::Store(StoreQuery::RandomKey { db }), finish)
+    let sample = move |shard: Shard<'_>| shard.visible(|store, now| keyspace::random_key(store, db, now));
+    plane.on_shards(at, plane.cores_seen_by(at), sample, move |plane, samples| {
+        let chosen = keyspace::choose_random(samples.into_iter().flatten(), plane.random.next_u64());
+        plane.respond(at, |reply| reply.bulk_or_null(chosen.as_deref()))
+    })
 }
 
 fn flush(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, scope: Scope) -> Done {
     // Memory is always freed later, in bounded steps, so SYNC and ASYNC are the same thing here.
     FlushMode::parse(&request.args[1..], &plane.settings)?;
-    let args = request.args.iter().map(|arg| arg.to_vec()).collect::<Vec<_>>();
+    let args = owned(request.args);
     let work = Plane::while_allowed(
         request,
         Box::new(move |plane, at| {
@@ -144,7 +134,7 @@ impl Plane {
         let answers = self.answer_for_all(&StoreQuery::Flush(scope));
         self.stats.counters.changed += counts(&answers) + 1;
         if scope == Scope::All && !self.replication.state.disk.loading {
-            self.send(self.bus(), Message::Tell(Notice::FlushedAll));
+            self.outbox.notify(ThreadId::BUS, Notice::FlushedAll);
         }
     }
 
@@ -166,21 +156,19 @@ impl Plane {
     /// after saving.
     pub(crate) fn reset_change_count(&mut self, owed: Option<(ClientRef, u32)>) {
         self.stats.counters.changed = 0;
-        let me = self.core().into();
-        for peer in self.data_cores().filter(|peer| *peer != me).collect::<Vec<_>>() {
-            self.send(peer, Message::Tell(Notice::ResetChangeCount(None)));
-        }
-        self.send(self.bus(), Message::Tell(Notice::ResetChangeCount(owed)));
+
+        self.outbox.broadcast(|| Notice::ResetChangeCount(None));
+        self.outbox.notify(ThreadId::BUS, Notice::ResetChangeCount(owed));
     }
 }
 
 fn swapdb(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let (first, second) = keyspace::parse_swapdb(request.args[1], request.args[2], &plane.settings)?;
-    let args = request.args.iter().map(|arg| arg.to_vec()).collect::<Vec<_>>();
+    let args = owned(request.args);
     let work = Plane::while_allowed(
         request,
         Box::new(move |plane, at| {
-            plane.answer_for_all(&StoreQuery::Swap(first, second));
+            plane.stores.iter_mut().for_each(|(_, store)| store.swap(first, second, plane.now.unix_ms));
             plane.stats.counters.changed += 1;
             plane.log_as_sent(plane.clients[at].session.db, &args);
             plane.reply(at).ok();
@@ -192,12 +180,9 @@ fn swapdb(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 fn info(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let sections = info::Sections::parse(&request.args[1..]);
     let commands = sections.has("commandstats") || sections.has("latencystats");
-    let finish: Finish = Box::new(move |plane, at, answers| {
-        let report = plane.sum_reports(at, answers);
-        let text = info::text(&sections, &report);
-        plane.reply(at).verbatim(text.as_bytes());
-    });
-    plane.ask(at, plane.everybody(), Query::Stats(StatsQuery::Report { commands }), finish)
+    reply_from_report(plane, at, plane.everybody(), commands, move |report, reply| {
+        reply.verbatim(info::text(&sections, report).as_bytes())
+    })
 }
 
 fn to_bus(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
@@ -218,15 +203,13 @@ fn set_slot(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 
 fn keyslot(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     cluster_only(plane)?;
-    plane.reply(at).int(i64::from(Slot::of_key(request.args[2]).number()));
-    Ok(Flow::Done)
+    plane.respond(at, |reply| reply.int(i64::from(Slot::of_key(request.args[2]).number())))
 }
 
 fn my_id(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     cluster_only(plane)?;
     let id = plane.topology.myself().id;
-    plane.reply(at).bulk(id.as_bytes());
-    Ok(Flow::Done)
+    plane.respond(at, |reply| reply.bulk(id.as_bytes()))
 }
 
 pub(crate) fn cluster_only(plane: &Plane) -> Result<(), Error> {
@@ -242,22 +225,22 @@ fn slot_arg(arg: &[u8]) -> Result<Option<Slot>, Error> {
     Ok(u16::try_from(number).ok().and_then(Slot::new))
 }
 
-fn ask_slot(plane: &mut Plane, at: ClientSlot, slot: Slot, limit: usize, finish: Finish) -> Done {
+/// Replies with up to `limit` keys of a slot, or without a limit, with their number.
+fn ask_slot(plane: &mut Plane, at: ClientSlot, slot: Slot, limit: Option<usize>) -> Done {
     let core: CoreId = plane.routes.owners().of(slot);
     let scope = Scope::One(plane.clients[at].session.db);
-    let query = Query::Store(StoreQuery::SlotKeys { slot: slot.number(), scope, limit });
-    plane.ask(at, std::iter::once(ThreadId::from(core)), query, finish)
+    let query = Query::Store(StoreQuery::SlotKeys { slot: slot.number(), scope, limit: limit.unwrap_or(0) });
+    plane.ask(at, [core.into()], query, move |plane, answers| match &answers[..] {
+        [Answer::Scan(_, keys)] if limit.is_some() => plane.respond(at, |reply| keys.write(reply)),
+        [Answer::Scan(count, _)] => plane.respond(at, |reply| reply.int(*count as i64)),
+        _ => Ok(Flow::Done),
+    })
 }
 
 fn count_keys_in_slot(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     cluster_only(plane)?;
     let slot = slot_arg(request.args[2])?.ok_or(Error::new("ERR Invalid slot"))?;
-    let finish: Finish = Box::new(|plane, at, answers| {
-        if let Some(Answer::Scan(count, _)) = answers.into_iter().next() {
-            plane.reply(at).int(count as i64);
-        }
-    });
-    ask_slot(plane, at, slot, 0, finish)
+    ask_slot(plane, at, slot, None)
 }
 
 fn get_keys_in_slot(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
@@ -267,12 +250,7 @@ fn get_keys_in_slot(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) ->
     let (Some(slot), Ok(limit)) = (slot, usize::try_from(limit)) else {
         return Err(Error::new("ERR Invalid slot or number of keys"));
     };
-    let finish: Finish = Box::new(|plane, at, answers| {
-        if let Some(Answer::Scan(_, keys)) = answers.into_iter().next() {
-            keys.write(&mut plane.reply(at));
-        }
-    });
-    ask_slot(plane, at, slot, limit, finish)
+    ask_slot(plane, at, slot, Some(limit))
 }
 
 fn time(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
@@ -286,8 +264,7 @@ fn time(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
 
 /// There are no modules; some tools ask for them before anything else.
 fn module_list(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
-    plane.reply(at).array(0);
-    Ok(Flow::Done)
+    plane.respond(at, |reply| reply.array(0))
 }
 
 fn module_help(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
@@ -297,6 +274,5 @@ fn module_help(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
 
 fn lolwut(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     let version = env!("CARGO_PKG_VERSION");
-    plane.reply(at).verbatim(format!("coreslot ver. {version}\n").as_bytes());
-    Ok(Flow::Done)
+    plane.respond(at, |reply| reply.verbatim(format!("coreslot ver. {version}\n").as_bytes()))
 }

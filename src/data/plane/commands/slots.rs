@@ -1,14 +1,18 @@
 //! Slot commands from newer Redis and Valkey versions: CLUSTERSCAN, CLUSTER SLOT-STATS, CLUSTER FLUSHSLOT and
 //! TRIMSLOTS.
 
+use super::scan::write;
 use crate::base::ids::{ClientSlot, CoreId};
 use crate::base::limits::SLOTS;
 use crate::base::number::parse_i64;
 use crate::data::command::keyspace::{FlushMode, KeyBatch, ScanOptions, parse_slot};
+use crate::data::key::KeyHasher;
 use crate::data::plane::Plane;
+use crate::data::plane::commands::scan::ScanPart;
 use crate::data::plane::commands::server::cluster_only;
-use crate::data::plane::message::query::{Answer, Query, ScanPart, StoreQuery};
-use crate::data::plane::request::{Command, Finish, Flow, Next, Request, SessionHandler};
+use crate::data::plane::message::query::StoreQuery;
+use crate::data::plane::request::{Command, Done, Flow, Request, SessionHandler};
+use crate::data::plane::shard::Shard;
 use crate::data::store::{cursor_at, slot_of_cursor};
 use crate::resp::Error;
 use crate::slot::Slot;
@@ -22,8 +26,6 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("cluster|flushslot", empty_slots),
     ("trimslots", empty_slots),
 ];
-
-type Done = Result<Flow, Error>;
 
 /// `CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]`
 ///
@@ -43,25 +45,16 @@ fn clusterscan(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done
         }
     }
     let options = ScanOptions::parse(&words)?;
-    let who = plane.scan_fingerprint();
+    let who = scan_fingerprint(plane.options.hasher);
     let Some(cursor) = Cursor::parse(request.args[1], &who)? else {
-        let start = only.map_or(0, Slot::index);
-        write_found(plane, at, start, &KeyBatch::default());
-        return Ok(Flow::Done);
+        return write_found(plane, at, only.map_or(0, Slot::index), &KeyBatch::default());
     };
     if only.is_some_and(|only| only != cursor.slot) {
         return Err(Error::new("ERR Cursor slot mismatch with SLOT argument"));
     }
     let readonly = plane.clients[at].session.slot_access();
     plane.routes.service(cursor.slot, readonly, &plane.topology)?;
-    let part = ScanPart {
-        db: plane.clients[at].session.db,
-        cursor: cursor.place,
-        pattern: options.pattern.map(Box::from),
-        count: options.count,
-        type_filter: options.type_filter.map(Box::from),
-        end: SLOTS,
-    };
+    let part = ScanPart::new(plane.clients[at].session.db, cursor.place, &options);
     let steps = if only.is_some() { 0 } else { STEPS };
     scan_on(plane, at, part, steps, KeyBatch::default())
 }
@@ -105,56 +98,36 @@ fn scan_on(plane: &mut Plane, at: ClientSlot, part: ScanPart, steps: usize, mut 
     let follows = |slot: &usize| !alone && *slot < SLOTS && core_of(plane, *slot) == Some(core);
     let end = (start + 1..).find(|slot| !follows(slot)).unwrap_or(SLOTS);
     let part = ScanPart { end, ..part };
-    let query = Query::Store(StoreQuery::Scan(Box::new(part.clone())));
-    let then: Next = Box::new(move |plane, at, answers| {
-        let Some(Answer::Scan(next, keys)) = answers.into_iter().next() else { return Ok(Flow::Done) };
+    plane.on_shards(at, [core.into()], part.clone().task(), move |plane, mut parts| {
+        let Some((next, keys)) = parts.pop() else { return Ok(Flow::Done) };
         found.append(&keys);
         if next != 0 {
-            write_cursor(plane, at, next, &found);
+            let tag = Slot::new(slot_of_cursor(next) as u16).map(Slot::tag).unwrap_or_default();
+            write(plane, at, format!("{}-{{{tag}}}-{next}", scan_fingerprint(plane.options.hasher)), &found)
         } else if alone || end >= SLOTS {
-            write_found(plane, at, SLOTS, &found);
+            write_found(plane, at, SLOTS, &found)
         } else if keys.len() < part.count && steps > 1 && core_of(plane, end).is_some() && plane.can_ask_stores(at) {
             let part = ScanPart { cursor: cursor_at(end), count: part.count - keys.len(), ..part };
-            return scan_on(plane, at, part, steps - 1, found);
+            scan_on(plane, at, part, steps - 1, found)
         } else {
-            write_found(plane, at, end, &found);
+            write_found(plane, at, end, &found)
         }
-        Ok(Flow::Done)
-    });
-    plane.ask_then(at, std::iter::once(core.into()), query, then)
+    })
 }
 
 /// Replies with the keys and a cursor for slot `next`, or 0 after the last slot.
-fn write_found(plane: &mut Plane, at: ClientSlot, next: usize, found: &KeyBatch) {
+fn write_found(plane: &mut Plane, at: ClientSlot, next: usize, found: &KeyBatch) -> Done {
     let cursor = match Slot::new(next as u16).filter(|_| next < SLOTS) {
         Some(slot) => format!("0-{{{}}}-0", slot.tag()),
         None => "0".to_owned(),
     };
-    write(plane, at, &cursor, found);
-}
-
-fn write_cursor(plane: &mut Plane, at: ClientSlot, cursor: u64, found: &KeyBatch) {
-    let tag = Slot::new(slot_of_cursor(cursor) as u16).map(Slot::tag).unwrap_or_default();
-    let cursor = format!("{}-{{{tag}}}-{cursor}", plane.scan_fingerprint());
-    write(plane, at, &cursor, found);
-}
-
-fn write(plane: &mut Plane, at: ClientSlot, cursor: &str, found: &KeyBatch) {
-    let mut reply = plane.reply(at);
-    reply.array(2);
-    reply.bulk(cursor.as_bytes());
-    found.write(&mut reply);
+    write(plane, at, cursor, found)
 }
 
 impl Plane {
     /// Returns whether this node has the keys of a slot, as its primary or as a replica.
     pub(crate) fn has_slot(&self, slot: Slot) -> bool {
         !self.settings.cluster_enabled || self.topology.is_mine(slot) || self.topology.is_my_primarys(slot)
-    }
-
-    /// Returns a fingerprint of the key hash, on which cursor positions depend.
-    fn scan_fingerprint(&self) -> String {
-        format!("{:08x}", self.options.hasher.hash(b"CLUSTERSCAN") as u32)
     }
 }
 
@@ -243,13 +216,10 @@ fn slot_stats(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done 
     let [cpu, net] = plane.settings.slot_stats;
     let told: Vec<usize> = (0..METRICS.len()).filter(|metric| [true, cpu, net, net][*metric]).collect();
     let wanted = Wanted::parse(&request.args[2..], &told)?;
-    let finish: Finish = Box::new(move |plane, at, answers| {
+    plane.on_shards(at, plane.data_cores(), used_slots, move |plane, shards| {
         let mut slots: Vec<(Slot, [u64; 4])> = Slot::all().map(|slot| (slot, [0; 4])).collect();
-        for answer in answers {
-            let Answer::SlotStats(counted) = answer else { continue };
-            for (slot, figures) in counted {
-                slots[slot.index()].1.iter_mut().zip(figures).for_each(|(sum, figure)| *sum += figure);
-            }
+        for (slot, figures) in shards.into_iter().flatten() {
+            slots[slot.index()].1.iter_mut().zip(figures).for_each(|(sum, figure)| *sum += figure);
         }
         slots.retain(|(slot, _)| plane.has_slot(*slot));
         let (chosen, mut reply) = (wanted.choose(slots), plane.reply(at));
@@ -263,8 +233,8 @@ fn slot_stats(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done 
                 reply.int(figures[*metric] as i64);
             }
         }
-    });
-    plane.ask(at, plane.data_cores(), Query::Store(StoreQuery::SlotStats), finish)
+        Ok(Flow::Done)
+    })
 }
 
 /// `CLUSTER FLUSHSLOT slot [ASYNC | SYNC]` and `TRIMSLOTS RANGES count first last ...`
@@ -308,4 +278,18 @@ pub(crate) fn slots_to_empty(command: &Command, args: &[&[u8]]) -> Result<Arc<[S
         }
     }
     Ok(slots.into_iter().filter_map(Slot::new).collect())
+}
+
+/// Returns a fingerprint of the key hash, on which cursor positions depend.
+fn scan_fingerprint(hasher: KeyHasher) -> String {
+    format!("{:08x}", hasher.hash(b"CLUSTERSCAN") as u32)
+}
+
+/// Returns the [`METRICS`] of a shard's slots, where any is nonzero.
+fn used_slots(shard: Shard<'_>) -> Vec<(Slot, [u64; 4])> {
+    let slots = Slot::all().map(|slot| {
+        let [time, read, written] = shard.slot_costs.get(slot.index()).copied().unwrap_or_default();
+        (slot, [shard.store.slot_size(slot) as u64, time.div_ceil(1000), read, written])
+    });
+    slots.filter(|(_, metrics)| *metrics != [0; 4]).collect()
 }

@@ -7,15 +7,17 @@ use crate::data::command::slowlog::{Kind, SlowLog};
 use crate::data::command::stats::{CommandStats, ErrorStats};
 use crate::data::plane::Plane;
 use crate::data::plane::holds::Reason;
-use crate::data::plane::message::query::Answer;
+use crate::data::plane::message::ThreadId;
+use crate::data::plane::message::query::{Answer, Query, StatsQuery};
 use crate::data::plane::message::stats::{
     Census, CoreShare, Counters, NodeReport, NodeState, Rates, SaveFacts, ScriptFacts, StatsReport, StoreReport,
 };
 use crate::data::plane::profile::Profile;
-use crate::data::plane::request::StallReason;
+use crate::data::plane::request::{Done, StallReason};
 use crate::data::plane::sampler::Sampler;
 use crate::data::store::StoreStats;
 use crate::mesh::shared_stats::Sequence;
+use crate::resp::Reply;
 use std::fmt::Write;
 
 /// One core's statistics.
@@ -36,8 +38,6 @@ pub struct Stats {
     pub latency: latency::Monitor,
     /// Whether to time quick commands individually, for profiling or a low slow log threshold.
     pub time_each_command: bool,
-    /// The last reported node-wide client count.
-    pub node_clients: usize,
     /// The result of the last client scan.
     pub(crate) census: Census,
     /// Whether the metrics endpoint has been scraped.
@@ -58,7 +58,7 @@ impl Stats {
             profile: Profile::default(),
             latency: latency::Monitor::default(),
             time_each_command: false,
-            node_clients: 0,
+
             census: Census::default(),
             is_scraped: false,
             sampler: Sampler::default(),
@@ -95,23 +95,6 @@ impl StatsReport {
 }
 
 impl Plane {
-    /// Sums the cores' reports. A transaction or script sees current values for the shards it holds.
-    pub(crate) fn sum_reports(&mut self, at: ClientSlot, mut answers: Vec<Answer>) -> StatsReport {
-        if self.transacting(at) {
-            let of_cores = answers.iter_mut().filter_map(|answer| match answer {
-                Answer::StatsReport(report) => Some(report),
-                _ => None,
-            });
-            for (core, report) in (0..).map(CoreId).zip(of_cores) {
-                if let Some(store) = self.stores.at(core) {
-                    report.store.look(store, usize::MAX);
-                    report.update_core_share();
-                }
-            }
-        }
-        StatsReport::merged(answers)
-    }
-
     /// Caches the store's metrics before a script runs, unless the shard is locked.
     pub(crate) fn note_store(&mut self) {
         if !self.cross_core.lock.is_locked() {
@@ -149,6 +132,7 @@ impl Plane {
         if !self.cross_core.lock.is_locked() {
             self.cache_store_metrics(usize::MAX);
         }
+        self.stats.counters.hops += self.outbox.take_forwarded();
         let [lately, input, output] = self.cron.rates();
         let slow = &self.stats.logs[Kind::Slow as usize];
         let mut report = StatsReport {
@@ -203,6 +187,7 @@ impl Plane {
     pub(crate) fn reset_stats(&mut self) {
         // The count of unsaved changes survives a reset.
         self.stats.counters = Counters { changed: self.stats.counters.changed, ..Counters::default() };
+        self.outbox.take_forwarded();
         self.stats.commands.reset();
         self.stats.errors.reset();
         self.stats.profile.slots.clear();
@@ -212,4 +197,26 @@ impl Plane {
             store.forget_freed();
         }
     }
+}
+
+/// Replies from the sum of the reports of `threads`, optionally with the statistics of `commands`.
+pub(super) fn reply_from_report(
+    plane: &mut Plane,
+    at: ClientSlot,
+    threads: impl Iterator<Item = ThreadId>,
+    commands: bool,
+    write: impl FnOnce(&StatsReport, &mut Reply<'_>) + 'static,
+) -> Done {
+    plane.ask(at, threads, Query::Stats(StatsQuery::Report { commands }), move |plane, mut answers| {
+        // A transaction or script sees current values for the shards it holds.
+        for (answer, core) in answers.iter_mut().zip((0..).map(CoreId)) {
+            if let (Answer::StatsReport(report), true) = (answer, plane.transacting(at))
+                && let Some(store) = plane.stores.at(core)
+            {
+                report.store.look(store, usize::MAX);
+                report.update_core_share();
+            }
+        }
+        plane.respond(at, |reply| write(&StatsReport::merged(answers), reply))
+    })
 }

@@ -35,7 +35,6 @@ use crate::data::plane::holds::Reason;
 use crate::data::plane::message::hop::{Deferred, HopCommand, SlowCommand};
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::plane::request::{Flow, Request, Run, command_keys};
-use crate::data::plane::shard_lock::Purpose;
 use crate::data::plane::wakeups;
 use crate::data::route::SlotAccess;
 use crate::data::waiter::{Grant, Waiter, WaiterId};
@@ -88,7 +87,7 @@ impl Plane {
 
     /// Returns whether this core has ready keys that can be served now.
     #[inline]
-    fn has_ready(&self) -> bool {
+    pub(crate) fn has_ready(&self) -> bool {
         !self.cross_core.lock.is_locked() && self.stores.home().has_ready() && self.may_wake()
     }
 
@@ -166,11 +165,7 @@ impl Plane {
     }
 
     fn notify_home(&mut self, id: &WaiterId, notice: Notice) {
-        if id.home == self.core() {
-            self.handle_notice(notice)
-        } else {
-            self.send(id.home.into(), Message::Tell(notice))
-        }
+        if id.home == self.core() { self.handle_notice(notice) } else { self.outbox.notify(id.home, notice) }
     }
 
     /// Cancels a command if it is still queued here, and sends `reply`. With `None`, its home core handles the reply.
@@ -307,7 +302,7 @@ impl Plane {
     fn notify_queue(&mut self, core: CoreId, id: WaiterId, reply: Option<Vec<u8>>) {
         let notice = Message::Tell(Notice::Cancel(id, reply));
         if core != self.core() {
-            self.send(core.into(), notice);
+            self.outbox.send(core, notice);
         } else if self.cross_core.lock.is_locked() {
             self.cross_core.stall(core.into(), notice);
         } else if let Message::Tell(notice) = notice {
@@ -377,26 +372,5 @@ impl Plane {
                 self.unblock_with(client.index, &error);
             }
         }
-    }
-
-    // ---- End-of-turn work.
-
-    /// Returns whether end-of-turn work is pending.
-    pub fn has_end_of_turn_work(&self) -> bool {
-        let unblocked = self.cross_core.blocked.has_answered() || self.cross_core.wakeups.has_parked();
-        self.has_ready() || unblocked || self.has_runnable_waiters() || self.is_drained()
-    }
-
-    /// Serves keys signaled outside client commands, then resumes unblocked clients and shard lock waiters.
-    pub fn run_end_of_turn_work(&mut self, bump: &Bump) {
-        self.serve_ready(bump);
-        for key in self.cross_core.wakeups.take_parked() {
-            self.lock_shards(self.all_cores(), Purpose::Wake(key), bump);
-        }
-        for client in self.cross_core.blocked.take_answered() {
-            self.resume_if_drained(client, bump);
-        }
-        self.after_unlock(bump);
-        self.answer_if_drained(bump);
     }
 }

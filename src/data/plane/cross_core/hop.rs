@@ -3,7 +3,6 @@
 //! A turn's commands for one core move there in one batch, which returns with the replies. Batches and queues are FIFO,
 //! so a client's commands for one core run in order. See [`round`](super::round) for ordering across cores.
 
-use super::CrossCore;
 use crate::base::ids::{ClientSlot, CoreId};
 use crate::base::limits;
 use crate::data::command::spec::flag;
@@ -13,7 +12,7 @@ use crate::data::plane::Plane;
 use crate::data::plane::client::PendingReply;
 use crate::data::plane::execute::Call;
 use crate::data::plane::holds::Reason;
-use crate::data::plane::message::hop::{Deferred, HopBatch, HopCommand, RunAs};
+use crate::data::plane::message::hop::{Deferred, HopBatch, HopCommand};
 use crate::data::plane::message::{Message, ThreadId};
 use crate::data::plane::push::tracking::reads;
 use crate::data::plane::request::{Command, Flow, Outcome, Request, Run, StallReason, command_keys};
@@ -29,63 +28,7 @@ use bumpalo::Bump;
 /// Forwarding this little input is cheaper than reading the clock, so its time is charged to the next command.
 const UNTIMED_INPUT: usize = 256;
 
-/// Hop batches in flight.
-#[derive(Default)]
-pub struct Away {
-    count: usize,
-    /// Whether the last one was short.
-    is_short: bool,
-}
-
-impl Away {
-    fn sent(&mut self, batch: &HopBatch) {
-        (self.count, self.is_short) = (self.count + 1, batch.is_short());
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.count == 0
-    }
-}
-
-impl CrossCore {
-    /// Returns the batch of this turn for `core`.
-    #[inline(always)]
-    fn batch_for(&mut self, core: CoreId, allowed_by: u64) -> &mut HopBatch {
-        self.hops[core.index()].get_or_insert_with(|| {
-            let mut batch = self.spare_batches.pop().unwrap_or_default();
-            (batch.allowed_by, batch.pass, self.has_hops) = (allowed_by, Some(self.gate.enter()), true);
-            batch
-        })
-    }
-}
-
 impl Plane {
-    /// Returns whether a batch in flight may return before this core could go to sleep.
-    pub fn awaits_short_hop(&self) -> bool {
-        !self.cross_core.away.is_empty() && self.cross_core.away.is_short
-    }
-
-    /// Returns whether a query is in flight or this core's shard is locked.
-    pub fn awaits_more_than_hops(&self) -> bool {
-        !self.cross_core.queries.is_empty() || self.cross_core.lock.is_locked()
-    }
-
-    /// Sends a potentially slow command in its own batch, after the pending commands for `core`.
-    fn send_alone(&mut self, core: CoreId, command: HopCommand, args: &[&[u8]], run_as: Option<Box<RunAs>>) {
-        let mut alone = self.cross_core.spare_batches.pop().unwrap_or_default();
-        (alone.run_as, alone.allowed_by) = (run_as, self.access.users_number);
-        alone.pass = Some(self.cross_core.gate.enter());
-        // A script may write.
-        alone.flags = flag::MAY_REPLICATE;
-        alone.push(command, args);
-        alone.grants.extend(self.grant_to_block(&command));
-        for batch in [self.cross_core.hops[core.index()].take(), Some(alone)].into_iter().flatten() {
-            self.stats.counters.hops += batch.commands.len() as u64;
-            self.cross_core.away.sent(&batch);
-            self.output.messages.push((core.into(), Message::Hop(batch)));
-        }
-    }
-
     /// Sends a command to `core` with the rest of this turn's commands for it.
     pub(crate) fn hop(
         &mut self,
@@ -101,8 +44,12 @@ impl Plane {
         }
         let tracks = !client.fast_path && self.tracks_reads(at);
         let Some(key) = &request.key else { return Flow::Retry(StallReason::Drain) };
-        let Some(order) = self.join_round(at, command, key.slot, core) else { return Flow::Retry(StallReason::Drain) };
+        let slot = (command.single_key > 0).then_some(key.slot);
+        let may_wake = command.spec.is(flag::WRITE) && self.options.common.awaited.may_have(slot);
         let client = &mut self.clients[at];
+        let Some(order) = self.cross_core.round.add(client, core, may_wake) else {
+            return Flow::Retry(StallReason::Drain);
+        };
         client.hops.last = client.owe();
         let index = command.first_key(request.args).unwrap_or(1) as u32;
         let entry = HopCommand {
@@ -119,19 +66,20 @@ impl Plane {
             tracks,
             slot_access,
         };
-        if matches!(command.run, Run::Script) {
-            let run_as = self.run_as(at);
-            self.send_alone(core, entry, request.args, run_as);
-            return Flow::Done;
+        // These change how the receiver runs a batch, so they get their own.
+        let is_script = matches!(command.run, Run::Script);
+        let is_alone = is_script || slot_access.no_touch;
+        let (run_as, grant) = (is_script.then(|| self.run_as(at)).flatten(), self.grant_to_block(&entry));
+        if is_alone {
+            self.outbox.flush_batch(core);
         }
-        if entry.slot_access.no_touch {
-            self.send_alone(core, entry, request.args, None);
-        } else {
-            let grant = self.grant_to_block(&entry);
-            let batch = self.cross_core.batch_for(core, self.access.users_number);
-            batch.flags |= command.spec.flags();
-            batch.grants.extend(grant);
-            batch.push(entry, request.args);
+        let batch = self.outbox.batch_for(core, self.access.users_number, &self.cross_core.gate);
+        batch.flags |= command.spec.flags();
+        batch.grants.extend(grant);
+        batch.push(entry, request.args);
+        if is_alone {
+            (batch.run_as, batch.flags) = (run_as, flag::MAY_REPLICATE);
+            self.outbox.flush_batch(core);
         }
         if command.spec.is(flag::BLOCKING) { Flow::Blocked } else { Flow::Done }
     }
@@ -174,7 +122,7 @@ impl Plane {
                 tracks: false,
                 slot_access: client.session.plain_slot_access(command.spec),
             };
-            let batch = cross_core.batch_for(core, self.access.users_number);
+            let batch = self.outbox.batch_for(core, self.access.users_number, &cross_core.gate);
             batch.flags |= command.spec.flags();
             batch.push_text(entry, text, spans);
             count += 1;
@@ -189,24 +137,6 @@ impl Plane {
             self.now.mono_ns = (self.options.clock)();
         }
         count
-    }
-
-    /// Sends this turn's MONITOR lines and hop batches.
-    pub(crate) fn flush_hops(&mut self) {
-        self.flush_lines();
-        self.flush_batches();
-    }
-
-    /// Sends this turn's hop batches.
-    pub(crate) fn flush_batches(&mut self) {
-        self.cross_core.has_hops = false;
-        for (core, batch) in self.cross_core.hops.iter_mut().enumerate() {
-            if let Some(batch) = batch.take() {
-                self.stats.counters.hops += batch.commands.len() as u64;
-                self.cross_core.away.sent(&batch);
-                self.output.messages.push((ThreadId(core as u16), Message::Hop(batch)));
-            }
-        }
     }
 
     /// Executes another core's batch and sends it back.
@@ -239,7 +169,7 @@ impl Plane {
     #[cold]
     fn request_acl_recheck(&mut self, from: ThreadId, batch: Box<HopBatch>) {
         self.lock_own_shard(Holder::AclCheck(from));
-        self.send(from, Message::HopDone(batch));
+        self.outbox.send(from, Message::HopDone(batch));
     }
 
     /// Executes a rechecked batch, then the work deferred meanwhile.
@@ -368,7 +298,7 @@ impl Plane {
         if let Some(share) = batch.share.filter(|_| is_done) {
             self.replication.log.end_share(share);
         }
-        self.send(from, Message::HopDone(batch));
+        self.outbox.send(from, Message::HopDone(batch));
         if !is_done {
             self.cross_core.unfinished.entry(from).or_default();
             return;
@@ -466,21 +396,17 @@ impl Plane {
             if batch.allowed_by < self.access.users_number {
                 batch = self.admit_batch_again(&batch, bump);
             }
-            self.send(from, Message::Hop(batch));
+            self.outbox.send(from, Message::Hop(batch));
             return;
         }
-        (self.cross_core.away.count, batch.pass) = (self.cross_core.away.count - 1, None);
-        if self.cross_core.spare_batches.len() < 2 * self.options.cores {
-            batch.reset();
-            self.cross_core.spare_batches.push(batch);
-        }
+        self.outbox.recycle(batch);
     }
 
     /// Rechecks a batch after an ACL change, rejecting denied commands and returning the rest. Commands of closed
     /// clients are dropped, because the change may have closed them.
     #[cold]
     fn admit_batch_again(&mut self, batch: &HopBatch, bump: &Bump) -> Box<HopBatch> {
-        let mut allowed = self.cross_core.spare_batches.pop().unwrap_or_default();
+        let mut allowed = Box::<HopBatch>::default();
         (allowed.is_rest, allowed.allowed_by, allowed.pass) = (true, self.access.users_number, batch.pass.clone());
         (allowed.in_round, allowed.share, allowed.stamp) = (batch.in_round, batch.share, batch.stamp);
         allowed.has_begun = batch.has_begun;

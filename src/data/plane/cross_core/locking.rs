@@ -16,7 +16,7 @@ use crate::contract::log::LogEnd;
 use crate::data::plane::Plane;
 use crate::data::plane::client::transaction::Queue;
 use crate::data::plane::message::{Message, ThreadId};
-use crate::data::plane::request::{Flow, Request, Run, StallReason, Work};
+use crate::data::plane::request::{Flow, Request, Run, StallReason, Work, owned};
 use crate::data::plane::scripts::job::LockedShards;
 use crate::data::plane::shard_lock::{GroupMember, Holder, Purpose};
 use crate::data::plane::wakeups;
@@ -51,7 +51,7 @@ impl Plane {
         if !self.clients[at].queue.is_empty() {
             return Flow::Retry(StallReason::Drain);
         }
-        let (client, args) = (self.clients[at].reference, request.args.iter().map(|arg| arg.to_vec()).collect());
+        let (client, args) = (self.clients[at].reference, owned(request.args));
         match request.command.is_some_and(|command| matches!(command.run, Run::Script)) {
             true => self.lock_shards(cores, Purpose::Script(client, args), request.bump),
             false => self.lock_in_group(cores, (client, Some(args)), request.bump),
@@ -122,7 +122,7 @@ impl Plane {
                 let script = self.scripts.job.as_ref().filter(|job| job.progress.late_lock == Some(id));
                 let request =
                     script.map_or(Message::Lock(id), |job| Message::LateLock { number: id, priority: job.priority() });
-                self.send(core.into(), request);
+                self.outbox.send(core, request);
                 return Flow::Wait;
             }
             if needs_cut || !self.cross_core.is_between_batches() || self.cross_core.lock.has_queue() {
@@ -295,7 +295,7 @@ impl Plane {
             if *core == self.options.core {
                 self.unlock();
             } else if let Some(store) = self.stores.take(*core) {
-                self.send((*core).into(), Message::Unlock(store, self.replication.log.reached()));
+                self.outbox.send(*core, Message::Unlock(store, self.replication.log.reached()));
             }
         }
     }
@@ -312,7 +312,7 @@ impl Plane {
         self.replication.log.follow(mark);
         if self.cross_core.requests.get(id).is_none() {
             // The request was restarted or cancelled.
-            return self.send(from, Message::Unlock(store, self.replication.log.reached()));
+            return self.outbox.send(from, Message::Unlock(store, self.replication.log.reached()));
         }
         store.set_heard_prefixes(self.push.invalidations.every_prefix());
         self.stores.put(CoreId(from.0 as u8), store);

@@ -30,7 +30,7 @@ use crate::data::exec::Event;
 use crate::data::plane::Plane;
 use crate::data::plane::client::SCRIPT_CLIENT;
 use crate::data::plane::links::{LinkId, Order};
-use crate::data::plane::request::{Flow, Request, SessionHandler, StallReason};
+use crate::data::plane::request::{Done, Flow, Request, SessionHandler, StallReason};
 use crate::data::plane::scripts::job::Caller;
 use crate::data::plane::shard_lock::Purpose;
 use crate::data::rdb::dump;
@@ -110,7 +110,7 @@ impl Migrations {
     }
 }
 
-fn migrate(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Result<Flow, Error> {
+fn migrate(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let wanted = MigrateArgs::parse(request.args)?;
     if let Some(command) = request.command {
         plane.routes.check(command.spec, request.args, plane.slot_access(at, command), &plane.topology)?;
@@ -332,8 +332,7 @@ impl Plane {
         let at = client.index;
         self.resume(at, |plane| {
             error.map_or(Ok(()), Err)?;
-            plane.reply(at).ok();
-            Ok(Flow::Done)
+            plane.ok(at)
         });
         self.go_on(at, bump);
     }

@@ -31,6 +31,7 @@ use crate::slot::Slot;
 use std::collections::HashMap;
 
 /// One core's state for cross-core work.
+#[derive(Default)]
 pub struct CrossCore {
     /// The lock on this core's shard.
     pub(crate) lock: shard_lock::ShardLock,
@@ -40,16 +41,8 @@ pub struct CrossCore {
     batch_awaits_locks: bool,
     /// Batches, lock requests and scripts in flight, and the threads that wait for them.
     pub(crate) gate: Gate<(ThreadId, QueryId)>,
-    /// This turn's commands for each other core.
-    pub(crate) hops: Vec<Option<Box<HopBatch>>>,
-    /// Whether there are any.
-    pub(crate) has_hops: bool,
-    #[expect(clippy::vec_box, reason = "batches travel in boxes, which are what is spared")]
-    pub(crate) spare_batches: Vec<Box<HopBatch>>,
-    /// Their order.
+    /// The order of this turn's hops.
     pub(crate) round: round::Round,
-    /// Batches in flight.
-    pub(crate) away: hop::Away,
     /// The reply size in bytes at which a batch is returned unfinished.
     pub most_replies: usize,
     /// Cores with a partially executed batch, and their deferred later batches.
@@ -101,28 +94,14 @@ impl CrossCore {
         }
     }
 
-    /// Creates the idle state for one of `cores` cores.
-    pub fn new(cores: usize, awaited: AwaitedSlots) -> CrossCore {
-        CrossCore {
-            lock: Default::default(),
-            requests: Default::default(),
-            batch_awaits_locks: false,
-            gate: Gate::default(),
-            hops: (0..cores).map(|_| None).collect(),
-            has_hops: false,
-            spare_batches: Vec::new(),
-            round: round::Round::default(),
-            away: hop::Away::default(),
-            most_replies: limits::HOP_REPLIES,
-            unfinished: HashMap::new(),
-            stamp: 0,
-            queries: query::Asks::default(),
-            quiesce: Default::default(),
-            blocked: blocking::clients::BlockedClients::new(awaited),
-            wakeups: Default::default(),
-            relocating: Vec::new(),
-            has_new_owners: false,
-            migrations: Migrations::default(),
-        }
+    /// Creates the idle state.
+    pub fn new(awaited: AwaitedSlots) -> CrossCore {
+        let blocked = blocking::clients::BlockedClients::new(awaited);
+        CrossCore { most_replies: limits::HOP_REPLIES, blocked, ..CrossCore::default() }
+    }
+
+    /// Returns whether a query is in flight or this core's shard is locked.
+    pub fn awaits_more_than_hops(&self) -> bool {
+        !self.queries.is_empty() || self.lock.is_locked()
     }
 }

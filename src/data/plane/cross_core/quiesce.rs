@@ -146,6 +146,6 @@ impl Plane {
         if to == ThreadId::BUS {
             self.flush_log();
         }
-        self.send(to, Message::Answer(number, answer));
+        self.outbox.send(to, Message::Answer(number, answer));
     }
 }

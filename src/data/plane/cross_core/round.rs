@@ -18,15 +18,13 @@
 //! A write that may wake a multi-core waiter affects all of the waiter's cores, so it is never in flight with its
 //! client's commands for other cores.
 
-use crate::base::ids::{ClientSlot, CoreId};
+use crate::base::ids::CoreId;
 use crate::contract::log::Share;
 use crate::data::command::spec::flag;
-use crate::data::plane::Plane;
-use crate::data::plane::client::Hops;
+use crate::data::plane::client::{Client, Hops};
+use crate::data::plane::message::Message;
 use crate::data::plane::message::hop::HopBatch;
-use crate::data::plane::message::{Message, Notice};
-use crate::data::plane::request::Command;
-use crate::slot::Slot;
+use crate::data::plane::outbox::Outbox;
 
 /// Matches no turn.
 const NEVER: u64 = u64::MAX;
@@ -60,67 +58,44 @@ impl Round {
         self.commands += 1;
         Some(self.commands)
     }
-}
 
-impl Plane {
-    /// Records a hop to `core`. Returns its position in this turn, or `None` if it must wait for earlier hops.
+    /// Like `join`, for any hop. One that `may_wake` a multi-core waiter never joins hops to other cores.
     #[inline(always)]
-    pub(super) fn join_round(&mut self, at: ClientSlot, command: &Command, slot: Slot, core: CoreId) -> Option<u32> {
-        let is_alone = command.spec.is(flag::WRITE)
-            && self.options.common.awaited.may_have((command.single_key > 0).then_some(slot));
-        let (round, client) = (&mut self.cross_core.round, &mut self.clients[at]);
+    pub(super) fn add(&mut self, client: &mut Client, core: CoreId, may_wake: bool) -> Option<u32> {
         if !client.has_hops() {
-            round.begin(&mut client.hops, core);
+            self.begin(&mut client.hops, core);
         }
-        if is_alone {
+        if may_wake {
             client.hops.turn = NEVER;
         }
-        round.join(&mut client.hops, core)
+        self.join(&mut client.hops, core)
     }
 
-    /// Makes the client's next command wait for its hops in flight.
-    pub(crate) fn close_round(&mut self, at: ClientSlot) {
-        let hops = &mut self.clients[at].hops;
+    /// Makes a client's next command wait for its hops in flight.
+    pub(crate) fn exclude(hops: &mut Hops) {
         (hops.core, hops.turn) = (None, NEVER);
     }
 
-    /// Moves this turn's pending messages to the output. Returns whether they need an ordered flush.
-    #[must_use]
-    pub fn end_turn(&mut self) -> bool {
-        self.flush_invalidations();
-        self.flush_hops();
-        self.flush_log();
-        self.flush_publications();
-        if self.replication.confirmations.is_used() {
-            for (ticket, policy) in
-                self.replication.confirmations.end_turn(&mut self.clients, &mut self.output.replies, self.now.mono_ns)
-            {
-                self.send(self.bus(), Message::Tell(Notice::Confirm(ticket, policy)));
+    /// Ends the turn. Returns whether its batches are a round, and marks them if so.
+    #[inline]
+    pub(crate) fn end(&mut self, outbox: &mut Outbox, sender: CoreId, logs: bool) -> bool {
+        let Round { turn: round, is_needed, .. } =
+            std::mem::replace(self, Round { turn: self.turn + 1, ..Round::default() });
+        if is_needed {
+            let writes = |batch: &HopBatch| logs && batch.flags & (flag::WRITE | flag::MAY_REPLICATE) != 0;
+            let of = new_batches(outbox).filter(|batch| writes(batch)).count() as u32;
+            for batch in new_batches(outbox) {
+                batch.in_round = true;
+                batch.share = (of > 1 && writes(batch)).then_some(Share { sender: sender.0.into(), round, of });
             }
         }
-        let next = Round { turn: self.cross_core.round.turn + 1, ..Round::default() };
-        let round = std::mem::replace(&mut self.cross_core.round, next);
-        if round.is_needed {
-            self.mark_round(round.turn);
-        }
-        round.is_needed
+        is_needed
     }
+}
 
-    /// Marks this turn's batches as a round.
-    fn mark_round(&mut self, round: u64) {
-        let (sender, logs) = (self.core().0.into(), self.replication.log.is_on());
-        let writes = |batch: &HopBatch| logs && batch.flags & (flag::WRITE | flag::MAY_REPLICATE) != 0;
-        let of = self.new_batches().filter(|batch| writes(batch)).count() as u32;
-        for batch in self.new_batches() {
-            batch.in_round = true;
-            batch.share = (of > 1 && writes(batch)).then_some(Share { sender, round, of });
-        }
-    }
-
-    fn new_batches(&mut self) -> impl Iterator<Item = &mut HopBatch> {
-        self.output.messages.iter_mut().filter_map(|(_, message)| match message {
-            Message::Hop(batch) if !batch.is_rest => Some(&mut **batch),
-            _ => None,
-        })
-    }
+fn new_batches(outbox: &mut Outbox) -> impl Iterator<Item = &mut HopBatch> {
+    outbox.queue().iter_mut().filter_map(|(_, message)| match message {
+        Message::Hop(batch) if !batch.is_rest => Some(&mut **batch),
+        _ => None,
+    })
 }

@@ -6,7 +6,7 @@
 
 use crate::base::ids::ClientSlot;
 use crate::data::plane::Plane;
-use crate::data::plane::request::{Command, Flow};
+use crate::data::plane::request::{Command, Done, Flow};
 use crate::resp::Error;
 
 /// Returns whether a command can be batched. These do not depend on keys, and have one-line replies.
@@ -40,7 +40,7 @@ impl Plane {
     }
 
     /// Answers a command that the bus core has executed already. Returns `None` if it has not.
-    pub(super) fn give_kept_reply(&mut self, at: ClientSlot) -> Option<Result<Flow, Error>> {
+    pub(super) fn give_kept_reply(&mut self, at: ClientSlot) -> Option<Done> {
         let reply = self.clients[at].session.multi.as_mut()?.replies.pop_front()?;
         if let Some(text) = reply.strip_prefix(b"-") {
             return Some(Err(Error::new(String::from_utf8_lossy(text.trim_ascii_end()).into_owned())));

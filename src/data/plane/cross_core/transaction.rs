@@ -11,12 +11,11 @@ use crate::base::number::parse_i64;
 use crate::data::command::spec::flag;
 use crate::data::plane::Plane;
 use crate::data::plane::client::transaction::Watch;
+use crate::data::plane::message::Notice;
 use crate::data::plane::message::query::{Answer, Query, StoreQuery};
-use crate::data::plane::message::{Message, Notice};
-use crate::data::plane::request::{Command, Finish, Flow, Next, Request, Run, SessionHandler, command_keys};
+use crate::data::plane::request::{Command, Done, Flow, Request, Run, SessionHandler, command_keys};
 use crate::data::plane::scripts::job::LockedShards;
 use crate::data::plane::shard_lock::Purpose;
-use crate::data::plane::slot_access::refusal_in;
 use crate::data::route::SlotAccess;
 use crate::resp::Error;
 use crate::slot::Slot;
@@ -36,51 +35,47 @@ pub const HANDLERS: &[(&str, SessionHandler)] = &[("multi", multi), ("discard", 
 /// Handlers that wait for all earlier replies of their client.
 pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[("exec", exec), ("watch", watch)];
 
-fn multi(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Result<Flow, Error> {
+fn multi(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     let client = &mut plane.clients[at];
     if client.session.multi.is_some() {
         return Err(Error::new("ERR MULTI calls can not be nested"));
     }
     client.session.multi = Some(Box::default());
     client.refresh_fast_path();
-    plane.reply(at).ok();
-    Ok(Flow::Done)
+    plane.ok(at)
 }
 
-fn discard(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Result<Flow, Error> {
+fn discard(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     if plane.clients[at].session.multi.is_none() {
         return Err(Error::new("ERR DISCARD without MULTI"));
     }
     plane.discard_transaction(at);
-    plane.reply(at).ok();
-    Ok(Flow::Done)
+    plane.ok(at)
 }
 
-fn unwatch(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Result<Flow, Error> {
+fn unwatch(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     plane.forget_watches(at);
-    plane.reply(at).ok();
-    Ok(Flow::Done)
+    plane.ok(at)
 }
 
-fn watch(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Result<Flow, Error> {
+fn watch(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     if plane.clients[at].session.multi.is_some() {
         return Err(Error::new(WATCH_INSIDE_MULTI));
     }
     let (Some(command), named) = (request.command, &request.args[1..]) else { return Ok(Flow::Done) };
     let service = plane.routes.one_slot(named, plane.slot_access(at, command), &plane.topology)?;
-    plane.check_keys_here(service, plane.clients[at].session.db, named)?;
+    plane.check_keys(service, plane.clients[at].session.db, named)?;
     let keys: Vec<Box<[u8]>> = named.iter().map(|key| Box::from(*key)).collect();
-    let Some((owner, question)) = plane.key_check_query(at, command, named) else {
+    let Some((owner, check)) = plane.remote_key_check(at, command, named) else {
         return watch_keys(plane, at, keys);
     };
-    let next: Next = Box::new(move |plane, at, answers| match refusal_in(answers) {
-        Some(error) => Err(error),
-        None => watch_keys(plane, at, keys),
-    });
-    plane.ask_then(at, std::iter::once(owner.into()), question, next)
+    plane.on_shards(at, [owner], check, move |plane, mut results| {
+        results.pop().transpose()?;
+        watch_keys(plane, at, keys)
+    })
 }
 
-fn watch_keys(plane: &mut Plane, at: ClientSlot, named: Vec<Box<[u8]>>) -> Result<Flow, Error> {
+fn watch_keys(plane: &mut Plane, at: ClientSlot, named: Vec<Box<[u8]>>) -> Done {
     let session = &plane.clients[at].session;
     let db = session.db;
     let mut new: IndexSet<Box<[u8]>> = named.into_iter().collect();
@@ -91,7 +86,7 @@ fn watch_keys(plane: &mut Plane, at: ClientSlot, named: Vec<Box<[u8]>>) -> Resul
     }
     let keys: Arc<[Box<[u8]>]> = keys.into();
     let asked = keys.clone();
-    let finish: Finish = Box::new(move |plane, at, answers| {
+    plane.ask(at, plane.data_cores(), Query::Store(StoreQuery::Watch(db, keys)), move |plane, answers| {
         for answer in answers {
             let Answer::Counts(versions) = answer else { continue };
             // A core answers 0 for a key that is not its own; versions start at 1.
@@ -99,12 +94,11 @@ fn watch_keys(plane: &mut Plane, at: ClientSlot, named: Vec<Box<[u8]>>) -> Resul
                 plane.clients[at].session.watches.push(Watch { db, key: key.clone(), version });
             }
         }
-        plane.reply(at).ok();
-    });
-    plane.ask(at, plane.data_cores(), Query::Store(StoreQuery::Watch(db, keys)), finish)
+        plane.ok(at)
+    })
 }
 
-fn exec(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Result<Flow, Error> {
+fn exec(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let Some(transaction) = &plane.clients[at].session.multi else {
         plane.monitor_exec(at, request.args[0]);
         return Err(Error::new("ERR EXEC without MULTI"));
@@ -440,20 +434,6 @@ impl Plane {
         changed
     }
 
-    /// Watches the keys that `core` owns. Returns their versions, which start at 1, and 0 for other keys.
-    pub(crate) fn watch_here(&mut self, core: usize, db: Db, keys: &[Box<[u8]>]) -> Vec<u64> {
-        let now = self.now.unix_ms;
-        keys.iter()
-            .map(|bytes| {
-                let key = self.options.hasher.key(bytes);
-                if self.routes.owners().of(key.slot).index() != core {
-                    return 0;
-                }
-                self.stores.of(key.slot).watch(db, &key, now) + 1
-            })
-            .collect()
-    }
-
     /// Removes all of the client's watches.
     pub(crate) fn forget_watches(&mut self, at: ClientSlot) {
         self.unwatch_proxied(at);
@@ -474,7 +454,7 @@ impl Plane {
             if self.stores.at(CoreId(core as u8)).is_some() {
                 self.unwatch_here(&keys);
             } else {
-                self.send(CoreId(core as u8).into(), Message::Tell(Notice::Unwatch(keys)));
+                self.outbox.notify(CoreId(core as u8), Notice::Unwatch(keys));
             }
         }
     }

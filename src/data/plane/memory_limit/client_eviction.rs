@@ -8,7 +8,7 @@ use crate::base::ids::{ClientRef, ClientSlot};
 use crate::data::plane::Plane;
 use crate::data::plane::client::MeasuredMemory;
 use crate::data::plane::client::session::ReplyMode;
-use crate::data::plane::message::{Message, Notice};
+use crate::data::plane::message::Notice;
 
 /// Memory usage of this core's clients.
 #[derive(Default)]
@@ -149,7 +149,7 @@ impl Plane {
             && class > 0
             && !self.goes_first(self.memory.clients.largest())
         {
-            self.send(core.into(), Message::Tell(Notice::EvictClients));
+            self.outbox.notify(core, Notice::EvictClients);
         }
     }
 }

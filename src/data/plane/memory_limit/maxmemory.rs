@@ -7,7 +7,7 @@ use crate::base::ids::CoreId;
 use crate::data::command::spec::flag;
 use crate::data::plane::Plane;
 use crate::data::plane::holds::{self, Reason};
-use crate::data::plane::message::{Message, Notice, ThreadId};
+use crate::data::plane::message::{Notice, ThreadId};
 
 impl Plane {
     /// Schedules a check of the limit for the end of this turn.
@@ -36,7 +36,7 @@ impl Plane {
         let result = work(evictor, &mut memory);
         self.propagate_removed();
         if let Some(core) = self.memory.evictor.take_request() {
-            self.send(core.into(), Message::Tell(Notice::MakeRoom));
+            self.outbox.notify(core, Notice::MakeRoom);
         }
         result
     }
@@ -105,7 +105,7 @@ impl Plane {
         let may_evict = self.may_evict();
         let has_helped = self.with_evictor(|_, memory| memory.donate(CoreId(from.0 as u8), may_evict));
         self.publish_usage();
-        self.send(from, Message::Tell(Notice::RoomMade(has_helped)));
+        self.outbox.notify(from, Notice::RoomMade(has_helped));
     }
 
     /// Handles [`Notice::RoomMade`].

@@ -316,8 +316,6 @@ pub enum Notice {
     Lines(Arc<[Line]>),
     /// This core has no MONITOR clients left.
     MonitorsGone(CoreId),
-    /// Closes a client.
-    Close(ClientRef),
     /// The sender serves this client of the receiver now.
     Relocated(ClientRef),
     /// Closes a client that the sender relocated to the receiver.

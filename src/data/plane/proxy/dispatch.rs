@@ -13,7 +13,7 @@ use crate::data::command::spec::options::xread_blocks;
 use crate::data::plane::Plane;
 use crate::data::plane::cross_core::transaction::WATCH_INSIDE_MULTI;
 use crate::data::plane::holds::Reason;
-use crate::data::plane::message::{Message, Notice};
+use crate::data::plane::message::Notice;
 use crate::data::plane::push::pubsub::admit_subscriber;
 use crate::data::plane::request::{Command, Flow, Request, Run, StallReason, command_keys};
 use crate::data::script::known::sha_of;
@@ -291,7 +291,7 @@ impl Plane {
             "evalsha_ro" => b"EVAL_RO",
             "eval" | "eval_ro" if !self.scripts.known.has(&sha_of(args[1])) => {
                 let body: Arc<[u8]> = args[1].into();
-                self.other_cores().for_each(|core| self.send(core, Message::Tell(Notice::Script(body.clone()))));
+                self.outbox.broadcast(|| Notice::Script(body.clone()));
                 self.scripts.known.learn(body);
                 return None;
             }

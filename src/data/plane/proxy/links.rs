@@ -86,8 +86,7 @@ pub struct Links {
 #[inline]
 pub(super) fn encode(out: &mut Vec<u8>, args: &[impl AsRef<[u8]>]) {
     let mut command = Reply::new(out, Proto::Resp2);
-    command.array(args.len());
-    args.iter().for_each(|arg| command.bulk(arg.as_ref()));
+    command.bulks(args);
 }
 
 impl Link {

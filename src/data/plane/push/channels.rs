@@ -7,7 +7,6 @@ use crate::contract::publications::Published;
 use crate::data::plane::client::Client;
 use crate::data::plane::client::subscriptions::Kind;
 use crate::data::plane::client::table::Clients;
-use crate::data::plane::message::query::{Answer, PubSubQuery};
 use crate::data::plane::output::Out;
 use crate::data::subscribers::Subscribers;
 use crate::resp::{Error, Proto, Reply};
@@ -130,21 +129,15 @@ impl PubSub {
         self.tables.each_ref().map(Table::len).into()
     }
 
-    /// Returns this core's part of the reply to PUBSUB.
-    pub fn answer(&self, question: &PubSubQuery) -> Answer {
-        let names = |table: &Table, pattern: Option<&[u8]>| {
-            let matches =
-                |name: &&Arc<[u8]>| pattern.is_none_or(|pattern| glob::matches(pattern, name, Case::Sensitive));
-            Answer::Strings(table.keys().filter(matches).map(|name| name.to_vec()).collect())
-        };
-        match question {
-            PubSubQuery::Channels { pattern, sharded } => names(self.channels(*sharded), pattern.as_deref()),
-            PubSubQuery::Patterns => names(&self.tables[Kind::Pattern as usize], None),
-            PubSubQuery::Subscribers { channels, sharded } => {
-                let count = |name: &[u8]| self.channels(*sharded).get(name).map_or(0, |set| set.len() as u64);
-                Answer::Counts(channels.iter().map(|name| count(name)).collect())
-            }
-        }
+    /// Returns the names with subscribers that match `pattern`, or all of them.
+    pub fn names(&self, kind: Kind, pattern: Option<&[u8]>) -> Vec<Vec<u8>> {
+        let matches = |name: &[u8]| pattern.is_none_or(|pattern| glob::matches(pattern, name, Case::Sensitive));
+        self.tables[kind as usize].keys().filter(|name| matches(name)).map(|name| name.to_vec()).collect()
+    }
+
+    /// Returns the number of subscribers to each name.
+    pub fn subscribers(&self, kind: Kind, names: &[Vec<u8>]) -> Vec<usize> {
+        names.iter().map(|name| self.tables[kind as usize].get(&name[..]).map_or(0, BTreeSet::len)).collect()
     }
 
     /// Panics unless the tables and the clients have the same numbers of subscriptions.

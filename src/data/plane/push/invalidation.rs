@@ -273,8 +273,7 @@ impl Invalidations {
         reply.push(head.len() + 1);
         head.iter().for_each(|part| reply.bulk(part));
         let Some(keys) = keys else { return reply.null() };
-        reply.array(keys.len());
-        keys.iter().for_each(|key| reply.bulk(key));
+        reply.bulks(keys);
     }
 
     /// Panics unless exactly the tracking clients are listed.

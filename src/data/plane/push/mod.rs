@@ -17,7 +17,7 @@ use crate::data::subscribers::Subscribers;
 pub struct Push {
     /// Subscribers of this core.
     pub pubsub: channels::PubSub,
-    outbox: publish::Outbox,
+    pub(crate) publisher: publish::Publisher,
     /// MONITOR clients.
     pub monitors: monitor::Monitors,
     /// Tracking clients and their pending invalidations.
@@ -29,7 +29,7 @@ impl Push {
     pub fn new(core: CoreId, cores: usize, directory: Subscribers) -> Push {
         Push {
             pubsub: channels::PubSub::new(core, directory),
-            outbox: publish::Outbox::default(),
+            publisher: publish::Publisher::default(),
             monitors: monitor::Monitors::default(),
             invalidations: invalidation::Invalidations::new(core, cores),
         }

@@ -12,9 +12,8 @@ use crate::data::command::spec::flag;
 use crate::data::plane::Plane;
 use crate::data::plane::holds::Reason;
 use crate::data::plane::message::push::Line;
-use crate::data::plane::message::query::Query;
 use crate::data::plane::message::{Message, Notice, ThreadId};
-use crate::data::plane::request::{Command, Flow, Request, Run, SessionHandler};
+use crate::data::plane::request::{Command, Done, Flow, Request, Run, SessionHandler};
 use crate::resp::Error;
 use crate::resp::quote::quote;
 use std::sync::Arc;
@@ -76,7 +75,7 @@ impl Monitors {
     }
 }
 
-fn monitor(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Result<Flow, Error> {
+fn monitor(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     if plane.transacting(at) {
         return Err(Error::new("ERR MONITOR isn't allowed for DENY BLOCKING client"));
     }
@@ -88,19 +87,12 @@ fn monitor(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Result<Flow, E
     client.refresh_fast_path();
     let reference = client.reference;
     plane.push.monitors.here.push((reference, false));
-    let query = Query::Monitor(plane.core());
-    plane.ask(
-        at,
-        plane.data_cores(),
-        query,
-        Box::new(move |plane, at, _| {
-            plane.reply(at).ok();
-            let mut known = plane.push.monitors.here.iter_mut();
-            if let Some((_, told)) = known.find(|(known, _)| *known == reference) {
-                *told = true;
-            }
-        }),
-    )
+    let core = plane.core();
+    let announce = move |plane: &mut Plane| plane.monitored_by(core, true);
+    plane.on_cores(at, plane.data_cores(), announce, move |plane, _| {
+        plane.push.monitors.here.iter_mut().for_each(|(client, has_ok)| *has_ok |= *client == reference);
+        plane.ok(at)
+    })
 }
 
 impl Plane {
@@ -126,9 +118,7 @@ impl Plane {
             (self.push.monitors.fresh, self.push.monitors.held) = Default::default();
             let core = self.core();
             self.monitored_by(core, false);
-            for peer in self.data_cores().filter(|peer| *peer != core.into()).collect::<Vec<_>>() {
-                self.send(peer, Message::Tell(Notice::MonitorsGone(core)));
-            }
+            self.outbox.broadcast(|| Notice::MonitorsGone(core));
         }
     }
 
@@ -213,7 +203,7 @@ impl Plane {
                 if core == here {
                     self.receive_monitor_lines(&made);
                 } else {
-                    self.output.messages.push((ThreadId::from(core), Message::Tell(Notice::Lines(made.clone()))));
+                    self.outbox.queue().push((ThreadId::from(core), Message::Tell(Notice::Lines(made.clone()))));
                 }
             }
         }

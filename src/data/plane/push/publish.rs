@@ -9,7 +9,8 @@ use crate::data::exec::Event;
 use crate::data::plane::Plane;
 use crate::data::plane::message::query::Query;
 use crate::data::plane::message::{Message, Notice, ThreadId};
-use crate::data::plane::request::{Finish, Flow, Request};
+use crate::data::plane::outbox::Outbox;
+use crate::data::plane::request::{Done, Request};
 use crate::data::subscribers::cores_in;
 use crate::data::write_log::Publication;
 use crate::resp::Error;
@@ -20,7 +21,7 @@ const OVERHEAD: usize = 64;
 
 /// Messages that were published since the core last sent anything else.
 #[derive(Default)]
-pub struct Outbox {
+pub struct Publisher {
     for_cores: Publications,
     cores: u128,
     for_nodes: Publications,
@@ -30,10 +31,32 @@ pub struct Outbox {
     unconfirmed: (usize, u128),
 }
 
-impl Outbox {
+impl Publisher {
+    /// Prepares for a message that comes after all that this core has sent.
+    fn open(&mut self, outbox: &mut Outbox, next: Published<'_>) -> &mut Publisher {
+        outbox.flush_batches();
+        let size = next.channel.len() + next.message.len() + OVERHEAD;
+        if self.position != outbox.queue().len() || self.for_nodes.as_bytes().len() + size > limits::PUBLISH_AHEAD {
+            self.flush(outbox);
+        }
+        self.position = outbox.queue().len();
+        self.unconfirmed.0 += size;
+        self
+    }
+
+    /// Adds a message for the set `cores`.
+    fn send_to_cores(&mut self, outbox: &mut Outbox, cores: u128, published: Published<'_>) {
+        self.open(outbox, published).for_cores.push(published);
+        self.cores |= cores;
+        self.unconfirmed.1 |= self.cores;
+    }
+
+    /// Moves the open batches to the outbox.
     #[inline]
-    fn is_empty(&self) -> bool {
-        self.cores == 0 && self.for_nodes.as_bytes().is_empty()
+    pub(crate) fn flush(&mut self, outbox: &mut Outbox) {
+        if self.cores != 0 || !self.for_nodes.as_bytes().is_empty() {
+            self.close(outbox.queue());
+        }
     }
 
     fn close(&mut self, out: &mut Vec<(ThreadId, Message)>) {
@@ -46,7 +69,7 @@ impl Outbox {
     }
 }
 
-pub(super) fn publish(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, sharded: bool) -> Result<Flow, Error> {
+pub(super) fn publish(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, sharded: bool) -> Done {
     if sharded {
         plane.check_channels(at, &request.args[1..2])?;
     }
@@ -57,7 +80,7 @@ pub(super) fn publish(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, 
     let published = Published { sharded, channel, message };
     let has_peers = plane.settings.cluster_enabled && plane.topology.nodes.len() > 1;
     if has_peers {
-        plane.open_outbox(published).for_nodes.push(published);
+        plane.push.publisher.open(&mut plane.outbox, published).for_nodes.push(published);
     } else if !plane.settings.cluster_enabled {
         plane.log_as_sent(plane.clients[at].session.db, request.args);
     }
@@ -69,45 +92,19 @@ pub(super) fn publish(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, 
     } else {
         plane.deliver_everywhere(channel, message, sharded)
     } as i64;
-    let (bytes, cores) = plane.push.outbox.unconfirmed;
+    let (bytes, cores) = plane.push.publisher.unconfirmed;
     if bytes <= limits::PUBLISH_AHEAD {
-        plane.reply(at).int(count);
-        return Ok(Flow::Done);
+        return plane.respond(at, |reply| reply.int(count));
     }
     // Backpressure: publishers wait until the receivers have taken everything so far.
-    let finish: Finish = Box::new(move |plane, at, _| {
-        plane.push.outbox.unconfirmed = (0, 0);
-        plane.reply(at).int(count);
-    });
-    plane.ask(at, cores_in(cores).map(ThreadId::from).chain(has_peers.then_some(ThreadId::BUS)), Query::Ping, finish)
+    let receivers = cores_in(cores).map(ThreadId::from).chain(has_peers.then_some(ThreadId::BUS));
+    plane.ask(at, receivers, Query::Ping, move |plane, _| {
+        plane.push.publisher.unconfirmed = (0, 0);
+        plane.respond(at, |reply| reply.int(count))
+    })
 }
 
 impl Plane {
-    /// Returns the outbox, ready for a message that comes after all that this core has sent.
-    fn open_outbox(&mut self, next: Published<'_>) -> &mut Outbox {
-        if self.cross_core.has_hops {
-            self.flush_batches();
-        }
-        let (outbox, size) = (&self.push.outbox, next.channel.len() + next.message.len() + OVERHEAD);
-        if outbox.position != self.output.messages.len()
-            || outbox.for_nodes.as_bytes().len() + size > limits::PUBLISH_AHEAD
-        {
-            self.flush_publications();
-        }
-        let outbox = &mut self.push.outbox;
-        outbox.position = self.output.messages.len();
-        outbox.unconfirmed.0 += size;
-        outbox
-    }
-
-    /// Moves the open batches to the outgoing messages.
-    #[inline]
-    pub(crate) fn flush_publications(&mut self) {
-        if !self.push.outbox.is_empty() {
-            self.push.outbox.close(&mut self.output.messages);
-        }
-    }
-
     /// Delivers a message to the subscribers of all cores. Returns how many there are.
     pub(crate) fn deliver_everywhere(&mut self, channel: &[u8], message: &[u8], sharded: bool) -> u64 {
         if self.options.cores == 1 {
@@ -116,10 +113,7 @@ impl Plane {
         let (receivers, here) = (self.options.common.subscribers.of(channel, sharded), 1 << self.core().0);
         if receivers.cores & !here != 0 {
             let published = Published { sharded, channel, message };
-            let outbox = self.open_outbox(published);
-            outbox.for_cores.push(published);
-            outbox.cores |= receivers.cores & !here;
-            outbox.unconfirmed.1 |= outbox.cores;
+            self.push.publisher.send_to_cores(&mut self.outbox, receivers.cores & !here, published);
         }
         if receivers.cores & here != 0 {
             self.deliver_message(channel, message, sharded);

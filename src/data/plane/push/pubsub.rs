@@ -7,12 +7,10 @@ use crate::data::command::help;
 use crate::data::plane::Plane;
 use crate::data::plane::client::session::Session;
 use crate::data::plane::client::subscriptions::Kind;
-use crate::data::plane::message::query::{Answer, PubSubQuery, Query};
-use crate::data::plane::request::{Command, Finish, Flow, Request, SessionHandler};
+use crate::data::plane::request::{Command, Done, Flow, Request, SessionHandler, owned};
 use crate::data::route::SlotAccess;
 use crate::resp::{Error, Proto};
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 /// Handlers of this file.
 pub const HANDLERS: &[(&str, SessionHandler)] = &[
@@ -28,15 +26,15 @@ pub const HANDLERS: &[(&str, SessionHandler)] = &[
 pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("publish", |plane, at, request| publish(plane, at, request, false)),
     ("spublish", |plane, at, request| publish(plane, at, request, true)),
-    ("pubsub|channels", |plane, at, request| channels(plane, at, request, false)),
-    ("pubsub|shardchannels", |plane, at, request| channels(plane, at, request, true)),
-    ("pubsub|numsub", |plane, at, request| subscribers(plane, at, request, false)),
-    ("pubsub|shardnumsub", |plane, at, request| subscribers(plane, at, request, true)),
-    ("pubsub|numpat", patterns),
+    ("pubsub|channels", |plane, at, request| channels(plane, at, request, Kind::Channel)),
+    ("pubsub|shardchannels", |plane, at, request| channels(plane, at, request, Kind::Shard)),
+    ("pubsub|numsub", |plane, at, request| subscribers(plane, at, request, Kind::Channel)),
+    ("pubsub|shardnumsub", |plane, at, request| subscribers(plane, at, request, Kind::Shard)),
+    ("pubsub|numpat", |plane, at, request| channels(plane, at, request, Kind::Pattern)),
     ("pubsub|help", pubsub_help),
 ];
 
-fn subscribe(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, kind: Kind) -> Result<Flow, Error> {
+fn subscribe(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, kind: Kind) -> Done {
     if kind == Kind::Shard {
         plane.check_channels(at, &request.args[1..])?;
     }
@@ -44,7 +42,7 @@ fn subscribe(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, kind: Kin
     Ok(Flow::Done)
 }
 
-fn unsubscribe(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, kind: Kind) -> Result<Flow, Error> {
+fn unsubscribe(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, kind: Kind) -> Done {
     if kind == Kind::Shard {
         plane.check_channels(at, &request.args[1..])?;
     }
@@ -52,57 +50,36 @@ fn unsubscribe(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, kind: K
     Ok(Flow::Done)
 }
 
-fn merged_strings(answers: Vec<Answer>) -> BTreeSet<Vec<u8>> {
-    answers
-        .into_iter()
-        .flat_map(|answer| if let Answer::Strings(strings) = answer { strings } else { Vec::new() })
-        .collect()
-}
-
-fn channels(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, sharded: bool) -> Result<Flow, Error> {
+/// Lists channels, or counts patterns.
+fn channels(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, kind: Kind) -> Done {
     if request.args.len() > 3 {
         return Err(help::syntax_error(request.args));
     }
-    let pattern = request.args.get(2).map(|pattern| Arc::from(*pattern));
-    let finish: Finish = Box::new(|plane, at, answers| {
-        let channels = merged_strings(answers);
+    let pattern = request.args.get(2).map(|pattern| pattern.to_vec());
+    let list = move |plane: &mut Plane| plane.push.pubsub.names(kind, pattern.as_deref());
+    plane.on_cores(at, plane.data_cores(), list, move |plane, names| {
+        let names = BTreeSet::from_iter(names.into_iter().flatten());
+        plane.respond(
+            at,
+            |reply| if kind == Kind::Pattern { reply.int(names.len() as i64) } else { reply.bulks(&names) },
+        )
+    })
+}
+
+fn subscribers(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, kind: Kind) -> Done {
+    let (names, asked) = (owned(&request.args[2..]), owned(&request.args[2..]));
+    let count = move |plane: &mut Plane| plane.push.pubsub.subscribers(kind, &asked);
+    plane.on_cores(at, plane.data_cores(), count, move |plane, cores| {
         let mut reply = plane.reply(at);
-        reply.array(channels.len());
-        channels.iter().for_each(|channel| reply.bulk(channel));
-    });
-    let query = Query::PubSub(PubSubQuery::Channels { pattern, sharded });
-    plane.ask(at, plane.data_cores(), query, finish)
-}
-
-fn subscribers(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, sharded: bool) -> Result<Flow, Error> {
-    let channels: Arc<[Box<[u8]>]> = request.args[2..].iter().map(|channel| Box::from(*channel)).collect();
-    let asked = channels.clone();
-    let finish: Finish = Box::new(move |plane, at, answers| {
-        let mut sums = vec![0; asked.len()];
-        for answer in answers {
-            let Answer::Counts(counts) = answer else { continue };
-            sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
+        reply.array(2 * names.len());
+        for (index, name) in names.iter().enumerate() {
+            reply.field(name).int(cores.iter().map(|counts| counts[index] as i64).sum());
         }
-        let mut reply = plane.reply(at);
-        reply.array(2 * asked.len());
-        for (channel, sum) in asked.iter().zip(sums) {
-            reply.bulk(channel);
-            reply.int(sum as i64);
-        }
-    });
-    let query = Query::PubSub(PubSubQuery::Subscribers { channels, sharded });
-    plane.ask(at, plane.data_cores(), query, finish)
+        Ok(Flow::Done)
+    })
 }
 
-fn patterns(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Result<Flow, Error> {
-    let finish: Finish = Box::new(|plane, at, answers| {
-        let count = merged_strings(answers).len();
-        plane.reply(at).int(count as i64);
-    });
-    plane.ask(at, plane.data_cores(), Query::PubSub(PubSubQuery::Patterns), finish)
-}
-
-fn pubsub_help(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Result<Flow, Error> {
+fn pubsub_help(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     help::write(
         &mut plane.reply(at),
         "PUBSUB",

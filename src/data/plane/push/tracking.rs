@@ -2,7 +2,6 @@
 //! [`invalidation`](crate::data::plane::push::invalidation) sends the messages.
 
 use super::invalidation::{Invalidations, Keys, Recipients};
-use crate::base::ids::CoreId;
 use crate::base::ids::{ClientId, ClientRef, ClientSlot};
 use crate::base::{limits, number};
 use crate::data::command::spec::flag;
@@ -10,9 +9,8 @@ use crate::data::origin::Origin;
 use crate::data::plane::Plane;
 use crate::data::plane::client::session::Session;
 use crate::data::plane::client::tracking::{Caching, Mode, Redirect, TrackedCommands, Tracking};
-use crate::data::plane::message::query::{Answer, Query};
-use crate::data::plane::message::{Message, Notice};
-use crate::data::plane::request::{Command, Flow, Next, Outcome, Request, Run, SessionHandler, command_keys};
+use crate::data::plane::message::Notice;
+use crate::data::plane::request::{Command, Done, Flow, Outcome, Request, Run, SessionHandler, command_keys};
 use crate::resp::Error;
 use crate::slot::Slot;
 use std::collections::BTreeSet;
@@ -24,8 +22,6 @@ pub const HANDLERS: &[(&str, SessionHandler)] =
 
 /// Handlers that wait for all earlier replies of their client.
 pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[("client|tracking", tracking)];
-
-type Done = Result<Flow, Error>;
 
 /// The arguments of CLIENT TRACKING.
 #[derive(Default)]
@@ -161,20 +157,22 @@ fn tracking(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 
 /// Finds the redirect target and enables tracking. Retries if the target is moving between cores.
 fn redirect_to(plane: &mut Plane, at: ClientSlot, wanted: Option<TrackingArgs>, id: ClientId) -> Done {
-    let next: Next = Box::new(move |plane, at, answers| {
-        let found = answers.iter().zip(0..).find_map(|(answer, core)| match answer {
-            Answer::Client(Some(client)) => Some(Origin { core: CoreId(core), client: *client }),
-            _ => None,
-        });
-        match found {
-            Some(to) => {
+    // A core that has the client pins it there, unless it is already leaving.
+    let locate = move |plane: &mut Plane| {
+        let client = plane.find_client(id)?;
+        let stays = !plane.is_relocating(client);
+        plane.clients[client.index].affinity.is_pinned |= stays;
+        Some(stays.then_some(Origin { core: plane.core(), client }))
+    };
+    plane.on_cores(at, plane.data_cores(), locate, move |plane, found| {
+        match found.into_iter().flatten().reduce(Option::or) {
+            Some(Some(to)) => {
                 plane.with_listeners(at, |plane| plane.track(at, wanted, Some(Redirect { id, to, broken: false })))
             }
-            None if answers.iter().any(|answer| matches!(answer, Answer::Done)) => redirect_to(plane, at, wanted, id),
+            Some(None) => redirect_to(plane, at, wanted, id),
             None => Err(Error::new("ERR The client ID you want redirect to does not exist")),
         }
-    });
-    plane.ask_then(at, plane.data_cores(), Query::FindClient(id), next)
+    })
 }
 
 fn caching(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
@@ -191,14 +189,12 @@ fn caching(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         _ => return Err(Error::Syntax),
     };
     *caching.ok_or_else(|| Error::new(format!("ERR {mode}")))? = Caching::Next;
-    plane.reply(at).ok();
-    Ok(Flow::Done)
+    plane.ok(at)
 }
 
 fn getredir(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     let redirect = plane.clients[at].session.redirection();
-    plane.reply(at).int(redirect);
-    Ok(Flow::Done)
+    plane.respond(at, |reply| reply.int(redirect))
 }
 
 fn tracking_info(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
@@ -210,14 +206,10 @@ fn tracking_info(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     };
     let mut reply = plane.reply(at);
     reply.map(3);
-    reply.bulk(b"flags");
-    reply.set(flags.len());
+    reply.field("flags").set(flags.len());
     flags.iter().for_each(|flag| reply.bulk(flag.as_bytes()));
-    reply.bulk(b"redirect");
-    reply.int(redirect);
-    reply.bulk(b"prefixes");
-    reply.array(prefixes.len());
-    prefixes.iter().for_each(|prefix| reply.bulk(prefix));
+    reply.field("redirect").int(redirect);
+    reply.field("prefixes").bulks(prefixes);
     Ok(Flow::Done)
 }
 
@@ -255,8 +247,7 @@ impl Plane {
     fn track(&mut self, at: ClientSlot, wanted: Option<TrackingArgs>, redirect: Option<Redirect>) -> Done {
         let Some(wanted) = wanted else {
             self.stop_tracking(at);
-            self.reply(at).ok();
-            return Ok(Flow::Done);
+            return self.ok(at);
         };
         let session = &mut self.clients[at].session;
         wanted.check(session.tracking.as_deref())?;
@@ -277,11 +268,13 @@ impl Plane {
         let tracking = Box::new(Tracking { mode, redirect, no_loop: wanted.no_loop });
         self.push.invalidations.set_tracking(&mut self.clients[at], Some(tracking));
         if !broadcasts {
-            self.reply(at).ok();
-            return Ok(Flow::Done);
+            return self.ok(at);
         }
         let prefixes = self.push.invalidations.own_prefixes(&self.clients);
-        self.broadcast_and_reply_ok(at, Query::TrackPrefixes(self.core(), prefixes))
+        let core = self.core();
+        self.update_cores(at, move |plane| {
+            plane.push.invalidations.set_prefixes(&mut plane.stores, core, prefixes.clone())
+        })
     }
 
     /// Disables tracking. The client's read records are dropped lazily, when their keys change.
@@ -289,9 +282,7 @@ impl Plane {
         let Some(tracking) = self.push.invalidations.set_tracking(&mut self.clients[at], None) else { return };
         if let Mode::Broadcast(_) = tracking.mode {
             let prefixes = self.push.invalidations.own_prefixes(&self.clients);
-            for peer in self.other_cores() {
-                self.send(peer, Message::Tell(Notice::TrackPrefixes(prefixes.clone())));
-            }
+            self.outbox.broadcast(|| Notice::TrackPrefixes(prefixes.clone()));
             self.push.invalidations.set_prefixes(&mut self.stores, self.options.core, prefixes);
         }
     }
@@ -301,7 +292,7 @@ impl Plane {
         let mut to = Recipients { clients: &mut self.clients, out: &mut self.output.replies, notices: Vec::new() };
         work(&mut self.push.invalidations, &mut to);
         for (core, notice) in to.notices {
-            self.send(core.into(), Message::Tell(notice));
+            self.outbox.notify(core, notice);
         }
     }
 

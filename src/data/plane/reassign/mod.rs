@@ -100,15 +100,14 @@ impl Plane {
             Step::Resume(holdings, changed) => return self.end_halt(holdings, changed.as_deref(), bump),
             Step::Halted(_) | Step::Collected(_) => return,
         };
-        self.send(ThreadId::BUS, Message::Reassign(answer));
+        self.outbox.send(ThreadId::BUS, Message::Reassign(answer));
     }
 
     /// Returns whether no work in flight depends on slot owners or the core count.
     fn is_quiescent(&self) -> bool {
         let work = &self.cross_core;
         work.lock.is_idle()
-            && !work.has_hops
-            && work.away.is_empty()
+            && !self.outbox.has_hops()
             && work.requests.is_empty()
             && !work.queries.asks_data_cores()
             && work.migrations.under_way() == 0
@@ -151,7 +150,7 @@ impl Plane {
         (self.options.cores, self.options.owners, self.memory.usage.cores) = (cores, owners.clone(), cores);
         self.routes.set_owners(owners.clone());
         self.stores.set_owners(owners.clone());
-        self.cross_core.hops.resize_with(cores, || None);
+        self.outbox.set_cores(cores);
         self.cross_core.has_new_owners = true;
         self.push.invalidations.set_cores(cores);
         self.replication.log.set_cores(cores);

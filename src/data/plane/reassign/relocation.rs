@@ -115,7 +115,7 @@ impl Plane {
             users_number: self.access.users_number,
         };
         let (to, former) = (client.affinity.core, client.reference);
-        self.send(to.into(), Message::Relocate(Box::new(Relocated { fd, tls, client: Box::new(travelling), former })));
+        self.outbox.send(to, Message::Relocate(Box::new(Relocated { fd, tls, client: Box::new(travelling), former })));
     }
 
     /// Serves a client that another core has sent.
@@ -144,7 +144,7 @@ impl Plane {
     pub(crate) fn close_at_next_core(&mut self, at: ClientSlot) {
         let client = &self.clients[at];
         if client.stall == Some(StallReason::Relocation) {
-            self.send(client.affinity.core.into(), Message::Tell(Notice::CloseRelocated(client.session.id)));
+            self.outbox.notify(client.affinity.core, Notice::CloseRelocated(client.session.id));
         }
     }
 

@@ -48,13 +48,13 @@ impl Plane {
         self.replication.importing = is_import;
         if self.replication.importing && self.lacks_room(flag::DENYOOM, &[self.core()]) {
             let notice = Notice::CannotApply(batch.window, Box::default(), Box::new(Error::OutOfMemory));
-            self.send(self.bus(), Message::Tell(notice));
+            self.outbox.notify(ThreadId::BUS, notice);
         }
         batch.share.into_iter().for_each(|share| self.replication.log.begin_share(share, self.cross_core.stamp));
         self.apply_here(&batch);
         batch.share.into_iter().for_each(|share| self.replication.log.end_share(share));
         self.replication.importing = false;
-        self.send(from, Message::Applied(batch));
+        self.outbox.send(from, Message::Applied(batch));
     }
 
     /// Executes the imports that waited for the end of a pause.
@@ -143,7 +143,7 @@ impl Plane {
                 db.0,
                 user_data::show(&error)
             );
-            self.send(self.bus(), Message::Tell(Notice::CannotApply(window, name.into(), Box::new(error))));
+            self.outbox.notify(ThreadId::BUS, Notice::CannotApply(window, name.into(), Box::new(error)));
         }
     }
 
@@ -159,7 +159,7 @@ impl Plane {
             },
             None => match Foreign::of(args[0]) {
                 Some(_) if self.settings.rdb_skip_unsupported_keys => {
-                    self.send(self.bus(), Message::Tell(Notice::SkippedWrite(shown(args[0]).into())));
+                    self.outbox.notify(ThreadId::BUS, Notice::SkippedWrite(shown(args[0]).into()));
                     Ok(())
                 }
                 Some(_) => Err(Error::new(format!("ERR unknown command{}", foreign::explain(args)))),
@@ -242,7 +242,7 @@ impl Plane {
             "flushdb" => self.flush_stores(Scope::One(db)),
             "swapdb" => {
                 let (first, second) = keyspace::parse_databases(args[1], args[2], &self.settings)?;
-                self.answer_for_all(&StoreQuery::Swap(first, second));
+                self.stores.iter_mut().for_each(|(_, store)| store.swap(first, second, self.now.unix_ms));
                 self.stats.counters.changed += 1;
             }
             name if name.starts_with("function|") => {

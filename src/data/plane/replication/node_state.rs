@@ -9,7 +9,7 @@ use crate::data::command::spec::flag;
 use crate::data::plane::Plane;
 use crate::data::plane::client::transaction::Shortages;
 use crate::data::plane::message::query::Answer;
-use crate::data::plane::message::{GlobalOp, Message};
+use crate::data::plane::message::{GlobalOp, Message, ThreadId};
 use crate::data::plane::request::Command;
 use crate::data::rdb::write::{Style, Usage};
 use crate::data::script::functions::Policy;
@@ -138,14 +138,14 @@ impl Plane {
                     Ok(()) => Answer::Stores(self.replace(stores)),
                     Err(error) => Answer::Reply(Err(error)),
                 };
-                return self.send(self.bus(), Message::Answer(number, answer));
+                return self.outbox.send(ThreadId::BUS, Message::Answer(number, answer));
             }
             GlobalOp::Add { stores, functions, replaces } => {
                 let answer = match self.add(stores, functions, replaces) {
                     Ok(used) => Answer::Stores(used),
                     Err(error) => Answer::Reply(Err(error)),
                 };
-                return self.send(self.bus(), Message::Answer(number, answer));
+                return self.outbox.send(ThreadId::BUS, Message::Answer(number, answer));
             }
             GlobalOp::FlushAll => {
                 self.apply_flushall();
@@ -154,12 +154,12 @@ impl Plane {
             }
             GlobalOp::Apply(batch) => {
                 self.apply_here(&batch);
-                self.send(self.bus(), Message::Applied(batch));
+                self.outbox.send(ThreadId::BUS, Message::Applied(batch));
                 return;
             }
         }
         self.flush_log();
-        self.send(self.bus(), Message::Answer(number, Answer::Done));
+        self.outbox.send(ThreadId::BUS, Message::Answer(number, Answer::Done));
     }
 
     /// Starts a snapshot of all or some slots, and marks the cut in the log.

@@ -9,8 +9,8 @@ use crate::data::plane::Plane;
 use crate::data::plane::commands::server::cluster_only;
 use crate::data::plane::cross_core::query;
 use crate::data::plane::message::replication::ReplicaHandoff;
-use crate::data::plane::message::{Message, Notice};
-use crate::data::plane::request::{Flow, Request, SessionHandler, StallReason};
+use crate::data::plane::message::{Notice, ThreadId};
+use crate::data::plane::request::{Done, Flow, Request, SessionHandler, StallReason, owned};
 use crate::resp::Error;
 
 /// Handlers of this file; all wait for all earlier replies of their client.
@@ -26,8 +26,6 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("sync", psync),
     ("cluster|syncslots", sync_slots),
 ];
-
-type Done = Result<Flow, Error>;
 
 /// The longest address a replica may announce. Source: Redis's `NET_HOST_STR_LEN`.
 const MAX_HOST_LEN: usize = 256;
@@ -105,8 +103,7 @@ fn replconf(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
             }
         }
     }
-    plane.reply(at).ok();
-    Ok(Flow::Done)
+    plane.ok(at)
 }
 
 /// Parses `rdb-filter-only` into flags for the omitted content.
@@ -166,7 +163,7 @@ impl Plane {
             addr: client.session.ends.addr.clone(),
             laddr: client.session.ends.laddr.clone(),
             replica_info,
-            command: request.args.iter().map(|arg| arg.to_vec()).collect(),
+            command: owned(request.args),
             said: Vec::new(),
             fd: None,
             tls: None,
@@ -189,7 +186,7 @@ impl Plane {
     /// Cancels the client's wait for replicas, if any.
     pub(crate) fn stop_waiting_for_bus(&mut self, at: ClientSlot) {
         if let Some(id) = self.waits_for_replicas(at) {
-            self.send(self.bus(), Message::Tell(Notice::CancelWait(id)));
+            self.outbox.notify(ThreadId::BUS, Notice::CancelWait(id));
         }
     }
 
@@ -197,7 +194,7 @@ impl Plane {
     pub(crate) fn end_wait_for_bus(&mut self, at: ClientSlot, error: Option<Error>) -> bool {
         let id = self.waits_for_replicas(at);
         if let Some(id) = id {
-            self.send(self.bus(), Message::Tell(Notice::EndWait(id, error)));
+            self.outbox.notify(ThreadId::BUS, Notice::EndWait(id, error));
         }
         id.is_some()
     }

@@ -8,8 +8,8 @@
 use crate::base::limits;
 use crate::contract::replica_info::snapshot_kind;
 use crate::data::plane::Plane;
-use crate::data::plane::message::Message;
 use crate::data::plane::message::replication::SnapshotPart;
+use crate::data::plane::message::{Message, ThreadId};
 use crate::data::store::Progress;
 
 /// Outstanding requests for snapshot parts.
@@ -77,7 +77,7 @@ impl Plane {
         wanted.over = step.progress != Progress::More;
         wanted.count = if wanted.over { 0 } else { wanted.count - 1 };
         wanted.behind_since = (wanted.count > 0).then(self.options.clock);
-        self.send(self.bus(), Message::Snapshot(SnapshotPart { number, core: self.core(), bytes, step }));
+        self.outbox.send(ThreadId::BUS, Message::Snapshot(SnapshotPart { number, core: self.core(), bytes, step }));
     }
 }
 

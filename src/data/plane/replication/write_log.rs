@@ -147,13 +147,13 @@ impl Plane {
     /// Makes the recipients of outgoing messages wait for the same batches as this core, since the messages may expose
     /// those writes. Delaying the messages instead could deadlock the log merge.
     pub fn pass_on_awaited(&mut self) {
-        let (me, bus) = (self.core().into(), self.bus());
-        let telling = self.output.messages.iter().filter(|(_, message)| !matches!(message, Message::Hop(_)));
+        let (me, bus) = (self.core().into(), ThreadId::BUS);
+        let telling = self.outbox.queue().iter().filter(|(_, message)| !matches!(message, Message::Hop(_)));
         let peers: BTreeSet<ThreadId> = telling.map(|(to, _)| *to).filter(|to| ![me, bus].contains(to)).collect();
         if !peers.is_empty() {
             let seen: Arc<[u64]> = self.replication.log.seen().into();
             let notices = peers.into_iter().map(|peer| (peer, Message::Tell(Notice::Unconfirmed(seen.clone()))));
-            self.output.messages.splice(..0, notices);
+            self.outbox.queue().splice(..0, notices);
         }
     }
 
@@ -163,7 +163,7 @@ impl Plane {
             self.deliver_everywhere(&channel, &message, sharded);
         }
         if let Some(batch) = self.replication.log.take(self.now.mono_ns) {
-            self.output.messages.push((self.bus(), Message::Log(batch)));
+            self.outbox.queue().push((ThreadId::BUS, Message::Log(batch)));
         }
     }
 }

@@ -96,7 +96,7 @@ impl Plane {
             if slow.is_function { "FUNCTION KILL" } else { "SCRIPT KILL" },
             String::from_utf8_lossy(&slow.name)
         );
-        self.broadcast_script_status(|| News::Busy(slow.clone()));
+        self.outbox.broadcast(|| Notice::BusyScript(News::Busy(slow.clone())));
         self.script_is_busy(self.core().into(), slow, bump);
         self.answer_early_kills();
     }
@@ -106,7 +106,7 @@ impl Plane {
         let unacked = self.options.cores - 1;
         self.scripts.ending = Some(Box::new(Ending { ended, unacked }));
         self.script_is_ending(self.core().into());
-        self.broadcast_script_status(|| News::Ending);
+        self.outbox.broadcast(|| Notice::BusyScript(News::Ending));
         if unacked == 0 {
             self.all_acked(bump);
         }
@@ -114,15 +114,9 @@ impl Plane {
 
     fn all_acked(&mut self, bump: &Bump) {
         let Some(ending) = self.scripts.ending.take() else { return };
-        self.broadcast_script_status(|| News::Over);
+        self.outbox.broadcast(|| Notice::BusyScript(News::Over));
         self.script_is_over(self.core().into());
         self.script_ended_late(ending.ended, bump);
-    }
-
-    fn broadcast_script_status(&mut self, news: impl Fn() -> News) {
-        for peer in self.other_cores() {
-            self.send(peer, Message::Tell(Notice::BusyScript(news())));
-        }
     }
 
     /// Handles a busy script status message.
@@ -131,7 +125,7 @@ impl Plane {
             News::Busy(slow) => self.script_is_busy(from, slow, bump),
             News::Ending => {
                 self.script_is_ending(from);
-                self.send(from, Message::Tell(Notice::BusyScript(News::Acked)));
+                self.outbox.notify(from, Notice::BusyScript(News::Acked));
             }
             News::Acked => {
                 let Some(ending) = &mut self.scripts.ending else { return };

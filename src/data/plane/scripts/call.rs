@@ -247,7 +247,7 @@ impl Plane {
         let down = !self.topology.cluster_ok() && self.topology.owner(slot).is_some();
         let served = self.routes.service(slot, slot_access, &self.topology);
         let db = self.scripts.job.as_ref().map_or(Db(0), |job| job.db);
-        let here = served.and_then(|service| self.check_keys_here(service, db, &keys));
+        let here = served.and_then(|service| self.check_keys(service, db, &keys));
         here.map_err(|_| {
             Error::new(match (down, self.settings.cluster_allow_reads_when_down) {
                 (true, true) if slot_access.write => {

@@ -119,9 +119,7 @@ impl Plane {
             && self.is_confined(job)
             && self.scripts.only_named.insert(job.name())
         {
-            for peer in self.other_cores() {
-                self.send(peer, Message::Tell(Notice::NarrowScript(job.name().into())));
-            }
+            self.outbox.broadcast(|| Notice::NarrowScript(job.name().into()));
         }
     }
 
@@ -142,9 +140,7 @@ impl Plane {
         job.progress.reach = Reach::Further;
         let name = job.name().to_vec();
         if self.scripts.multi_core.insert(&name) {
-            for peer in self.other_cores().collect::<Vec<_>>() {
-                self.send(peer, Message::Tell(Notice::MultiCoreScript(name.as_slice().into())));
-            }
+            self.outbox.broadcast(|| Notice::MultiCoreScript(name.as_slice().into()));
         }
     }
 
@@ -156,7 +152,7 @@ impl Plane {
         self.cross_core.lock.enqueue_late(late);
         match self.cross_core.lock.holder() {
             Some(Holder::Request(core, request)) if core != self.core().into() => {
-                self.send(core, Message::Recall { request, late })
+                self.outbox.send(core, Message::Recall { request, late })
             }
             Some(Holder::Request(_, request)) => self.recalled(request, late, bump),
             _ => self.recalled(BorrowId::default(), late, bump),
@@ -174,7 +170,7 @@ impl Plane {
             // The script's own recall, for a store that is already being returned.
             Some(_) if late.from == from => {}
             Some(mine) if late.goes_before(mine) => self.denied(mine.number, bump),
-            Some(_) => self.send(late.from, Message::Denied(late.number)),
+            Some(_) => self.outbox.send(late.from, Message::Denied(late.number)),
             None => {}
         }
     }

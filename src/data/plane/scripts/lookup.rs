@@ -3,7 +3,7 @@
 use crate::base::number;
 use crate::data::plane::Plane;
 use crate::data::plane::client::transaction::Shortages;
-use crate::data::plane::message::{Message, Notice};
+use crate::data::plane::message::Notice;
 use crate::data::plane::request::Command;
 use crate::data::plane::scripts::job::{NO_ENGINE, Name, Scripts};
 use crate::data::script::registration::{Flags, Kept};
@@ -77,9 +77,7 @@ impl Plane {
     /// Sends a script to the other cores' caches.
     fn broadcast_script(&mut self, body: &[u8]) {
         let body: Arc<[u8]> = body.into();
-        for peer in self.data_cores().filter(|peer| *peer != self.core().into()).collect::<Vec<_>>() {
-            self.send(peer, Message::Tell(Notice::Script(body.clone())));
-        }
+        self.outbox.broadcast(|| Notice::Script(body.clone()));
     }
 
     /// Checks a script's declared flags against the node state.

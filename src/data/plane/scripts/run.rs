@@ -19,9 +19,10 @@ use crate::data::origin::Origin;
 use crate::data::plane::Plane;
 use crate::data::plane::client::SCRIPT_CLIENT;
 use crate::data::plane::client::transaction::Shortages;
+use crate::data::plane::cross_core::round::Round;
 use crate::data::plane::message::ThreadId;
 use crate::data::plane::message::hop::HopBatch;
-use crate::data::plane::request::{Command, Flow, Outcome, Request, StallReason, command_keys};
+use crate::data::plane::request::{Command, Flow, Outcome, Request, StallReason, borrowed, command_keys};
 use crate::data::plane::scripts::debugger::{self};
 use crate::data::plane::scripts::job::{Call, Caller, Ended, Job, LockedShards, NO_ENGINE, Progress, Running, Session};
 use crate::data::plane::scripts::lookup::Prepared;
@@ -90,7 +91,7 @@ impl Plane {
         }
         let flow = self.hop(at, request, command, slot_access, core);
         if !is_known {
-            self.close_round(at);
+            Round::exclude(&mut self.clients[at].hops);
         }
         flow
     }
@@ -228,7 +229,7 @@ impl Plane {
         let (Some(job), Some(engine)) = (&self.scripts.job, &self.scripts.engine) else { return };
         let at = if let Caller::Client(client) = job.caller { Some(client.index) } else { None };
         let args: Vec<Vec<u8>> = engine.arguments().iter().map(<[u8]>::to_vec).collect();
-        let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+        let args = borrowed(&args);
         self.log_command_of(Kind::Slow, at, self.registry.by_id(command), &args, microseconds);
     }
 

@@ -7,6 +7,7 @@ use crate::data::plane::client::{Client, Waiting};
 use std::collections::BTreeSet;
 
 /// The blocked clients of one core.
+#[derive(Default)]
 pub struct BlockedClients {
     clients: BTreeSet<ClientRef>,
     /// Ordered by Unix time in milliseconds.

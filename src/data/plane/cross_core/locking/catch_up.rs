@@ -37,7 +37,7 @@ impl Plane {
         earlier.retain(|core| *core != home);
         for core in &earlier {
             let (store, mark) = (self.stores.take(*core).expect("its shard is locked"), self.replication.log.reached());
-            self.send((*core).into(), Message::CatchUp(Box::new(Behind { number, store, mark, cut: cut.clone() })));
+            self.outbox.send(*core, Message::CatchUp(Box::new(Behind { number, store, mark, cut: cut.clone() })));
         }
         if earlier.is_empty() { self.run_locked(number, bump) } else { Flow::Wait }
     }
@@ -82,7 +82,7 @@ impl Plane {
         } else if self.catch_up(&behind.cut, bump) {
             return self.grant_shard(from, behind.number, None);
         }
-        self.send(from, Message::RestartLock(behind.number));
+        self.outbox.send(from, Message::RestartLock(behind.number));
         self.serve_ready(bump);
         self.after_unlock(bump);
     }

@@ -67,7 +67,7 @@ impl Plane {
     pub(crate) fn grant_shard(&mut self, to: ThreadId, id: BorrowId, cut: Option<Cut>) {
         self.lock_own_shard(Holder::Request(to, id));
         let store = self.stores.take(self.options.core).expect("an available shard has its store");
-        self.send(to, Message::Granted(id, store, self.replication.log.reached(), cut));
+        self.outbox.send(to, Message::Granted(id, store, self.replication.log.reached(), cut));
     }
 
     fn can_grant_late(&self) -> bool {
@@ -89,7 +89,7 @@ impl Plane {
             let LateLock { from, number, .. } = self.cross_core.lock.dequeue_late();
             self.grant_shard(from, number, None);
             let recall = |late: &LateLock| (from, Message::Recall { request: number, late: *late });
-            self.output.messages.extend(self.cross_core.lock.late().iter().map(recall));
+            self.outbox.queue().extend(self.cross_core.lock.late().iter().map(recall));
         } else if !self.cross_core.lock.is_locked() {
             let deferred = self.cross_core.lock.take_deferred(|_| true);
             self.replay(deferred, bump);

@@ -4,7 +4,7 @@ use super::transfer::Transfer;
 use super::{Migration, Migrations, Stage};
 use crate::data::plane::Plane;
 use crate::data::plane::links::{LinkId, Order};
-use crate::data::plane::message::Message;
+use crate::data::plane::message::{Message, ThreadId};
 use crate::resp::Error;
 use bumpalo::Bump;
 use std::net::SocketAddr;
@@ -76,7 +76,7 @@ impl Plane {
         } else {
             let question = Message::Resolve(number, Box::new((host.clone(), port)));
             migration.enter(Stage::Resolving, self.now.unix_ms);
-            self.send(self.bus(), question);
+            self.outbox.send(ThreadId::BUS, question);
         }
     }
 

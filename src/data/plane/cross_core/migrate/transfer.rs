@@ -67,8 +67,7 @@ impl Transfer {
 
     fn add(&mut self, words: &[&[u8]], expected: Expected) {
         let mut command = Reply::new(&mut self.output, Proto::Resp2);
-        command.array(words.len());
-        words.iter().for_each(|word| command.bulk(word));
+        command.bulks(words);
         self.expected.push_back(expected);
     }
 

@@ -1,0 +1,196 @@
+//! Routes messages and the end of a turn to the subsystems.
+
+use crate::base::ids::CoreId;
+use crate::contract::settings::Settings;
+use crate::contract::topology::Topology;
+use crate::data::plane::Plane;
+use crate::data::plane::message::script::LateLock;
+use crate::data::plane::message::{Message, Notice, ThreadId};
+use crate::data::plane::shard_lock::Purpose;
+use crate::slot::Slot;
+use bumpalo::Bump;
+use std::sync::Arc;
+
+impl Plane {
+    /// Sets the stamp of the next message or client input.
+    pub fn set_stamp(&mut self, stamp: u64) {
+        self.cross_core.stamp = stamp;
+        // Its causes have lower stamps, and a round with the same one may follow.
+        self.replication.log.pass(stamp.saturating_sub(1));
+    }
+
+    /// Handles a message from the mesh.
+    pub fn message(&mut self, from: ThreadId, message: Message, bump: &Bump) {
+        match message {
+            Message::Hop(mut batch) => {
+                batch.stamp.get_or_insert(self.cross_core.stamp);
+                self.execute_batch(from, batch, bump);
+            }
+            Message::HopDone(batch) => self.batch_done(from, batch, bump),
+            Message::Ask(number, query) => self.asked(from, number, query),
+            Message::Answer(number, answer) => self.answered(from, number, answer, bump),
+            Message::Lock(number) => self.cross_core.lock.enqueue(from, number),
+            Message::CatchUp(behind) => self.catch_up_and_grant(from, *behind, bump),
+            Message::RestartLock(number) => self.restart_request(number, bump),
+            Message::LateLock { number, priority } => {
+                self.late_lock_requested(LateLock { from, number, priority }, bump)
+            }
+            Message::Recall { request, late } => self.recalled(request, late, bump),
+            Message::Denied(number) => self.denied(number, bump),
+            Message::Granted(number, store, mark, cut) => self.lock_granted(from, (number, store, mark), cut, bump),
+            Message::Unlock(store, mark) => self.store_returned(store, mark, bump),
+            Message::GlobalOp(number, order) => {
+                _ = self.lock_shards(self.all_cores(), Purpose::GlobalOp(number, order), bump)
+            }
+            Message::Tell(
+                notice @ (Notice::Unwatch(_)
+                | Notice::Cancel(..)
+                | Notice::MakePart(_)
+                | Notice::EndSnapshot(_)
+                | Notice::MakeRoom),
+            ) if self.cross_core.lock.is_locked() => {
+                self.cross_core.stall(from, Message::Tell(notice));
+            }
+            Message::Tell(Notice::BusyScript(news)) => self.handle_script_status(from, news, bump),
+            Message::Tell(Notice::Readers(size)) => self.push.invalidations.set_table_size(CoreId(from.0 as u8), size),
+            Message::Tell(Notice::MakeRoom) => self.asked_for_room(from),
+            Message::Tell(Notice::WasStopped(number)) => self.stop_noticed(number, bump),
+            Message::Tell(Notice::TrackPrefixes(prefixes)) => {
+                self.push.invalidations.set_prefixes(&mut self.stores, CoreId(from.0 as u8), prefixes)
+            }
+            Message::Tell(notice) => self.handle_notice(notice),
+            Message::Apply(batch) => self.apply(from, batch),
+            Message::Resolved(number, addresses) => self.migration_resolved(number, addresses, bump),
+            Message::Reassign(step) => self.take_step(step, bump),
+            // Handled by the driver or the bus core.
+            Message::Attach(..)
+            | Message::Adopt(_)
+            | Message::Relocate(_)
+            | Message::Listen(_)
+            | Message::Resolve(..) => {}
+            Message::Log(_) | Message::Applied(_) | Message::Snapshot(_) | Message::Depart(_) => {}
+        }
+        self.serve_ready(bump);
+    }
+
+    pub(crate) fn handle_notice(&mut self, notice: Notice) {
+        match notice {
+            // Their slots may have gone to another core meanwhile.
+            Notice::Unwatch(keys) => self.unwatch(keys.into_iter()),
+            Notice::Publish(batch) => {
+                batch.iter().for_each(|one| _ = self.deliver_message(one.channel, one.message, one.sharded))
+            }
+            Notice::Unconfirmed(seen) => self.replication.log.learn(&seen),
+
+            Notice::Lines(lines) => self.receive_monitor_lines(&lines),
+            Notice::MonitorsGone(core) => self.monitored_by(core, false),
+
+            Notice::Confirmed(ticket, verdict) => {
+                let failed = self.replication.confirmations.settle(&mut self.clients, ticket, verdict);
+                (0..failed).for_each(|_| self.stats.errors.replied(b"UNCONFIRMED "));
+            }
+            Notice::CaughtUpAt(time) => self.replication.caught_up_at_ms = time,
+            Notice::Relocated(former) => self.end_relocation(former),
+            Notice::CloseRelocated(id) => self.find_client(id).into_iter().for_each(|client| self.close(client.index)),
+            Notice::Functions(change) => self.follow_functions(change),
+            Notice::ResetChangeCount(_) => self.stats.counters.changed = 0,
+            Notice::Script(body) => self.scripts.known.learn(body),
+            Notice::MultiCoreScript(name) => {
+                self.scripts.multi_core.insert(&name);
+            }
+            Notice::NarrowScript(name) => {
+                self.scripts.only_named.insert(&name);
+            }
+            Notice::Answered { client, number, reply, slow } => self.answer_waiting(client, number, &reply, slow),
+            Notice::Revoked(waiter, denied) => self.reject_revoked(&waiter, denied),
+            Notice::Cancel(id, reply) => self.cancelled(&id, reply),
+            Notice::RoomMade(made) => self.room_made(made),
+            Notice::ReleaseLocks(question) => self.let_go(question),
+            Notice::ChangesRole(question) => self.change_role_within(question),
+            Notice::EvictClients => self.evict_clients(),
+            Notice::MakePart(number) => self.want_part(number),
+            Notice::EndSnapshot(number) => self.end_snapshot(number),
+            Notice::Invalidate(what) => self.with_tracking(|tracking, to| tracking.invalidate(to, &what)),
+            Notice::Redirected { from, to, keys } => {
+                self.with_tracking(|tracking, clients| tracking.redirected(clients, from, to, keys))
+            }
+            Notice::RedirectionBroke(client) => self.with_tracking(|_, to| to.redirection_broke(client)),
+            // The first group needs the sender and is handled earlier. The rest are for the driver or the bus core.
+            Notice::Readers(_) | Notice::TrackPrefixes(_) | Notice::MakeRoom | Notice::BusyScript(_) => {}
+            Notice::Load(_) | Notice::Confirm(..) | Notice::Said(_) | Notice::Written(_) | Notice::WasStopped(_) => {}
+            Notice::Logged(_) | Notice::HoldWrites(_) | Notice::FlushedAll | Notice::PauseCron(_) => {}
+            Notice::Stop | Notice::LeadCommit | Notice::CancelWait(_) | Notice::CannotApply(..) => {}
+            Notice::SkippedWrite(_) | Notice::EndWait(..) | Notice::Broadcast(_) | Notice::Clients(_) => {}
+        }
+    }
+
+    /// Installs new settings or a new topology.
+    pub(crate) fn adopt(&mut self, settings: Option<Arc<Settings>>, topology: Option<Arc<Topology>>) {
+        if let Some(settings) = settings {
+            self.settings = settings;
+            self.apply_state();
+            self.push.invalidations.limit_readers(&mut self.stores, self.settings.tracking_table_max_keys);
+            // Clients over a new limit are evicted once all cores have published their usage.
+            self.measure_all_clients();
+            self.publish_usage();
+            self.evict_soon();
+        }
+        let was_replica = self.topology.myself().is_replica();
+        if let Some(topology) = topology {
+            self.reroute_proxy(&topology);
+            self.topology = topology;
+        }
+        self.routes.refresh(&self.settings, &self.topology);
+        if !was_replica && self.topology.myself().is_replica() {
+            self.unblock_all();
+        }
+        self.refresh_profile();
+        self.forget_costs_of_lost_slots();
+        self.redirect_waiting();
+        let is_served = |channel: &[u8]| self.routes.has_channels(Slot::of_key(channel), &self.topology);
+        self.push.pubsub.retain_shard_channels(&mut self.clients, &mut self.output.replies, is_served);
+    }
+
+    /// Returns whether end-of-turn work is pending.
+    pub fn has_end_of_turn_work(&self) -> bool {
+        let unblocked = self.cross_core.blocked.has_answered() || self.cross_core.wakeups.has_parked();
+        self.has_ready() || unblocked || self.has_runnable_waiters() || self.is_drained()
+    }
+
+    /// Serves keys signaled outside client commands, then resumes unblocked clients and shard lock waiters.
+    pub fn run_end_of_turn_work(&mut self, bump: &Bump) {
+        self.serve_ready(bump);
+        for key in self.cross_core.wakeups.take_parked() {
+            self.lock_shards(self.all_cores(), Purpose::Wake(key), bump);
+        }
+        for client in self.cross_core.blocked.take_answered() {
+            self.resume_if_drained(client, bump);
+        }
+        self.after_unlock(bump);
+        self.answer_if_drained(bump);
+    }
+
+    /// Moves this turn's pending messages to the output. Returns whether they need an ordered flush.
+    #[must_use]
+    pub fn end_turn(&mut self) -> bool {
+        self.flush_invalidations();
+        self.flush_lines();
+        self.outbox.flush_batches();
+        self.flush_log();
+        self.push.publisher.flush(&mut self.outbox);
+        if self.replication.confirmations.is_used() {
+            for (ticket, policy) in
+                self.replication.confirmations.end_turn(&mut self.clients, &mut self.output.replies, self.now.mono_ns)
+            {
+                self.outbox.notify(ThreadId::BUS, Notice::Confirm(ticket, policy));
+            }
+        }
+        self.cross_core.round.end(&mut self.outbox, self.options.core, self.replication.log.is_on())
+    }
+
+    /// Takes the pending messages for other threads.
+    pub fn take_outgoing(&mut self) -> Vec<(ThreadId, Message)> {
+        self.push.publisher.flush(&mut self.outbox);
+        std::mem::take(self.outbox.queue())
+    }
+}

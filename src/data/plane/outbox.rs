@@ -1,0 +1,119 @@
+//! A core's outgoing messages. Forwarded commands are batched per core, and no message overtakes them.
+
+use crate::base::gate::Gate;
+use crate::base::ids::CoreId;
+use crate::data::plane::message::hop::HopBatch;
+use crate::data::plane::message::{Message, Notice, ThreadId};
+
+/// The messages and hop batches of the current turn.
+#[derive(Default)]
+pub struct Outbox {
+    core: CoreId,
+    messages: Vec<(ThreadId, Message)>,
+    /// The open batch for each data core, and whether there is any.
+    batches: Vec<Option<Box<HopBatch>>>,
+    has_batches: bool,
+    #[expect(clippy::vec_box, reason = "the boxes are reused")]
+    spare: Vec<Box<HopBatch>>,
+    /// Batches that have not returned, and whether the last one was short.
+    in_flight: usize,
+    is_last_short: bool,
+    forwarded: u64,
+}
+
+impl Outbox {
+    /// Creates the empty outbox of one of `cores` data cores.
+    pub fn new(core: CoreId, cores: usize) -> Outbox {
+        Outbox { core, batches: (0..cores).map(|_| None).collect(), ..Outbox::default() }
+    }
+
+    /// Sets the number of data cores.
+    pub fn set_cores(&mut self, cores: usize) {
+        self.batches.resize_with(cores, || None);
+    }
+
+    /// Sends a message after the open batches, because it may depend on them.
+    #[inline]
+    pub fn send(&mut self, to: impl Into<ThreadId>, message: Message) {
+        self.flush_batches();
+        self.messages.push((to.into(), message));
+    }
+
+    /// Sends a one-way message.
+    pub fn notify(&mut self, to: impl Into<ThreadId>, notice: Notice) {
+        self.send(to, Message::Tell(notice));
+    }
+
+    /// Sends a one-way message to every other data core.
+    pub fn broadcast(&mut self, notice: impl Fn() -> Notice) {
+        let own = self.core;
+        (0..self.batches.len() as u8)
+            .map(CoreId)
+            .filter(|core| *core != own)
+            .for_each(|core| self.notify(core, notice()));
+    }
+
+    /// Returns the messages in sending order. One that is added here precedes the open batches.
+    #[inline]
+    pub fn queue(&mut self) -> &mut Vec<(ThreadId, Message)> {
+        &mut self.messages
+    }
+
+    /// Returns whether there is nothing to send.
+    pub fn is_empty(&self) -> bool {
+        self.messages.is_empty() && !self.has_batches
+    }
+
+    /// Returns the open batch for `core`. A new one records the ACL version, and enters `gate`.
+    #[inline(always)]
+    pub fn batch_for<W>(&mut self, core: CoreId, allowed_by: u64, gate: &Gate<W>) -> &mut HopBatch {
+        self.batches[core.index()].get_or_insert_with(|| {
+            let mut batch = self.spare.pop().unwrap_or_default();
+            (batch.allowed_by, batch.pass, self.has_batches) = (allowed_by, Some(gate.enter()), true);
+            batch
+        })
+    }
+
+    /// Sends the open batch for `core`.
+    #[inline]
+    pub fn flush_batch(&mut self, core: CoreId) {
+        if let Some(batch) = self.batches[core.index()].take() {
+            self.forwarded += batch.commands.len() as u64;
+            (self.in_flight, self.is_last_short) = (self.in_flight + 1, batch.is_short());
+            self.messages.push((core.into(), Message::Hop(batch)));
+        }
+    }
+
+    /// Sends all open batches.
+    #[inline]
+    pub fn flush_batches(&mut self) {
+        if std::mem::take(&mut self.has_batches) {
+            (0..self.batches.len()).for_each(|core| self.flush_batch(CoreId(core as u8)));
+        }
+    }
+
+    /// Takes back a completed batch.
+    #[inline]
+    pub fn recycle(&mut self, mut batch: Box<HopBatch>) {
+        (self.in_flight, batch.pass) = (self.in_flight - 1, None);
+        if self.spare.len() < 2 * self.batches.len() {
+            batch.reset();
+            self.spare.push(batch);
+        }
+    }
+
+    /// Returns whether a batch is open or in flight.
+    pub fn has_hops(&self) -> bool {
+        self.has_batches || self.in_flight > 0
+    }
+
+    /// Returns whether a batch in flight may return before this core could go to sleep.
+    pub fn awaits_short_hop(&self) -> bool {
+        self.in_flight > 0 && self.is_last_short
+    }
+
+    /// Returns the number of commands forwarded since the last call.
+    pub fn take_forwarded(&mut self) -> u64 {
+        std::mem::take(&mut self.forwarded)
+    }
+}

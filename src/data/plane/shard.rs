@@ -1,0 +1,80 @@
+//! One shard, as the per-core part of a node-wide command sees it.
+
+use crate::base::ids::{CoreId, Db};
+use crate::contract::settings::Settings;
+use crate::contract::topology::Topology;
+use crate::data::key::KeyHasher;
+use crate::data::plane::Plane;
+use crate::data::route::{Routes, SlotService};
+use crate::data::store::Store;
+use crate::resp::Error;
+use crate::slot::Slot;
+
+/// A store that this core holds, with read-only context.
+pub(crate) struct Shard<'a> {
+    /// The core that owns it.
+    pub core: CoreId,
+    pub store: &'a mut Store,
+    pub settings: &'a Settings,
+    pub routes: &'a Routes,
+    pub topology: &'a Topology,
+    pub hasher: KeyHasher,
+    /// Nanoseconds, request bytes and reply bytes per slot. Empty unless they are recorded and the store is on its own core.
+    pub slot_costs: &'a [[u64; 3]],
+    /// Unix time in milliseconds.
+    pub now: u64,
+    /// Whether the client is an import source.
+    pub sees_expired: bool,
+}
+
+impl Shard<'_> {
+    pub fn owns(&self, slot: Slot) -> bool {
+        self.routes.owners().of(slot) == self.core
+    }
+
+    /// Calls `read` with the keys that the client may list, and the time.
+    pub fn visible<T>(self, read: impl FnOnce(&mut Store, u64) -> T) -> T {
+        let before = std::mem::replace(&mut self.store.policy.ignore_expiry, self.sees_expired);
+        // A replica receives imported keys as ordinary writes, so it hides them by slot ownership.
+        let result = self.store.while_hiding(self.routes.hidden_slots(self.topology), |store| read(store, self.now));
+        self.store.policy.ignore_expiry = before;
+        result
+    }
+
+    /// Watches a key. Returns its version, which starts at 1, or 0 if another shard owns it.
+    pub fn watch(&mut self, db: Db, key: &[u8]) -> u64 {
+        let key = self.hasher.key(key);
+        if self.owns(key.slot) { self.store.watch(db, &key, self.now) + 1 } else { 0 }
+    }
+
+    /// Checks that the keys needed to serve an open slot exist.
+    pub(crate) fn check_keys(&mut self, service: SlotService, db: Db, keys: &[&[u8]]) -> Result<(), Error> {
+        let Some((first, rest)) = keys.split_first().filter(|_| service != SlotService::Full) else { return Ok(()) };
+        let (slot, hasher, now) = (Slot::of_key(first), self.hasher, self.now);
+        let existing = keys.iter().filter(|bytes| self.store.peek(db, &hasher.key(bytes), now).is_some()).count();
+        let all = keys.len();
+        let several = rest.iter().any(|key| key != first);
+        match (service, self.topology.migrating_to(slot)) {
+            (SlotService::Migrating { transport }, Some(target)) if existing == 0 => {
+                Err(Error::new(format!("ASK {}", target.redirection(slot, transport))))
+            }
+            (SlotService::Migrating { .. }, _) if existing < all => Err(try_again()),
+            (SlotService::Importing, _) if several && existing < all => Err(try_again()),
+            _ => Ok(()),
+        }
+    }
+}
+
+pub(crate) fn try_again() -> Error {
+    Error::new("TRYAGAIN Multiple keys request during rehashing of slot")
+}
+
+impl Plane {
+    /// Returns the shard of `core`, if this core holds it.
+    pub(crate) fn shard(&mut self, core: CoreId) -> Option<Shard<'_>> {
+        let Plane { stores, settings, routes, topology, options, stats, .. } = self;
+        let slot_costs = if core == options.core { stats.profile.slots.as_slice() } else { &[] };
+        let (store, hasher, now) = (stores.at(core)?, options.hasher, self.now.unix_ms);
+        Some(Shard { core, store, settings, routes, topology, hasher, slot_costs, now, sees_expired: false })
+    }
+}
