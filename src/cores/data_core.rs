@@ -293,7 +293,7 @@ impl DataCore {
                     client.backlog.in_flight = client.backlog.in_flight.saturating_sub(bytes.len());
                     if result.is_err() {
                         // Its remaining input must still be read.
-                        self.plane.silence(client_of(socket).index);
+                        self.plane.clients[client_of(socket).index].silence();
                     } else {
                         self.send_rest(socket);
                     }
@@ -316,7 +316,7 @@ impl DataCore {
     fn peer_is_gone(&mut self, socket: Socket) {
         let client = client_of(socket);
         if self.plane.clients.get(client).is_some() {
-            self.plane.silence(client.index);
+            self.plane.clients[client.index].silence();
             self.plane.input_ended(client.index);
         }
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 impl DataCore {
     /// Starts accepting once loading has finished, or is slow enough that clients should get LOADING errors.
     pub(super) fn start_accepting(&mut self) {
-        let disk = &self.plane.replication.state.disk;
+        let disk = &self.plane.role.state().disk;
         if self.accept_paused && (!disk.loading || disk.loads_long) {
             self.accept_paused = false;
             self.ring.watch(self.doors.raw_fd(), ACCEPT_TOKEN);
@@ -98,7 +98,7 @@ impl DataCore {
 
 /// Returns whether protected mode rejects a client.
 pub(super) fn is_protected(plane: &Plane, local: bool) -> bool {
-    plane.settings.protected_mode && plane.access.users.default_user().is_without_password() && !local
+    plane.settings.protected_mode && plane.access.users().default_user().is_without_password() && !local
 }
 
 /// Closes a rejected connection, sending the reason unless it expects TLS.

@@ -98,8 +98,7 @@ impl DataCore {
                 client.segment = crate::data::plane::client::NO_SEGMENT;
                 client.answered_ns = self.logged_by;
                 let has_parcels = attached > 0 || client.backlog.parcels.is_some();
-                if self.plane.over_output_limit(segment.client.index, length) {
-                    self.plane.close(segment.client.index);
+                if self.plane.enforce_output_limit(segment.client.index, length) {
                     continue;
                 }
                 if has_parcels {
@@ -141,7 +140,7 @@ impl DataCore {
     fn send_parcels(&mut self, socket: Socket, parcels: Vec<Parcel>) {
         let client = client_of(socket).index;
         self.plane.clients[client].backlog.add_parcels(parcels);
-        self.plane.mark_memory_changed(client);
+        self.plane.memory.clients.mark_changed(client_of(socket));
         self.send_rest(socket);
     }
 
@@ -153,7 +152,7 @@ impl DataCore {
                 || client.gets_more_soon() && client.backlog.unsent.len() + part.len() < limits::HELD_REPLIES
             {
                 client.backlog.unsent.extend_from_slice(&bytes[part]);
-                return self.plane.mark_memory_changed(client_of(socket).index);
+                return self.plane.memory.clients.mark_changed(client_of(socket));
             }
             if !client.backlog.unsent.is_empty() {
                 let start = bytes.len();
@@ -181,14 +180,14 @@ impl DataCore {
             Ok(taken) => {
                 if let Some(client) = self.plane.clients.get_mut(client) {
                     client.backlog.unsent.extend_from_slice(&self.send_buffer.bytes[send.start + taken..send.end]);
-                    self.plane.mark_memory_changed(client_of(send.socket).index);
+                    self.plane.memory.clients.mark_changed(client_of(send.socket));
                     self.send_rest(send.socket);
                 }
             }
             Err(_) => {
                 // Its remaining input must still be read.
                 if self.plane.clients.get(client).is_some() {
-                    self.plane.silence(client.index);
+                    self.plane.clients[client.index].silence();
                 }
             }
         }
@@ -210,9 +209,7 @@ impl DataCore {
         };
         client.backlog.in_flight = bytes.len();
         self.sockets.send_owned(&mut self.ring, socket, bytes);
-        if self.plane.over_output_limit(client_of(socket).index, 0) {
-            self.plane.close(client_of(socket).index);
-        }
+        self.plane.enforce_output_limit(client_of(socket).index, 0);
     }
 
     /// Schedules a close after this turn's replies are sent.

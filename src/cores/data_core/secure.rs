@@ -118,7 +118,8 @@ impl DataCore {
             && let Some(field) = self.plane.settings.server.certificate_user
             && self.plane.clients.get(client_of(socket)).is_some()
         {
-            self.plane.authenticate_by_certificate(client_of(socket).index, &session.peer_names(field));
+            let client = &mut self.plane.clients[client_of(socket).index];
+            self.plane.access.authenticate_by_certificate(client, &session.peer_names(field), self.plane.now);
         }
         if was_greeting && !is_greeting && self.denies(socket) {
             return;
@@ -136,7 +137,7 @@ impl DataCore {
             if is_greeting {
                 log::warn!(
                     "Error accepting a client connection: {error} ({})",
-                    self.plane.client_log_line(client_of(socket).index)
+                    self.plane.clients[client_of(socket).index].describe_for_log(self.plane.now.unix_ms)
                 );
             }
             self.peer_is_gone(socket);
@@ -167,9 +168,8 @@ impl DataCore {
             }
             // A client can trigger unbounded TLS output without reading it.
             if self.plane.clients.get(client_of(socket)).is_some()
-                && self.plane.over_output_limit(client_of(socket).index, 0)
+                && self.plane.enforce_output_limit(client_of(socket).index, 0)
             {
-                self.plane.close(client_of(socket).index);
                 continue;
             }
             let part = self.secure.seal(socket, &mut self.send_buffer.bytes, 0..0);

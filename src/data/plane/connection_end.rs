@@ -3,19 +3,22 @@
 //! As in Redis, received commands run even if the client has disconnected, so the client and its socket are kept until
 //! they finish:
 //! - On EOF ([`Plane::input_ended`]), all received commands run and their replies are sent.
-//! - On a socket error ([`Plane::silence`]), they run and their replies are discarded.
+//! - On a socket error ([`Client::silence`]), they run and their replies are discarded.
 //! - When killed or over a limit ([`Plane::close`]), only the command, script or transaction in flight finishes.
 //!
 //! A client blocked on a key or on replicas is not kept, because it could wait forever.
 
 use crate::base::ids::{ClientId, ClientRef, ClientSlot};
+use crate::data::acl::Users;
 use crate::data::plane::Plane;
 use crate::data::plane::client::session::{ReplyMode, Session};
-use crate::data::plane::client::{Client, MeasuredMemory, NO_SEGMENT, PendingReply};
-use crate::data::plane::message::Ends;
+use crate::data::plane::client::{Client, MeasuredMemory, NO_SEGMENT};
+use crate::data::plane::message::client_filter::ClientFilter;
+use crate::data::plane::message::{Ends, Notice, ThreadId};
 use crate::data::plane::output::Action;
 use crate::data::plane::replication::confirmations;
 use crate::data::plane::request::StallReason;
+use std::sync::Arc;
 
 impl Plane {
     /// Registers a connection accepted as `fd`.
@@ -24,7 +27,7 @@ impl Plane {
         let id = ClientId::new(self.input.last_serial, self.options.core);
         self.stats.counters.connections += 1;
         let now = self.now.unix_ms;
-        let fresh = Session::new(id, now, self.access.users.default_user().clone());
+        let fresh = Session::new(id, now, self.access.users().default_user().clone());
         let mut session = Session { ends, ..fresh };
         session.activity.fd = fd;
         session.ends.is_proxied &= self.settings.cluster_enabled;
@@ -35,14 +38,14 @@ impl Plane {
     pub fn close(&mut self, at: ClientSlot) {
         if self.has_begun(at) {
             self.leave_debugger(at);
-            self.silence(at);
+            self.clients[at].silence();
             let client = &mut self.clients[at];
             (client.input, client.long_argument) = (Vec::new(), None);
             let reference = client.reference;
             if !client.session.closing {
                 self.close_after_reply(at);
             }
-            return self.measure_client(reference);
+            return self.memory.clients.measure([reference], &mut self.clients);
         }
         let reference = self.clients[at].reference;
         self.forget_client(at);
@@ -52,9 +55,8 @@ impl Plane {
     /// Returns whether the client has a command or transaction in flight. Waiting for shard locks does not count.
     fn has_begun(&self, at: ClientSlot) -> bool {
         let client = &self.clients[at];
-        let answered_later = client.stall == Some(StallReason::Answer)
-            && client.handoff.is_none()
-            && self.waits_for_replicas(at).is_none();
+        let answered_later =
+            client.stall == Some(StallReason::Answer) && client.handoff.is_none() && !client.waits_for_replicas();
         self.transacting(at)
             || answered_later
                 && !self.cross_core.requests.purposes().any(|(purpose, _)| purpose.is_for(client.reference))
@@ -71,7 +73,9 @@ impl Plane {
         self.push.pubsub.remove_client(&mut self.clients[at]);
         self.stop_tracking(at);
         self.stop_monitoring(at);
-        self.stop_waiting_for_bus(at);
+        if self.clients[at].waits_for_replicas() {
+            self.outbox.notify(ThreadId::BUS, Notice::CancelWait(self.clients[at].session.id));
+        }
         confirmations::discard(&self.clients[at], &mut self.output.replies);
         let reference = self.clients[at].reference;
         if let Some(client) = self.clients.remove(reference) {
@@ -92,20 +96,6 @@ impl Plane {
         }
     }
 
-    /// Discards the client's pending and future replies.
-    pub fn silence(&mut self, at: ClientSlot) {
-        let client = &mut self.clients[at];
-        client.session.reply_mode = ReplyMode::Nobody;
-        client.refresh_fast_path();
-        (client.backlog.unsent, client.backlog.parcels) = (Vec::new(), None);
-        for owed in &mut client.queue {
-            *owed = match owed {
-                PendingReply::Ready(_) | PendingReply::Guard(_) => PendingReply::Ready(Vec::new()),
-                PendingReply::Waiting | PendingReply::Unwanted => PendingReply::Unwanted,
-            };
-        }
-    }
-
     /// Stops executing the client's commands, and closes it once its replies are sent.
     pub(crate) fn close_after_reply(&mut self, at: ClientSlot) {
         let client = &mut self.clients[at];
@@ -117,9 +107,7 @@ impl Plane {
     /// Returns whether a closing client has no work or output left.
     pub fn may_close(&self, at: ClientSlot) -> bool {
         let client = &self.clients[at];
-        if client.ended
-            && (client.waiting.is_some() || self.proxy.is_blocked(at) || self.waits_for_replicas(at).is_some())
-        {
+        if client.ended && (client.waiting.is_some() || self.proxy.is_blocked(at) || client.waits_for_replicas()) {
             return true;
         }
         let session_over = client.session.closing && client.stall != Some(StallReason::Answer);
@@ -127,5 +115,39 @@ impl Plane {
         let silent = client.session.reply_mode == ReplyMode::Nobody;
         let is_guarded = client.withheld.is_some() && client.segment != NO_SEGMENT;
         over && client.queue.is_empty() && (silent || client.output_bytes() == 0 && !is_guarded)
+    }
+
+    /// Closes the clients that match. Returns their IDs.
+    pub(crate) fn kill_clients(&mut self, filter: &ClientFilter) -> Vec<u64> {
+        let victims = self.clients.iter().filter(|client| client.matches(filter, self.now.unix_ms));
+        let victims = Vec::from_iter(victims.map(|client| (client.reference.index, client.session.id)));
+        for &(at, id) in &victims {
+            // A client that kills itself gets its reply first.
+            if filter.asked_by == Some(id) { self.close_after_reply(at) } else { self.close(at) }
+        }
+        victims.iter().map(|(_, id)| id.0).collect()
+    }
+
+    /// Closes a client if it exceeds `client-output-buffer-limit` with `fresh` more bytes. Returns whether it did.
+    pub fn enforce_output_limit(&mut self, at: ClientSlot, fresh: usize) -> bool {
+        let exceeds = self.clients[at].exceeds_output_limit(fresh, &self.settings, self.now.unix_ms);
+        if exceeds {
+            self.stats.counters.output_buffer_limit_disconnections += 1;
+            self.close(at);
+        }
+        exceeds
+    }
+
+    /// Installs a user table, closing clients that lost their user or a subscribed channel. `author`, which made the
+    /// change, gets its reply first.
+    pub fn adopt_users(&mut self, users: Arc<Users>, author: Option<ClientId>) {
+        self.access.install(users, self.access.version() + 1);
+        for reference in self.clients.references() {
+            let Some(client) = self.clients.get_mut(reference) else { continue };
+            let is_author = author == Some(client.session.id);
+            if !self.access.renew(client, is_author) {
+                if is_author { self.close_after_reply(reference.index) } else { self.close(reference.index) }
+            }
+        }
     }
 }

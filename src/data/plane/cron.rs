@@ -3,17 +3,15 @@
 //! The driver calls [`Plane::tick`] about `hz` times a second and [`Plane::idle_work`] after every turn. Each takes at
 //! most a few hundred microseconds.
 
-use crate::base::ids::ClientSlot;
 use crate::base::limits;
 use crate::base::notify::Class;
-use crate::base::user_data;
 use crate::data::exec::Event;
 use crate::data::plane::Plane;
+use crate::data::plane::client::Client;
 use crate::data::plane::holds::{self, Reason};
-use crate::data::plane::message::{Notice, ThreadId};
+use crate::data::plane::message::stats::{Counters, Rates};
+use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::store::Removed;
-use crate::resp::parse::ProtocolError;
-use crate::resp::quote::quote;
 use bumpalo::Bump;
 
 /// Samples averaged per rate, as in Redis.
@@ -26,6 +24,8 @@ pub struct Cron {
     pub paused: bool,
     /// DEBUG SET-ACTIVE-EXPIRE 0.
     pub keeps_expired: bool,
+    /// Whether the metrics endpoint has been scraped, which makes every tick scan the clients.
+    pub(crate) is_scraped: bool,
     /// How often this thread was suspended.
     stops: u64,
     ticks: u64,
@@ -38,29 +38,22 @@ pub struct Cron {
     more_to_free: bool,
     /// Whether background work was skipped because the shard was locked.
     maintenance_skipped: bool,
-    /// Peak node-wide data and client memory observed by this core, in bytes.
-    pub(super) peak_memory: u64,
     /// Monotonic time (ns) until which the core polls for the next slot migration step.
     pub awake_until: u64,
 }
 
 impl Cron {
     /// Commands, bytes received and bytes sent a second.
-    pub fn rates(&self) -> [u64; 3] {
-        let mean = |samples: &[u64; SAMPLES]| samples.iter().sum::<u64>() / SAMPLES as u64;
-        [mean(&self.rates[0]), mean(&self.rates[1]), mean(&self.rates[2])]
-    }
-
-    /// Updates the peak with the current node-wide usage.
-    pub(super) fn note_memory(&mut self, bytes: u64) {
-        self.peak_memory = self.peak_memory.max(bytes);
+    pub fn rates(&self) -> Rates {
+        let [commands, input, output] = self.rates.map(|samples| samples.iter().sum::<u64>() / SAMPLES as u64);
+        Rates { commands, input, output }
     }
 
     fn has_more(&self) -> bool {
         self.more_to_expire || self.more_to_free
     }
 
-    fn sample(&mut self, now_ns: u64, totals: [u64; 3]) {
+    fn sample(&mut self, now_ns: u64, counters: &Counters) {
         let elapsed = now_ns.saturating_sub(self.sampled_ns);
         if elapsed < 100_000_000 {
             return;
@@ -68,7 +61,7 @@ impl Cron {
         self.sampled_ns = now_ns;
         let place = (self.ticks as usize) % SAMPLES;
         self.ticks += 1;
-        for (kind, total) in totals.into_iter().enumerate() {
+        for (kind, total) in [counters.commands, counters.net_input, counters.net_output].into_iter().enumerate() {
             let grown = total.saturating_sub(self.last[kind]);
             self.last[kind] = total;
             self.rates[kind][place] = (u128::from(grown) * 1_000_000_000 / u128::from(elapsed)) as u64;
@@ -105,10 +98,7 @@ impl Plane {
 
     /// Runs periodic tasks. Returns whether [`idle_work`](Self::idle_work) has work.
     pub fn tick(&mut self, bump: &Bump) -> bool {
-        self.cron.sample(
-            self.now.mono_ns,
-            [self.stats.counters.commands, self.stats.counters.net_input, self.stats.counters.net_output],
-        );
+        self.cron.sample(self.now.mono_ns, &self.stats.counters);
         if cfg!(debug_assertions) {
             self.check_invariants();
         }
@@ -121,7 +111,7 @@ impl Plane {
         self.apply_after_pause();
         self.tick_proxy(bump);
         self.cross_core.migrations.close_idle(self.now.unix_ms);
-        self.refresh_profile();
+        self.stats.refresh(self.now);
         let samples = std::mem::take(&mut self.stats.sampler.samples);
         self.choose_relocations(&samples);
         if !samples.is_empty() {
@@ -147,7 +137,7 @@ impl Plane {
     /// Returns whether a snapshot, expiry, defragmentation or lazy freeing is in progress.
     #[inline]
     pub fn has_long_work(&self) -> bool {
-        self.cron.has_more() || self.wants_parts() || self.memory.defragmenter.wants_time()
+        self.cron.has_more() || self.replication.snapshots.has_requests() || self.memory.defragmenter.wants_time()
     }
 
     /// Runs one step of background work. Returns whether more remains.
@@ -173,10 +163,13 @@ impl Plane {
 
     /// Runs one maintenance step on this core's store, which must be present. Returns whether more remains.
     fn maintain_store(&mut self) -> bool {
-        self.make_part();
+        if self.replication.snapshots.has_requests() {
+            let part = self.replication.snapshots.next_part(&mut self.stores, &self.settings, self.options.clock);
+            self.outbox.send(ThreadId::BUS, Message::Snapshot(part));
+        }
         let is_defragmenting = !self.cron.paused && self.defragment();
         if !self.cron.has_more() && !self.memory.evictor.is_due() {
-            return is_defragmenting || self.wants_parts();
+            return is_defragmenting || self.replication.snapshots.has_requests();
         }
         let started = (self.options.clock)();
         let now = self.now.unix_ms;
@@ -200,7 +193,10 @@ impl Plane {
         }
         let took = (self.options.clock)().saturating_sub(started);
         self.stats.counters.longest_cron_ns = self.stats.counters.longest_cron_ns.max(took);
-        is_defragmenting || self.cron.has_more() || self.memory.evictor.is_due() || self.wants_parts()
+        is_defragmenting
+            || self.cron.has_more()
+            || self.memory.evictor.is_due()
+            || self.replication.snapshots.has_requests()
     }
 
     /// Publishes keyspace events for expired and evicted keys.
@@ -230,95 +226,20 @@ impl Plane {
         let timeout = self.settings.timeout * 1000;
         let share = self.clients.len() / self.settings.hz.max(1) as usize + 1;
         for reference in self.clients.next_references(share.max(limits::CLIENTS_PER_TICK)) {
-            let client = &self.clients[reference.index];
-            // Subscribers and monitors never time out.
-            let listens = client.session.subscriptions.is_some() || client.session.monitors;
-            let idle = timeout > 0
-                && !listens
-                && client.stall.is_none()
-                && now.saturating_sub(client.session.activity.active) > timeout;
-            if idle {
+            let Client { session, stall, .. } = &self.clients[reference.index];
+            let may_time_out = timeout > 0 && !session.is_listening() && stall.is_none();
+            if may_time_out && now.saturating_sub(session.activity.active) > timeout {
                 log::debug!("Closing idle client");
-            }
-            if idle || self.over_output_limit(reference.index, 0) {
                 self.close(reference.index);
+            } else {
+                self.enforce_output_limit(reference.index, 0);
             }
-            self.measure_client(reference);
+            self.memory.clients.measure([reference], &mut self.clients);
         }
-        if self.stats.is_scraped {
-            self.take_census();
+        if self.cron.is_scraped {
+            self.stats.take_census(&self.clients);
         }
-        self.note_memory(self.memory.clients.total);
+        self.note_memory(self.memory.clients.total());
         self.evict_clients();
-    }
-
-    /// Returns whether a client exceeds `client-output-buffer-limit`, and logs it if so. `fresh` counts reply bytes
-    /// about to be sent.
-    pub fn over_output_limit(&mut self, at: ClientSlot, mut fresh: usize) -> bool {
-        let now = self.now.unix_ms;
-        let client = &mut self.clients[at];
-        let mut limit = if client.session.subscriptions.is_some() || client.session.monitors {
-            self.settings.output_limit_pubsub
-        } else {
-            self.settings.output_limit_normal
-        };
-        if limit.hard == 0 && limit.soft == 0 && client.session.login.authenticated {
-            return false;
-        }
-        if !client.session.login.authenticated {
-            limit.hard = limits::MAX_STRANGER_OUTPUT;
-            if client.backlog.in_flight == 0 {
-                // Count only what remains unsent: the socket may accept all of it.
-                fresh = 0;
-            }
-        }
-        let bytes = (client.output_bytes() + fresh) as u64;
-        let over_hard = limit.hard > 0 && bytes > limit.hard;
-        let over_soft = limit.soft > 0 && bytes > limit.soft;
-        if !over_soft {
-            client.backlog.over_soft_since = 0;
-        } else if client.backlog.over_soft_since == 0 {
-            client.backlog.over_soft_since = now;
-        }
-        let too_long = over_soft && now.saturating_sub(client.backlog.over_soft_since) > limit.soft_seconds * 1000;
-        if over_hard || too_long {
-            client.backlog.in_flight += fresh;
-            self.stats.counters.output_buffer_limit_disconnections += 1;
-            let line = self.client_log_line(at);
-            log::warn!("Client {line} scheduled to be closed ASAP for overcoming of output buffer limits.");
-        }
-        over_hard || too_long
-    }
-
-    /// Logs that a client is closed for `client-query-buffer-limit`.
-    pub(crate) fn log_long_input(&self, at: ClientSlot) {
-        const SHOWN: usize = 64;
-        let input = &self.clients[at].input;
-        let beginning = quote(&input[..input.len().min(SHOWN)]);
-        log::warn!(
-            "Closing client that reached max query buffer length: {} (qbuf initial bytes: {})",
-            self.client_log_line(at),
-            user_data::show(String::from_utf8_lossy(&beginning))
-        );
-    }
-
-    /// Logs a protocol error with the start and end of `input`.
-    #[cold]
-    pub(crate) fn log_protocol_error(&self, at: ClientSlot, error: &ProtocolError, input: &[u8]) {
-        const SHOWN: usize = 64;
-        if !log::log_enabled!(log::Level::Debug) {
-            return;
-        }
-        let shown = |part: &[u8]| user_data::show(String::from_utf8_lossy(&quote(part)));
-        let sample = match input.len().checked_sub(2 * SHOWN) {
-            None | Some(0) => shown(input),
-            Some(left_out) => {
-                let (first, last) = (&input[..SHOWN], &input[input.len() - SHOWN..]);
-                format!("{} (... more {left_out} bytes ...) {}", shown(first), shown(last))
-            }
-        };
-        let (reason, line) = (error.to_string(), self.client_log_line(at));
-        let reason = reason.trim_start_matches("ERR Protocol error: ");
-        log::debug!("Protocol error ({reason}) from client: {line}. Query buffer during protocol error: {sample}");
     }
 }

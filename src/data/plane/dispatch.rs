@@ -9,6 +9,7 @@ use crate::data::command::spec::flag;
 use crate::data::exec::Handler;
 use crate::data::key::Key;
 use crate::data::origin::Origin;
+use crate::data::plane::client::Client;
 use crate::data::plane::execute::{Call, HandlerContext};
 use crate::data::plane::holds::Reason;
 use crate::data::plane::request::{Command, Done, Flow, Outcome, Request, Run, SessionHandler, StallReason};
@@ -141,24 +142,25 @@ impl Plane {
             client.refresh_fast_path();
             self.output.unwanted.clear();
         }
-        let caching = self.begin_tracked(at, request);
-        let is_quiescent = self.leaves_keys_unused(at, request);
-        if is_quiescent {
+        let caching = client.session.advance_caching(request.command);
+        let no_touch =
+            client.session.library().no_touch && request.command.is_some_and(|it| it.spec.full_name() != "touch");
+        if no_touch {
             self.pause_access_clocks(true);
         }
         let flow = self.dispatch_in_order(at, request);
-        if is_quiescent {
+        if no_touch {
             self.pause_access_clocks(false);
         }
         self.remember_read(at, request);
         if matches!(flow, Flow::Retry(_)) {
-            if let Some(caching) = caching {
-                self.restore_caching(at, caching);
+            if let Some((current, before)) = self.clients[at].session.caching().zip(caching) {
+                *current = before;
             }
             self.clients[at].session.reply_mode = mode;
             self.clients[at].refresh_fast_path();
         } else if request.command.is_none_or(|command| command.spec.full_name() != "asking") {
-            self.forget_asking(at);
+            self.clients.at_mut(at).into_iter().for_each(Client::forget_asking);
         }
         flow
     }
@@ -196,13 +198,13 @@ impl Plane {
         if self.paused(at, request, command) {
             return Flow::Retry(StallReason::Pause);
         }
-        if self.holds.throttles(|| self.flags_in_effect(at, command)) {
+        if self.holds.throttles(|| self.clients[at].session.flags_in_effect(command)) {
             return Flow::Retry(StallReason::Store);
         }
         if self.clients[at].session.multi.is_some() && !command.runs_inside_multi() {
             return self.queue_where_keys_are(at, request, command);
         }
-        if let Err(error) = self.admit_sort(at, request, command) {
+        if let Err(error) = self.access.admit_sort(&self.clients[at].session, command.spec, request.args) {
             return self.refuse(at, request, error);
         }
         self.dispatch_guarded(at, request, command)
@@ -211,7 +213,13 @@ impl Plane {
     /// Dispatches an admitted command, withholding its reply if a policy requires confirmation.
     #[inline(always)]
     fn dispatch_guarded(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
-        let guard = match self.guard_for(at, request, command) {
+        let session = &self.clients[at].session;
+        let Some(policy) = self.role.confirmation_policy(session) else {
+            return self.dispatch_admitted(at, request, command);
+        };
+        let (flags, slot) = (self.flags_of(at, request.args, command), request.key.map(|key| key.slot));
+        let guard = match self.role.guard(policy, (command, flags), slot, &self.topology) {
+            Ok(_) if session.reply_mode.is_silent() => return self.dispatch_admitted(at, request, command),
             Ok(None) => return self.dispatch_admitted(at, request, command),
             // Another node may own the slot when the pause ends.
             Ok(Some(_)) if self.holds.has(Reason::Failover) || self.holds.pauses_slot(only_slot(request, command)) => {
@@ -232,7 +240,11 @@ impl Plane {
     fn dispatch_admitted(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
         let shown = self.push.monitors.is_on() && command.spec.full_name() != "exec";
         if shown {
-            self.show(at, request.args, command);
+            self.push.monitors.record_client(
+                (self.options.wall_clock)(),
+                &self.clients[at].session,
+                (command, request.args),
+            );
         }
         let db = self.clients[at].session.db;
         let flow = match &command.run {
@@ -273,55 +285,26 @@ impl Plane {
         flow
     }
 
-    /// Checks that the client may use the command, regardless of node state.
-    #[inline]
-    pub(super) fn admit_client(
-        &mut self,
-        at: ClientSlot,
-        request: &Request<'_>,
-        command: &'static Command,
-    ) -> Result<(), Error> {
-        if !command.spec.arity_fits(request.args.len()) {
-            return Err(Error::Arity(command.spec.full_name().into()));
-        }
-        if command.spec.is(flag::PROTECTED) {
-            self.admit_protected(at)?;
-        }
-        let session = &self.clients[at].session;
-        if !session.login.authenticated && !command.spec.is(flag::NO_AUTH) {
-            return Err(Error::new("NOAUTH Authentication required."));
-        }
-        if session.multi.is_some() && command.spec.is(flag::NO_MULTI) {
-            return Err(Error::new("ERR Command not allowed inside a transaction"));
-        }
-        self.admit_user(at, request, command)
-    }
-
     /// Checks the command against both client and node state.
     fn admit(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Result<(), Error> {
-        self.admit_client(at, request, command)?;
+        self.access.admit(&mut self.clients[at], command.spec, request.args, self.now)?;
         if self.clients[at].session.monitors
-            && self.flags_in_effect(at, command) & (flag::WRITE | flag::MAY_REPLICATE | flag::READONLY) != 0
+            && self.clients[at].session.flags_in_effect(command) & (flag::WRITE | flag::MAY_REPLICATE | flag::READONLY)
+                != 0
         {
             return Err(Error::new("ERR Replica can't interact with the keyspace"));
         }
         if self.clients[at].session.multi.is_some() {
             self.admit_to_transaction(at, request, command)?;
-        } else if self.replication.state.restricts() || self.replication.lacks_replicas {
+        } else if self.role.is_restricted() {
             // As in Redis, redirects come first: another node may accept the command.
             self.admit_slot(at, request, command)?;
         }
         if command.spec.full_name() == "exec" && self.is_elsewhere(at, request.bump) {
             return Ok(()); // EXEC says where.
         }
-        if self.replication.lacks_replicas && self.flags_in_effect(at, command) & flag::WRITE != 0 {
-            return Err(Error::NotEnoughReplicas);
-        }
-        if self.replication.state.restricts() {
-            let flags = self.flags_in_effect(at, command);
-            self.admit_to_replica(at, command, flags)?;
-            let deferred = if self.replication.state.defers_writes() { flag::WRITE } else { 0 };
-            self.admit_in_state(command, flags & !deferred)?;
+        if self.role.is_restricted() {
+            self.role.admit(&self.clients[at].session, command, self.scripts.is_busy(), self.now)?;
         }
         admit_subscriber(&self.clients[at].session, command)
     }
@@ -343,9 +326,14 @@ impl Plane {
         match handler(self, at, request) {
             Ok(flow) => {
                 if flow == Flow::Wait {
-                    self.start_timer(at, request);
+                    self.clients[at].session.start_timer(request, self.now.mono_ns);
                 } else if let (Flow::Done, Some(command)) = (flow, request.command) {
-                    self.log_if_large(at, command, request.args, self.replied_to(at).saturating_sub(had));
+                    self.stats.log_if_large(
+                        self.clients.at(at),
+                        (command, request.args),
+                        self.replied_to(at).saturating_sub(had),
+                        self.now,
+                    );
                 }
                 self.serve_ready(request.bump);
                 flow
@@ -365,12 +353,13 @@ impl Plane {
         match next(self) {
             Ok(flow) => {
                 if flow != Flow::Wait {
-                    self.stop_timer_after_reply(at, self.replied_to(at).saturating_sub(had));
+                    let bytes = self.replied_to(at).saturating_sub(had);
+                    self.stats.stop_timer(self.clients.at_mut(at), bytes, self.now);
                 }
                 flow
             }
             Err(error) => {
-                self.stop_timer(at);
+                self.stats.stop_timer(self.clients.at_mut(at), 0, self.now);
                 if let Some(command) = self.clients[at].session.activity.executing {
                     self.stats.commands.failed(command.id());
                 }
@@ -383,7 +372,7 @@ impl Plane {
 
     /// Writes and counts an error reply.
     pub(super) fn reply_error(&mut self, at: ClientSlot, error: &Error) {
-        self.stats.errors.replied(error.to_string().as_bytes());
+        self.stats.count_error(&error);
         self.reply(at).error(error);
     }
 
@@ -415,7 +404,7 @@ impl Plane {
         }
         let slot_access = match self.clients[at].fast_path {
             true => self.clients[at].session.plain_slot_access(command.spec),
-            false => self.slot_access(at, command),
+            false => self.clients[at].session.slot_access_for(command),
         };
         match self.routes.route(command.spec, request.args, request.key, slot_access, here, &self.topology) {
             Route::Local(_) if self.clients[at].has_hops() => self.hop(at, request, command, slot_access, here),
@@ -464,14 +453,14 @@ impl Plane {
         let start = out.len();
         if let Err(error) = surroundings.run(handler, request.args, call, out) {
             request.outcome.set(Outcome::Failed);
-            self.stats.errors.replied(error.to_string().as_bytes());
+            self.stats.count_error(&error);
         }
         let mut replied = out.len() - start;
         if self.effects.attachment.is_some() {
             replied += self.attach_string(at);
         }
-        if replied >= self.stats.profile.notable_reply {
-            self.note_reply(at, request, self.now.mono_ns, replied);
+        if self.stats.is_notable(replied) {
+            self.stats.note_reply(self.clients.at(at), request, replied, self.now);
         }
         let origin = Origin { core: self.options.core, client: self.clients[at].reference };
         self.propagate_effects(db, request.args, Some(origin));
@@ -512,6 +501,27 @@ impl Plane {
     /// Returns whether a pause applies to this command.
     pub(super) fn paused(&self, at: ClientSlot, request: &Request<'_>, command: &Command) -> bool {
         self.holds.pauses(only_slot(request, command), || self.flags_of(at, request.args, command))
+    }
+
+    /// Rechecks a delayed command, because a role or ACL change may have been acknowledged meanwhile. Commands of a
+    /// running transaction are exempt.
+    pub(crate) fn admit_again(
+        &mut self,
+        at: ClientSlot,
+        request: &Request<'_>,
+        command: &Command,
+    ) -> Result<(), Error> {
+        if self.transacting(at) {
+            return Ok(());
+        }
+        self.clients[at].session.require_login(command.spec)?;
+        if self.role.state().restricts() {
+            // A full resync may have discarded the data.
+            self.role.admit_in_state(command, self.flags_of(at, request.args, command), self.scripts.is_busy())?;
+        }
+        let checked = self.access.check(&mut self.clients[at], command.spec, request.args, self.now);
+        checked.map_err(|denied| denied.error(command.spec))?;
+        self.access.admit_sort(&self.clients[at].session, command.spec, request.args)
     }
 }
 

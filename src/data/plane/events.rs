@@ -6,6 +6,7 @@ use crate::contract::topology::Topology;
 use crate::data::plane::Plane;
 use crate::data::plane::message::script::LateLock;
 use crate::data::plane::message::{Message, Notice, ThreadId};
+use crate::data::plane::shard::has_slot;
 use crate::data::plane::shard_lock::Purpose;
 use crate::slot::Slot;
 use bumpalo::Bump;
@@ -82,16 +83,16 @@ impl Plane {
             }
             Notice::Unconfirmed(seen) => self.replication.log.learn(&seen),
 
-            Notice::Lines(lines) => self.receive_monitor_lines(&lines),
+            Notice::Lines(lines) => self.push.monitors.receive(&lines),
             Notice::MonitorsGone(core) => self.monitored_by(core, false),
 
             Notice::Confirmed(ticket, verdict) => {
                 let failed = self.replication.confirmations.settle(&mut self.clients, ticket, verdict);
                 (0..failed).for_each(|_| self.stats.errors.replied(b"UNCONFIRMED "));
             }
-            Notice::CaughtUpAt(time) => self.replication.caught_up_at_ms = time,
+            Notice::CaughtUpAt(time) => self.role.caught_up(time),
             Notice::Relocated(former) => self.end_relocation(former),
-            Notice::CloseRelocated(id) => self.find_client(id).into_iter().for_each(|client| self.close(client.index)),
+            Notice::CloseRelocated(id) => self.clients.find(id).into_iter().for_each(|client| self.close(client.index)),
             Notice::Functions(change) => self.follow_functions(change),
             Notice::ResetChangeCount(_) => self.stats.counters.changed = 0,
             Notice::Script(body) => self.scripts.known.learn(body),
@@ -108,8 +109,8 @@ impl Plane {
             Notice::ReleaseLocks(question) => self.let_go(question),
             Notice::ChangesRole(question) => self.change_role_within(question),
             Notice::EvictClients => self.evict_clients(),
-            Notice::MakePart(number) => self.want_part(number),
-            Notice::EndSnapshot(number) => self.end_snapshot(number),
+            Notice::MakePart(number) => self.replication.snapshots.request(number),
+            Notice::EndSnapshot(number) => self.replication.snapshots.abandon(self.stores.home_mut(), number),
             Notice::Invalidate(what) => self.with_tracking(|tracking, to| tracking.invalidate(to, &what)),
             Notice::Redirected { from, to, keys } => {
                 self.with_tracking(|tracking, clients| tracking.redirected(clients, from, to, keys))
@@ -131,7 +132,7 @@ impl Plane {
             self.apply_state();
             self.push.invalidations.limit_readers(&mut self.stores, self.settings.tracking_table_max_keys);
             // Clients over a new limit are evicted once all cores have published their usage.
-            self.measure_all_clients();
+            self.memory.clients.measure(self.clients.references(), &mut self.clients);
             self.publish_usage();
             self.evict_soon();
         }
@@ -144,8 +145,7 @@ impl Plane {
         if !was_replica && self.topology.myself().is_replica() {
             self.unblock_all();
         }
-        self.refresh_profile();
-        self.forget_costs_of_lost_slots();
+        self.stats.retain_slots(|slot| has_slot(&self.settings, &self.topology, slot));
         self.redirect_waiting();
         let is_served = |channel: &[u8]| self.routes.has_channels(Slot::of_key(channel), &self.topology);
         self.push.pubsub.retain_shard_channels(&mut self.clients, &mut self.output.replies, is_served);
@@ -174,7 +174,8 @@ impl Plane {
     #[must_use]
     pub fn end_turn(&mut self) -> bool {
         self.flush_invalidations();
-        self.flush_lines();
+        let position = (self.options.core, self.options.cores);
+        self.push.monitors.flush(position, &mut self.outbox, &mut self.clients, &mut self.output.replies);
         self.outbox.flush_batches();
         self.flush_log();
         self.push.publisher.flush(&mut self.outbox);

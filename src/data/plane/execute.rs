@@ -2,11 +2,12 @@
 
 use super::Plane;
 use super::request::Command;
-use crate::base::ids::{CoreId, Db};
+use crate::base::ids::{ClientSlot, CoreId, Db};
 use crate::contract::settings::Settings;
 use crate::data::command::spec::flag;
 use crate::data::exec::{Effects, Exec, Handler};
 use crate::data::key::{Key, KeyHasher};
+use crate::data::plane::request::{Outcome, Request};
 use crate::data::store::Stores;
 use crate::resp::{Error, Proto, Reply};
 use bumpalo::Bump;
@@ -104,7 +105,7 @@ impl Plane {
     pub(crate) fn deletes_expired(&self, command: &Command) -> bool {
         (!self.holds.is_empty() || self.stores.has_lent())
             && command.spec.flags() & (flag::WRITE | flag::MAY_REPLICATE) != 0
-            && !self.replication.state.replica
+            && !self.role.state().replica
     }
 
     /// Calls [`HandlerContext::run`] with the stores held by this core.
@@ -118,5 +119,29 @@ impl Plane {
     ) -> Result<(), Error> {
         let Plane { stores, effects, settings, options, .. } = self;
         HandlerContext { stores, effects, settings, hasher: options.hasher }.run(handler, args, call, out)
+    }
+
+    /// Counts and times commands of client `at`, and logs one that was slow.
+    #[inline]
+    pub(crate) fn record_time(&mut self, at: ClientSlot, requests: &[Request<'_>]) {
+        if requests.is_empty() {
+            return;
+        }
+        let elapsed = self.count(Some(at), requests);
+        if let [request] = requests
+            && let Some(command) = request.command
+            && matches!(request.outcome.get(), Outcome::Done | Outcome::Failed)
+            && self.stats.is_slow(elapsed / 1000)
+        {
+            self.stats.log_if_slow(self.clients.at(at), (command, request.args), elapsed / 1000, self.now);
+        }
+    }
+
+    /// Samples and counts the commands executed since the clock was last read. Returns the elapsed nanoseconds.
+    pub(crate) fn count(&mut self, of: Option<ClientSlot>, requests: &[Request<'_>]) -> u64 {
+        if self.options.cores > 1 {
+            self.stats.sampler.note(|| Some(self.clients.at(of?)?.reference), requests);
+        }
+        self.stats.count_all(requests, |it| (it.command.map(Command::id), it.outcome.get()), &mut self.now)
     }
 }

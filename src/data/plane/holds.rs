@@ -163,6 +163,12 @@ impl Holds {
     fn any(&self, test: impl Fn(&Scope) -> bool) -> bool {
         self.0.iter().any(|hold| test(&hold.scope))
     }
+
+    /// Returns the pauses that apply to the whole node, in the order in which INFO prefers them.
+    pub fn node_pauses(&self) -> impl Iterator<Item = Hold> {
+        let reasons = [Reason::ClientPause, Reason::Failover, Reason::SlotMigration];
+        reasons.into_iter().filter_map(|reason| self.get(reason).cloned())
+    }
 }
 
 #[cfg(test)]

@@ -69,8 +69,7 @@ impl Plane {
         client.session.activity.active = self.now.unix_ms;
         self.stats.counters.net_input += bytes.len() as u64;
         self.stats.counters.reads += 1;
-        self.mark_memory_changed(at);
-        let client = &mut self.clients[at];
+        self.memory.clients.mark_changed(client.reference);
         if client.stall.is_some() || !client.input.is_empty() {
             let rest = client.long_argument.as_mut().map_or(bytes, |long| long.fill(bytes));
             client.input.extend_from_slice(rest);
@@ -148,7 +147,7 @@ impl Plane {
         let waiting = client.stall.is_some();
         if client.input_bytes() as u64 > self.settings.client_query_buffer_limit {
             self.stats.counters.query_buffer_limit_disconnections += 1;
-            self.log_long_input(at);
+            client.log_long_input(self.now.unix_ms);
             self.close(at);
             return;
         }
@@ -175,7 +174,7 @@ impl Plane {
             let flow = self.dispatch_batch(at, requests, &batch, input, &mut used);
             if used >= self.settings.large_requests.from {
                 let executed = batch.ends[..batch.count].partition_point(|(end, _)| *end <= used);
-                self.log_large_requests(at, &requests[..executed]);
+                self.stats.log_large_requests(self.clients.at(at), &requests[..executed], self.now);
             }
             let flow = match flow {
                 Continue(()) => self.end_batch(at, &mut batch, input, &mut used, bump),
@@ -256,7 +255,7 @@ impl Plane {
             Flow::Done => {}
         }
         self.record_time(at, &request);
-        self.log_large_requests(at, &request);
+        self.stats.log_large_requests(self.clients.at(at), &request, self.now);
         flow
     }
 
@@ -350,7 +349,7 @@ impl Plane {
                     continue;
                 }
             }
-            let alone = self.stats.time_each_command || !request.is_quick();
+            let alone = self.stats.times_each_command() || !request.is_quick();
             if alone {
                 self.record_time(at, &requests[timed..index]);
                 timed = index;
@@ -407,7 +406,7 @@ impl Plane {
                 if flow == Flow::Done { Continue(()) } else { Break((flow != Flow::Gone).then_some(*used)) }
             }
             Some(Parsed::Error(error)) => {
-                self.log_protocol_error(at, &error, &input[*used..]);
+                self.clients[at].log_protocol_error(self.now.unix_ms, &error, &input[*used..]);
                 self.reply(at).error(&Error::new(error.to_string()));
                 self.close_after_reply(at);
                 Break(Some(input.len()))

@@ -14,8 +14,9 @@
 //! - Each client receives replies in command order.
 //! - Every resource that a client can grow is bounded (`base::limits`).
 
+pub mod access;
 pub mod client;
-pub mod command_timing;
+
 pub mod commands;
 pub mod connection_end;
 pub mod cron;
@@ -30,19 +31,21 @@ pub mod memory_limit;
 pub mod message;
 pub mod outbox;
 pub mod output;
-mod profile;
+
 pub mod proxy;
 pub mod push;
 pub mod reassign;
 pub mod registry;
 pub mod replication;
 pub mod request;
+pub mod role;
 pub mod sampler;
 pub mod scripts;
 mod shard;
 pub mod shard_lock;
 mod slot_access;
 pub mod stall;
+pub mod stats;
 pub mod wakeups;
 
 #[cfg(any(test, fuzzing))]
@@ -62,8 +65,7 @@ use crate::contract::settings::Settings;
 use crate::contract::topology::Topology;
 use crate::data::exec::Effects;
 use crate::data::key::KeyHasher;
-use crate::data::plane::commands::acl::Access;
-use crate::data::plane::commands::stats::Stats;
+use crate::data::plane::access::Access;
 use crate::data::plane::cross_core::CrossCore;
 use crate::data::plane::memory_limit::MemoryLimits;
 use crate::data::plane::memory_limit::usage::SharedState;
@@ -73,7 +75,9 @@ use crate::data::plane::push::Push;
 use crate::data::plane::registry::Registry;
 use crate::data::plane::replication::Replication;
 use crate::data::plane::request::{Done, Flow};
+use crate::data::plane::role::Role;
 use crate::data::plane::scripts::job::Scripts;
+use crate::data::plane::stats::Stats;
 use crate::data::route::Routes;
 use crate::data::store::{Store, Stores};
 use crate::resp::{Proto, Reply};
@@ -155,7 +159,9 @@ pub struct Plane {
     pub cross_core: CrossCore,
     /// Scripts and functions.
     pub scripts: Scripts,
-    /// Log, role and snapshots.
+    /// The node's role and persistence state.
+    pub role: Role,
+    /// The write log and snapshots.
     pub replication: Replication,
     /// Commands that other nodes execute for clients of this core.
     pub proxy: proxy::Proxy,
@@ -192,20 +198,21 @@ impl Plane {
             effects: Effects::default(),
             output: Output::default(),
             outbox: Outbox::new(options.core, options.cores),
-            access: Access::default(),
+            access: Access::new(options.common.denial_numbers.clone()),
+            role: Role::default(),
             cross_core: CrossCore::new(options.common.awaited.clone()),
             scripts: Scripts::default(),
             replication: Replication::new(options.core, options.cores),
             proxy: proxy::Proxy::default(),
             push: Push::new(options.core, options.cores, options.common.subscribers.clone()),
             memory: MemoryLimits::new(&options.common, options.core, options.cores),
-            stats: Stats::new(registry.len(), options.common.log_numbers.clone()),
+            stats: Stats::new(options.common.log_numbers.clone(), options.clock, options.cpu_clock),
             cron: cron::Cron::default(),
             settings,
             topology,
             options,
         };
-        plane.refresh_profile();
+
         plane.apply_state();
         plane
     }
@@ -275,14 +282,15 @@ impl Plane {
 
     /// Passes new settings or a new node state on to the subsystems.
     fn apply_state(&mut self) {
-        let NodeState { log, replica, good_replicas, waits, .. } = *self.replication.state;
-        let settings = &self.settings;
-        let wanted = if settings.min_replicas_max_lag > 0 { settings.min_replicas_to_write } else { 0 };
-        self.replication.lacks_replicas = !replica && good_replicas < wanted;
-        self.holds.set_check(Reason::Restricted, self.replication.lacks_replicas || self.replication.state.restricts());
+        let (&NodeState { log, replica, waits, .. }, settings) = (&**self.role.state(), &self.settings);
+        self.role.configure(settings);
+        self.access.configure(settings);
+        self.stats.configure(settings, self.now);
+        self.memory.clients.configure(settings);
+        self.holds.set_check(Reason::Restricted, self.role.is_restricted());
         self.holds.set_check(Reason::Confirmation, settings.ack_policy.is_strict() || settings.reads_need_lease);
-        self.holds.set_check(Reason::Import, self.is_in_import_mode());
-        self.memory.clients.matter = settings.maxmemory_clients != 0 || settings.maxmemory != 0;
+        self.holds.set_check(Reason::Import, self.role.is_in_import_mode());
+
         self.replication.log.set_on(log);
         self.replication.log.set_of_replica(replica);
         self.effects.logged = log;
@@ -294,20 +302,13 @@ impl Plane {
         self.sync_store();
     }
 
-    /// Returns whether expired keys stay. A node that is loading does not know yet whether it is a replica.
-    fn keeps_expired(&self) -> bool {
-        self.holds.is_paused()
-            || self.replication.state.replica
-            || self.replication.state.loading
-            || self.is_in_import_mode()
-    }
-
     /// Brings this core's store up to date. A store that is away is updated when it returns.
     fn sync_store(&mut self) {
-        let (keeps_expired, imports) = (self.keeps_expired(), self.is_in_import_mode());
+        let (keeps_expired, imports) =
+            (self.holds.is_paused() || self.role.keeps_expired(), self.role.is_in_import_mode());
         if let Some(store) = self.stores.at(self.options.core) {
             store.configure(&self.settings);
-            store.policy.record_removed |= self.replication.state.log;
+            store.policy.record_removed |= self.role.state().log;
             store.policy.keep_expired = keeps_expired;
             store.policy.forbid_eviction = imports;
             store.set_heard_prefixes(self.push.invalidations.every_prefix());
@@ -327,7 +328,7 @@ impl Plane {
         if !work.lock.is_locked() {
             let store = self.stores.home();
             assert!(!self.scripts.has_store(), "a suspended script holds the lock");
-            assert_eq!(store.policy.keep_expired, self.keeps_expired());
+            assert_eq!(store.policy.keep_expired, self.holds.is_paused() || self.role.keeps_expired());
             assert!(!store.has_multi_core_waiters() || self.holds.has(Reason::MultiCoreWaiter));
         }
         let listed: std::collections::BTreeSet<_> = self.input.stalled_clients.iter().collect();

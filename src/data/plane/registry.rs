@@ -133,6 +133,12 @@ impl Registry {
         if !self.renames.is_empty() {
             return self.find_renamed(args);
         }
+        self.find_original(args)
+    }
+
+    /// Looks up a command by its original name, regardless of `rename-command`.
+    #[inline]
+    pub fn find_original(&self, args: &[&[u8]]) -> Option<&Command> {
         self.commands[spec::lookup(args)?.id()].as_ref()
     }
 
@@ -146,7 +152,7 @@ impl Registry {
     /// Looks up a command from the AOF or the primary, also accepting original names. Generated commands (MULTI, DEL)
     /// use those, and the AOF may predate a rename.
     pub fn find_logged(&self, args: &[&[u8]]) -> Option<&Command> {
-        self.find(args).or_else(|| self.commands[spec::lookup(args)?.id()].as_ref())
+        self.find(args).or_else(|| self.find_original(args))
     }
 
     /// Resolves a possibly renamed `command` or `command|subcommand` to its original name.
@@ -159,16 +165,6 @@ impl Registry {
     /// Returns the command for an ID obtained from a [`Command`].
     pub fn by_id(&self, id: u16) -> &Command {
         self.commands[id as usize].as_ref().expect("ids travel only from commands that exist")
-    }
-
-    /// Returns the number of command IDs.
-    pub fn len(&self) -> usize {
-        self.commands.len()
-    }
-
-    /// Returns whether the registry is empty, which it never is.
-    pub fn is_empty(&self) -> bool {
-        self.commands.is_empty()
     }
 
     /// Looks up a table entry by full name, ignoring case.

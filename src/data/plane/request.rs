@@ -153,7 +153,7 @@ impl StallReason {
 }
 
 /// A callback that runs with all shards locked.
-pub type Work = Box<dyn FnOnce(&mut Plane, ClientSlot)>;
+pub type Work = Box<dyn FnOnce(&mut Plane)>;
 
 /// A command's keys.
 pub(crate) fn command_keys<'a>(command: &Command, args: &[&'a [u8]]) -> Keys<'a> {
@@ -172,3 +172,6 @@ pub(crate) fn owned(args: &[&[u8]]) -> Vec<Vec<u8>> {
 pub(crate) fn borrowed(args: &[impl AsRef<[u8]>]) -> Vec<&[u8]> {
     args.iter().map(AsRef::as_ref).collect()
 }
+
+/// A command and its arguments, the name first.
+pub type CommandLine<'a> = (&'a Command, &'a [&'a [u8]]);

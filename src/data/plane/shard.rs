@@ -73,8 +73,13 @@ impl Plane {
     /// Returns the shard of `core`, if this core holds it.
     pub(crate) fn shard(&mut self, core: CoreId) -> Option<Shard<'_>> {
         let Plane { stores, settings, routes, topology, options, stats, .. } = self;
-        let slot_costs = if core == options.core { stats.profile.slots.as_slice() } else { &[] };
+        let slot_costs = if core == options.core { stats.slot_costs() } else { &[] };
         let (store, hasher, now) = (stores.at(core)?, options.hasher, self.now.unix_ms);
         Some(Shard { core, store, settings, routes, topology, hasher, slot_costs, now, sees_expired: false })
     }
+}
+
+/// Returns whether this node has the keys of a slot, as its primary or as a replica.
+pub(crate) fn has_slot(settings: &Settings, topology: &Topology, slot: Slot) -> bool {
+    !settings.cluster_enabled || topology.is_mine(slot) || topology.is_my_primarys(slot)
 }

@@ -6,7 +6,6 @@
 use crate::base::ids::{ClientSlot, CoreId, Db};
 use crate::data::command::spec::{Keys, flag};
 use crate::data::plane::Plane;
-use crate::data::plane::client::Client;
 use crate::data::plane::message::ThreadId;
 use crate::data::plane::request::{Command, Flow, Request, Run, StallReason, borrowed, command_keys, owned};
 use crate::data::plane::shard::{Shard, try_again};
@@ -20,23 +19,11 @@ use bumpalo::Bump;
 type KeyCheck = Box<dyn Fn(Shard<'_>) -> Result<(), Error> + Send + Sync>;
 
 impl Plane {
-    /// Returns the access mode of `command` for client `at`.
-    pub(crate) fn slot_access(&self, at: ClientSlot, command: &Command) -> SlotAccess {
-        let slot_access = self.clients[at].session.slot_access();
-        SlotAccess {
-            write: self.flags_in_effect(at, command) & flag::WRITE != 0,
-            asking: slot_access.asking || command.spec.is(flag::ASKING),
-            migrates: command.spec.full_name() == "migrate",
-            no_touch: slot_access.no_touch && command.spec.full_name() != "touch",
-            ..slot_access
-        }
-    }
-
     /// Returns the access mode of a script. It counts as a write if it declares flags without `no-writes`.
     pub(crate) fn script_slot_access(&self, at: ClientSlot, args: &[&[u8]], command: &Command) -> SlotAccess {
         let flags = self.declared_flags(args, command);
         let writes = |flags: Flags| !flags.any(Flags::NO_WRITES);
-        SlotAccess { write: flags.is_some_and(writes), ..self.slot_access(at, command) }
+        SlotAccess { write: flags.is_some_and(writes), ..self.clients[at].session.slot_access_for(command) }
     }
 
     /// Returns a known script's declared flags, if any.
@@ -52,7 +39,7 @@ impl Plane {
 
     /// Returns a command's effective flags, accounting for queued commands and declared script flags.
     pub(crate) fn flags_of(&self, at: ClientSlot, args: &[&[u8]], command: &Command) -> u32 {
-        let flags = self.flags_in_effect(at, command);
+        let flags = self.clients[at].session.flags_in_effect(command);
         if !matches!(command.run, Run::Script) {
             return flags;
         }
@@ -70,7 +57,7 @@ impl Plane {
         }
         let slot_access = match command.run {
             Run::Script => self.script_slot_access(at, request.args, command),
-            _ => self.slot_access(at, command),
+            _ => self.clients[at].session.slot_access_for(command),
         };
         let service = self.routes.check(command.spec, request.args, slot_access, &self.topology)?;
         if service == SlotService::Full {
@@ -155,18 +142,6 @@ impl Plane {
         }
     }
 
-    /// Clears ASKING, which lasts for one command or transaction.
-    pub(crate) fn forget_asking(&mut self, at: ClientSlot) {
-        let outside = |client: &&Client| client.session.asking && client.session.multi.is_none();
-        if let Some(client) = self.clients.at(at).filter(outside) {
-            let client = client.reference;
-            if let Some(client) = self.clients.get_mut(client) {
-                client.session.asking = false;
-                client.refresh_fast_path();
-            }
-        }
-    }
-
     /// Returns the core that has to check `keys` and its task, if their slot is open and on another core.
     pub(crate) fn remote_key_check(
         &self,
@@ -179,7 +154,8 @@ impl Plane {
         if !self.settings.cluster_enabled || owner == self.core() || self.routes.core(slot).is_some() {
             return None;
         }
-        let service = self.routes.service(slot, self.slot_access(at, command), &self.topology).ok()?;
+        let service =
+            self.routes.service(slot, self.clients[at].session.slot_access_for(command), &self.topology).ok()?;
         let (db, keys) = (self.clients[at].session.db, owned(keys));
         let check: KeyCheck = Box::new(move |mut shard| shard.check_keys(service, db, &borrowed(&keys)));
         (service != SlotService::Full).then_some((owner.into(), check))

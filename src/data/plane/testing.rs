@@ -227,7 +227,7 @@ impl Node {
     fn hang_up(&mut self, who: Connection) {
         let plane = &mut self.planes[who.core];
         if plane.clients.get(who.client).is_some() {
-            plane.silence(who.client.index);
+            plane.clients[who.client.index].silence();
             plane.input_ended(who.client.index);
         }
     }
@@ -266,7 +266,7 @@ impl Node {
             self.planes[core].run_end_of_turn_work(&self.bump);
             worked = true;
         }
-        worked |= self.planes[core].wants_parts() || self.planes[core].scripts.wants_time();
+        worked |= self.planes[core].replication.snapshots.has_requests() || self.planes[core].scripts.wants_time();
         self.planes[core].idle_work();
         self.end_turn(core);
         worked
@@ -295,7 +295,10 @@ impl Node {
             let works = |plane: &Plane| {
                 // A client that is closed at the end of a turn leaves word for the next.
                 let speaks = !plane.outbox.is_empty();
-                speaks || plane.has_end_of_turn_work() || plane.wants_parts() || plane.scripts.wants_time()
+                speaks
+                    || plane.has_end_of_turn_work()
+                    || plane.replication.snapshots.has_requests()
+                    || plane.scripts.wants_time()
             };
             let under_way = !self.unread.is_empty()
                 || self.backlogs.iter().any(|backlog| !backlog.is_empty())

@@ -4,6 +4,7 @@
 
 pub mod awaited;
 pub mod backlog;
+mod describe;
 pub mod long_argument;
 pub mod session;
 pub mod subscriptions;
@@ -13,17 +14,22 @@ pub mod transaction;
 pub mod withheld;
 
 use crate::base::ids::{ClientRef, ClientSlot, CoreId};
+use crate::base::limits;
+use crate::contract::settings::Settings;
+use crate::data::acl::User;
 use crate::data::exec::TimeoutReply;
 use crate::data::plane::client::backlog::Backlog;
 use crate::data::plane::client::long_argument::LongArgument;
-use crate::data::plane::client::session::Session;
+use crate::data::plane::client::session::{Login, ReplyMode, Session};
 use crate::data::plane::client::tracking::Mode;
 use crate::data::plane::client::withheld::{Guard, Withheld};
+use crate::data::plane::message::hop::RunAs;
 use crate::data::plane::message::replication::ReplicaHandoff;
 use crate::data::plane::request::StallReason;
 use crate::resp::parse::{ParseState, Span};
 use crate::slot::Slot;
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 /// The index of the scripts' pseudo-client, outside the range of socket slots.
 pub const SCRIPT_CLIENT: ClientSlot = ClientSlot(u32::MAX);
@@ -285,6 +291,79 @@ impl Client {
     /// Returns how many bytes of replies wait to be confirmed.
     pub fn withheld_bytes(&self) -> usize {
         self.withheld.as_ref().map_or(0, |withheld| withheld.bytes())
+    }
+
+    /// Discards the client's pending and future replies.
+    pub fn silence(&mut self) {
+        self.session.reply_mode = ReplyMode::Nobody;
+        self.refresh_fast_path();
+        (self.backlog.unsent, self.backlog.parcels) = (Vec::new(), None);
+        for owed in &mut self.queue {
+            *owed = match owed {
+                PendingReply::Ready(_) | PendingReply::Guard(_) => PendingReply::Ready(Vec::new()),
+                PendingReply::Waiting | PendingReply::Unwanted => PendingReply::Unwanted,
+            };
+        }
+    }
+
+    /// Returns whether a client exceeds `client-output-buffer-limit`, and logs it if so. `fresh` counts reply bytes
+    /// about to be sent.
+    #[inline]
+    pub fn exceeds_output_limit(&mut self, mut fresh: usize, settings: &Settings, now: u64) -> bool {
+        let mut limit =
+            if self.session.is_listening() { settings.output_limit_pubsub } else { settings.output_limit_normal };
+        if limit.hard == 0 && limit.soft == 0 && self.session.login.authenticated {
+            return false;
+        }
+        if !self.session.login.authenticated {
+            limit.hard = limits::MAX_STRANGER_OUTPUT;
+            if self.backlog.in_flight == 0 {
+                // Count only what remains unsent: the socket may accept all of it.
+                fresh = 0;
+            }
+        }
+        let bytes = (self.output_bytes() + fresh) as u64;
+        let over_hard = limit.hard > 0 && bytes > limit.hard;
+        let over_soft = limit.soft > 0 && bytes > limit.soft;
+        if !over_soft {
+            self.backlog.over_soft_since = 0;
+        } else if self.backlog.over_soft_since == 0 {
+            self.backlog.over_soft_since = now;
+        }
+        let too_long = over_soft && now.saturating_sub(self.backlog.over_soft_since) > limit.soft_seconds * 1000;
+        if over_hard || too_long {
+            self.backlog.in_flight += fresh;
+
+            let line = self.describe_for_log(now);
+            log::warn!("Client {line} scheduled to be closed ASAP for overcoming of output buffer limits.");
+        }
+        over_hard || too_long
+    }
+
+    /// Returns whether it is blocked in WAIT or WAITAOF.
+    pub fn waits_for_replicas(&self) -> bool {
+        let command = self.session.activity.executing.map(|command| command.spec.full_name());
+        matches!(command, Some("wait" | "waitaof")) && self.stall == Some(StallReason::Answer)
+    }
+
+    /// Clears ASKING, which lasts for one command or transaction.
+    pub fn forget_asking(&mut self) {
+        if self.session.multi.is_none() && std::mem::take(&mut self.session.asking) {
+            self.refresh_fast_path();
+        }
+    }
+
+    /// Authenticates it as `user`.
+    pub fn log_in(&mut self, user: Arc<User>, password: Option<Arc<[u8]>>) {
+        self.session.login = Login { user, identified: true, authenticated: true, password };
+        self.session.renew_acting_user();
+        self.refresh_fast_path();
+    }
+
+    /// Returns the ACL identity for its script, or `None` if unrestricted.
+    pub fn run_as(&self, now: u64) -> Option<Box<RunAs>> {
+        let user = self.session.acting_user();
+        (!user.is_unrestricted()).then(|| Box::new(RunAs { user: user.clone(), client: self.describe(now) }))
     }
 }
 

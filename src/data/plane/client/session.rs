@@ -10,9 +10,9 @@ use crate::data::plane::client::subscriptions::Subscriptions;
 use crate::data::plane::client::tracking::Tracking;
 use crate::data::plane::client::transaction::{Transaction, Watch};
 use crate::data::plane::message::Ends;
-use crate::data::plane::request::Command;
+use crate::data::plane::request::{Command, Outcome, Request, owned};
 use crate::data::route::SlotAccess;
-use crate::resp::Proto;
+use crate::resp::{Error, Proto};
 use std::sync::Arc;
 
 /// The CLIENT REPLY mode.
@@ -260,16 +260,64 @@ impl Session {
         self.multi.as_ref().and_then(|transaction| transaction.user.as_ref()).unwrap_or(&self.login.user)
     }
 
-    /// Authenticates the session as `user`.
-    pub fn become_user(&mut self, user: Arc<User>) {
-        self.login = Login { user, identified: true, authenticated: true, password: None };
-        self.renew_acting_user();
+    /// Fails if the command needs authentication that the session lacks.
+    #[inline]
+    pub fn require_login(&self, spec: &Spec) -> Result<(), Error> {
+        let is_allowed = self.login.authenticated || spec.is(flag::NO_AUTH);
+        if is_allowed { Ok(()) } else { Err(Error::new("NOAUTH Authentication required.")) }
+    }
+
+    /// Returns the database in which the next command will run.
+    pub fn next_db(&self) -> Db {
+        let queueing = self.multi.as_ref().filter(|transaction| transaction.running.is_none());
+        queueing.and_then(|transaction| transaction.queued_db).unwrap_or(self.db)
     }
 
     /// Applies the current login to a running transaction that changed it.
     pub fn renew_acting_user(&mut self) {
         if let Some(user) = self.multi.as_mut().and_then(|transaction| transaction.user.as_mut()) {
             *user = self.login.user.clone();
+        }
+    }
+
+    /// Returns the access mode of `command` .
+    pub(crate) fn slot_access_for(&self, command: &Command) -> SlotAccess {
+        let slot_access = self.slot_access();
+        SlotAccess {
+            write: self.flags_in_effect(command) & flag::WRITE != 0,
+            asking: slot_access.asking || command.spec.is(flag::ASKING),
+            migrates: command.spec.full_name() == "migrate",
+            no_touch: slot_access.no_touch && command.spec.full_name() != "touch",
+            ..slot_access
+        }
+    }
+
+    /// Returns a command's flags or, for EXEC, those of the queued commands.
+    pub(crate) fn flags_in_effect(&self, command: &Command) -> u32 {
+        match &self.multi {
+            Some(transaction) if command.spec.full_name() == "exec" && !transaction.commands.is_empty() => {
+                transaction.flags
+            }
+            _ => command.spec.flags(),
+        }
+    }
+
+    /// Returns the access mode of EXEC.
+    pub(crate) fn exec_slot_access(&self) -> SlotAccess {
+        let flags = self.multi.as_ref().map_or(0, |transaction| transaction.flags);
+        SlotAccess { write: flags & flag::WRITE != 0, ..self.slot_access() }
+    }
+
+    /// Returns whether it is a subscriber or a monitor.
+    pub fn is_listening(&self) -> bool {
+        self.subscriptions.is_some() || self.monitors
+    }
+
+    /// Starts timing a command that completes asynchronously, unless an enclosing EXEC is already being timed.
+    pub(crate) fn start_timer(&mut self, request: &Request<'_>, began_ns: u64) {
+        if let (Some(command), None) = (request.command, &self.activity.timer) {
+            request.outcome.set(Outcome::Later);
+            self.activity.timer = Some(Box::new(CommandTimer { command, args: owned(request.args), began_ns }));
         }
     }
 }

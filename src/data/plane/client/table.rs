@@ -1,7 +1,7 @@
 //! The clients of one core.
 
 use super::{Client, SCRIPT_CLIENT};
-use crate::base::ids::{ClientRef, ClientSlot};
+use crate::base::ids::{ClientId, ClientRef, ClientSlot};
 
 /// The clients of one core, by index.
 #[derive(Default)]
@@ -60,7 +60,9 @@ impl Clients {
         self.at_mut(reference.index).filter(|client| client.reference == reference)
     }
 
-    fn at_mut(&mut self, index: ClientSlot) -> Option<&mut Client> {
+    /// Returns the client at this index mutably.
+    #[inline]
+    pub fn at_mut(&mut self, index: ClientSlot) -> Option<&mut Client> {
         match self.places.get_mut(index.0 as usize) {
             Some(place) => place.as_deref_mut(),
             None if index == SCRIPT_CLIENT => self.script.as_deref_mut(),
@@ -94,6 +96,11 @@ impl Clients {
         let next: Vec<ClientRef> = next.take(most).collect();
         self.cursor = next.get(most - 1).map_or(0, |last| last.index.0 as usize + 1);
         next
+    }
+
+    /// Returns the client of this core that has this id.
+    pub(crate) fn find(&self, id: ClientId) -> Option<ClientRef> {
+        self.iter().find(|client| client.session.id == id).map(|client| client.reference)
     }
 }
 

@@ -4,9 +4,8 @@ use super::connection::is_word;
 use crate::base::ids::ClientSlot;
 use crate::base::number::parse_i64;
 use crate::contract::ack_policy::AckPolicy;
-use crate::data::command::spec::flag;
 use crate::data::plane::Plane;
-use crate::data::plane::request::{Command, Done, Request, SessionHandler};
+use crate::data::plane::request::{Done, Request, SessionHandler};
 use crate::resp::Error;
 
 /// Handlers of this file.
@@ -61,13 +60,13 @@ fn no_touch(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 fn ack_policy(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let policy = match &request.args[2..] {
         [] => {
-            let policy = plane.ack_policy(at).to_string();
+            let policy = plane.clients[at].session.ack_policy().unwrap_or(plane.settings.ack_policy).to_string();
             return plane.respond(at, |reply| reply.bulk(policy.as_bytes()));
         }
         [word] if word.eq_ignore_ascii_case(b"default") => None,
         words => Some(AckPolicy::parse(words).ok_or_else(|| Error::new(format!("ERR {}", AckPolicy::USAGE)))?),
     };
-    plane.check_policy(policy.unwrap_or_default(), true)?;
+    plane.role.check_policy(policy.unwrap_or_default(), true, &plane.topology)?;
     plane.clients[at].session.library.get_or_insert_default().ack_policy = policy;
     plane.clients[at].refresh_fast_path();
     plane.ok(at)
@@ -100,36 +99,8 @@ fn route(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 }
 
 impl Plane {
-    /// Returns whether NO-TOUCH applies to this command.
-    pub(crate) fn leaves_keys_unused(&self, at: ClientSlot, request: &Request<'_>) -> bool {
-        self.clients[at].session.library().no_touch
-            && request.command.is_some_and(|command| command.spec.full_name() != "touch")
-    }
-
     /// Pauses or resumes LRU and LFU updates in the held stores.
     pub(crate) fn pause_access_clocks(&mut self, paused: bool) {
         self.stores.iter_mut().for_each(|(_, store)| store.clock.pause(paused));
-    }
-
-    /// Enforces the client's replica lag bound and CAPA REDIRECT.
-    pub(crate) fn admit_to_replica(&self, at: ClientSlot, command: &Command, flags: u32) -> Result<(), Error> {
-        let session = &self.clients[at].session;
-        let lag_ms = (self.now.mono_ns / 1_000_000).saturating_sub(self.replication.caught_up_at_ms);
-        if self.replication.state.replica
-            && flags & flag::READONLY != 0
-            && session.library().max_lag_ms.is_some_and(|most| lag_ms > most)
-        {
-            return Err(Error::new(
-                "MASTERDOWN This replica may be further behind than the connection allows, or has no availability-zone",
-            ));
-        }
-        let Some(primary) = self.replication.state.primary.as_ref().filter(|_| session.library().redirects) else {
-            return Ok(());
-        };
-        let reads = flags & flag::READONLY != 0 && !session.readonly;
-        if self.settings.cluster_enabled || !(flags & flag::WRITE != 0 || reads && command.spec.has_keys()) {
-            return Ok(());
-        }
-        Err(Error::new(format!("REDIRECT {primary}")))
     }
 }

@@ -121,7 +121,7 @@ fn hello(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         };
     }
     if let Some((user, password)) = login {
-        plane.authenticate(at, user, password, request.args[0])?;
+        plane.access.authenticate(&mut plane.clients[at], [user, password], request.args[0], plane.now)?;
     }
     if !plane.clients[at].session.login.authenticated {
         return Err(Error::new(
@@ -135,7 +135,7 @@ fn hello(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     }
     let id = session.id;
     let mode = if plane.settings.cluster_enabled && !session.ends.is_proxied { "cluster" } else { "standalone" };
-    let role = if plane.replication.state.replica && !session.ends.is_proxied { "replica" } else { "master" };
+    let role = if plane.role.state().replica && !session.ends.is_proxied { "replica" } else { "master" };
     let zone = plane.settings.server.availability_zone.clone();
     let mut reply = plane.reply(at);
     reply.map(7 + usize::from(!zone.is_empty()));
@@ -155,14 +155,16 @@ fn hello(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 fn auth(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     match request.args {
         [_, password] => {
-            if plane.access.users.default_user().is_without_password() {
+            if plane.access.users().default_user().is_without_password() {
                 return Err(Error::new(
                     "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?",
                 ));
             }
-            plane.authenticate(at, DEFAULT, password, request.args[0])?;
+            plane.access.authenticate(&mut plane.clients[at], [DEFAULT, password], request.args[0], plane.now)?;
         }
-        [_, user, password] => plane.authenticate(at, user, password, request.args[0])?,
+        [_, user, password] => {
+            plane.access.authenticate(&mut plane.clients[at], [user, password], request.args[0], plane.now)?
+        }
         _ => return Err(Error::Syntax),
     }
     plane.ok(at)
@@ -190,7 +192,7 @@ fn reset(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     plane.push.pubsub.remove_client(&mut plane.clients[at]);
     plane.stop_tracking(at);
     plane.stop_monitoring(at);
-    let user = plane.access.users.default_user().clone();
+    let user = plane.access.users().default_user().clone();
     let session = &mut plane.clients[at].session;
     session.db = Db(0);
     session.proto = Proto::Resp2;
@@ -276,12 +278,12 @@ fn no_evict(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         mode if mode.eq_ignore_ascii_case(b"off") => false,
         _ => return Err(Error::Syntax),
     };
-    plane.mark_memory_changed(at);
+    plane.memory.clients.mark_changed(plane.clients[at].reference);
     plane.ok(at)
 }
 
 fn client_info(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
-    let line = plane.client_line(at);
+    let line = plane.clients[at].describe(plane.now.unix_ms);
     plane.respond(at, |reply| reply.verbatim(format!("{line}\n").as_bytes()))
 }
 
@@ -446,7 +448,7 @@ impl Plane {
     }
 
     fn asker(&self, at: ClientSlot) -> Asker<'_> {
-        let (users, databases) = (&self.access.users, self.settings.databases);
+        let (users, databases) = (&**self.access.users(), self.settings.databases);
         Asker { me: self.clients[at].session.id, users, databases }
     }
 }

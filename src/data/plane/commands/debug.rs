@@ -8,7 +8,7 @@ use crate::data::command::{digest, help};
 use crate::data::plane::Plane;
 use crate::data::plane::message::query::{DebugAction, Query};
 use crate::data::plane::message::{Notice, ThreadId};
-use crate::data::plane::request::{Done, Flow, Request, SessionHandler, Work, owned};
+use crate::data::plane::request::{Done, Flow, Request, SessionHandler, owned};
 use crate::data::plane::shard::Shard;
 use crate::data::store::{Deadline, Store};
 use crate::data::types::list;
@@ -52,7 +52,7 @@ fn debug(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         (b"protocol", [kind]) => protocol(plane, at, kind),
         (b"set-skip-checksum-validation", [on]) => {
             let on = number::parse_i64(on).ok_or(Error::NotAnInteger)? != 0;
-            Ok(set_in_stores(plane, at, request, move |store| store.policy.trusts_checksums = on))
+            set_in_stores(plane, at, request, move |store| store.policy.trusts_checksums = on)
         }
         (b"quicklist-packed-threshold", [size]) => packed_threshold(plane, at, request, size),
         (b"listpack", [key]) => listpack(plane, at, key),
@@ -147,23 +147,6 @@ const HELP: &[&str] = &[
     "    Stop the server for <seconds>. Decimals allowed.",
 ];
 
-impl Plane {
-    /// Returns whether this client may use DEBUG, the one protected command there is.
-    pub(crate) fn admit_protected(&self, at: ClientSlot) -> Result<(), Error> {
-        let allowed = match self.settings.enable_debug_command {
-            0 => false,
-            1 => self.clients[at].session.ends.local,
-            _ => true,
-        };
-        if allowed {
-            return Ok(());
-        }
-        Err(Error::new(
-            "ERR DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you can run it from a local connection, otherwise you need to set this option in the configuration file, and then restart the server.",
-        ))
-    }
-}
-
 /// Runs DEBUG OBJECT where the key lives, as the keyed command it is.
 fn object(plane: &mut Plane, at: ClientSlot, key: &[u8]) -> Done {
     let (db, owner, key) = (plane.clients[at].session.db, plane.routes.owners().of(Slot::of_key(key)), key.to_vec());
@@ -210,15 +193,14 @@ fn packed_threshold(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, si
         Some(size) => size as usize,
         None => return Err(Error::new("ERR argument must be a memory value bigger than 1 and smaller than 4gb")),
     };
-    Ok(set_in_stores(plane, at, request, move |store| store.policy.large_element = large))
+    set_in_stores(plane, at, request, move |store| store.policy.large_element = large)
 }
 
-fn set_in_stores(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, set: impl Fn(&mut Store) + 'static) -> Flow {
-    let work: Work = Box::new(move |plane, at| {
+fn set_in_stores(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, set: impl Fn(&mut Store) + 'static) -> Done {
+    plane.on_locked_node(at, request, move |plane, _| {
         plane.stores.iter_mut().for_each(|(_, store)| set(store));
-        plane.reply(at).ok();
-    });
-    plane.with_all_stores(at, request.bump, work)
+        plane.ok(at)
+    })
 }
 
 fn digest(plane: &mut Plane, at: ClientSlot) -> Done {

@@ -8,10 +8,9 @@ use crate::data::plane::Plane;
 use crate::data::plane::commands::script::kill;
 use crate::data::plane::message::Notice;
 use crate::data::plane::message::script::{Change, SlowScript};
-use crate::data::plane::request::{Done, Flow, Request, SessionHandler, owned};
+use crate::data::plane::request::{Done, Flow, Request, SessionHandler};
 use crate::data::plane::scripts::job::Scripts;
 use crate::data::rdb::dump;
-use crate::data::rdb::write::{self, Style};
 use crate::data::script::functions::Policy;
 use crate::data::script::registration::Flags;
 use crate::resp::{Error, Reply};
@@ -84,39 +83,6 @@ impl Plane {
         self.outbox.broadcast(|| Notice::Functions(change.clone()));
         Ok(())
     }
-
-    /// Serializes all libraries for a snapshot.
-    pub(crate) fn functions_for_snapshot(&self, style: Style) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        for library in self.scripts.libraries.libraries.values() {
-            write::function(&mut bytes, &library.code, style);
-        }
-        bytes
-    }
-
-    /// Changes the libraries of all cores, and writes the reply: what the change answers, or OK.
-    fn change_all(&mut self, at: ClientSlot, request: &Request<'_>, change: Change) -> Flow {
-        let args = owned(request.args);
-        let work = Plane::while_allowed(
-            request,
-            Box::new(move |plane, at| match plane.change_for_client(at, &change, &args) {
-                Err(error) => plane.reply_error(at, &error),
-                Ok(answer) if answer.is_empty() => plane.reply(at).ok(),
-                Ok(answer) => plane.reply(at).bulk(&answer),
-            }),
-        );
-        self.with_all_stores(at, request.bump, work)
-    }
-
-    /// Makes and logs the change that a client has asked for by `args`.
-    fn change_for_client(&mut self, at: ClientSlot, change: &Change, args: &[Vec<u8>]) -> Result<Vec<u8>, Error> {
-        if let Some(answer) = self.repeat_change(at, change) {
-            return Ok(answer);
-        }
-        let answer = self.change_all_functions(change)?;
-        self.log_as_sent(Db(0), args);
-        Ok(answer)
-    }
 }
 
 /// Parses a FUNCTION command into a change.
@@ -178,7 +144,13 @@ fn change(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     {
         return Err(Error::OutOfMemory);
     }
-    Ok(plane.change_all(at, request, change))
+    plane.on_locked_node(at, request, move |plane, args| {
+        let answer = match plane.repeat_change(at, &change) {
+            Some(answer) => answer,
+            None => plane.change_all_functions(&change).inspect(|_| plane.log_as_sent(Db(0), args))?,
+        };
+        plane.respond(at, |reply| if answer.is_empty() { reply.ok() } else { reply.bulk(&answer) })
+    })
 }
 
 fn dump_all(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {

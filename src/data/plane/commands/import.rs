@@ -24,16 +24,11 @@ pub(super) fn import_source(plane: &mut Plane, at: ClientSlot, request: &Request
 }
 
 impl Plane {
-    /// Returns whether import mode is in effect. A replica ignores it.
-    #[inline]
-    pub(crate) fn is_in_import_mode(&self) -> bool {
-        self.settings.server.import_mode && !self.replication.state.replica
-    }
-
     /// Returns whether the client sees expired keys.
     #[inline]
     pub(crate) fn is_import_source(&self, at: ClientSlot) -> bool {
-        self.is_in_import_mode() && self.clients.at(at).is_some_and(|client| client.session.library().import_source)
+        self.role.is_in_import_mode()
+            && self.clients.at(at).is_some_and(|client| client.session.library().import_source)
     }
 
     /// Runs `work` while no key in the held stores counts as expired.

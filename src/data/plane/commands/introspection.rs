@@ -8,6 +8,7 @@ use crate::data::plane::commands::info;
 use crate::data::plane::commands::stats::reply_from_report;
 use crate::data::plane::message::ThreadId;
 use crate::data::plane::request::{Done, Flow, Request, SessionHandler, borrowed, owned};
+use crate::data::plane::shard::has_slot;
 use crate::resp::Error;
 use crate::slot::Slot;
 use std::borrow::Cow;
@@ -88,7 +89,7 @@ fn commandlog_get(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> D
 
 /// Handles HOTKEYS START, STOP and RESET. The first core arbitrates concurrent requests.
 fn order_hotkeys(plane: &mut Plane, at: ClientSlot, order: hotkeys::Order) -> Done {
-    let apply = move |plane: &mut Plane| plane.order_hotkeys(&order);
+    let apply = move |plane: &mut Plane| plane.stats.order_hotkeys(&order, plane.now);
     plane.on_cores(at, [ThreadId(0)], apply.clone(), move |plane, mut first| match first.remove(0)? {
         true => plane.on_cores(at, plane.data_cores().skip(1), apply, move |plane, _| plane.ok(at)),
         false => plane.respond(at, |reply| reply.null()),
@@ -97,16 +98,18 @@ fn order_hotkeys(plane: &mut Plane, at: ClientSlot, order: hotkeys::Order) -> Do
 
 fn hotkeys_start(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let plan = hotkeys::Plan::parse(&request.args[2..], plane.settings.cluster_enabled, plane.now.unix_ms)?;
-    if let Some(slot) = plan.slots.iter().flat_map(|slots| slots.iter()).find(|slot| !plane.has_slot(*slot)) {
+    if let Some(slot) =
+        plan.slots.iter().flat_map(|slots| slots.iter()).find(|slot| !has_slot(&plane.settings, &plane.topology, *slot))
+    {
         return Err(Error::new(format!("ERR slot {} not handled by this node", slot.number())));
     }
     order_hotkeys(plane, at, hotkeys::Order::Start(plan.into()))
 }
 
 fn hotkeys_get(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
-    let summary = |plane: &mut Plane| plane.report_hotkeys();
+    let summary = |plane: &mut Plane| plane.stats.report_hotkeys(plane.now);
     plane.on_cores(at, plane.data_cores(), summary, move |plane, parts| {
-        let served = Slot::all().filter(|slot| plane.has_slot(*slot)).collect();
+        let served = Slot::all().filter(|slot| has_slot(&plane.settings, &plane.topology, *slot)).collect();
         plane.respond(at, |reply| match parts.into_iter().flatten().reduce(hotkeys::Tracker::merge) {
             Some(all) => all.write(&served, reply),
             None => reply.null(),

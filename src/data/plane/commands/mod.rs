@@ -5,7 +5,7 @@
 
 pub mod acl;
 pub mod client_library;
-mod client_list;
+
 pub mod connection;
 mod core_port;
 pub mod debug;

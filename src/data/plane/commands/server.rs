@@ -11,7 +11,7 @@ use crate::data::plane::commands::info;
 use crate::data::plane::commands::stats::reply_from_report;
 use crate::data::plane::message::query::{Answer, Query, Scope, StatsQuery, StoreQuery};
 use crate::data::plane::message::{Notice, ThreadId};
-use crate::data::plane::request::{Done, Flow, Request, SessionHandler, owned};
+use crate::data::plane::request::{Done, Flow, Request, SessionHandler};
 use crate::data::plane::shard::Shard;
 use crate::resp::Error;
 use crate::slot::Slot;
@@ -114,18 +114,12 @@ fn randomkey(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
 fn flush(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, scope: Scope) -> Done {
     // Memory is always freed later, in bounded steps, so SYNC and ASYNC are the same thing here.
     FlushMode::parse(&request.args[1..], &plane.settings)?;
-    let args = owned(request.args);
-    let work = Plane::while_allowed(
-        request,
-        Box::new(move |plane, at| {
-            plane.flush_stores(scope);
-            plane.log_as_sent(plane.clients[at].session.db, &args);
-            if !(scope == Scope::All && plane.settings.has_save_points && plane.save_after_flushall(at)) {
-                plane.reply(at).ok();
-            }
-        }),
-    );
-    Ok(plane.with_all_stores(at, request.bump, work))
+    plane.on_locked_node(at, request, move |plane, args| {
+        plane.flush_stores(scope);
+        plane.log_as_sent(plane.clients[at].session.db, args);
+        let replies_later = scope == Scope::All && plane.settings.has_save_points && plane.save_after_flushall(at);
+        if replies_later { Ok(Flow::Done) } else { plane.ok(at) }
+    })
 }
 
 impl Plane {
@@ -133,7 +127,7 @@ impl Plane {
     pub(crate) fn flush_stores(&mut self, scope: Scope) {
         let answers = self.answer_for_all(&StoreQuery::Flush(scope));
         self.stats.counters.changed += counts(&answers) + 1;
-        if scope == Scope::All && !self.replication.state.disk.loading {
+        if scope == Scope::All && !self.role.state().disk.loading {
             self.outbox.notify(ThreadId::BUS, Notice::FlushedAll);
         }
     }
@@ -164,17 +158,12 @@ impl Plane {
 
 fn swapdb(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let (first, second) = keyspace::parse_swapdb(request.args[1], request.args[2], &plane.settings)?;
-    let args = owned(request.args);
-    let work = Plane::while_allowed(
-        request,
-        Box::new(move |plane, at| {
-            plane.stores.iter_mut().for_each(|(_, store)| store.swap(first, second, plane.now.unix_ms));
-            plane.stats.counters.changed += 1;
-            plane.log_as_sent(plane.clients[at].session.db, &args);
-            plane.reply(at).ok();
-        }),
-    );
-    Ok(plane.with_all_stores(at, request.bump, work))
+    plane.on_locked_node(at, request, move |plane, args| {
+        plane.stores.iter_mut().for_each(|(_, store)| store.swap(first, second, plane.now.unix_ms));
+        plane.stats.counters.changed += 1;
+        plane.log_as_sent(plane.clients[at].session.db, args);
+        plane.ok(at)
+    })
 }
 
 fn info(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {

@@ -12,7 +12,7 @@ use crate::data::plane::commands::scan::ScanPart;
 use crate::data::plane::commands::server::cluster_only;
 use crate::data::plane::message::query::StoreQuery;
 use crate::data::plane::request::{Command, Done, Flow, Request, SessionHandler};
-use crate::data::plane::shard::Shard;
+use crate::data::plane::shard::{Shard, has_slot};
 use crate::data::store::{cursor_at, slot_of_cursor};
 use crate::resp::Error;
 use crate::slot::Slot;
@@ -90,7 +90,7 @@ fn scan_on(plane: &mut Plane, at: ClientSlot, part: ScanPart, steps: usize, mut 
     let start = slot_of_cursor(part.cursor);
     let core_of = |plane: &Plane, slot: usize| -> Option<CoreId> {
         let slot = Slot::new(slot as u16)?;
-        plane.has_slot(slot).then(|| plane.routes.owners().of(slot))
+        has_slot(&plane.settings, &plane.topology, slot).then(|| plane.routes.owners().of(slot))
     };
     let Some(core) = Slot::new(start as u16).map(|slot| plane.routes.owners().of(slot)) else {
         return Err(Error::Syntax);
@@ -122,13 +122,6 @@ fn write_found(plane: &mut Plane, at: ClientSlot, next: usize, found: &KeyBatch)
         None => "0".to_owned(),
     };
     write(plane, at, cursor, found)
-}
-
-impl Plane {
-    /// Returns whether this node has the keys of a slot, as its primary or as a replica.
-    pub(crate) fn has_slot(&self, slot: Slot) -> bool {
-        !self.settings.cluster_enabled || self.topology.is_mine(slot) || self.topology.is_my_primarys(slot)
-    }
 }
 
 /// The metrics of CLUSTER SLOT-STATS.
@@ -221,7 +214,7 @@ fn slot_stats(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done 
         for (slot, figures) in shards.into_iter().flatten() {
             slots[slot.index()].1.iter_mut().zip(figures).for_each(|(sum, figure)| *sum += figure);
         }
-        slots.retain(|(slot, _)| plane.has_slot(*slot));
+        slots.retain(|(slot, _)| has_slot(&plane.settings, &plane.topology, *slot));
         let (chosen, mut reply) = (wanted.choose(slots), plane.reply(at));
         reply.array(chosen.len());
         for (slot, figures) in chosen {
@@ -247,15 +240,14 @@ fn empty_slots(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done
     } else if let Some(slot) = slots.iter().find(|slot| plane.topology.is_mine(**slot)) {
         return Err(Error::new(format!("ERR the slot {} is served by this node", slot.number())));
     }
-    let work = Box::new(move |plane: &mut Plane, at| {
+    plane.on_locked_node(at, request, move |plane, _| {
         // The source of an import would not resend the keys.
         if plane.stores.iter_mut().any(|(_, store)| slots.iter().any(|slot| store.is_hidden(slot.index()))) {
-            return plane.reply_error(at, &Error::new("TRYAGAIN The slot is being imported"));
+            return Err(Error::new("TRYAGAIN The slot is being imported"));
         }
         plane.answer_for_all(&StoreQuery::DropSlots(slots));
-        plane.reply(at).ok();
-    });
-    Ok(plane.with_all_stores(at, request.bump, Plane::while_allowed(request, work)))
+        plane.ok(at)
+    })
 }
 
 /// Parses the slots of FLUSHSLOT or TRIMSLOTS.

@@ -15,19 +15,22 @@ impl Plane {
             Query::Run(task) => return task(self, self.options.core),
             Query::Store(query) => return self.answer_from_store(self.core(), query),
             Query::Stats(StatsQuery::Report { commands }) => {
-                self.take_census();
+                self.stats.take_census(&self.clients);
                 return Answer::StatsReport(Box::new(self.report(*commands)));
             }
             Query::Stats(StatsQuery::Scrape) => {
-                if !std::mem::replace(&mut self.stats.is_scraped, true) {
-                    self.take_census();
+                if !std::mem::replace(&mut self.cron.is_scraped, true) {
+                    self.stats.take_census(&self.clients);
                 }
                 return Answer::StatsReport(Box::new(self.report(true)));
             }
             Query::Stats(StatsQuery::Changes) => return Answer::Count(self.stats.counters.changed),
             Query::Stats(StatsQuery::ResetStats) => self.reset_stats(),
             Query::Debug(DebugAction::Sleep(time)) => std::thread::sleep(*time),
-            Query::ClientList(filter) => return Answer::Clients(self.client_lines(filter)),
+            Query::ClientList(filter) => {
+                let listed = self.clients.iter().filter(|client| client.matches(filter, self.now.unix_ms));
+                return Answer::Clients(listed.map(|it| (it.session.id, it.describe(self.now.unix_ms))).collect());
+            }
             Query::ClientKill(filter) => return Answer::Counts(self.kill_clients(filter)),
             Query::AdoptUsers(users, asked_by) => self.adopt_users(users.clone(), *asked_by),
             Query::Pause(Some(Pause { until, all })) => self.hold_until(

@@ -20,10 +20,10 @@
 //! client or a `Cancel` in flight.
 
 pub mod clients;
-mod permissions;
 
 use crate::base::ids::{ClientId, ClientRef, ClientSlot, CoreId};
 use crate::base::limits;
+use crate::data::acl::Denied;
 use crate::data::command::spec::flag;
 use crate::data::exec::Block;
 use crate::data::key::Key;
@@ -34,7 +34,7 @@ use crate::data::plane::execute::Call;
 use crate::data::plane::holds::Reason;
 use crate::data::plane::message::hop::{Deferred, HopCommand, SlowCommand};
 use crate::data::plane::message::{Message, Notice, ThreadId};
-use crate::data::plane::request::{Flow, Request, Run, command_keys};
+use crate::data::plane::request::{Flow, Request, Run, borrowed, command_keys};
 use crate::data::plane::wakeups;
 use crate::data::route::SlotAccess;
 use crate::data::waiter::{Grant, Waiter, WaiterId};
@@ -69,7 +69,7 @@ impl Plane {
 
     /// Runs again the commands whose retry time has come, unless writes are paused. Returns whether there were any.
     pub(crate) fn serve_timers(&mut self) -> bool {
-        let may_write = !self.holds.is_paused() && !self.replication.state.replica;
+        let may_write = !self.holds.is_paused() && !self.role.state().replica;
         let fired = may_write && self.stores.home_mut().fire_timers(self.now.unix_ms, limits::EXPIRE_PER_TURN);
         if fired {
             self.serve_ready(&Bump::new());
@@ -94,7 +94,7 @@ impl Plane {
     /// Returns whether blocked clients may be served: not during a script, nor while replaying a log, which contains
     /// its own pops.
     fn may_wake(&self) -> bool {
-        self.scripts.job.is_none() && !self.replication.state.loading
+        self.scripts.job.is_none() && !self.role.state().loading
     }
 
     /// Reruns the commands that are blocked on ready keys of the shards `held`.
@@ -120,7 +120,7 @@ impl Plane {
         let command = self.registry.by_id(waiter.command);
         let Run::Keyed(handler) = &command.run else { return };
         let args = bump.alloc_slice_fill_iter(waiter.args.iter().map(|arg| &**arg));
-        if let Err(denied) = permissions::recheck(&self.access, waiter.grant, command.spec, args) {
+        if let Err(denied) = self.access.recheck(waiter.grant, command.spec, args) {
             wakeups::dequeue(&mut self.stores, waiter);
             return self.notify_home(&waiter.id, Notice::Revoked(waiter.clone(), denied));
         }
@@ -138,7 +138,7 @@ impl Plane {
         };
         let result = self.run_handler(*handler, args, call, &mut out);
         if let Err(error) = &result {
-            self.stats.errors.replied(error.to_string().as_bytes());
+            self.stats.count_error(&error);
         }
         let block = self.effects.block.take();
         self.propagate_effects(waiter.db, args, Some(Origin { core: waiter.id.home, client: waiter.id.client }));
@@ -150,13 +150,10 @@ impl Plane {
             return;
         }
         wakeups::dequeue(&mut self.stores, waiter);
-        self.note_cost(self.registry.by_id(waiter.command), args, self.now.mono_ns, out.len());
-        let now = (self.options.clock)();
-        let elapsed = now.saturating_sub(self.now.mono_ns);
-        self.now.mono_ns = now;
-        self.stats.counters.commands += 1;
-        self.stats.commands.called(waiter.command, 1, elapsed, result.is_err(), self.settings.latency_tracking);
-        let slow = self.is_slow(elapsed / 1000).then(|| (elapsed / 1000, waiter.args.clone()));
+        self.stats.note_cost(self.registry.by_id(waiter.command), args, self.now.mono_ns, out.len());
+        let elapsed = self.stats.lap(&mut self.now);
+        self.stats.count(waiter.command, 1, elapsed, result.is_err());
+        let slow = self.stats.is_slow(elapsed / 1000).then(|| (elapsed / 1000, waiter.args.clone()));
         self.reply_to(&waiter.id, out, slow);
     }
 
@@ -208,7 +205,7 @@ impl Plane {
             on_deletion: block.on_deletion,
             is_timed: block.retry_at.is_some(),
             cohort: block.cohort,
-            grant: self.grant(at),
+            grant: self.access.grant(&self.clients[at].session),
         };
         wakeups::enqueue(&mut self.stores, waiter);
         self.cross_core.blocked.insert(&mut self.clients[at], waiting);
@@ -258,7 +255,7 @@ impl Plane {
         if let Some((took, args)) = slow {
             let args: Vec<&[u8]> = args.iter().map(|arg| &**arg).collect();
             if let Some(command) = self.registry.find(&args) {
-                self.note_slowness(to.index, command, &args, took);
+                self.stats.log_if_slow(self.clients.at(to.index), (command, &args), took, self.now);
             }
         }
         let client = &self.clients[to.index];
@@ -277,8 +274,7 @@ impl Plane {
         let Some(waiting) = self.cross_core.blocked.disarm(&mut self.clients[at]) else { return };
         let id = WaiterId { home: self.options.core, client, number: waiting.number };
         if let Some(spec) = command {
-            self.stats.counters.commands += 1;
-            self.stats.commands.called(spec.id() as u16, 1, 0, reply.starts_with(b"-"), self.settings.latency_tracking);
+            self.stats.count(spec.id() as u16, 1, 0, reply.starts_with(b"-"));
         }
         // The first core decides whether it is still blocked.
         let first = waiting.cores[0];
@@ -286,7 +282,7 @@ impl Plane {
     }
 
     fn unblock_with(&mut self, at: ClientSlot, error: &Error) {
-        self.stats.errors.replied(error.to_string().as_bytes());
+        self.stats.count_error(&error);
         self.unblock(at, |reply| reply.error(error));
     }
 
@@ -372,5 +368,15 @@ impl Plane {
                 self.unblock_with(client.index, &error);
             }
         }
+    }
+
+    /// Replies NOPERM to a blocked client of this core.
+    pub(crate) fn reject_revoked(&mut self, waiter: &Waiter, denied: Denied) {
+        let (client, command) = (waiter.id.client, self.registry.by_id(waiter.command));
+        if let Some(client) = self.clients.get(client) {
+            self.access.log_denial(client, denied, command.spec, &borrowed(&waiter.args), self.now);
+        }
+        let reply = self.stats.rejection(waiter.command, &denied.error(command.spec));
+        self.answer_waiting(client, waiter.id.number, &reply, None);
     }
 }

@@ -3,7 +3,7 @@
 //! A turn's commands for one core move there in one batch, which returns with the replies. Batches and queues are FIFO,
 //! so a client's commands for one core run in order. See [`round`](super::round) for ordering across cores.
 
-use crate::base::ids::{ClientSlot, CoreId};
+use crate::base::ids::{ClientRef, ClientSlot, CoreId};
 use crate::base::limits;
 use crate::data::command::spec::flag;
 use crate::data::key::Key;
@@ -21,8 +21,9 @@ use crate::data::plane::shard_lock::Holder;
 use crate::data::plane::shard_lock::Purpose;
 use crate::data::plane::wakeups;
 use crate::data::route::SlotAccess;
+use crate::data::waiter::Grant;
+use crate::resp::Error;
 use crate::resp::parse::Span;
-use crate::resp::{Error, Reply};
 use bumpalo::Bump;
 
 /// Forwarding this little input is cheaper than reading the clock, so its time is charged to the next command.
@@ -42,7 +43,7 @@ impl Plane {
         if client.queue.len() >= limits::MAX_OWED_REPLIES {
             return Flow::Retry(StallReason::Backlog);
         }
-        let tracks = !client.fast_path && self.tracks_reads(at);
+        let tracks = !client.fast_path && self.clients[at].session.tracks_reads();
         let Some(key) = &request.key else { return Flow::Retry(StallReason::Drain) };
         let slot = (command.single_key > 0).then_some(key.slot);
         let may_wake = command.spec.is(flag::WRITE) && self.options.common.awaited.may_have(slot);
@@ -69,11 +70,12 @@ impl Plane {
         // These change how the receiver runs a batch, so they get their own.
         let is_script = matches!(command.run, Run::Script);
         let is_alone = is_script || slot_access.no_touch;
-        let (run_as, grant) = (is_script.then(|| self.run_as(at)).flatten(), self.grant_to_block(&entry));
+        let (run_as, grant) =
+            (is_script.then(|| self.clients[at].run_as(self.now.unix_ms)).flatten(), self.grant_to_block(&entry));
         if is_alone {
             self.outbox.flush_batch(core);
         }
-        let batch = self.outbox.batch_for(core, self.access.users_number, &self.cross_core.gate);
+        let batch = self.outbox.batch_for(core, self.access.version(), &self.cross_core.gate);
         batch.flags |= command.spec.flags();
         batch.grants.extend(grant);
         batch.push(entry, request.args);
@@ -122,7 +124,7 @@ impl Plane {
                 tracks: false,
                 slot_access: client.session.plain_slot_access(command.spec),
             };
-            let batch = self.outbox.batch_for(core, self.access.users_number, &cross_core.gate);
+            let batch = self.outbox.batch_for(core, self.access.version(), &cross_core.gate);
             batch.flags |= command.spec.flags();
             batch.push_text(entry, text, spans);
             count += 1;
@@ -158,7 +160,7 @@ impl Plane {
             self.cross_core.stall(from, Message::Hop(batch));
             return;
         }
-        if batch.allowed_by < self.access.users_number {
+        if batch.allowed_by < self.access.version() {
             return self.request_acl_recheck(from, batch);
         }
         self.execute_admitted(from, batch, bump);
@@ -176,7 +178,7 @@ impl Plane {
     #[cold]
     fn execute_rechecked(&mut self, from: ThreadId, batch: Box<HopBatch>, bump: &Bump) {
         self.cross_core.lock.suspend();
-        if batch.allowed_by < self.access.users_number {
+        if batch.allowed_by < self.access.version() {
             return self.request_acl_recheck(from, batch);
         }
         self.execute_admitted(from, batch, bump);
@@ -187,7 +189,7 @@ impl Plane {
     }
 
     fn execute_admitted(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
-        if self.replication.state.loading {
+        if self.role.state().loading {
             // The sender did not know about the load, and the data may already be gone.
             return self.refuse_batch(from, batch, &Error::Loading, bump);
         }
@@ -239,7 +241,7 @@ impl Plane {
             if wakes {
                 break;
             }
-            let alone = self.stats.time_each_command || !command.quick;
+            let alone = self.stats.times_each_command() || !command.quick;
             let began = if alone { (self.options.clock)() } else { 0 };
             if self.replication.log.is_on() {
                 self.replication.log.set_place(batch.place_of(entry));
@@ -247,9 +249,9 @@ impl Plane {
             outcomes.push((entry.command, self.execute_hop(from, entry, command, args, &mut replies, bump)));
             if alone && self.effects.block.is_none() {
                 let took = (self.options.clock)().saturating_sub(began) / 1000;
-                slow.extend(self.is_slow(took).then_some((ends.len(), took)));
+                slow.extend(self.stats.is_slow(took).then_some((ends.len(), took)));
                 let attached = self.effects.attachment.as_ref().map_or(0, |string| string.len() + 2);
-                self.note_cost(command, args, began, replies.len() - ends.last().unwrap_or(&0) + attached);
+                self.stats.note_cost(command, args, began, replies.len() - ends.last().unwrap_or(&0) + attached);
             }
             if let Some(string) = self.effects.attachment.take() {
                 attached_bytes += string.len();
@@ -271,16 +273,7 @@ impl Plane {
             }
         }
         self.replication.log.set_place(None);
-        let now = (self.options.clock)();
-        let each = now.saturating_sub(self.now.mono_ns) / outcomes.len().max(1) as u64;
-        self.now.mono_ns = now;
-        let track = self.settings.latency_tracking;
-        for run in outcomes.chunk_by(PartialEq::eq) {
-            if let (command, outcome @ (Outcome::Done | Outcome::Failed)) = run[0] {
-                self.stats.counters.commands += run.len() as u64;
-                self.stats.commands.called(command, run.len() as u64, each, outcome == Outcome::Failed, track);
-            }
-        }
+        self.stats.count_all(&outcomes, |(command, outcome)| (Some(*command), *outcome), &mut self.now);
         (batch.replies, batch.ends, batch.attachments) = (replies, ends, attachments);
         (batch.deferred, batch.slow) = (deferred, slow);
         if wakes {
@@ -349,9 +342,7 @@ impl Plane {
             (Ok(()), Run::Keyed(handler)) => *handler,
             (Ok(()), _) => return Outcome::Not,
             (Err(error), _) => {
-                self.stats.commands.rejected(entry.command);
-                self.stats.errors.replied(error.to_string().as_bytes());
-                Reply::new(replies, entry.proto).error(&error);
+                replies.extend(self.stats.rejection(entry.command, &error));
                 return Outcome::Not;
             }
         };
@@ -369,7 +360,7 @@ impl Plane {
             deletes_expired: self.deletes_expired(command),
         };
         if let Err(error) = self.run_handler(handler, args, call, replies) {
-            self.stats.errors.replied(error.to_string().as_bytes());
+            self.stats.count_error(&error);
             outcome = Outcome::Failed;
         }
         let origin = Origin { core: CoreId(from.0 as u8), client: entry.client };
@@ -393,7 +384,7 @@ impl Plane {
         }
         if !batch.is_done() {
             batch.forget_answered();
-            if batch.allowed_by < self.access.users_number {
+            if batch.allowed_by < self.access.version() {
                 batch = self.admit_batch_again(&batch, bump);
             }
             self.outbox.send(from, Message::Hop(batch));
@@ -407,7 +398,7 @@ impl Plane {
     #[cold]
     fn admit_batch_again(&mut self, batch: &HopBatch, bump: &Bump) -> Box<HopBatch> {
         let mut allowed = Box::<HopBatch>::default();
-        (allowed.is_rest, allowed.allowed_by, allowed.pass) = (true, self.access.users_number, batch.pass.clone());
+        (allowed.is_rest, allowed.allowed_by, allowed.pass) = (true, self.access.version(), batch.pass.clone());
         (allowed.in_round, allowed.share, allowed.stamp) = (batch.in_round, batch.share, batch.stamp);
         allowed.has_begun = batch.has_begun;
         let args = batch.args(bump);
@@ -431,12 +422,11 @@ impl Plane {
                     allowed.push(*entry, args);
                     allowed.grants.extend(self.grant_to_block(entry));
                     if matches!(command.run, Run::Script) {
-                        allowed.run_as = self.run_as(at);
+                        allowed.run_as = self.clients[at].run_as(self.now.unix_ms);
                     }
                 }
                 Err(error) => {
-                    self.stats.commands.rejected(entry.command);
-                    let reply = self.error_reply(&error, entry.proto);
+                    let reply = self.stats.rejection(entry.command, &error);
                     self.deliver(entry.client, entry.number, &reply);
                     self.resume_if_drained(entry.client, bump);
                 }
@@ -456,9 +446,17 @@ impl Plane {
             let bytes = bytes + batch.attachment_of(index).map_or(0, |string| string.len() + 2);
             if self.clients.get(entry.client).is_some() {
                 let (at, command) = (entry.client.index, self.registry.by_id(entry.command));
-                slow.into_iter().for_each(|(_, took)| self.note_slowness(at, command, args, *took));
-                self.log_if_large(at, command, args, bytes);
+                slow.into_iter().for_each(|(_, took)| {
+                    self.stats.log_if_slow(self.clients.at(at), (command, args), *took, self.now)
+                });
+                self.stats.log_if_large(self.clients.at(at), (command, args), bytes, self.now);
             }
         }
+    }
+
+    /// Returns the grant to send along with a command for another core, if that command may block.
+    fn grant_to_block(&self, entry: &HopCommand) -> Option<(ClientRef, Grant)> {
+        let may_block = self.registry.by_id(entry.command).spec.is(flag::BLOCKING);
+        may_block.then(|| (entry.client, self.access.grant(&self.clients[entry.client.index].session)))
     }
 }

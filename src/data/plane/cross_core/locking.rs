@@ -16,7 +16,7 @@ use crate::contract::log::LogEnd;
 use crate::data::plane::Plane;
 use crate::data::plane::client::transaction::Queue;
 use crate::data::plane::message::{Message, ThreadId};
-use crate::data::plane::request::{Flow, Request, Run, StallReason, Work, owned};
+use crate::data::plane::request::{Done, Flow, Request, Run, StallReason, borrowed, owned};
 use crate::data::plane::scripts::job::LockedShards;
 use crate::data::plane::shard_lock::{GroupMember, Holder, Purpose};
 use crate::data::plane::wakeups;
@@ -82,13 +82,27 @@ impl Plane {
         self.acquire_next(id, bump)
     }
 
-    /// Runs `work`, which writes the client's reply, with all shards locked.
-    pub(crate) fn with_all_stores(&mut self, at: ClientSlot, bump: &Bump, work: Work) -> Flow {
+    /// Runs `work` with the command's arguments once all shards are locked, if the command is still admitted then.
+    pub(crate) fn on_locked_node(
+        &mut self,
+        at: ClientSlot,
+        request: &Request<'_>,
+        work: impl FnOnce(&mut Plane, &[&[u8]]) -> Done + 'static,
+    ) -> Done {
+        let args = owned(request.args);
+        let work = move |plane: &mut Plane| {
+            let (args, bump) = (borrowed(&args), Bump::new());
+            let request = plane.resolve(&args, &bump);
+            let admitted = request.command.map_or(Ok(()), |command| plane.admit_again(at, &request, command));
+            if let Err(error) = admitted.and_then(|()| work(plane, &args)) {
+                plane.reply_error(at, &error);
+            }
+        };
         if self.transacting(at) {
-            work(self, at);
-            return Flow::Done;
+            work(self);
+            return Ok(Flow::Done);
         }
-        self.lock_shards(self.all_cores(), Purpose::Work(self.clients[at].reference, work), bump)
+        Ok(self.lock_shards(self.all_cores(), Purpose::Work(self.clients[at].reference, Box::new(work)), request.bump))
     }
 
     pub(crate) fn all_cores(&self) -> Vec<CoreId> {
@@ -195,7 +209,7 @@ impl Plane {
             Purpose::Migration(client, number) => {
                 (flow, keeps_locks) = self.migration_has_stores(number, &cores);
                 if !keeps_locks {
-                    self.stop_timer(client.index);
+                    self.stats.stop_timer(self.clients.at_mut(client.index), 0, self.now);
                 }
             }
             Purpose::Script(client, args) => {
@@ -208,8 +222,8 @@ impl Plane {
             }
             Purpose::GlobalOp(number, order) => self.carry_out(number, *order),
             Purpose::Work(client, work) => {
-                work(self, client.index);
-                self.stop_timer(client.index);
+                work(self);
+                self.stats.stop_timer(self.clients.at_mut(client.index), 0, self.now);
             }
             Purpose::Wake(key) => key.unpark(&mut self.stores, self.options.hasher),
             Purpose::Batch(from, batch) => {

@@ -113,7 +113,12 @@ impl Migrations {
 fn migrate(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let wanted = MigrateArgs::parse(request.args)?;
     if let Some(command) = request.command {
-        plane.routes.check(command.spec, request.args, plane.slot_access(at, command), &plane.topology)?;
+        plane.routes.check(
+            command.spec,
+            request.args,
+            plane.clients[at].session.slot_access_for(command),
+            &plane.topology,
+        )?;
     }
     if plane.cross_core.migrations.pending.len() >= limits::MIGRATIONS {
         return Err(Error::new("ERR too many MIGRATE commands at the same time"));
@@ -134,7 +139,7 @@ fn migrate(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         untried: Vec::new(),
         transfer: Transfer::default(),
         found_at: 0,
-        of_replica: plane.replication.state.replica,
+        of_replica: plane.role.state().replica,
         is_part,
         cores: Vec::new(),
     };
@@ -247,7 +252,7 @@ impl Plane {
 
     fn target_greeted(&mut self, number: u64, bump: &Bump) {
         let Some(migration) = self.cross_core.migrations.pending.get_mut(&number) else { return };
-        let (client, is_demoted) = (migration.client, self.replication.state.replica && !migration.of_replica);
+        let (client, is_demoted) = (migration.client, self.role.state().replica && !migration.of_replica);
         if migration.transfer.refusal.is_some() || is_demoted || self.clients.get(client).is_none() {
             return self.end_migration(number, None, bump);
         }
@@ -270,7 +275,7 @@ impl Plane {
             connection.db = None;
         }
         self.cross_core.migrations.release(&migration, failure.is_none(), self.now.unix_ms);
-        let is_demoted = self.replication.state.replica && !migration.of_replica;
+        let is_demoted = self.role.state().replica && !migration.of_replica;
         let keeps_keys = is_demoted || migration.wanted.copy || migration.transfer.arrived.is_empty();
         match migration.is_part {
             _ if keeps_keys => {}

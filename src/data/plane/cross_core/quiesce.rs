@@ -56,7 +56,7 @@ impl Plane {
 
     /// Returns whether a query would change what such work relies on.
     pub(crate) fn must_defer_change(&self, query: &Query) -> bool {
-        let (state, current) = (&self.cross_core.quiesce, &self.replication.state);
+        let (state, current) = (&self.cross_core.quiesce, &self.role.state());
         let has_earlier = !state.changes.is_empty();
         match query {
             // Only the way in which writes are logged matters.

@@ -183,13 +183,13 @@ fn a_node_becomes_a_replica_when_its_scripts_have_ended_and_are_logged() {
     let (mut node, client) = node_with_script(2, Settings::default());
     let other = node.connect(1);
     ask_all(&mut node, &Query::Stand(Arc::new(NodeState { replica: true, link_up: true, ..NodeState::default() })));
-    while !node.planes[1].replication.state.replica {
+    while !node.planes[1].role.state().replica {
         node.turn();
     }
-    assert!(!(node.planes[0].replication.state.replica && node.planes[0].scripts.wants_time()));
+    assert!(!(node.planes[0].role.state().replica && node.planes[0].scripts.wants_time()));
     node.settle();
     assert_eq!(node.take_replies(client), b"$4\r\ndone\r\n");
-    assert!(node.planes[0].replication.state.replica);
+    assert!(node.planes[0].role.state().replica);
     assert_eq!(node.call(other, "EXISTS a {a}2"), ":2\r\n");
     assert!(node.call(other, "SET a 2").starts_with("-READONLY"));
     node.assert_at_rest();
@@ -224,10 +224,10 @@ fn a_transaction_that_changes_the_role_holds_back_no_earlier_state() {
     // A replica has come just before.
     ask_all(&mut node, &Query::Stand(Arc::new(NodeState { log: true, ..NodeState::default() })));
     node.settle();
-    assert!(!node.planes[0].replication.state.log);
+    assert!(!node.planes[0].role.state().log);
     node.bus_says(ThreadId(0), Message::Tell(Notice::ChangesRole(number)));
     node.settle();
-    assert!(node.planes[0].replication.state.log, "the bus core answers when every state is confirmed");
+    assert!(node.planes[0].role.state().log, "the bus core answers when every state is confirmed");
 }
 
 #[test]

@@ -27,7 +27,7 @@ impl Plane {
         let queued = transaction.commands.iter().map(|(command, args)| (command, args.collect::<Vec<_>>()));
         let follows = |(command, args): &(&Command, Vec<&[u8]>)| {
             is_slot_change(command, args.iter().copied())
-                && session.acting_user().check(command.spec, args, self.db_context(self.clients[at].session.db)).is_ok()
+                && session.acting_user().check(command.spec, args, self.access.in_db(session.db)).is_ok()
         };
         queued.take_while(follows).map(|(_, args)| args.into_iter().map(<[u8]>::to_vec).collect()).collect()
     }

@@ -16,7 +16,6 @@ use crate::data::plane::message::query::{Answer, Query, StoreQuery};
 use crate::data::plane::request::{Command, Done, Flow, Request, Run, SessionHandler, command_keys};
 use crate::data::plane::scripts::job::LockedShards;
 use crate::data::plane::shard_lock::Purpose;
-use crate::data::route::SlotAccess;
 use crate::resp::Error;
 use crate::slot::Slot;
 use arrayvec::ArrayVec;
@@ -63,7 +62,7 @@ fn watch(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         return Err(Error::new(WATCH_INSIDE_MULTI));
     }
     let (Some(command), named) = (request.command, &request.args[1..]) else { return Ok(Flow::Done) };
-    let service = plane.routes.one_slot(named, plane.slot_access(at, command), &plane.topology)?;
+    let service = plane.routes.one_slot(named, plane.clients[at].session.slot_access_for(command), &plane.topology)?;
     plane.check_keys(service, plane.clients[at].session.db, named)?;
     let keys: Vec<Box<[u8]>> = named.iter().map(|key| Box::from(*key)).collect();
     let Some((owner, check)) = plane.remote_key_check(at, command, named) else {
@@ -151,16 +150,6 @@ impl Plane {
         Ok(())
     }
 
-    /// Returns a command's flags or, for EXEC, those of the queued commands.
-    pub(crate) fn flags_in_effect(&self, at: ClientSlot, command: &Command) -> u32 {
-        match &self.clients[at].session.multi {
-            Some(transaction) if command.spec.full_name() == "exec" && !transaction.commands.is_empty() => {
-                transaction.flags
-            }
-            _ => command.spec.flags(),
-        }
-    }
-
     /// Aborts the client's transaction after a rejected command. Returns the error to reply with.
     pub(crate) fn break_transaction(&mut self, at: ClientSlot, request: &Request<'_>, error: Error) -> Error {
         let is_exec = request.command.is_some_and(|command| command.spec.full_name() == "exec");
@@ -230,7 +219,7 @@ impl Plane {
                     || !self.scripts.only_named.calls_one(args, command, &self.scripts.known);
             }
         }
-        self.routes.one_slot(&keys, self.transaction_slot_access(at), &self.topology)?;
+        self.routes.one_slot(&keys, self.clients[at].session.exec_slot_access(), &self.topology)?;
         let slot = keys.first().filter(|_| self.settings.cluster_enabled).map(|key| Slot::of_key(key));
         if needs_all || self.options.cores == 1 && !keys.is_empty() {
             return Ok((self.all_cores(), slot));
@@ -243,19 +232,12 @@ impl Plane {
         Ok((cores, slot))
     }
 
-    /// Returns the access mode of EXEC.
-    fn transaction_slot_access(&self, at: ClientSlot) -> SlotAccess {
-        let session = &self.clients[at].session;
-        let flags = session.multi.as_ref().map_or(0, |transaction| transaction.flags);
-        SlotAccess { write: flags & flag::WRITE != 0, ..session.slot_access() }
-    }
-
     /// Checks that the transaction's slot is still served and, if it is open, that the keys exist. The shards must be
     /// locked.
     fn check_transaction(&mut self, at: ClientSlot) -> Result<(), Error> {
         let slot = self.clients[at].session.multi.as_ref().and_then(|transaction| transaction.slot);
         let Some(slot) = slot.filter(|slot| self.routes.core(*slot).is_none()) else { return Ok(()) };
-        let service = self.routes.service(slot, self.transaction_slot_access(at), &self.topology)?;
+        let service = self.routes.service(slot, self.clients[at].session.exec_slot_access(), &self.topology)?;
         let mut db = self.clients[at].session.db;
         let Some(transaction) = self.clients[at].session.multi.take() else { return Ok(()) };
         let (mut keys, mut checked): (Vec<&[u8]>, _) = (Vec::new(), Ok(()));
@@ -284,7 +266,7 @@ impl Plane {
         bump: &Bump,
     ) -> Flow {
         // The queued commands are timed separately.
-        self.stop_timer(at);
+        self.stats.stop_timer(self.clients.at_mut(at), 0, self.now);
         let changed = self.watched_keys_changed(at);
         self.forget_watches(at);
         let flags = self.clients[at].session.multi.as_ref().map_or(0, |transaction| transaction.flags);
@@ -294,7 +276,7 @@ impl Plane {
         let lacks_room = is_full && flags & flag::DENYOOM != 0;
         let served = self.check_transaction(at).and_then(|()| self.admit_exec_again(at));
         let (now, user) = (self.now.unix_ms, self.clients[at].session.login.user.clone());
-        let shortages = self.check_shortages(is_full);
+        let shortages = self.role.check_shortages(is_full);
         let Some(transaction) = &mut self.clients[at].session.multi else { return Flow::Done };
         transaction.user = Some(user);
         let running = if gives_back { cores.to_vec() } else { Vec::new() };
@@ -317,8 +299,10 @@ impl Plane {
 
     /// Rechecks the node state after waiting for shard locks.
     fn admit_exec_again(&self, at: ClientSlot) -> Result<(), Error> {
-        let exec = self.registry.find(&[b"exec"]).filter(|_| self.replication.state.restricts());
-        let allowed = exec.map(|exec| self.admit_in_state(exec, self.flags_in_effect(at, exec)));
+        let exec = self.registry.find(&[b"exec"]).filter(|_| self.role.state().restricts());
+        let allowed = exec.map(|exec| {
+            self.role.admit_in_state(exec, self.clients[at].session.flags_in_effect(exec), self.scripts.is_busy())
+        });
         allowed.unwrap_or(Ok(())).map_err(|error| aborted(&error))
     }
 
@@ -362,7 +346,7 @@ impl Plane {
     /// Rejects a write if the node was demoted while the transaction's locks were released.
     fn admit_after_interruption(&self, at: ClientSlot, command: &Command) -> Result<(), Error> {
         let interrupted = self.clients[at].session.multi.as_ref().is_some_and(|transaction| transaction.interrupted);
-        let refused = self.is_read_only() && command.spec.is(flag::WRITE);
+        let refused = self.role.is_read_only() && command.spec.is(flag::WRITE);
         if interrupted && refused { Err(Error::ReadOnly) } else { Ok(()) }
     }
 
@@ -370,19 +354,25 @@ impl Plane {
     fn execute_transaction(&mut self, at: ClientSlot, bump: &Bump) -> Flow {
         let mut untimed = ArrayVec::<Request<'_>, TIMED_TOGETHER>::new();
         while let Some((command, args)) = self.clients[at].session.multi.as_mut().and_then(|it| it.commands.pop(bump)) {
-            let is_alone = self.stats.time_each_command || !command.quick;
+            let is_alone = self.stats.times_each_command() || !command.quick;
             if is_alone || untimed.is_full() {
                 self.record_time(at, &untimed);
                 untimed.clear();
             }
             let request = self.request(Some(command), args, bump);
             let admitted = self.admit_after_interruption(at, command);
-            if let Err(error) = admitted.and_then(|()| self.admit_queued(at, &request, command)) {
+            if let Err(error) =
+                admitted.and_then(|()| self.access.admit_queued(&mut self.clients[at], command.spec, args, self.now))
+            {
                 self.reply_error(at, &error);
                 continue;
             }
             if self.push.monitors.is_on() {
-                self.show(at, request.args, command);
+                self.push.monitors.record_client(
+                    (self.options.wall_clock)(),
+                    &self.clients[at].session,
+                    (command, request.args),
+                );
                 self.push.monitors.keep();
             }
             let flow = match &command.run {

@@ -5,18 +5,21 @@
 //! evicts first, and on a tie the higher-numbered one. Other cores notify it.
 
 use crate::base::ids::{ClientRef, ClientSlot};
+use crate::contract::settings::Settings;
 use crate::data::plane::Plane;
 use crate::data::plane::client::MeasuredMemory;
 use crate::data::plane::client::session::ReplyMode;
+use crate::data::plane::client::table::Clients;
+use crate::data::plane::memory_limit::usage::NodeUsage;
 use crate::data::plane::message::Notice;
 
 /// Memory usage of this core's clients.
 #[derive(Default)]
 pub struct ClientMemory {
     /// Whether a limit requires accounting.
-    pub matter: bool,
+    is_enabled: bool,
     /// Total bytes at the last measurement.
-    pub total: u64,
+    total: u64,
     /// How many may be evicted, by [`class`].
     classes: Classes,
     /// Clients to measure again.
@@ -52,19 +55,45 @@ impl ClientMemory {
             self.classes.0[class(now.bytes) as usize] += 1;
         }
     }
-}
 
-impl Plane {
+    /// Turns accounting on if a limit needs it.
+    pub fn configure(&mut self, settings: &Settings) {
+        self.is_enabled = settings.maxmemory_clients != 0 || settings.maxmemory != 0;
+    }
+
+    /// Returns whether accounting is on.
+    pub fn is_enabled(&self) -> bool {
+        self.is_enabled
+    }
+
+    /// Returns the total bytes at the last measurement.
+    pub fn total(&self) -> u64 {
+        self.total
+    }
+
     /// Schedules a client to be measured again.
     #[inline]
-    pub fn mark_memory_changed(&mut self, at: ClientSlot) {
-        if self.memory.clients.matter
-            && let Some(client) = self.clients.at(at)
-        {
-            self.memory.clients.changed.push(client.reference);
+    pub fn mark_changed(&mut self, client: ClientRef) {
+        if self.is_enabled {
+            self.changed.push(client);
         }
     }
 
+    /// Measures those of the `listed` clients that still exist.
+    pub fn measure(&mut self, listed: impl IntoIterator<Item = ClientRef>, clients: &mut Clients) {
+        for client in listed {
+            let Some(client) = clients.get_mut(client) else { continue };
+            // A closed client only awaits a command in flight. Counting it would evict others in its place.
+            let weight = match client.session.closing && client.session.reply_mode == ReplyMode::Nobody {
+                true => MeasuredMemory::default(),
+                false => MeasuredMemory { bytes: client.memory() as u64, evictable: !client.session.no_evict },
+            };
+            self.replace(std::mem::replace(&mut client.weight, weight), weight);
+        }
+    }
+}
+
+impl Plane {
     /// Runs eviction if the client's input alone exceeds the limit, before it is consumed. Returns whether the client
     /// was closed.
     pub(crate) fn evicts_for_input(&mut self, at: ClientSlot) -> bool {
@@ -74,7 +103,7 @@ impl Plane {
             return false;
         }
         let reference = client.reference;
-        self.measure_client(reference);
+        self.memory.clients.measure([reference], &mut self.clients);
         self.evict_clients();
         self.clients.get(reference).is_none()
     }
@@ -83,29 +112,10 @@ impl Plane {
     #[inline]
     pub fn measure_changed_clients(&mut self) {
         if !self.memory.clients.changed.is_empty() {
-            for client in std::mem::take(&mut self.memory.clients.changed) {
-                self.measure_client(client);
-            }
+            let changed = std::mem::take(&mut self.memory.clients.changed);
+            self.memory.clients.measure(changed, &mut self.clients);
             self.evict_clients();
             self.evict_soon();
-        }
-    }
-
-    /// Measures all clients.
-    pub(crate) fn measure_all_clients(&mut self) {
-        for client in self.clients.references() {
-            self.measure_client(client);
-        }
-    }
-
-    pub(crate) fn measure_client(&mut self, client: ClientRef) {
-        if let Some(client) = self.clients.get_mut(client) {
-            // A closed client only awaits a command in flight. Counting it would evict others in its place.
-            let weight = match client.session.closing && client.session.reply_mode == ReplyMode::Nobody {
-                true => MeasuredMemory::default(),
-                false => MeasuredMemory { bytes: client.memory() as u64, evictable: !client.session.no_evict },
-            };
-            self.memory.clients.replace(std::mem::replace(&mut client.weight, weight), weight);
         }
     }
 
@@ -116,38 +126,25 @@ impl Plane {
             return;
         }
         let others = self.memory.usage.look();
-        if self.memory.clients.total + others.clients <= limit {
+        if self.memory.clients.total() + others.clients <= limit {
             return;
         }
         let evictable = self.clients.iter().filter(|client| client.weight.evictable && !client.session.closing);
         let mut sizes: Vec<(u64, ClientSlot)> =
             evictable.map(|client| (client.weight.bytes, client.reference.index)).collect();
         sizes.sort_unstable();
-        while let (true, Some((bytes, at))) = (self.memory.clients.total + others.clients > limit, sizes.pop()) {
-            if !self.goes_first(class(bytes)) {
+        let rival = |usage: &NodeUsage| usage.of_others().map(|(core, used)| (used.largest_client, core)).max();
+        while let (true, Some((bytes, at))) = (self.memory.clients.total() + others.clients > limit, sizes.pop()) {
+            if rival(&self.memory.usage) > Some((class(bytes), self.core())) {
                 break;
             }
-            log::info!("Evicting client: {}", self.client_log_line(at));
+            log::info!("Evicting client: {}", self.clients[at].describe_for_log(self.now.unix_ms));
             self.stats.counters.evicted_clients += 1;
             self.close(at);
         }
-        if self.memory.clients.total + others.clients > limit {
-            self.pass_client_eviction_on();
-        }
-    }
-
-    /// Returns whether clients of this class go before those of all other cores.
-    fn goes_first(&self, class: u64) -> bool {
-        let me = self.core();
-        self.memory.usage.of_others().all(|(core, taken)| (class, me) > (taken.largest_client, core))
-    }
-
-    /// Notifies the core that must evict first, if it is another one.
-    fn pass_client_eviction_on(&mut self) {
-        let first = self.memory.usage.of_others().map(|(core, taken)| (taken.largest_client, core)).max();
-        if let Some((class, core)) = first
-            && class > 0
-            && !self.goes_first(self.memory.clients.largest())
+        if self.memory.clients.total() + others.clients > limit
+            && let Some(first @ (1.., core)) = rival(&self.memory.usage)
+            && first > (self.memory.clients.largest(), self.core())
         {
             self.outbox.notify(core, Notice::EvictClients);
         }

@@ -17,16 +17,12 @@ impl Plane {
     }
 
     fn may_evict(&self) -> bool {
-        self.settings.maxmemory != 0 && !self.holds.pauses_all_writes() && !self.ignores_maxmemory()
-    }
-
-    fn ignores_maxmemory(&self) -> bool {
-        self.replication.state.replica && self.settings.replica_ignore_maxmemory
+        self.settings.maxmemory != 0 && !self.holds.pauses_all_writes() && !self.role.ignores_maxmemory()
     }
 
     #[inline(always)]
     fn evictor(&mut self) -> (&mut Evictor, Memory<'_>) {
-        let (usage, clients, now) = (&mut self.memory.usage, self.memory.clients.total, self.now.unix_ms);
+        let (usage, clients, now) = (&mut self.memory.usage, self.memory.clients.total(), self.now.unix_ms);
         (&mut self.memory.evictor, Memory { stores: &mut self.stores, usage, settings: &self.settings, clients, now })
     }
 
@@ -58,7 +54,7 @@ impl Plane {
     fn finds_room(&mut self, cores: &[CoreId]) -> bool {
         // The command itself may exceed the limit.
         self.evict_soon();
-        if self.ignores_maxmemory() {
+        if self.role.ignores_maxmemory() {
             return true;
         }
         if self.is_nearly_full(cores)
@@ -75,7 +71,7 @@ impl Plane {
         }
         // Clients may have read their replies or disconnected since they were measured.
         if !self.memory.evictor.is_waiting() && !std::mem::replace(&mut self.memory.has_measured_clients, true) {
-            self.measure_all_clients();
+            self.memory.clients.measure(self.clients.references(), &mut self.clients);
             if self.with_evictor(make_room) {
                 return true;
             }
@@ -94,7 +90,7 @@ impl Plane {
         let (store, now) = (self.stores.home_mut(), self.now.mono_ns);
         if defragmenter.is_check_due(now) {
             let node =
-                NodeSize { bytes: usage.note(store.used_bytes() as u64 + clients.total), cores: usage.cores as u64 };
+                NodeSize { bytes: usage.note(store.used_bytes() as u64 + clients.total()), cores: usage.cores as u64 };
             defragmenter.check(store, &self.settings, node, now);
         }
         defragmenter.wants_time() && defragmenter.step(store, &self.settings, now, self.options.clock)

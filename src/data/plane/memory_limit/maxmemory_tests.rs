@@ -139,7 +139,7 @@ fn a_new_limit_closes_no_more_clients_than_it_must_wherever_they_are() {
             }
             node.settle();
         }
-        let left: u64 = node.planes.iter().map(|plane| plane.memory.clients.total).sum();
+        let left: u64 = node.planes.iter().map(|plane| plane.memory.clients.total()).sum();
         assert!(left <= limit && left + 120_000 > limit, "{order:?}: {left}");
     }
 }

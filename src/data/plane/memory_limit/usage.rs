@@ -107,6 +107,7 @@ pub struct NodeUsage {
     shown: Usage,
     /// This core's last recorded size. Used for the peak and for defragmentation.
     noted: u64,
+    peak: u64,
     /// The other cores' total, cached for this turn.
     others: Option<Usage>,
 }
@@ -114,7 +115,8 @@ pub struct NodeUsage {
 impl NodeUsage {
     /// Creates the view for `core`.
     pub fn new(common: &SharedState, core: CoreId, cores: usize) -> NodeUsage {
-        NodeUsage { board: common.taken.clone(), core, cores, shown: Usage::default(), noted: 0, others: None }
+        let board = common.taken.clone();
+        NodeUsage { board, core, cores, shown: Usage::default(), noted: 0, peak: 0, others: None }
     }
 
     /// Returns the usage published by `core`.
@@ -170,16 +172,21 @@ impl NodeUsage {
         let report = [keys, clients, largest_client, u64::from(coldest.is_some()), warmth, turnover, self.noted];
         self.board.show(self.core.index(), report);
     }
+
+    /// Returns the peak node-wide data and client memory that this core has observed.
+    pub fn peak(&self) -> u64 {
+        self.peak
+    }
 }
 
 impl Plane {
     /// Publishes this core's usage. Called at the end of every turn.
     #[inline]
     pub fn publish_usage(&mut self) {
-        if self.memory.clients.matter {
+        if self.memory.clients.is_enabled() {
             self.memory.has_measured_clients = false;
             let (core, policy) = (self.core(), self.settings.maxmemory_policy);
-            let clients = self.memory.clients.total;
+            let clients = self.memory.clients.total();
             let largest_client = self.memory.clients.largest();
             // A store granted to another core keeps its last size.
             let Usage { keys, coldest, .. } = self.memory.usage.shown;
@@ -192,11 +199,9 @@ impl Plane {
 
     /// Updates the node's peak memory. `clients` is this core's client memory in bytes.
     pub(crate) fn note_memory(&mut self, clients: u64) {
-        let core = self.core();
-        if let Some(store) = self.stores.at(core) {
-            let bytes = store.used_bytes() as u64 + clients;
-            let all = self.memory.usage.note(bytes);
-            self.cron.note_memory(all);
+        if let Some(store) = self.stores.at(self.options.core) {
+            let usage = &mut self.memory.usage;
+            usage.peak = usage.peak.max(usage.note(store.used_bytes() as u64 + clients));
         }
     }
 }

@@ -134,8 +134,10 @@ impl Plane {
         request: &Request<'_>,
         command: &'static Command,
     ) -> Flow {
-        if let Err(error) =
-            self.admit_client(at, request, command).and_then(|()| admit_subscriber(&self.clients[at].session, command))
+        if let Err(error) = self
+            .access
+            .admit(&mut self.clients[at], command.spec, request.args, self.now)
+            .and_then(|()| admit_subscriber(&self.clients[at].session, command))
         {
             return self.refuse(at, request, error);
         }
@@ -255,7 +257,8 @@ impl Plane {
         if forwarder.wave.open == 0 && (is_private || self.clients[at].session.tracking.is_some()) {
             self.renew_identity(forwarder, true);
         }
-        let is_untracked = kind == Kind::Read && forwarder.identity.tracking.is_some() && !self.tracks_reads(at);
+        let is_untracked =
+            kind == Kind::Read && forwarder.identity.tracking.is_some() && !self.clients[at].session.tracks_reads();
         let kind = if is_untracked { Kind::UntrackedRead } else { kind };
         match plan {
             Plan::Here | Plan::Exec => return self.forward_transaction(forwarder),

@@ -184,7 +184,7 @@ impl Plane {
     }
 
     pub(super) fn fail_call(&mut self, forwarder: &mut Forwarder, place: usize, error: &Error) {
-        let reply = self.error_reply(error, forwarder.identity.proto);
+        let reply = self.stats.error_reply(error);
         self.end_call(forwarder, place, &reply);
     }
 

@@ -10,10 +10,14 @@ use crate::base::ids::{ClientRef, ClientSlot, CoreId, Db};
 use crate::data::command::redact::redacted;
 use crate::data::command::spec::flag;
 use crate::data::plane::Plane;
+use crate::data::plane::client::session::Session;
+use crate::data::plane::client::table::Clients;
 use crate::data::plane::holds::Reason;
 use crate::data::plane::message::push::Line;
-use crate::data::plane::message::{Message, Notice, ThreadId};
-use crate::data::plane::request::{Command, Done, Flow, Request, Run, SessionHandler};
+use crate::data::plane::message::{Message, Notice};
+use crate::data::plane::outbox::Outbox;
+use crate::data::plane::output::Out;
+use crate::data::plane::request::{CommandLine, Done, Flow, Request, Run, SessionHandler};
 use crate::resp::Error;
 use crate::resp::quote::quote;
 use std::sync::Arc;
@@ -73,6 +77,60 @@ impl Monitors {
         }
         due
     }
+
+    /// Records a command at a Unix time in microseconds, unless MONITOR hides it.
+    #[cold]
+    pub fn record(&mut self, at: u64, db: Db, source: &str, (command, args): CommandLine<'_>) {
+        if command.spec.is(flag::SKIP_MONITOR | flag::ADMIN) && !matches!(command.run, Run::Script) {
+            return;
+        }
+
+        let (seconds, rest) = (at / 1_000_000, at % 1_000_000);
+        let mut text = format!("+{seconds}.{rest:06} [{db} {source}]").into_bytes();
+        let shown = redacted(command.spec, args);
+        for arg in shown.as_deref().unwrap_or(args) {
+            text.push(b' ');
+            text.extend(quote(arg));
+        }
+        text.extend(b"\r\n");
+        self.made.push(Line { at, text });
+    }
+
+    /// Records a client's command that is about to run. It can be [retracted](Self::retract).
+    #[cold]
+    pub fn record_client(&mut self, at: u64, session: &Session, call: CommandLine<'_>) {
+        self.mark = Some(self.made.len());
+        match session.ends.addr.strip_suffix(":0").filter(|path| path.starts_with('/')) {
+            Some(path) => self.record(at, session.db, &format!("unix:{path}"), call),
+            None => self.record(at, session.db, &session.ends.addr, call),
+        }
+    }
+
+    /// Takes lines for this core's monitors.
+    pub fn receive(&mut self, lines: &[Line]) {
+        if !self.here.is_empty() {
+            self.fresh.extend_from_slice(lines);
+        }
+    }
+
+    /// Sends this turn's lines, and delivers those that are due. This is core `own` of `cores`.
+    #[inline]
+    pub fn flush(&mut self, (own, cores): (CoreId, usize), outbox: &mut Outbox, clients: &mut Clients, out: &mut Out) {
+        if !self.made.is_empty() {
+            let made: Arc<[Line]> = std::mem::take(&mut self.made).into();
+            if self.cores.contains(&own) {
+                self.receive(&made);
+            }
+            let others = self.cores.iter().filter(|core| **core != own);
+            outbox.queue().extend(others.map(|core| ((*core).into(), Message::Tell(Notice::Lines(made.clone())))));
+        }
+        if !self.fresh.is_empty() || !self.held.is_empty() {
+            let due = self.take_due(cores > 1);
+            for (client, _) in self.here.iter().filter(|(_, has_ok)| *has_ok) {
+                due.iter().for_each(|line| out.message_to(&mut clients[client.index]).raw(&line.text));
+            }
+        }
+    }
 }
 
 fn monitor(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
@@ -122,33 +180,10 @@ impl Plane {
         }
     }
 
-    /// Records a command about to run. EXEC is recorded after its queued commands.
-    #[cold]
-    pub(crate) fn show(&mut self, at: ClientSlot, args: &[&[u8]], command: &Command) {
-        let hidden = command.spec.is(flag::SKIP_MONITOR | flag::ADMIN) && !matches!(command.run, Run::Script);
-        self.push.monitors.mark = (!hidden).then_some(self.push.monitors.made.len());
-        if !hidden {
-            let session = &self.clients[at].session;
-            let whose = match session.ends.addr.strip_suffix(":0").filter(|path| path.starts_with('/')) {
-                Some(path) => format!("unix:{path}"),
-                None => session.ends.addr.clone(),
-            };
-            self.add_line(session.db, &whose, args, command);
-        }
-    }
-
-    /// Records a command of the running script.
-    #[cold]
-    pub(crate) fn monitor_script_call(&mut self, db: Db, args: &[&[u8]], command: &Command) {
-        if !command.spec.is(flag::SKIP_MONITOR | flag::ADMIN) {
-            self.add_line(db, "lua", args, command);
-        }
-    }
-
     /// Records a command from this node's primary.
     #[cold]
     pub(crate) fn monitor_replicated(&mut self, db: Db, request: &Request<'_>) {
-        let state = &self.replication.state;
+        let state = &self.role.state();
         let (Some(command), Some(primary), false) = (request.command, state.primary.clone(), state.disk.loading) else {
             return;
         };
@@ -157,62 +192,22 @@ impl Plane {
             && !self.cross_core.lock.is_locked()
             && self.core() != CoreId(0);
         if !is_copy && !command.spec.is(flag::SKIP_MONITOR | flag::ADMIN) {
-            self.add_line(db, &primary, request.args, command);
+            self.push.monitors.record((self.options.wall_clock)(), db, &primary, (command, request.args));
             self.push.monitors.keep();
         }
-    }
-
-    fn add_line(&mut self, db: Db, whose: &str, args: &[&[u8]], command: &Command) {
-        let at = (self.options.wall_clock)();
-        let (seconds, rest) = (at / 1_000_000, at % 1_000_000);
-        let mut text = format!("+{seconds}.{rest:06} [{db} {whose}]").into_bytes();
-        let shown = redacted(command.spec, args);
-        for arg in shown.as_deref().unwrap_or(args) {
-            text.push(b' ');
-            text.extend(quote(arg));
-        }
-        text.extend(b"\r\n");
-        self.push.monitors.made.push(Line { at, text });
     }
 
     /// Records a finished or rejected EXEC, spelled as `word`.
     pub(crate) fn monitor_exec(&mut self, at: ClientSlot, word: &[u8]) {
         if self.push.monitors.is_on()
-            && let Some(command) = self.registry.find_by_full_name(b"exec").filter(|spec| self.registry.runs(spec))
+            && let Some(command) = self.registry.find_original(&[b"exec"])
         {
-            let command = self.registry.by_id(command.id() as u16);
-            self.show(at, &[word], command);
+            self.push.monitors.record_client(
+                (self.options.wall_clock)(),
+                &self.clients[at].session,
+                (command, &[word]),
+            );
             self.push.monitors.keep();
-        }
-    }
-
-    /// Lines from another core.
-    pub(crate) fn receive_monitor_lines(&mut self, lines: &[Line]) {
-        if !self.push.monitors.here.is_empty() {
-            self.push.monitors.fresh.extend_from_slice(lines);
-        }
-    }
-
-    /// Sends this turn's lines, and delivers those that are due.
-    pub(crate) fn flush_lines(&mut self) {
-        let monitors = &mut self.push.monitors;
-        if !monitors.made.is_empty() {
-            let made: Arc<[Line]> = std::mem::take(&mut monitors.made).into();
-            let here = self.options.core;
-            for core in monitors.cores.clone() {
-                if core == here {
-                    self.receive_monitor_lines(&made);
-                } else {
-                    self.outbox.queue().push((ThreadId::from(core), Message::Tell(Notice::Lines(made.clone()))));
-                }
-            }
-        }
-        if self.push.monitors.fresh.is_empty() && self.push.monitors.held.is_empty() {
-            return;
-        }
-        let due = self.push.monitors.take_due(self.options.cores > 1);
-        for (client, _) in self.push.monitors.here.clone().into_iter().filter(|(_, told)| *told) {
-            due.iter().for_each(|line| self.output.replies.message_to(&mut self.clients[client.index]).raw(&line.text));
         }
     }
 }

@@ -85,7 +85,7 @@ pub(super) fn publish(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, 
         plane.log_as_sent(plane.clients[at].session.db, request.args);
     }
     let log = &plane.replication.log;
-    let count = if log.is_in_unit() && plane.replies_wait() || !log.messages.is_empty() {
+    let count = if log.is_in_unit() && plane.role.replies_wait() || !log.messages.is_empty() {
         // Subscribers must not learn of writes that the log does not have yet, and later messages keep their order.
         plane.replication.log.publish(Publication { channel: channel.into(), message: message.into(), sharded });
         plane.options.common.subscribers.of(channel, sharded).count

@@ -159,7 +159,7 @@ fn tracking(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 fn redirect_to(plane: &mut Plane, at: ClientSlot, wanted: Option<TrackingArgs>, id: ClientId) -> Done {
     // A core that has the client pins it there, unless it is already leaving.
     let locate = move |plane: &mut Plane| {
-        let client = plane.find_client(id)?;
+        let client = plane.clients.find(id)?;
         let stays = !plane.is_relocating(client);
         plane.clients[client.index].affinity.is_pinned |= stays;
         Some(stays.then_some(Origin { core: plane.core(), client }))
@@ -239,6 +239,25 @@ impl Session {
         let broken = tracking.redirect.as_ref().is_some_and(|redirect| redirect.broken);
         flags.extend(broken.then_some("broken_redirect"));
         flags
+    }
+
+    /// Returns whether the current command's reads are tracked.
+    pub(crate) fn tracks_reads(&self) -> bool {
+        matches!(self.tracking.as_deref(), Some(Tracking { mode: Mode::Reads(choice), .. }) if choice.counts())
+    }
+
+    /// Returns the state of CLIENT CACHING, in OPTIN or OPTOUT mode.
+    pub(crate) fn caching(&mut self) -> Option<&mut Caching> {
+        if let Mode::Reads(choice) = &mut self.tracking.as_mut()?.mode { choice.caching() } else { None }
+    }
+
+    /// Advances CLIENT CACHING, which lasts for one command or transaction. Returns the previous state, for a retry.
+    pub(crate) fn advance_caching(&mut self, command: Option<&Command>) -> Option<Caching> {
+        let before = *self.caching()?;
+        if self.multi.is_none() && !command.is_some_and(|command| command.spec.full_name().starts_with("client|")) {
+            *self.caching()? = if before == Caching::Next { Caching::This } else { Caching::Unsaid };
+        }
+        Some(before)
     }
 }
 
@@ -320,47 +339,15 @@ impl Plane {
         self.push.invalidations.limit_readers(&mut self.stores, self.settings.tracking_table_max_keys);
     }
 
-    /// Returns whether the client's current reads are tracked.
-    pub(crate) fn tracks_reads(&self, at: ClientSlot) -> bool {
-        match self.clients.at(at).and_then(|client| client.session.tracking.as_deref()) {
-            Some(Tracking { mode: Mode::Reads(choice), .. }) => choice.counts(),
-            _ => false,
-        }
-    }
-
     /// Tracks the keys of a locally executed read, if the client requires it.
     pub(crate) fn remember_read(&mut self, at: ClientSlot, request: &Request<'_>) {
         let Some(command) = request.command else { return };
-        if request.outcome.get() != Outcome::Not && reads(command) && self.tracks_reads(at) {
-            let reader = self.origin(at);
-            self.remember_reader(reader, command_keys(command, request.args).into_iter());
-        }
-    }
-
-    /// Returns the node-wide reference to client `at`.
-    pub(crate) fn origin(&self, at: ClientSlot) -> Origin {
-        Origin { core: self.core(), client: self.clients[at].reference }
-    }
-
-    /// Advances CLIENT CACHING, which lasts for one command or transaction. Returns the previous state, for a retry.
-    pub(crate) fn begin_tracked(&mut self, at: ClientSlot, request: &Request<'_>) -> Option<Caching> {
-        let session = &mut self.clients[at].session;
-        let Some(Tracking { mode: Mode::Reads(choice), .. }) = session.tracking.as_deref_mut() else { return None };
-        let caching = choice.caching()?;
-        let before = *caching;
-        let about_client = request.command.is_some_and(|command| command.spec.full_name().starts_with("client|"));
-        if session.multi.is_none() && !about_client {
-            *caching = if before == Caching::Next { Caching::This } else { Caching::Unsaid };
-        }
-        Some(before)
-    }
-
-    /// Restores the CLIENT CACHING state before a retry.
-    pub(crate) fn restore_caching(&mut self, at: ClientSlot, before: Caching) {
-        if let Some(Tracking { mode: Mode::Reads(choice), .. }) = self.clients[at].session.tracking.as_deref_mut()
-            && let Some(caching) = choice.caching()
+        if request.outcome.get() != Outcome::Not
+            && reads(command)
+            && self.clients.at(at).is_some_and(|it| it.session.tracks_reads())
         {
-            *caching = before;
+            let reader = Origin { core: self.core(), client: self.clients[at].reference };
+            self.remember_reader(reader, command_keys(command, request.args).into_iter());
         }
     }
 }

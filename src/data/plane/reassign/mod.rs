@@ -53,8 +53,8 @@ impl Plane {
         let store =
             Store::new(StoreOptions { databases: settings.databases, hasher: options.hasher, seed: options.seed });
         let mut plane = Plane::new(options, settings, topology, registry, store);
-        (plane.access.users, plane.access.users_number) = users;
-        plane.replication.state = state;
+        plane.access.install(users.0, users.1);
+        plane.role.set_state(state);
         pauses.into_iter().for_each(|hold| plane.holds.insert(hold));
         [plane.cron.paused, plane.cron.keeps_expired, plane.scripts.may_all] = debug;
         monitors.into_iter().for_each(|core| plane.monitored_by(core, true));
@@ -64,27 +64,23 @@ impl Plane {
             .map(CoreId)
             .zip(prefixes)
             .for_each(|(core, prefixes)| plane.push.invalidations.set_prefixes(&mut plane.stores, core, prefixes));
-        hotkeys.into_iter().for_each(|plan| _ = plane.order_hotkeys(&Order::Start(plan)));
+        hotkeys.into_iter().for_each(|plan| _ = plane.stats.order_hotkeys(&Order::Start(plan), plane.now));
         plane.apply_state();
         plane
     }
 
     fn briefing(&self) -> Briefing {
-        let tracker = self.stats.profile.hotkeys.as_ref().filter(|tracker| tracker.is_active);
         Briefing {
             settings: self.settings.clone(),
             topology: self.topology.clone(),
-            users: (self.access.users.clone(), self.access.users_number),
-            state: self.replication.state.clone(),
-            pauses: [Reason::ClientPause, Reason::Failover, Reason::SlotMigration]
-                .into_iter()
-                .filter_map(|reason| self.holds.get(reason).cloned())
-                .collect(),
+            users: (self.access.users().clone(), self.access.version()),
+            state: self.role.state().clone(),
+            pauses: self.holds.node_pauses().collect(),
             scripts: self.scripts.known.bodies().collect(),
             functions: self.scripts.libraries.libraries.values().map(|library| library.code.to_vec()).collect(),
             monitors: self.push.monitors.cores.clone(),
             prefixes: self.push.invalidations.prefixes_by_core().to_vec(),
-            hotkeys: tracker.map(|tracker| tracker.plan.clone()),
+            hotkeys: self.stats.hotkeys_plan(),
             debug: [self.cron.paused, self.cron.keeps_expired, self.scripts.may_all],
         }
     }

@@ -12,7 +12,7 @@
 //! A lists the client until B acknowledges, so CLIENT LIST and CLIENT KILL cannot miss it: a query that B answered
 //! before the move reaches A before the acknowledgement. Both may report it, under the same ID.
 
-use crate::base::ids::{ClientId, ClientRef, ClientSlot, CoreId};
+use crate::base::ids::{ClientRef, ClientSlot, CoreId};
 use crate::data::plane::Plane;
 use crate::data::plane::client::session::Session;
 use crate::data::plane::client::{Client, NO_SEGMENT};
@@ -112,7 +112,7 @@ impl Plane {
             input: std::mem::take(&mut client.input),
             parse: std::mem::take(&mut client.parse),
             answered_ns: client.answered_ns,
-            users_number: self.access.users_number,
+            users_number: self.access.version(),
         };
         let (to, former) = (client.affinity.core, client.reference);
         self.outbox.send(to, Message::Relocate(Box::new(Relocated { fd, tls, client: Box::new(travelling), former })));
@@ -124,10 +124,9 @@ impl Plane {
         let Travelling { session, input, parse, answered_ns, users_number } = *travelling;
         self.stats.counters.relocations += 1;
         self.clients.insert(Client { input, parse, answered_ns, ..Client::new(reference, session) });
-        if users_number < self.access.users_number {
-            self.renew_login(reference, None);
-        }
-        if self.clients.get(reference).is_some() {
+        if users_number < self.access.version() && !self.access.renew(&mut self.clients[reference.index], false) {
+            self.close(reference.index);
+        } else {
             self.run_input(reference.index, bump);
         }
     }
@@ -146,11 +145,6 @@ impl Plane {
         if client.stall == Some(StallReason::Relocation) {
             self.outbox.notify(client.affinity.core, Notice::CloseRelocated(client.session.id));
         }
-    }
-
-    /// Returns the client of this core that has this id.
-    pub(crate) fn find_client(&self, id: ClientId) -> Option<ClientRef> {
-        self.clients.iter().find(|client| client.session.id == id).map(|client| client.reference)
     }
 }
 

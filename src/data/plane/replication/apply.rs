@@ -133,7 +133,7 @@ impl Plane {
                 request.key.map(|key| format!(" on key '{}'", user_data::show(shown(key.bytes)))).unwrap_or_default();
             let source = if self.replication.importing {
                 "a slot migration"
-            } else if self.replication.state.disk.loading {
+            } else if self.role.state().disk.loading {
                 "the AOF"
             } else {
                 "the primary"
@@ -213,7 +213,7 @@ impl Plane {
     /// Runs FLUSHALL without a client. All shards must be held.
     pub(super) fn apply_flushall(&mut self) {
         self.flush_stores(Scope::All);
-        if self.settings.has_save_points && !self.replication.state.disk.loading {
+        if self.settings.has_save_points && !self.role.state().disk.loading {
             self.reset_change_count(None);
         }
     }

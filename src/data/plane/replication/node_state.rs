@@ -1,95 +1,30 @@
-//! Admission checks for the node's role and persistence state, and global operations for the bus core.
+//! Role changes, and global operations for the bus core.
 
 use crate::base::ids::{Db, QueryId};
 use crate::base::limits;
-use crate::contract::node_state::{DiskError, NodeState};
-use crate::contract::replica_info::snapshot_kind;
-use crate::contract::settings::EvictionPolicy;
-use crate::data::command::spec::flag;
+use crate::contract::node_state::NodeState;
 use crate::data::plane::Plane;
-use crate::data::plane::client::transaction::Shortages;
 use crate::data::plane::message::query::Answer;
 use crate::data::plane::message::{GlobalOp, Message, ThreadId};
-use crate::data::plane::request::Command;
-use crate::data::rdb::write::{Style, Usage};
 use crate::data::script::functions::Policy;
 use crate::data::store::Store;
 use crate::resp::Error;
 use crate::slot::set::SlotSet;
 use std::sync::Arc;
 
-/// Returns whether this is a read-only CLUSTER command, which needs no data and is allowed while loading. Redis rejects
-/// these, but rarely reads commands while loading.
-fn is_cluster_introspection(command: &Command) -> bool {
-    command.spec.group() == "cluster" && command.spec.is(flag::STALE) && !command.spec.is(flag::ADMIN)
-}
-
-/// Why a write is refused. Source: Redis 7.0 `writeCommandsGetDiskErrorMessage`.
-fn disk_error(error: &DiskError) -> Error {
-    match error {
-        DiskError::Snapshot => Error::new(
-            "MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist to disk. Commands \
-             that may modify the data set are disabled, because this instance is configured to report errors during \
-             writes if RDB snapshotting fails (stop-writes-on-bgsave-error option). Please check the Redis logs for \
-             details about the RDB error.",
-        ),
-        DiskError::Log(reason) => Error::new(format!("MISCONF Errors writing to the AOF file: {reason}")),
-    }
-}
-
 impl Plane {
     /// Installs a new node state.
     pub(crate) fn set_node_state(&mut self, node_state: Arc<NodeState>) {
-        if self.replication.state.log != node_state.log || self.replication.state.replica != node_state.replica {
+        if self.role.state().log != node_state.log || self.role.state().replica != node_state.replica {
             // Send the remaining entries to the bus core, which decides what to do with them.
             self.flush_log();
         }
-        let demoted = node_state.replica && !self.replication.state.replica;
-        self.replication.state = node_state;
+        let demoted = node_state.replica && !self.role.state().replica;
+        self.role.set_state(node_state);
         self.apply_state();
         if demoted {
             self.unblock_all();
         }
-    }
-
-    /// Returns whether clients' writes are refused because this node is a replica.
-    pub(crate) fn is_read_only(&self) -> bool {
-        self.replication.state.replica && self.settings.replica_read_only
-    }
-
-    /// Fails if a persistence error disables writes.
-    pub(crate) fn admit_to_disk(&self) -> Result<(), Error> {
-        self.replication.state.disk.error.as_ref().map_or(Ok(()), |error| Err(disk_error(error)))
-    }
-
-    /// Captures the conditions that reject writes, at the start of a transaction or script.
-    pub(crate) fn check_shortages(&self, lacks_room: bool) -> Shortages {
-        let of_replicas = || self.replication.lacks_replicas.then_some(Error::NotEnoughReplicas);
-        Shortages { lacks_room, refusal: self.admit_to_disk().err().or_else(of_replicas) }
-    }
-
-    /// Checks a command with these effective flags against the node state.
-    pub(crate) fn admit_in_state(&self, command: &Command, flags: u32) -> Result<(), Error> {
-        let node_state = &self.replication.state;
-        if flags & flag::WRITE != 0 || command.spec.full_name() == "ping" {
-            self.admit_to_disk()?;
-        }
-        if self.is_read_only() && flags & flag::WRITE != 0 {
-            return Err(Error::ReadOnly);
-        }
-        let stale = node_state.replica && !node_state.link_up && !self.settings.replica_serve_stale_data;
-        if stale && flags & flag::STALE == 0 {
-            return Err(Error::new("MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'."));
-        }
-        if node_state.loading_beside && command.spec.is(flag::NO_ASYNC_LOADING) {
-            return Err(Error::Loading);
-        }
-        // A busy script blocks installing the loaded data. Reply BUSY instead, so that it can be killed.
-        let loading = node_state.loading && !self.scripts.is_busy();
-        if loading && flags & flag::LOADING == 0 && !is_cluster_introspection(command) {
-            return Err(Error::Loading);
-        }
-        Ok(())
     }
 
     /// Records keys given a TTL on a writable replica, which the primary will not expire.
@@ -112,7 +47,7 @@ impl Plane {
         if self.replication.own_deadlines.is_empty() || self.cross_core.lock.is_locked() {
             return;
         }
-        if !self.replication.state.replica {
+        if !self.role.state().replica {
             return self.replication.own_deadlines.clear();
         }
         let (now, hasher, store) = (self.now.unix_ms, self.options.hasher, self.stores.home_mut());
@@ -162,32 +97,6 @@ impl Plane {
         self.outbox.send(ThreadId::BUS, Message::Answer(number, Answer::Done));
     }
 
-    /// Starts a snapshot of all or some slots, and marks the cut in the log.
-    fn cut(&mut self, number: u64, slots: Option<Arc<SlotSet>>) {
-        use EvictionPolicy::{AllKeysLfu, AllKeysLru, VolatileLfu, VolatileLru};
-        let usage = match self.settings.maxmemory_policy {
-            AllKeysLru | VolatileLru | EvictionPolicy::AllKeysLrm | EvictionPolicy::VolatileLrm => Usage::Idle,
-            AllKeysLfu | VolatileLfu => Usage::Frequency,
-            _ => Usage::None,
-        };
-        let mut style = Style { usage, ..Style::of(&self.settings) };
-        style.for_valkey |= number & snapshot_kind::FOR_VALKEY != 0;
-        if number & snapshot_kind::NO_DATA == 0 {
-            for (_, store) in self.stores.iter_mut() {
-                store.snapshot_begin(number, style, self.now.unix_ms);
-                if let Some(slots) = &slots {
-                    store.snapshot_only(slots.clone());
-                    store.snapshot_as_commands();
-                }
-            }
-        }
-        if number & snapshot_kind::NO_FUNCTIONS == 0 {
-            self.replication.snapshot_functions = self.functions_for_snapshot(style);
-        }
-        // Even with logging off: on a replica, the cut locates the snapshot in the replication stream.
-        self.replication.log.cut(number);
-    }
-
     /// Replaces all stores and returns the old ones.
     #[expect(clippy::vec_box, reason = "stores travel in boxes")]
     fn replace(&mut self, new: Vec<Box<Store>>) -> Vec<Box<Store>> {
@@ -218,5 +127,12 @@ impl Plane {
             }
         }
         Ok(new)
+    }
+
+    fn cut(&mut self, number: u64, slots: Option<Arc<SlotSet>>) {
+        let (libraries, now) = (&self.scripts.libraries, self.now.unix_ms);
+        self.replication.snapshots.begin(&mut self.stores, libraries, &self.settings, now, number, slots);
+        // Even with logging off: on a replica, the cut locates the snapshot in the replication stream.
+        self.replication.log.cut(number);
     }
 }

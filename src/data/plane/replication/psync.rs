@@ -1,7 +1,7 @@
 //! The data core's side of the replication commands. After REPLCONF, PSYNC or SYNC hands the connection to the bus
 //! core. WAIT, REPLICAOF and ROLE are forwarded to it.
 
-use crate::base::ids::{ClientId, ClientRef, ClientSlot};
+use crate::base::ids::{ClientRef, ClientSlot};
 use crate::base::number;
 use crate::contract::replica_info::snapshot_kind;
 use crate::data::command::timeout;
@@ -32,7 +32,7 @@ const MAX_HOST_LEN: usize = 256;
 
 fn wait(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let integer = |arg: &[u8]| number::parse_i64(arg).ok_or(Error::NotAnInteger);
-    if plane.replication.state.replica {
+    if plane.role.state().replica {
         return Err(Error::new(
             "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a replica is configured to be writable (which is not the default) writes to replicas are just local and are not propagated.",
         ));
@@ -55,7 +55,7 @@ fn waitaof(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         return Err(Error::new("ERR value is out of range, must be positive"));
     }
     timeout::in_milliseconds(request.args[3], plane.now.unix_ms)?;
-    if plane.replication.state.replica {
+    if plane.role.state().replica {
         return Err(Error::new(
             "ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas are just local and are not propagated.",
         ));
@@ -183,26 +183,12 @@ impl Plane {
         Some(handoff)
     }
 
-    /// Cancels the client's wait for replicas, if any.
-    pub(crate) fn stop_waiting_for_bus(&mut self, at: ClientSlot) {
-        if let Some(id) = self.waits_for_replicas(at) {
-            self.outbox.notify(ThreadId::BUS, Notice::CancelWait(id));
-        }
-    }
-
     /// Ends a wait for replicas with `error` or the current count. Returns whether the client was waiting.
     pub(crate) fn end_wait_for_bus(&mut self, at: ClientSlot, error: Option<Error>) -> bool {
-        let id = self.waits_for_replicas(at);
-        if let Some(id) = id {
-            self.outbox.notify(ThreadId::BUS, Notice::EndWait(id, error));
+        let waits = self.clients[at].waits_for_replicas();
+        if waits {
+            self.outbox.notify(ThreadId::BUS, Notice::EndWait(self.clients[at].session.id, error));
         }
-        id.is_some()
-    }
-
-    pub(crate) fn waits_for_replicas(&self, at: ClientSlot) -> Option<ClientId> {
-        let client = &self.clients[at];
-        let command = client.session.activity.executing.map(|command| command.spec.full_name());
-        let waits = matches!(command, Some("wait" | "waitaof"));
-        (waits && client.stall == Some(StallReason::Answer)).then_some(client.session.id)
+        waits
     }
 }

@@ -7,17 +7,23 @@
 
 use crate::base::limits;
 use crate::contract::replica_info::snapshot_kind;
-use crate::data::plane::Plane;
+use crate::contract::settings::{EvictionPolicy, Settings};
 use crate::data::plane::message::replication::SnapshotPart;
-use crate::data::plane::message::{Message, ThreadId};
-use crate::data::store::Progress;
+use crate::data::rdb::write;
+use crate::data::rdb::write::{Style, Usage};
+use crate::data::script::functions::Libraries;
+use crate::data::store::{Progress, Store, Stores};
+use crate::slot::set::SlotSet;
+use std::sync::Arc;
 
 /// Outstanding requests for snapshot parts.
 #[derive(Default)]
-pub struct WantedParts {
+pub struct Snapshots {
     /// The snapshot ID.
     number: u64,
     count: usize,
+    /// Serialized functions for the first part, if this core started the snapshot.
+    functions: Vec<u8>,
     /// Whether this core has made the last one.
     over: bool,
     /// When the previous part was produced (ns), if the next was already requested.
@@ -27,57 +33,80 @@ pub struct WantedParts {
 /// Approximate worst-case cost per byte, with compression or page faults.
 const BYTE_NS: u64 = 4;
 
-impl WantedParts {
+impl Snapshots {
     /// Returns a part size that takes about as long as all other work since the previous part.
     fn size_at(&self, now: u64) -> usize {
         let others = self.behind_since.map_or(0, |since| now.saturating_sub(since));
         ((others / BYTE_NS) as usize).clamp(limits::SMALL_SNAPSHOT_PART, limits::SNAPSHOT_PART)
     }
-}
 
-impl Plane {
+    /// Starts a snapshot of all or some slots.
+    pub(crate) fn begin(
+        &mut self,
+        stores: &mut Stores,
+        libraries: &Libraries,
+        settings: &Settings,
+        now: u64,
+        number: u64,
+        slots: Option<Arc<SlotSet>>,
+    ) {
+        use EvictionPolicy::{AllKeysLfu, AllKeysLru, VolatileLfu, VolatileLru};
+        let usage = match settings.maxmemory_policy {
+            AllKeysLru | VolatileLru | EvictionPolicy::AllKeysLrm | EvictionPolicy::VolatileLrm => Usage::Idle,
+            AllKeysLfu | VolatileLfu => Usage::Frequency,
+            _ => Usage::None,
+        };
+        let mut style = Style { usage, ..Style::of(settings) };
+        style.for_valkey |= number & snapshot_kind::FOR_VALKEY != 0;
+        if number & snapshot_kind::NO_DATA == 0 {
+            for (_, store) in stores.iter_mut() {
+                store.snapshot_begin(number, style, now);
+                if let Some(slots) = &slots {
+                    store.snapshot_only(slots.clone());
+                    store.snapshot_as_commands();
+                }
+            }
+        }
+        if number & snapshot_kind::NO_FUNCTIONS == 0 {
+            self.functions.clear();
+            libraries.libraries.values().for_each(|library| write::function(&mut self.functions, &library.code, style));
+        }
+    }
+
     /// Records a request for another part of snapshot `number`.
-    pub(crate) fn want_part(&mut self, number: u64) {
-        if self.replication.wanted_parts.number != number {
-            self.replication.wanted_parts = WantedParts { number, ..WantedParts::default() };
+    pub(crate) fn request(&mut self, number: u64) {
+        if self.number != number {
+            (self.number, self.count, self.over, self.behind_since) = (number, 0, false, None);
         }
-        if !self.replication.wanted_parts.over {
-            self.replication.wanted_parts.count += 1;
-        }
+        self.count += usize::from(!self.over);
     }
 
     /// Abandons snapshot `number`. A newer one may already have started.
-    pub(crate) fn end_snapshot(&mut self, number: u64) {
-        self.stores.home_mut().snapshot_abandon(number);
-        if self.replication.wanted_parts.number == number {
-            self.replication.wanted_parts.count = 0;
+    pub(crate) fn abandon(&mut self, store: &mut Store, number: u64) {
+        store.snapshot_abandon(number);
+        if self.number == number {
+            self.count = 0;
         }
     }
 
-    /// Returns whether part requests are outstanding.
-    pub(crate) fn wants_parts(&self) -> bool {
-        self.replication.wanted_parts.count > 0
+    /// Returns whether requests are outstanding.
+    pub(crate) fn has_requests(&self) -> bool {
+        self.count > 0
     }
 
-    /// Sends one requested part to the bus core, unless the shard is locked.
-    pub(crate) fn make_part(&mut self) {
-        if !self.wants_parts() || self.cross_core.lock.is_locked() {
-            return;
-        }
-        let number = self.replication.wanted_parts.number;
-        let mut bytes = std::mem::take(&mut self.replication.snapshot_functions);
+    /// Produces a requested part from this core's store.
+    pub(crate) fn next_part(&mut self, stores: &mut Stores, settings: &Settings, clock: fn() -> u64) -> SnapshotPart {
+        let mut bytes = std::mem::take(&mut self.functions);
         // With `rdb-key-save-delay`, use minimal parts so that progress is visible.
-        let size = self.replication.wanted_parts.size_at((self.options.clock)());
-        let budget = if self.settings.rdb_key_save_delay == 0 { size } else { 0 };
-        let step = match number & snapshot_kind::NO_DATA {
-            0 => self.stores.home_mut().snapshot_step(budget, &mut bytes),
+        let budget = if settings.rdb_key_save_delay == 0 { self.size_at(clock()) } else { 0 };
+        let step = match self.number & snapshot_kind::NO_DATA {
+            0 => stores.home_mut().snapshot_step(budget, &mut bytes),
             _ => Progress::Complete.into(),
         };
-        let wanted = &mut self.replication.wanted_parts;
-        wanted.over = step.progress != Progress::More;
-        wanted.count = if wanted.over { 0 } else { wanted.count - 1 };
-        wanted.behind_since = (wanted.count > 0).then(self.options.clock);
-        self.outbox.send(ThreadId::BUS, Message::Snapshot(SnapshotPart { number, core: self.core(), bytes, step }));
+        self.over = step.progress != Progress::More;
+        self.count = if self.over { 0 } else { self.count - 1 };
+        self.behind_since = (self.count > 0).then(clock);
+        SnapshotPart { number: self.number, core: stores.home_core(), bytes, step }
     }
 }
 
@@ -87,9 +116,9 @@ mod tests {
 
     #[test]
     fn a_part_grows_with_the_time_that_clients_take_and_not_with_a_wait_for_the_bus_core() {
-        let behind = WantedParts { behind_since: Some(1000), ..WantedParts::default() };
+        let behind = Snapshots { behind_since: Some(1000), ..Snapshots::default() };
         let sizes = [2000, 129_000, 5_000_000].map(|now| behind.size_at(now));
         assert_eq!(sizes, [limits::SMALL_SNAPSHOT_PART, 32_000, limits::SNAPSHOT_PART]);
-        assert_eq!(WantedParts::default().size_at(5_000_000), limits::SMALL_SNAPSHOT_PART);
+        assert_eq!(Snapshots::default().size_at(5_000_000), limits::SMALL_SNAPSHOT_PART);
     }
 }

@@ -4,13 +4,15 @@
 //! primary that is killed under load loses a few acknowledged writes.
 
 use crate::base::ids::Db;
+use crate::contract::settings::Settings;
 use crate::data::command::spec::flag;
+use crate::data::exec::Effects;
 use crate::data::origin::Origin;
 use crate::data::plane::Plane;
 use crate::data::plane::holds::{self, Reason};
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::store::Removed;
-use crate::data::write_log::{Publication, Unit};
+use crate::data::write_log::{Log, Publication, Unit};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -41,10 +43,10 @@ impl Plane {
     #[inline(always)]
     fn propagate_changes(&mut self, db: Db, args: &[&[u8]], removed: &[Removed]) {
         if self.replication.log.on && (self.effects.changed != 0 || !removed.is_empty()) {
-            self.log_effects(db, args, removed);
+            log_effects(&mut self.replication.log, &self.settings, &self.effects, db, args, removed);
         }
         if self.effects.changed != 0 {
-            if self.replication.state.replica {
+            if self.role.state().replica {
                 self.note_own_deadlines(db, args);
             }
             self.stats.counters.changed += self.effects.changed;
@@ -70,52 +72,12 @@ impl Plane {
         }
     }
 
-    /// Logs removed keys and then the command's effects, as one unit if there are several entries.
-    #[cold]
-    fn log_effects(&mut self, db: Db, args: &[&[u8]], removed: &[Removed]) {
-        let own = match (self.effects.changed, self.effects.rewritten.len()) {
-            (0, _) => 0,
-            (_, 0) => 1,
-            (_, rewritten) => rewritten,
-        };
-        let unit = own + removed.len() > 1 && self.replication.log.unit.is_none();
-        if unit {
-            self.replication.log.resume(Unit::default());
-        }
-        self.log_removed(removed);
-        if own > 0 && self.effects.rewritten.is_empty() {
-            self.replication.log.command(db, args);
-        }
-        for command in self.effects.rewritten.iter().take(own) {
-            self.replication.log.command(db, &command);
-        }
-        if unit {
-            let unit = self.replication.log.suspend();
-            self.replication.log.end(unit);
-        }
-    }
-
-    /// Logs that keys expired or were evicted: replicas do neither by themselves.
-    fn log_removed(&mut self, removed: &[Removed]) {
-        for removed in removed {
-            if !removed.fields.is_empty() {
-                let fields = removed.fields.iter().map(|field| &**field);
-                let words: Vec<&[u8]> = [&b"HDEL"[..], &removed.key].into_iter().chain(fields).collect();
-                self.replication.log.command(removed.db, &words);
-                continue;
-            }
-            let lazy = if removed.evicted { self.settings.lazyfree_eviction } else { self.settings.lazyfree_expire };
-            let name: &[u8] = if lazy { b"UNLINK" } else { b"DEL" };
-            self.replication.log.command(removed.db, &[name, &removed.key]);
-        }
-    }
-
     /// Logs and announces the keys that expired or were evicted outside of a command.
     pub(crate) fn propagate_removed(&mut self) {
         if self.stores.has_news() {
             let removed = self.stores.take_removed();
             if self.replication.log.on {
-                self.log_removed(&removed);
+                log_removed(&mut self.replication.log, &self.settings, &removed);
             }
             self.announce_removed(removed);
         }
@@ -136,12 +98,7 @@ impl Plane {
 
     /// Returns the batch that current replies must wait for, or 0 if none.
     pub fn awaited_batch(&self) -> u64 {
-        if self.replies_wait() { self.replication.log.mark().number } else { 0 }
-    }
-
-    /// Returns whether replies wait for their writes to be committed.
-    pub(crate) fn replies_wait(&self) -> bool {
-        self.replication.state.disk.durable || self.replication.state.followed
+        if self.role.replies_wait() { self.replication.log.mark().number } else { 0 }
     }
 
     /// Makes the recipients of outgoing messages wait for the same batches as this core, since the messages may expose
@@ -165,6 +122,45 @@ impl Plane {
         if let Some(batch) = self.replication.log.take(self.now.mono_ns) {
             self.outbox.queue().push((ThreadId::BUS, Message::Log(batch)));
         }
+    }
+}
+
+/// Logs removed keys and then the command's effects, as one unit if there are several entries.
+#[cold]
+fn log_effects(log: &mut Log, settings: &Settings, effects: &Effects, db: Db, args: &[&[u8]], removed: &[Removed]) {
+    let own = match (effects.changed, effects.rewritten.len()) {
+        (0, _) => 0,
+        (_, 0) => 1,
+        (_, rewritten) => rewritten,
+    };
+    let unit = own + removed.len() > 1 && log.unit.is_none();
+    if unit {
+        log.resume(Unit::default());
+    }
+    log_removed(log, settings, removed);
+    if own > 0 && effects.rewritten.is_empty() {
+        log.command(db, args);
+    }
+    for command in effects.rewritten.iter().take(own) {
+        log.command(db, &command);
+    }
+    if unit {
+        log.end_unit();
+    }
+}
+
+/// Logs that keys expired or were evicted: replicas do neither by themselves.
+fn log_removed(log: &mut Log, settings: &Settings, removed: &[Removed]) {
+    for removed in removed {
+        if !removed.fields.is_empty() {
+            let fields = removed.fields.iter().map(|field| &**field);
+            let words: Vec<&[u8]> = [&b"HDEL"[..], &removed.key].into_iter().chain(fields).collect();
+            log.command(removed.db, &words);
+            continue;
+        }
+        let lazy = if removed.evicted { settings.lazyfree_eviction } else { settings.lazyfree_expire };
+        let name: &[u8] = if lazy { b"UNLINK" } else { b"DEL" };
+        log.command(removed.db, &[name, &removed.key]);
     }
 }
 

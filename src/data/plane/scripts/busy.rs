@@ -165,10 +165,8 @@ impl Plane {
 
     /// Answers `error` to all commands of a batch that have no answer yet.
     pub(crate) fn refuse_batch(&mut self, from: ThreadId, mut batch: Box<HopBatch>, error: &Error, bump: &Bump) {
-        for index in batch.ends.len()..batch.commands.len() {
-            let proto = batch.commands[index].proto;
-            let reply = self.error_reply(error, proto);
-            batch.replies.extend_from_slice(&reply);
+        for _ in batch.ends.len()..batch.commands.len() {
+            batch.replies.extend(self.stats.error_reply(error));
             batch.ends.push(batch.replies.len());
         }
         self.send_back(from, batch, bump);

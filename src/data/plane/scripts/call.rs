@@ -5,6 +5,7 @@
 
 use crate::base::ids::{ClientId, ClientRef, ClientSlot, Db};
 use crate::contract::log::Audience;
+use crate::data::acl::User;
 use crate::data::command::spec::flag;
 use crate::data::exec::Handler;
 use crate::data::plane::Plane;
@@ -14,7 +15,7 @@ use crate::data::plane::client::{Client, PendingReply, SCRIPT_CLIENT};
 use crate::data::plane::execute::Call;
 use crate::data::plane::push::tracking::reads;
 use crate::data::plane::request::{Command, Flow, Outcome, Request, Run, command_keys};
-use crate::data::plane::scripts::job::{Caller, NO_ENGINE};
+use crate::data::plane::scripts::job::{Caller, Job};
 use crate::data::plane::scripts::late_lock::{restart_reply, slots_of};
 use crate::data::route::SlotAccess;
 use crate::data::script::Engine;
@@ -42,7 +43,13 @@ impl Plane {
         let Some(engine) = self.scripts.engine.as_deref() else { return Vec::new() };
         let arguments = engine.arguments();
         let args: Vec<&[u8]> = arguments.iter().collect();
-        self.check_for_script(&args)
+        let Some(command) = self.registry.find(&args) else {
+            return b"-ERR Invalid command passed to redis.acl_check_cmd()\r\n".to_vec();
+        };
+        let Job { run_as, db, .. } = self.scripts.job();
+        let allowed =
+            run_as.as_ref().is_none_or(|it| it.user.check(command.spec, &args, self.access.in_db(*db)).is_ok());
+        if allowed { b":1\r\n".to_vec() } else { b":0\r\n".to_vec() }
     }
 
     fn call_in(&mut self, bump: &Bump) -> Option<Vec<u8>> {
@@ -62,7 +69,7 @@ impl Plane {
                 if let Some(command) = request.command {
                     self.stats.commands.rejected(command.id());
                 }
-                return Some(self.error_reply(&error, proto));
+                return Some(self.stats.error_reply(&error));
             }
         };
         if self.options.cores > 1 {
@@ -80,7 +87,7 @@ impl Plane {
             job.progress.acted |= !command.spec.is(flag::READONLY);
         }
         if self.push.monitors.is_on() {
-            self.monitor_script_call(self.scripts.job.as_ref().map_or(Db(0), |job| job.db), args, command);
+            self.push.monitors.record((self.options.wall_clock)(), self.scripts.job().db, "lua", (command, args));
         }
         let began = (self.options.clock)();
         let failed = match &command.run {
@@ -102,7 +109,7 @@ impl Plane {
                 }
                 request.outcome.get() == Outcome::Failed
             }
-            Run::Script => return Some(self.error_reply(&Error::new(NOT_FROM_SCRIPT), proto)),
+            Run::Script => return Some(self.stats.error_reply(&Error::new(NOT_FROM_SCRIPT))),
         };
         self.count_script(command.id(), began, failed);
         Some(self.take_script_reply(command))
@@ -143,7 +150,7 @@ impl Plane {
             _ => self.run_handler(handler, request.args, call, &mut reply),
         };
         if let Err(error) = &result {
-            self.stats.errors.replied(error.to_string().as_bytes());
+            self.stats.count_error(&error);
         }
         if undone {
             self.forget_effects();
@@ -190,21 +197,21 @@ impl Plane {
         if command.spec.is(flag::NOSCRIPT) && !self.scripts.may_all {
             return Err(Error::new(NOT_FROM_SCRIPT));
         }
-        let stale = self.replication.state.replica
-            && !self.replication.state.link_up
-            && !self.settings.replica_serve_stale_data;
-        if stale && !command.spec.is(flag::STALE) {
+        if self.role.is_stale() && !command.spec.is(flag::STALE) {
             return Err(Error::new("ERR Can not execute the command on a stale replica"));
         }
-        self.admit_in_script(request, command)?;
+        let job = self.scripts.job();
+        if let Some(run_as) = &job.run_as {
+            self.access.admit_in_script(run_as, job.db, (command, request.args), self.now)?;
+        }
         self.admit_undone(command)?;
-        let Some(job) = &self.scripts.job else { return Err(Error::new(NO_ENGINE)) };
+
         let (wrote, flags, lacks_room) = (job.progress.wrote, job.script.flags, job.shortages.lacks_room);
         if job.script.read_only && command.spec.flags() & (flag::WRITE | flag::MAY_REPLICATE) != 0 {
             return Err(Error::new("ERR Write commands are not allowed from read-only scripts."));
         }
         if command.spec.is(flag::WRITE) && !wrote && !self.replication.applying {
-            if self.is_read_only() {
+            if self.role.is_read_only() {
                 return Err(Error::ReadOnly);
             }
             job.shortages.admit_write()?;
@@ -268,7 +275,8 @@ impl Plane {
         };
         if self.clients.get(reference).is_none() {
             let id = ClientId::new(0, self.core());
-            let mut session = Session::new(id, self.now.unix_ms, self.user_of_script());
+            let user = self.scripts.job().run_as.as_ref().map_or_else(User::superuser, |run_as| run_as.user.clone());
+            let mut session = Session::new(id, self.now.unix_ms, user);
             session.login.authenticated = true;
             // Like a running transaction, it already holds its shards.
             session.multi = Some(Box::new(Transaction { running: Some(cores), ..Transaction::default() }));

@@ -11,6 +11,7 @@ use crate::data::plane::message::ThreadId;
 use crate::data::plane::message::hop::{HopBatch, RunAs};
 use crate::data::plane::message::query::Query;
 use crate::data::plane::message::script::{Change, Priority, SlowScript};
+use crate::data::plane::message::stats::ScriptFacts;
 use crate::data::plane::request::Command;
 use crate::data::route::SlotAccess;
 use crate::data::script::Engine;
@@ -189,9 +190,21 @@ impl Scripts {
         self.job.is_some() || self.ending.is_some()
     }
 
-    /// Bytes of memory the interpreter has.
-    pub fn memory(&self) -> usize {
-        self.engine.as_ref().map_or(0, |engine| engine.memory())
+    /// Returns the metrics for INFO.
+    pub fn facts(&self) -> ScriptFacts {
+        ScriptFacts {
+            scripts: self.known.len() as u64,
+            bytes: self.known.bytes() as u64,
+            interpreter_bytes: self.engine.as_ref().map_or(0, |engine| engine.memory()) as u64,
+            libraries: self.libraries.libraries.len() as u64,
+            functions: self.libraries.count() as u64,
+        }
+    }
+
+    /// Returns the running script.
+    #[inline]
+    pub(crate) fn job(&self) -> &Job {
+        self.job.as_deref().expect("a script is running")
     }
 }
 

@@ -36,7 +36,7 @@ use crate::data::plane::scripts::job::{Caller, Job, Reach, Scripts};
 use crate::data::plane::shard_lock::Holder;
 use crate::data::plane::shard_lock::Purpose;
 use crate::data::script::reach::{concerns_all_keys, keeps_to_keys};
-use crate::resp::{Error, Proto};
+use crate::resp::Error;
 use crate::slot::Slot;
 use bumpalo::Bump;
 use smallvec::SmallVec;
@@ -198,7 +198,7 @@ impl Plane {
                 engine.kill();
                 restart_reply()
             }
-            None => self.error_reply(&Error::new(DENIED), Proto::Resp2),
+            None => self.stats.error_reply(&Error::new(DENIED)),
         };
         self.answer_call(reply, bump);
     }

@@ -2,7 +2,6 @@
 
 use crate::base::number;
 use crate::data::plane::Plane;
-use crate::data::plane::client::transaction::Shortages;
 use crate::data::plane::message::Notice;
 use crate::data::plane::request::Command;
 use crate::data::plane::scripts::job::{NO_ENGINE, Name, Scripts};
@@ -78,37 +77,5 @@ impl Plane {
     fn broadcast_script(&mut self, body: &[u8]) {
         let body: Arc<[u8]> = body.into();
         self.outbox.broadcast(|| Notice::Script(body.clone()));
-    }
-
-    /// Checks a script's declared flags against the node state.
-    pub(crate) fn admit_script(&self, flags: Flags, read_only: bool, shortages: &Shortages) -> Result<(), Error> {
-        let stale = self.replication.state.replica
-            && !self.replication.state.link_up
-            && !self.settings.replica_serve_stale_data;
-        if stale && !flags.any(Flags::ALLOW_STALE) && !self.replication.applying {
-            return Err(Error::new("MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'."));
-        }
-        if flags.any(Flags::COMPATIBLE) || self.replication.applying {
-            return Ok(());
-        }
-        if flags.any(Flags::NO_CLUSTER) && self.settings.cluster_enabled {
-            return Err(Error::new("ERR Can not run script on cluster, 'no-cluster' flag is set."));
-        }
-        if !flags.any(Flags::NO_WRITES) {
-            if self.is_read_only() {
-                return Err(Error::ReadOnly);
-            }
-            if read_only {
-                return Err(Error::new("ERR Can not execute a script with write flag using *_ro command."));
-            }
-            shortages.admit_write()?;
-        }
-        let may_be_short = flags.any(Flags::ALLOW_OOM) || flags.any(Flags::NO_WRITES);
-        if !may_be_short && shortages.lacks_room {
-            return Err(Error::new(
-                "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",
-            ));
-        }
-        Ok(())
     }
 }

@@ -23,7 +23,7 @@ use crate::data::plane::cross_core::round::Round;
 use crate::data::plane::message::ThreadId;
 use crate::data::plane::message::hop::HopBatch;
 use crate::data::plane::request::{Command, Flow, Outcome, Request, StallReason, borrowed, command_keys};
-use crate::data::plane::scripts::debugger::{self};
+use crate::data::plane::scripts::debugger;
 use crate::data::plane::scripts::job::{Call, Caller, Ended, Job, LockedShards, NO_ENGINE, Progress, Running, Session};
 use crate::data::plane::scripts::lookup::Prepared;
 use crate::data::plane::shard_lock::Holder;
@@ -33,7 +33,7 @@ use crate::data::script::functions::Policy;
 use crate::data::script::registration::Flags;
 use crate::data::script::{Engine, Invocation, Step, engine};
 use crate::data::write_log::Unit;
-use crate::resp::{Error, Proto, Reply};
+use crate::resp::{Error, Reply};
 use crate::slot::Slot;
 use bumpalo::Bump;
 
@@ -125,23 +125,23 @@ impl Plane {
         let client = &self.clients[at];
         let (caller, db, proto) = (Caller::Client(client.reference), client.session.db, client.session.proto);
         let slot_access = self.script_slot_access(at, request.args, command);
-        let (run_as, debugging) = (self.run_as(at), self.debugging(at));
+        let (run_as, debugging) = (self.clients[at].run_as(self.now.unix_ms), self.debugging(at));
         request.outcome.set(Outcome::Done);
-        let began = self.now.mono_ns;
+        let began = self.now;
         let call = Call { caller, args: request.args, command, db, proto, slot_access, run_as, shards, debugging };
         let (reply, failed) = match self.begin_script(call) {
             Ok(Some(ended)) => (ended.reply, ended.failed),
             Ok(None) => return Flow::Wait,
             Err((_, error)) => {
                 let told = debugging.map_or_else(Vec::new, |_| debugger::no_session());
-                ([told, self.error_reply(&error, proto)].concat(), true)
+                ([told, self.stats.error_reply(&error)].concat(), true)
             }
         };
         if failed {
             request.outcome.set(Outcome::Failed);
         }
-        if reply.len() >= self.stats.profile.notable_reply {
-            self.note_reply(at, request, began, reply.len());
+        if self.stats.is_notable(reply.len()) {
+            self.stats.note_reply(self.clients.at(at), request, reply.len(), began);
         }
         self.reply(at).raw(&reply);
         self.recycle(reply);
@@ -165,8 +165,7 @@ impl Plane {
             bump.alloc_slice_fill_iter(batch.args(bump).iter().map(|arg| &*bump.alloc_slice_copy(arg)));
         let command = self.registry.by_id(entry.command);
         if let Err(error) = self.admit_hop(&entry, command, args) {
-            self.stats.commands.rejected(entry.command);
-            let reply = self.error_reply(&error, entry.proto);
+            let reply = self.stats.rejection(entry.command, &error);
             self.return_script_batch(from, batch, &reply, bump);
             return Flow::Done;
         }
@@ -187,11 +186,11 @@ impl Plane {
         let (mut caller, reply, failed) = match self.begin_script(call) {
             Ok(Some(ended)) => (ended.job.caller, ended.reply, ended.failed),
             Ok(None) => return Flow::Wait,
-            Err((caller, error)) => (caller, self.error_reply(&error, entry.proto), true),
+            Err((caller, error)) => (caller, self.stats.error_reply(&error), true),
         };
         self.count_script(entry.command, began, failed);
         self.log_slow_script(&mut caller, command, args, began);
-        self.note_cost(command, args, began, reply.len());
+        self.stats.note_cost(command, args, began, reply.len());
         self.serve_ready(bump);
         if let Caller::Batch(from, batch) = caller {
             self.return_script_batch(from, batch, &reply, bump);
@@ -215,8 +214,7 @@ impl Plane {
     pub(crate) fn count_script(&mut self, command: u16, began_ns: u64, failed: bool) {
         let now = (self.options.clock)();
         self.now.mono_ns = now;
-        self.stats.counters.commands += 1;
-        self.stats.commands.called(command, 1, now.saturating_sub(began_ns), failed, self.settings.latency_tracking);
+        self.stats.count(command, 1, now.saturating_sub(began_ns), failed);
         let microseconds = now.saturating_sub(began_ns) / 1000;
         if SlowLog::is_slow(microseconds, &self.settings) {
             self.log_slow_call(command, microseconds);
@@ -227,18 +225,20 @@ impl Plane {
     #[cold]
     fn log_slow_call(&mut self, command: u16, microseconds: u64) {
         let (Some(job), Some(engine)) = (&self.scripts.job, &self.scripts.engine) else { return };
-        let at = if let Caller::Client(client) = job.caller { Some(client.index) } else { None };
+        let client = if let Caller::Client(client) = job.caller { self.clients.at(client.index) } else { None };
         let args: Vec<Vec<u8>> = engine.arguments().iter().map(<[u8]>::to_vec).collect();
         let args = borrowed(&args);
-        self.log_command_of(Kind::Slow, at, self.registry.by_id(command), &args, microseconds);
+        self.stats.log(Kind::Slow, client, (self.registry.by_id(command), &args), microseconds, self.now);
     }
 
     /// Logs a script that was forwarded or suspended, if it was slow. Its dispatch did not measure it.
     fn log_slow_script(&mut self, caller: &mut Caller, command: &Command, args: &[&[u8]], began_ns: u64) {
         let microseconds = self.now.mono_ns.saturating_sub(began_ns) / 1000;
         match caller {
-            _ if !self.is_slow(microseconds) => {}
-            Caller::Client(client) => self.note_slowness(client.index, command, args, microseconds),
+            _ if !self.stats.is_slow(microseconds) => {}
+            Caller::Client(client) => {
+                self.stats.log_if_slow(self.clients.at(client.index), (command, args), microseconds, self.now)
+            }
             Caller::Batch(_, batch) => batch.slow.push((0, microseconds)),
             Caller::Primary => {}
         }
@@ -252,14 +252,6 @@ impl Plane {
         }
     }
 
-    /// Encodes and counts an error reply.
-    pub(crate) fn error_reply(&mut self, error: &Error, proto: Proto) -> Vec<u8> {
-        self.stats.errors.replied(error.to_string().as_bytes());
-        let mut reply = Vec::new();
-        Reply::new(&mut reply, proto).error(error);
-        reply
-    }
-
     /// Starts a script. Returns its result unless it suspends.
     pub(crate) fn begin_script(&mut self, call: Call<'_>) -> Result<Option<Ended>, (Caller, Error)> {
         let prepared = match self.prepare_script(call.args, call.command) {
@@ -271,7 +263,9 @@ impl Plane {
         let in_transaction = transacts || self.replication.applying && self.replication.log.is_in_unit();
         let (origin, tracks) = self.origin_of(&call.caller);
         let shortages = self.shortages_for(&call, transacts);
-        if let Err(error) = self.admit_script(flags, read_only, &shortages) {
+        if !self.replication.applying
+            && let Err(error) = self.role.admit_script(flags, read_only, &shortages)
+        {
             return Err((call.caller, error));
         }
         // The clock was read after the previous command.
@@ -341,7 +335,9 @@ impl Plane {
     /// Returns the calling client, and whether its reads are tracked.
     fn origin_of(&self, caller: &Caller) -> (Origin, bool) {
         match caller {
-            Caller::Client(client) => (Origin { core: self.core(), client: *client }, self.tracks_reads(client.index)),
+            Caller::Client(client) => {
+                (Origin { core: self.core(), client: *client }, self.clients[client.index].session.tracks_reads())
+            }
             Caller::Primary => {
                 let client = ClientRef { index: SCRIPT_CLIENT, generation: self.scripts.begun };
                 (Origin { core: self.core(), client }, false)
@@ -364,7 +360,7 @@ impl Plane {
             _ if call.shards.cores.is_empty() => self.lacks_room(flag::DENYOOM, &[self.core()]),
             _ => self.lacks_room(flag::DENYOOM, &call.shards.cores),
         };
-        self.check_shortages(lacks_room)
+        self.role.check_shortages(lacks_room)
     }
 
     /// Returns the interpreter, creating it on first use and after `lua-enable-deprecated-api` has changed.
@@ -483,9 +479,9 @@ impl Plane {
             let args: Vec<&[u8]> = job.args.iter().map(Vec::as_slice).collect();
             let command = self.registry.by_id(job.command);
             self.log_slow_script(&mut job.caller, command, &args, job.began_ns);
-            self.note_cost(command, &args, job.began_ns, reply.len());
+            self.stats.note_cost(command, &args, job.began_ns, reply.len());
             if let Caller::Client(client) = job.caller {
-                self.log_if_large(client.index, command, &args, reply.len());
+                self.stats.log_if_large(self.clients.at(client.index), (command, &args), reply.len(), self.now);
             }
         }
         self.unlock_shards(&job.cores);

@@ -6,7 +6,7 @@ use crate::data::plane::testing::{Connection, Node, encode};
 
 /// Changes a user as the bus core does.
 fn set(node: &mut Node, name: &str, rules: &str) {
-    let mut users = Users::clone(&node.planes[0].access.users);
+    let mut users = Users::clone(&node.planes[0].access.users());
     let rules: Vec<&[u8]> = rules.split(' ').map(str::as_bytes).collect();
     users.set(name.as_bytes(), &rules, false).unwrap_or_else(|error| panic!("{error}"));
     adopt(node, users);
@@ -124,7 +124,7 @@ fn who_loses_its_user_or_a_channel_is_closed() {
     node.call(hears_other, "PSUBSCRIBE kept*");
     set(&mut node, "u", "resetchannels &kept");
     assert!(lives(&node, hears) && lives(&node, silent) && !lives(&node, hears_other));
-    let mut users = Users::clone(&node.planes[0].access.users);
+    let mut users = Users::clone(&node.planes[0].access.users());
     users.remove(b"u");
     adopt(&mut node, users);
     assert!(lives(&node, stranger) && !lives(&node, hears) && !lives(&node, silent));

@@ -1,0 +1,239 @@
+//! Authentication and ACL checks on one core. The bus core produces the user tables.
+
+use crate::base::ids::{Db, DbContext};
+use crate::base::number;
+use crate::contract::settings::Settings;
+use crate::data::acl::{Context, DenialLog, Denied, Entry, Reason, User, Users, sort_refusal};
+use crate::data::command::spec::{Spec, flag};
+use crate::data::plane::Now;
+use crate::data::plane::client::Client;
+use crate::data::plane::client::session::Session;
+use crate::data::plane::message::hop::RunAs;
+use crate::data::plane::request::CommandLine;
+use crate::data::waiter::Grant;
+use crate::mesh::shared_stats::Sequence;
+use crate::resp::Error;
+use std::sync::Arc;
+
+/// The user table, and the record of denials.
+pub struct Access {
+    users: Arc<Users>,
+    version: u64,
+    settings: Arc<Settings>,
+    /// This core's ACL LOG entries.
+    pub denials: DenialLog,
+    denial_numbers: Sequence,
+    /// Denials by [`Reason`].
+    denied: [u64; 6],
+}
+
+/// Who was denied: a user name, a client description, and where the command came from.
+type Subject<'a> = (&'a [u8], String, Context);
+
+fn subject<'a>(user: &'a [u8], client: &Client, now: Now) -> Subject<'a> {
+    (
+        user,
+        client.describe(now.unix_ms),
+        if client.session.multi.is_some() { Context::Multi } else { Context::TopLevel },
+    )
+}
+
+impl Access {
+    /// Creates the state with only the default user. `denial_numbers` is shared by all cores.
+    pub fn new(denial_numbers: Sequence) -> Access {
+        let (users, denials) = (Arc::new(Users::new(b"")), DenialLog::default());
+        Access { users, version: 0, settings: Arc::default(), denials, denial_numbers, denied: [0; 6] }
+    }
+
+    /// Installs new settings.
+    pub fn configure(&mut self, settings: &Arc<Settings>) {
+        self.settings = settings.clone();
+    }
+
+    /// Installs a user table. All cores install the same versions in the same order.
+    pub fn install(&mut self, users: Arc<Users>, version: u64) {
+        debug_assert!(version >= self.version, "versions order the tables");
+        (self.users, self.version) = (users, version);
+    }
+
+    /// Returns the user table.
+    pub fn users(&self) -> &Arc<Users> {
+        &self.users
+    }
+
+    /// Returns its version.
+    #[inline(always)]
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// Returns the number of denials by [`Reason`].
+    pub fn denied(&self) -> [u64; 6] {
+        self.denied
+    }
+
+    /// Resets those numbers.
+    pub fn reset_stats(&mut self) {
+        self.denied = [0; 6];
+    }
+
+    /// Authenticates a client with a user name and password, given to the command spelled `by`.
+    pub fn authenticate(&mut self, client: &mut Client, login: [&[u8]; 2], by: &[u8], now: Now) -> Result<(), Error> {
+        let [name, password] = login;
+        let Some(user) = self.users.get(name).filter(|user| user.accepts(password)).cloned() else {
+            self.record(subject(name, client, now), (Reason::Auth, by), now);
+            return Err(Error::new("WRONGPASS invalid username-password pair or user is disabled."));
+        };
+        client.log_in(user, self.settings.cluster_enabled.then(|| password.into()));
+        Ok(())
+    }
+
+    /// Authenticates a new TLS client as the first enabled user among the `names` in its verified certificate.
+    pub fn authenticate_by_certificate(&mut self, client: &mut Client, names: &[Vec<u8>], now: Now) {
+        if let Some(user) = names.iter().filter_map(|name| self.users.get(name)).find(|user| user.is_enabled()) {
+            // The proxy's links must authenticate as this user or fail, and never run as the default user.
+            client.log_in(user.clone(), Some(Arc::default()));
+        } else if let Some(name) = names.last() {
+            self.record(subject(name, client, now), (Reason::Certificate, b""), now);
+        }
+    }
+
+    /// Updates a client's user from the table, which it changed itself if `is_author`. Returns false if it has lost its
+    /// user or a subscribed channel, and must be closed.
+    pub fn renew(&self, client: &mut Client, is_author: bool) -> bool {
+        let session = &mut client.session;
+        let stays = self.users.successor(&session.login.user).is_some_and(|user| {
+            let former = std::mem::replace(&mut session.login.user, user.clone());
+            // Changing other users must not expose a transaction to concurrent changes of its own.
+            if is_author && !Arc::ptr_eq(&former, user) {
+                session.renew_acting_user();
+            }
+            !user.may_lose_channels_of(&former) || session.subscriptions.as_ref().is_none_or(|it| it.all_allowed(user))
+        });
+        session.login.authenticated = session.login.identified || self.users.default_user().is_open();
+        client.refresh_fast_path();
+        stays
+    }
+
+    /// Checks that the client may use the command, regardless of node state.
+    #[inline]
+    pub fn admit(&mut self, client: &mut Client, spec: &Spec, args: &[&[u8]], now: Now) -> Result<(), Error> {
+        if !spec.arity_fits(args.len()) {
+            return Err(Error::Arity(spec.full_name().into()));
+        }
+        if spec.is(flag::PROTECTED) {
+            self.admit_protected(client)?;
+        }
+        client.session.require_login(spec)?;
+        if client.session.multi.is_some() && spec.is(flag::NO_MULTI) {
+            return Err(Error::new("ERR Command not allowed inside a transaction"));
+        }
+        self.check(client, spec, args, now).map_err(|denied| denied.error(spec))
+    }
+
+    /// Returns whether this client may use DEBUG, the one protected command there is.
+    fn admit_protected(&self, client: &Client) -> Result<(), Error> {
+        let allowed = match self.settings.enable_debug_command {
+            0 => false,
+            1 => client.session.ends.local,
+            _ => true,
+        };
+        if allowed {
+            return Ok(());
+        }
+        Err(Error::new(
+            "ERR DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you can run it from a local connection, otherwise you need to set this option in the configuration file, and then restart the server.",
+        ))
+    }
+
+    /// Rechecks a queued command's permissions during EXEC.
+    #[inline]
+    pub fn admit_queued(&mut self, client: &mut Client, spec: &Spec, args: &[&[u8]], now: Now) -> Result<(), Error> {
+        self.check(client, spec, args, now).map_err(|denied| {
+            Error::new(format!(
+                "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This \
+                 command is no longer allowed for the following reason: {}",
+                denied.at_exec()
+            ))
+        })?;
+        self.admit_sort(&client.session, spec, args)
+    }
+
+    /// Checks that the client may access undeclared keys through SORT.
+    #[inline]
+    pub fn admit_sort(&self, session: &Session, spec: &Spec, args: &[&[u8]]) -> Result<(), Error> {
+        let user = session.acting_user();
+        if user.is_unrestricted() || self.settings.cluster_enabled {
+            return Ok(());
+        }
+        sort_refusal(user, spec, args, self.in_db(session.next_db()))
+    }
+
+    /// Checks a command against the client's ACL permissions, and records a denial.
+    #[inline]
+    pub fn check(&mut self, client: &mut Client, spec: &Spec, args: &[&[u8]], now: Now) -> Result<(), Denied> {
+        let user = client.session.acting_user();
+        if user.is_unrestricted() {
+            return Ok(());
+        }
+        let checked = user.check(spec, args, self.in_db(client.session.next_db()));
+        checked.inspect_err(|denied| self.log_denial(client, *denied, spec, args, now))?;
+        if let (Some(transaction), "select") = (&mut client.session.multi, spec.full_name()) {
+            let db = number::parse_i64(args[1]).and_then(|index| Db::named(index, self.settings.databases));
+            transaction.queued_db = db.or(transaction.queued_db);
+        }
+        Ok(())
+    }
+
+    /// Checks a command that a restricted user's script calls.
+    pub fn admit_in_script(&mut self, run_as: &RunAs, db: Db, call: CommandLine<'_>, now: Now) -> Result<(), Error> {
+        let (user, spec, args): (&User, _, _) = (&run_as.user, call.0.spec, call.1);
+        if let Err(denied) = user.check(spec, args, self.in_db(db)) {
+            self.record((&user.name, run_as.client.clone(), Context::Lua), cause(denied, spec, args), now);
+            return Err(Error::new(format!("ERR {}", denied.in_script())));
+        }
+        if self.settings.cluster_enabled { Ok(()) } else { sort_refusal(user, spec, args, self.in_db(db)) }
+    }
+
+    /// Records that the session's current command has passed the permission check.
+    pub fn grant(&self, session: &Session) -> Grant {
+        Grant { user: session.login.user.born, users_number: self.version, db: self.in_db(session.db) }
+    }
+
+    /// Checks a woken command again if users have changed since `grant`. Every core has the new table before ACL SETUSER
+    /// replies, so a later write never serves a revoked command.
+    pub fn recheck(&self, grant: Grant, spec: &Spec, args: &[&[u8]]) -> Result<(), Denied> {
+        if self.version <= grant.users_number {
+            return Ok(());
+        }
+        self.users.iter().find(|user| user.born == grant.user).ok_or(Denied::Command)?.check(spec, args, grant.db)
+    }
+
+    /// Returns the context for checking a command in a database.
+    pub fn in_db(&self, selected: Db) -> DbContext {
+        DbContext { selected, count: self.settings.databases }
+    }
+
+    /// Counts a denied command, and adds it to ACL LOG.
+    #[cold]
+    pub fn log_denial(&mut self, client: &Client, denied: Denied, spec: &Spec, args: &[&[u8]], now: Now) {
+        self.record(subject(&client.session.acting_user().name, client, now), cause(denied, spec, args), now);
+    }
+
+    fn record(&mut self, (user, client, context): Subject<'_>, (reason, object): (Reason, &[u8]), now: Now) {
+        self.denied[reason as usize] += 1;
+        let (object, user, at) = (object.to_vec(), user.into(), now.unix_ms);
+        let entry = Entry { id: 0, created: at, count: 1, reason, context, object, user, at, client };
+        self.denials.record(entry, self.settings.acllog_max_len, &self.denial_numbers);
+    }
+}
+
+fn cause<'a>(denied: Denied, spec: &'a Spec, args: &[&'a [u8]]) -> (Reason, &'a [u8]) {
+    let (reason, index) = match denied {
+        Denied::Command => (Reason::Command, 0),
+        Denied::Database(index) => (Reason::Database, index),
+        Denied::Key(index) => (Reason::Key, index),
+        Denied::Channel(index) => (Reason::Channel, index),
+    };
+    (reason, if index == 0 { spec.full_name().as_bytes() } else { args[index] })
+}

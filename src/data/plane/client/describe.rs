@@ -1,0 +1,134 @@
+//! Describes and selects clients, for CLIENT LIST, CLIENT KILL and the log. Times are Unix milliseconds.
+
+use crate::base::{escape, user_data};
+use crate::data::plane::client::Client;
+use crate::data::plane::client::tracking::Mode;
+use crate::data::plane::message::client_filter::{ClientFilter, ClientType, Seen};
+use crate::data::plane::request::StallReason;
+use crate::resp::Proto;
+use crate::resp::parse::ProtocolError;
+use crate::resp::quote::quote;
+
+impl Client {
+    /// Returns its line of CLIENT LIST.
+    pub(crate) fn describe(&self, now: u64) -> String {
+        self.describe_with(now, str::to_owned)
+    }
+
+    /// Like `describe`, but respects `hide-user-data-from-log`.
+    pub(crate) fn describe_for_log(&self, now: u64) -> String {
+        self.describe_with(now, |name| user_data::show(name))
+    }
+
+    fn describe_with(&self, now: u64, show_name: fn(&str) -> String) -> String {
+        let (session, flags) = (&self.session, self.flags());
+        let (sub, psub, ssub) =
+            session.subscriptions.as_ref().map_or((0, 0, 0), |subscriptions| subscriptions.counts());
+        let multi = session.multi.as_ref().map_or(-1, |transaction| transaction.commands.len() as i64);
+
+        let (memory, long) = (self.memory(), self.long_argument.as_deref());
+        // As in Redis, what came before a large argument is not shown as input any more.
+        let large = long.map(|long| long.place).or(self.parse.large_argument());
+        format!(
+            "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={flags} db={} sub={sub} psub={psub} ssub={ssub} \
+             multi={multi} qbuf={} qbuf-free={} argv-mem=0 multi-mem={} rbs=0 rbp=0 obl=0 oll={} omem={} tot-mem={memory} \
+             events=r cmd={} user={} redir={} resp={} lib-name={} lib-ver={}{} watch={}",
+            session.id.0,
+            escape::line(&session.ends.addr),
+            escape::line(&session.ends.laddr),
+            session.activity.fd,
+            show_name(&String::from_utf8_lossy(&session.name)),
+            now.saturating_sub(session.activity.created) / 1000,
+            now.saturating_sub(session.activity.active) / 1000,
+            session.db,
+            (self.input_bytes() + self.reading.bytes).saturating_sub(large.map_or(0, |large| large.start)),
+            self.input.capacity() - self.input.len() + long.map_or(0, |long| long.bytes.capacity() - long.bytes.len()),
+            session.multi.as_ref().map_or(0, |transaction| transaction.bytes),
+            self.queue.len(),
+            self.output_bytes(),
+            session.activity.last.map_or("NULL", |spec| spec.full_name()),
+            show_name(&escape::line(&session.login.user.name)),
+            session.redirection(),
+            if session.proto == Proto::Resp3 { 3 } else { 2 },
+            String::from_utf8_lossy(&session.library().name),
+            String::from_utf8_lossy(&session.library().version),
+            if session.library().redirects { " capa=r" } else { "" },
+            session.watches.len(),
+        )
+    }
+
+    /// Returns whether the client passes a filter.
+    pub(crate) fn matches(&self, filter: &ClientFilter, now: u64) -> bool {
+        let (session, library) = (&self.session, self.session.library());
+        filter.matches(&Seen {
+            id: session.id,
+            kind: if session.subscriptions.is_some() { ClientType::PubSub } else { ClientType::Normal },
+            addr: &session.ends.addr,
+            laddr: &session.ends.laddr,
+            user: &session.login.user.name,
+            name: &session.name,
+            library: &library.name,
+            version: &library.version,
+            db: session.db,
+            age: now.saturating_sub(session.activity.created) / 1000,
+            idle: now.saturating_sub(session.activity.active) / 1000,
+            flags: &self.flags(),
+            capabilities: if library.redirects { "r" } else { "" },
+        })
+    }
+
+    /// Returns a client's CLIENT LIST flags.
+    fn flags(&self) -> String {
+        let session = &self.session;
+        let tracking = session.tracking.as_deref();
+        let is_waiting = self.waiting.is_some() || self.stall == Some(StallReason::Pause);
+        let letters = [
+            (session.subscriptions.is_some(), 'P'),
+            (session.monitors, 'O'),
+            (session.multi.is_some(), 'x'),
+            (tracking.is_some(), 't'),
+            (tracking.and_then(|tracking| tracking.redirect.as_ref()).is_some_and(|redirect| redirect.broken), 'R'),
+            (tracking.is_some_and(|tracking| matches!(tracking.mode, Mode::Broadcast(_))), 'B'),
+            (is_waiting, 'b'),
+            (session.closing, 'c'),
+            (session.readonly, 'r'),
+            (session.no_evict, 'e'),
+            (session.library().no_touch, 'T'),
+            (session.library().import_source, 'I'),
+        ];
+        let flags: String = letters.iter().filter(|(is_set, _)| *is_set).map(|(_, letter)| letter).collect();
+        if flags.is_empty() { "N".to_owned() } else { flags }
+    }
+
+    /// Logs that a client is closed for `client-query-buffer-limit`.
+    pub(crate) fn log_long_input(&self, now: u64) {
+        const SHOWN: usize = 64;
+        let input = &self.input;
+        let beginning = quote(&input[..input.len().min(SHOWN)]);
+        log::warn!(
+            "Closing client that reached max query buffer length: {} (qbuf initial bytes: {})",
+            self.describe_for_log(now),
+            user_data::show(String::from_utf8_lossy(&beginning))
+        );
+    }
+
+    /// Logs a protocol error with the start and end of `input`.
+    #[cold]
+    pub(crate) fn log_protocol_error(&self, now: u64, error: &ProtocolError, input: &[u8]) {
+        const SHOWN: usize = 64;
+        if !log::log_enabled!(log::Level::Debug) {
+            return;
+        }
+        let shown = |part: &[u8]| user_data::show(String::from_utf8_lossy(&quote(part)));
+        let sample = match input.len().checked_sub(2 * SHOWN) {
+            None | Some(0) => shown(input),
+            Some(left_out) => {
+                let (first, last) = (&input[..SHOWN], &input[input.len() - SHOWN..]);
+                format!("{} (... more {left_out} bytes ...) {}", shown(first), shown(last))
+            }
+        };
+        let (reason, line) = (error.to_string(), self.describe_for_log(now));
+        let reason = reason.trim_start_matches("ERR Protocol error: ");
+        log::debug!("Protocol error ({reason}) from client: {line}. Query buffer during protocol error: {sample}");
+    }
+}

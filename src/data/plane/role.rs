@@ -1,0 +1,251 @@
+//! Which commands the node's role and persistence state admit, and which replies need confirmation.
+
+use crate::contract::ack_policy::AckPolicy;
+use crate::contract::node_state::{DiskError, NodeState};
+use crate::contract::settings::{Fsync, Settings};
+use crate::contract::topology::{NO_NODE, Topology};
+use crate::data::command::spec::{Spec, flag};
+use crate::data::plane::Now;
+use crate::data::plane::client::session::Session;
+use crate::data::plane::client::transaction::Shortages;
+use crate::data::plane::client::withheld::Guard;
+use crate::data::plane::request::{Command, Run};
+use crate::data::script::registration::Flags;
+use crate::resp::Error;
+use crate::slot::Slot;
+use std::sync::Arc;
+
+/// Returns whether this is a read-only CLUSTER command, which needs no data and is allowed while loading. Redis rejects
+/// these, but rarely reads commands while loading.
+fn is_cluster_introspection(command: &Command) -> bool {
+    command.spec.group() == "cluster" && command.spec.is(flag::STALE) && !command.spec.is(flag::ADMIN)
+}
+
+/// Why a write is refused. Source: Redis 7.0 `writeCommandsGetDiskErrorMessage`.
+fn disk_error(error: &DiskError) -> Error {
+    match error {
+        DiskError::Snapshot => Error::new(
+            "MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist to disk. Commands \
+             that may modify the data set are disabled, because this instance is configured to report errors during \
+             writes if RDB snapshotting fails (stop-writes-on-bgsave-error option). Please check the Redis logs for \
+             details about the RDB error.",
+        ),
+        DiskError::Log(reason) => Error::new(format!("MISCONF Errors writing to the AOF file: {reason}")),
+    }
+}
+
+const MIXED: &str = "ERR This cluster has nodes that are not coreslot, or too old, so ack-policy replicas and read-policy lease \
+                     can't be kept in a failover. Replace them, or CONFIG SET ack-in-mixed-cluster try";
+
+const NO_LOG: &str = "ERR ack-policy disk needs appendonly yes, and an appendfsync other than no";
+
+/// One core's copy of the node state, and the rules that follow from it.
+#[derive(Default)]
+pub struct Role {
+    state: Arc<NodeState>,
+    settings: Arc<Settings>,
+    /// The latest monotonic time (ms) as of which this replica is known to have caught up.
+    caught_up_at_ms: u64,
+}
+
+impl Role {
+    /// Installs new settings.
+    pub fn configure(&mut self, settings: &Arc<Settings>) {
+        self.settings = settings.clone();
+    }
+
+    /// Installs a new node state.
+    pub fn set_state(&mut self, state: Arc<NodeState>) {
+        self.state = state;
+    }
+
+    /// Returns the node state.
+    #[inline(always)]
+    pub fn state(&self) -> &Arc<NodeState> {
+        &self.state
+    }
+
+    /// Records that this replica had caught up at a monotonic time.
+    pub fn caught_up(&mut self, at_ms: u64) {
+        self.caught_up_at_ms = at_ms;
+    }
+
+    /// Returns whether [`admit`](Self::admit) may reject a command.
+    #[inline]
+    pub fn is_restricted(&self) -> bool {
+        self.state.restricts() || self.lacks_replicas()
+    }
+
+    fn lacks_replicas(&self) -> bool {
+        let Settings { min_replicas_to_write, min_replicas_max_lag, .. } = *self.settings;
+        self.state.good_replicas < min_replicas_to_write && min_replicas_max_lag > 0 && !self.state.replica
+    }
+
+    /// Returns whether this replica has lost its primary and must not serve stale data.
+    pub fn is_stale(&self) -> bool {
+        self.state.replica && !self.state.link_up && !self.settings.replica_serve_stale_data
+    }
+
+    /// Returns whether expired keys stay. A node that is loading does not know yet whether it is a replica.
+    pub fn keeps_expired(&self) -> bool {
+        self.state.replica || self.state.loading || self.is_in_import_mode()
+    }
+
+    /// Returns whether `replica-ignore-maxmemory` is in effect.
+    pub fn ignores_maxmemory(&self) -> bool {
+        self.state.replica && self.settings.replica_ignore_maxmemory
+    }
+
+    /// Returns whether replies wait for their writes to be committed.
+    pub fn replies_wait(&self) -> bool {
+        self.state.disk.durable || self.state.followed
+    }
+
+    /// Checks a command that has just arrived. A write that will wait for the next state is checked then.
+    pub fn admit(&self, session: &Session, command: &Command, is_busy: bool, now: Now) -> Result<(), Error> {
+        let flags = session.flags_in_effect(command);
+        if self.lacks_replicas() && flags & flag::WRITE != 0 {
+            return Err(Error::NotEnoughReplicas);
+        }
+        if !self.state.restricts() {
+            return Ok(());
+        }
+        self.admit_to_replica(session, command.spec, flags, now)?;
+        self.admit_in_state(command, if self.state.defers_writes() { flags & !flag::WRITE } else { flags }, is_busy)
+    }
+
+    /// Enforces the client's replica lag bound and CAPA REDIRECT.
+    fn admit_to_replica(&self, session: &Session, spec: &Spec, flags: u32, now: Now) -> Result<(), Error> {
+        let lag_ms = (now.mono_ns / 1_000_000).saturating_sub(self.caught_up_at_ms);
+        if self.state.replica
+            && flags & flag::READONLY != 0
+            && session.library().max_lag_ms.is_some_and(|most| lag_ms > most)
+        {
+            return Err(Error::new(
+                "MASTERDOWN This replica may be further behind than the connection allows, or has no availability-zone",
+            ));
+        }
+        let Some(primary) = self.state.primary.as_ref().filter(|_| session.library().redirects) else {
+            return Ok(());
+        };
+        let reads = flags & flag::READONLY != 0 && !session.readonly;
+        if self.settings.cluster_enabled || !(flags & flag::WRITE != 0 || reads && spec.has_keys()) {
+            return Ok(());
+        }
+        Err(Error::new(format!("REDIRECT {primary}")))
+    }
+
+    /// Returns whether clients' writes are refused because this node is a replica.
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.state.replica && self.settings.replica_read_only
+    }
+
+    /// Fails if a persistence error disables writes.
+    fn admit_to_disk(&self) -> Result<(), Error> {
+        self.state.disk.error.as_ref().map_or(Ok(()), |error| Err(disk_error(error)))
+    }
+
+    /// Captures the conditions that reject writes, at the start of a transaction or script.
+    pub(crate) fn check_shortages(&self, lacks_room: bool) -> Shortages {
+        let of_replicas = || self.lacks_replicas().then_some(Error::NotEnoughReplicas);
+        Shortages { lacks_room, refusal: self.admit_to_disk().err().or_else(of_replicas) }
+    }
+
+    /// Checks a command with these effective flags against the node state. `is_busy`: a script is.
+    pub(crate) fn admit_in_state(&self, command: &Command, flags: u32, is_busy: bool) -> Result<(), Error> {
+        let node_state = &self.state;
+        if flags & flag::WRITE != 0 || command.spec.full_name() == "ping" {
+            self.admit_to_disk()?;
+        }
+        if self.is_read_only() && flags & flag::WRITE != 0 {
+            return Err(Error::ReadOnly);
+        }
+
+        if self.is_stale() && flags & flag::STALE == 0 {
+            return Err(Error::new("MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'."));
+        }
+        if node_state.loading_beside && command.spec.is(flag::NO_ASYNC_LOADING) {
+            return Err(Error::Loading);
+        }
+        // A busy script blocks installing the loaded data. Reply BUSY instead, so that it can be killed.
+        let loading = node_state.loading && !is_busy;
+        if loading && flags & flag::LOADING == 0 && !is_cluster_introspection(command) {
+            return Err(Error::Loading);
+        }
+        Ok(())
+    }
+
+    /// Checks a script's declared flags against the node state.
+    pub(crate) fn admit_script(&self, flags: Flags, read_only: bool, shortages: &Shortages) -> Result<(), Error> {
+        if self.is_stale() && !flags.any(Flags::ALLOW_STALE) {
+            return Err(Error::new("MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'."));
+        }
+        if flags.any(Flags::COMPATIBLE) {
+            return Ok(());
+        }
+        if flags.any(Flags::NO_CLUSTER) && self.settings.cluster_enabled {
+            return Err(Error::new("ERR Can not run script on cluster, 'no-cluster' flag is set."));
+        }
+        if !flags.any(Flags::NO_WRITES) {
+            if self.is_read_only() {
+                return Err(Error::ReadOnly);
+            }
+            if read_only {
+                return Err(Error::new("ERR Can not execute a script with write flag using *_ro command."));
+            }
+            shortages.admit_write()?;
+        }
+        let may_be_short = flags.any(Flags::ALLOW_OOM) || flags.any(Flags::NO_WRITES);
+        if !may_be_short && shortages.lacks_room {
+            return Err(Error::new(
+                "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns whether import mode is in effect. A replica ignores it.
+    #[inline]
+    pub(crate) fn is_in_import_mode(&self) -> bool {
+        self.settings.server.import_mode && !self.state.replica
+    }
+
+    /// Rejects a policy that this node cannot satisfy for a write or a leased read.
+    pub(crate) fn check_policy(&self, policy: AckPolicy, is_write: bool, topology: &Topology) -> Result<(), Error> {
+        if topology.foreign_nodes > 0 && (policy.needs_replicas() || !is_write) && !self.settings.acks_in_mixed_cluster
+        {
+            return Err(Error::new(MIXED));
+        }
+        let is_synced = self.settings.appendonly && self.settings.appendfsync != Fsync::No;
+        if policy.disk && !is_synced { Err(Error::new(NO_LOG)) } else { Ok(()) }
+    }
+
+    /// Returns the `ack-policy` of a session's next command, if its reply may need confirmation.
+    #[inline]
+    pub fn confirmation_policy(&self, session: &Session) -> Option<AckPolicy> {
+        let policy = session.ack_policy().unwrap_or(self.settings.ack_policy);
+        ((policy.is_strict() || self.settings.reads_need_lease) && !self.state.replica).then_some(policy)
+    }
+
+    /// Returns what the reply to a command with these effective flags has to wait for, if anything.
+    pub fn guard(
+        &self,
+        policy: AckPolicy,
+        (command, flags): (&Command, u32),
+        slot: Option<Slot>,
+        topology: &Topology,
+    ) -> Result<Option<Guard>, Error> {
+        let may_write = flags & flag::MAY_REPLICATE != 0 && !command.spec.is(flag::PUBSUB | flag::READONLY);
+        let is_write = flags & flag::WRITE != 0 || may_write;
+        let is_read = flags & flag::READONLY != 0 || matches!(command.run, Run::Script);
+        if !(is_write || is_read && self.settings.reads_need_lease) {
+            return Ok(None);
+        }
+        self.check_policy(policy, is_write, topology)?;
+        if !is_write && topology.migrating.iter().any(|(open, to)| *to == NO_NODE && slot.is_none_or(|it| it == *open))
+        {
+            return Err(Error::new("CLUSTERDOWN The slot is changing hands, and its new owner does not answer"));
+        }
+        Ok(Some(Guard { policy, is_write }))
+    }
+}

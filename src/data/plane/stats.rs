@@ -1,0 +1,309 @@
+//! One core's statistics: command counts and timings, the command logs, CLUSTER SLOT-STATS and HOTKEYS.
+//!
+//! The executing core records costs, and the client's core logs slow and large commands. With profiling off, the
+//! overhead is one comparison in [`Stats::is_notable`].
+
+use crate::base::limits::SLOTS;
+use crate::contract::settings::Settings;
+use crate::data::command::hotkeys::{self, Order, Tracker};
+use crate::data::command::redact::redacted;
+use crate::data::command::slowlog::{Kind, SlowLog};
+use crate::data::command::spec::flag;
+use crate::data::command::stats::{CommandStats, ErrorStats};
+use crate::data::command::{latency, spec};
+use crate::data::plane::Now;
+use crate::data::plane::client::Client;
+use crate::data::plane::client::table::Clients;
+use crate::data::plane::message::stats::{Census, CoreShare, Counters, StoreReport};
+use crate::data::plane::request::{Command, CommandLine, Outcome, Request, StallReason, borrowed, command_keys};
+use crate::data::plane::sampler::Sampler;
+use crate::mesh::shared_stats::Sequence;
+use crate::resp::{Error, Proto, Reply};
+use crate::slot::Slot;
+use std::sync::Arc;
+
+/// The collectors, and the rules for what goes into them.
+pub struct Stats {
+    /// Counters.
+    pub counters: Counters,
+    /// Calls, time and errors by command.
+    pub commands: CommandStats,
+    /// Error replies by code.
+    pub errors: ErrorStats,
+    /// Slow commands, large requests, large replies.
+    pub logs: [SlowLog; 3],
+    /// Latency events.
+    pub latency: latency::Monitor,
+    /// Cached store metrics, reported while the shard is locked.
+    pub(crate) store: StoreReport,
+    /// Slots of some commands, for the balancer.
+    pub(crate) sampler: Sampler,
+    settings: Arc<Settings>,
+    clock: fn() -> u64,
+    cpu_clock: fn() -> u64,
+    times_each_command: bool,
+    is_profiling: bool,
+    notable_reply: usize,
+    slot_costs: Vec<[u64; 3]>,
+    hotkeys: Option<Box<Tracker>>,
+    census: Census,
+}
+
+/// Returns the RESP-encoded size of a command.
+fn request_bytes(args: &[&[u8]]) -> u64 {
+    let header = |number: usize| 4 + u64::from(number.checked_ilog10().unwrap_or(0));
+    header(args.len()) + args.iter().map(|arg| header(arg.len()) + arg.len() as u64 + 2).sum::<u64>()
+}
+
+impl Stats {
+    /// Creates zeroed statistics, with the monotonic and CPU clocks. [`configure`](Self::configure) must follow.
+    pub fn new(log_numbers: [Sequence; 3], clock: fn() -> u64, cpu_clock: fn() -> u64) -> Stats {
+        Stats {
+            counters: Counters::default(),
+            commands: CommandStats::new(spec::all().len() as u16),
+            errors: ErrorStats::default(),
+            logs: log_numbers.map(SlowLog::new),
+            latency: latency::Monitor::default(),
+            store: StoreReport::default(),
+            sampler: Sampler::default(),
+            settings: Arc::default(),
+            clock,
+            cpu_clock,
+            times_each_command: false,
+            is_profiling: false,
+            notable_reply: 0,
+            slot_costs: Vec::new(),
+            hotkeys: None,
+            census: Census::default(),
+        }
+    }
+
+    /// Installs new settings.
+    pub fn configure(&mut self, settings: &Arc<Settings>, now: Now) {
+        self.settings = settings.clone();
+        self.refresh(now);
+    }
+
+    /// Ends a HOTKEYS session that has expired, and recomputes what to profile.
+    pub fn refresh(&mut self, now: Now) {
+        self.hotkeys.iter_mut().for_each(|tracker| tracker.pass(now.unix_ms, self.cpu_clock));
+        self.is_profiling = self.settings.slot_stats.contains(&true) || self.hotkeys_plan().is_some();
+        self.notable_reply = if self.is_profiling { 0 } else { self.settings.large_replies.from };
+        self.times_each_command = self.is_profiling || (0..1000).contains(&self.settings.slowlog_log_slower_than);
+    }
+
+    /// CONFIG RESETSTAT. The count of unsaved changes survives it.
+    pub fn reset(&mut self) {
+        self.counters = Counters { changed: self.counters.changed, ..Counters::default() };
+        self.commands.reset();
+        self.errors.reset();
+        self.slot_costs.clear();
+    }
+
+    /// Returns whether to time quick commands individually, for profiling or a low slow log threshold.
+    #[inline(always)]
+    pub fn times_each_command(&self) -> bool {
+        self.times_each_command
+    }
+
+    /// Returns whether a command with a reply of this size has to be profiled or logged.
+    #[inline(always)]
+    pub fn is_notable(&self, reply_bytes: usize) -> bool {
+        reply_bytes >= self.notable_reply
+    }
+
+    /// Reads the clock into `now`. Returns the nanoseconds since the previous reading.
+    #[inline(always)]
+    pub fn lap(&self, now: &mut Now) -> u64 {
+        let before = std::mem::replace(&mut now.mono_ns, (self.clock)());
+        now.mono_ns.saturating_sub(before)
+    }
+
+    /// Counts `calls` of a command that took `each_ns`.
+    #[inline(always)]
+    pub fn count(&mut self, command: u16, calls: usize, each_ns: u64, failed: bool) {
+        self.counters.commands += calls as u64;
+        self.commands.called(command, calls as u64, each_ns, failed, self.settings.latency_tracking);
+    }
+
+    /// Counts the commands that ran since the clock was last read. Returns the elapsed nanoseconds.
+    #[inline(always)]
+    pub fn count_all<T>(&mut self, all: &[T], kind: impl Fn(&T) -> (Option<u16>, Outcome), now: &mut Now) -> u64 {
+        let elapsed = self.lap(now);
+        let each = elapsed / all.len().max(1) as u64;
+        for run in all.chunk_by(|a, b| kind(a) == kind(b)) {
+            if let (Some(id), outcome @ (Outcome::Done | Outcome::Failed)) = kind(&run[0]) {
+                self.count(id, run.len(), each, outcome == Outcome::Failed);
+            }
+        }
+        elapsed
+    }
+
+    /// Counts an error reply.
+    #[cold]
+    pub fn count_error(&mut self, error: &Error) {
+        self.errors.replied(error.to_string().as_bytes());
+    }
+
+    /// Counts and encodes an error reply, which is the same in both protocols.
+    pub fn error_reply(&mut self, error: &Error) -> Vec<u8> {
+        self.count_error(error);
+        let mut reply = Vec::new();
+        Reply::new(&mut reply, Proto::Resp2).error(error);
+        reply
+    }
+
+    /// Like `error_reply`, for a command that did not run.
+    pub fn rejection(&mut self, command: u16, error: &Error) -> Vec<u8> {
+        self.commands.rejected(command);
+        self.error_reply(error)
+    }
+
+    /// Records the completion of the client's asynchronous command, if any.
+    pub fn stop_timer(&mut self, client: Option<&mut Client>, reply_bytes: usize, now: Now) {
+        let Some(client) = client else { return };
+        let Some(timer) = client.session.activity.timer.take() else { return };
+        let (elapsed, args) = ((self.clock)().saturating_sub(timer.began_ns), borrowed(&timer.args));
+        self.count(timer.command.id(), 1, elapsed, false);
+        self.log_if_slow(Some(client), (timer.command, &args), elapsed / 1000, now);
+        self.log_if_large(Some(client), (timer.command, &args), reply_bytes, now);
+    }
+
+    /// Returns whether a duration reaches the slow log or latency monitor threshold.
+    pub(crate) fn is_slow(&self, microseconds: u64) -> bool {
+        let threshold = self.settings.latency_monitor_threshold;
+        SlowLog::is_slow(microseconds, &self.settings) || threshold > 0 && microseconds / 1000 >= threshold
+    }
+
+    /// Puts a slow command into the latency monitor and, unless its client is gone, the slow log.
+    #[inline(never)]
+    pub fn log_if_slow(&mut self, client: Option<&Client>, call: CommandLine<'_>, microseconds: u64, now: Now) {
+        let event = if call.0.spec.is(flag::FAST) { "fast-command" } else { "command" };
+        self.latency.record(event, microseconds / 1000, self.settings.latency_monitor_threshold, now.unix_ms);
+        if client.is_some() && SlowLog::is_slow(microseconds, &self.settings) {
+            self.log(Kind::Slow, client, call, microseconds, now);
+        }
+    }
+
+    /// Logs a command with a large reply, unless its client is gone.
+    #[inline]
+    pub fn log_if_large(&mut self, client: Option<&Client>, call: CommandLine<'_>, bytes: usize, now: Now) {
+        if bytes >= self.settings.large_replies.from && client.is_some() {
+            self.log(Kind::LargeReply, client, call, bytes as u64, now);
+        }
+    }
+
+    /// Logs the requests that are large, unless their client is gone.
+    #[cold]
+    pub fn log_large_requests(&mut self, client: Option<&Client>, requests: &[Request<'_>], now: Now) {
+        for request in requests.iter().filter(|_| client.is_some()) {
+            let bytes = request_bytes(request.args);
+            if let Some(command) = request.command.filter(|_| bytes >= self.settings.large_requests.from as u64) {
+                self.log(Kind::LargeRequest, client, (command, request.args), bytes, now);
+            }
+        }
+    }
+
+    /// Adds a command to one of the logs, without its secrets.
+    #[cold]
+    pub fn log(&mut self, kind: Kind, client: Option<&Client>, call: CommandLine<'_>, amount: u64, now: Now) {
+        let (spec, args) = (call.0.spec, call.1);
+        if !spec.is(flag::SKIP_SLOWLOG) {
+            let peer = client.map(|it| (it.session.ends.addr.as_str(), it.session.name.as_slice())).unwrap_or_default();
+            let (shown, most, limits) =
+                (redacted(spec, args), kind.max_len(&self.settings), self.settings.server.log_entry);
+            self.logs[kind as usize].record(shown.as_deref().unwrap_or(args), amount, peer, now.unix_ms, most, limits);
+        }
+    }
+
+    /// Profiles and logs a command whose reply [is notable](Self::is_notable).
+    #[cold]
+    pub fn note_reply(&mut self, client: Option<&Client>, request: &Request<'_>, bytes: usize, began: Now) {
+        let Some(command) = request.command else { return };
+        self.note_cost(command, request.args, began.mono_ns, bytes);
+        self.log_if_large(client, (command, request.args), bytes, began);
+    }
+
+    /// Records a keyed command's cost since `began_ns`, if profiling is on.
+    pub(crate) fn note_cost(&mut self, command: &Command, args: &[&[u8]], began_ns: u64, replied: usize) {
+        // A blocked command is counted when it is served.
+        if !self.is_profiling || replied == 0 {
+            return;
+        }
+        let costs = [(self.clock)().saturating_sub(began_ns), request_bytes(args), replied as u64];
+        let keys = command_keys(command, args);
+        let Some(slot) = keys.first().map(|key| Slot::of_key(key)) else { return };
+        if self.settings.slot_stats.contains(&true) {
+            self.slot_costs.resize(SLOTS, [0; 3]);
+            self.slot_costs[slot.index()].iter_mut().zip(costs).for_each(|(sum, cost)| *sum += cost);
+        }
+        if let Some(tracker) = self.hotkeys.as_mut().filter(|tracker| tracker.is_active) {
+            tracker.note(slot, &keys, [costs[0], costs[1] + costs[2]]);
+        }
+    }
+
+    /// Returns the nanoseconds, request bytes and reply bytes per slot, or nothing if none were recorded.
+    pub fn slot_costs(&self) -> &[[u64; 3]] {
+        &self.slot_costs
+    }
+
+    /// Resets the costs of the slots that fail `keep`.
+    pub fn retain_slots(&mut self, keep: impl Fn(Slot) -> bool) {
+        Slot::all().zip(&mut self.slot_costs).filter(|(slot, _)| !keep(*slot)).for_each(|(_, costs)| *costs = [0; 3]);
+    }
+
+    /// Returns the options of the active HOTKEYS session.
+    pub fn hotkeys_plan(&self) -> Option<Arc<hotkeys::Plan>> {
+        self.hotkeys.as_ref().filter(|tracker| tracker.is_active).map(|tracker| tracker.plan.clone())
+    }
+
+    /// Returns this core's HOTKEYS summary, if any.
+    pub(crate) fn report_hotkeys(&mut self, now: Now) -> Option<Tracker> {
+        self.refresh(now);
+        self.hotkeys.as_ref().map(|tracker| tracker.summary())
+    }
+
+    /// Handles HOTKEYS START, STOP and RESET. Returns whether there was anything to do.
+    pub(crate) fn order_hotkeys(&mut self, order: &Order, now: Now) -> Result<bool, Error> {
+        self.refresh(now);
+        let refuse = |text: &'static str| Err(Error::new(text));
+        let hotkeys = &mut self.hotkeys;
+        match (order, hotkeys.as_mut().filter(|tracker| tracker.is_active)) {
+            (Order::Start(_), Some(_)) => return refuse("ERR hotkey tracking session already in progress"),
+            (Order::Reset, Some(_)) => return refuse("ERR hotkey tracking session in progress, stop tracking first"),
+            (Order::Stop, None) => return Ok(false),
+            (Order::Stop, Some(tracker)) => tracker.is_active = false,
+            (Order::Start(plan), None) => *hotkeys = Some(Tracker::new(plan.clone(), (self.cpu_clock)()).into()),
+            (Order::Reset, None) => *hotkeys = None,
+        }
+        self.refresh(now);
+        Ok(true)
+    }
+
+    /// Scans all clients: on demand for commands, and every tick for the metrics endpoint.
+    pub fn take_census(&mut self, clients: &Clients) {
+        self.census = Census::default();
+        for client in clients.iter() {
+            self.census.add(Census {
+                blocked: u64::from(client.stall == Some(StallReason::Pause) || client.waiting.is_some()),
+                subscribed: u64::from(client.session.subscriptions.is_some()),
+                watching: u64::from(!client.session.watches.is_empty()),
+                bytes: client.memory() as u64,
+                longest_input: client.input_bytes() as u64,
+                longest_output: client.output_bytes() as u64,
+            });
+        }
+    }
+
+    /// Returns the result of the last scan.
+    pub fn census(&self) -> Census {
+        self.census
+    }
+
+    /// Returns this thread's CPU time and a summary of its slow log.
+    pub fn core_share(&self) -> CoreShare {
+        let mut slow = self.logs[Kind::Slow as usize].entries(usize::MAX);
+        let (slow_commands, last_slow) = (slow.len(), slow.next().map(|entry| (entry.id, entry.amount)));
+        CoreShare { cpu_ns: (self.cpu_clock)(), slow_commands, last_slow, ..CoreShare::default() }
+    }
+}
