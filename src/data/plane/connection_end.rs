@@ -66,7 +66,7 @@ impl Plane {
     pub(crate) fn forget_client(&mut self, at: ClientSlot) {
         self.leave_debugger(at);
         self.close_at_next_core(at);
-        self.forget_proxied(at);
+        self.proxy.remove_client(at);
         self.leave_queues(at);
         self.end_transaction(at);
         self.forget_watches(at);

@@ -109,7 +109,7 @@ impl Plane {
             self.release_held(bump);
         }
         self.apply_after_pause();
-        self.tick_proxy(bump);
+        self.drive_proxy(bump, |relay| relay.tick());
         self.cross_core.migrations.close_idle(self.now.unix_ms);
         self.stats.refresh(self.now);
         let samples = std::mem::take(&mut self.stats.sampler.samples);

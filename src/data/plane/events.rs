@@ -61,7 +61,9 @@ impl Plane {
             }
             Message::Tell(notice) => self.handle_notice(notice),
             Message::Apply(batch) => self.apply(from, batch),
-            Message::Resolved(number, addresses) => self.migration_resolved(number, addresses, bump),
+            Message::Resolved(number, addresses) => {
+                _ = self.drive_migrations(bump, |migrations, now| migrations.resolved(number, addresses, now))
+            }
             Message::Reassign(step) => self.take_step(step, bump),
             // Handled by the driver or the bus core.
             Message::Attach(..)
@@ -138,7 +140,7 @@ impl Plane {
         }
         let was_replica = self.topology.myself().is_replica();
         if let Some(topology) = topology {
-            self.reroute_proxy(&topology);
+            self.with_relay(|relay| relay.reroute(&topology));
             self.topology = topology;
         }
         self.routes.refresh(&self.settings, &self.topology);

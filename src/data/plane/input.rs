@@ -8,6 +8,7 @@ use crate::base::bytes::are_equal;
 use crate::base::ids::{ClientRef, ClientSlot};
 use crate::base::limits;
 use crate::data::plane::client::long_argument::LongArgument;
+use crate::data::plane::holds::Reason;
 use crate::data::plane::output::Action;
 use crate::data::plane::request::{Command, Flow, Request, StallReason};
 use crate::resp::Error;
@@ -340,7 +341,8 @@ impl Plane {
             if index == local {
                 self.record_time(at, &requests[timed..index]);
                 index += match self.clients[at].session.ends.is_proxied {
-                    true => self.forward_simple(at, &requests[index..]),
+                    true if self.holds.has(Reason::ClientPause) => 0,
+                    true => self.with_relay(|relay| relay.forward_simple(at, &requests[index..])),
                     false => self.hop_simple(at, &requests[index..], batch.texts(index, input)),
                 };
                 timed = index;

@@ -32,14 +32,14 @@ pub enum Order {
 impl Plane {
     /// Returns whether link operations are pending.
     #[inline]
-    pub fn has_link_orders(&self) -> bool {
-        !self.proxy.links.orders.is_empty() || !self.cross_core.migrations.orders.is_empty()
+    pub fn has_link_orders(&mut self) -> bool {
+        !self.proxy.links.orders.is_empty() || !self.cross_core.migrations.orders().is_empty()
     }
 
     /// Takes the pending link operations, in order.
     pub fn take_link_orders(&mut self) -> Vec<Order> {
         let mut orders = std::mem::take(&mut self.proxy.links.orders);
-        orders.append(&mut self.cross_core.migrations.orders);
+        orders.append(self.cross_core.migrations.orders());
         orders
     }
 
@@ -50,26 +50,34 @@ impl Plane {
 
     /// Takes the bytes that are ready to send.
     pub fn take_link_output(&mut self, link: LinkId) -> Vec<u8> {
-        if link.is_of_migrate() { self.take_migration_output(link) } else { self.proxy.links.take_output(link) }
+        if link.is_of_migrate() {
+            let (hasher, now) = (self.options.hasher, self.now.unix_ms);
+            self.cross_core.migrations.take_output(link, &mut self.stores, hasher, &self.settings, now)
+        } else {
+            self.proxy.links.take_output(link)
+        }
     }
 
     /// Handles an established link: the socket has accepted data and any TLS handshake is complete.
     pub fn link_connected(&mut self, link: LinkId) {
         if link.is_of_migrate() {
-            self.migration_connected(link);
+            self.cross_core.migrations.connected(link);
         }
     }
 
     /// Handles bytes received on a link.
     pub fn link_received(&mut self, link: LinkId, bytes: &[u8], bump: &Bump) {
         match link.is_of_migrate() {
-            true => self.migration_received(link, bytes, bump),
-            false => self.proxy_received(link, bytes, bump),
+            true => _ = self.drive_migrations(bump, |migrations, now| migrations.received(link, bytes, now)),
+            false => self.drive_proxy(bump, |relay| relay.received(link, bytes)),
         }
     }
 
     /// Handles a disconnect or a failed connection attempt.
     pub fn link_lost(&mut self, link: LinkId, bump: &Bump) {
-        if link.is_of_migrate() { self.migration_link_lost(link, bump) } else { self.proxy_link_lost(link, bump) }
+        match link.is_of_migrate() {
+            true => _ = self.drive_migrations(bump, |migrations, now| migrations.link_lost(link, now)),
+            false => self.drive_proxy(bump, |relay| relay.link_lost(link)),
+        }
     }
 }

@@ -7,6 +7,7 @@ use super::client::{Client, NO_SEGMENT};
 use crate::base::ids::ClientRef;
 use crate::base::limits;
 use crate::base::parcel::{Parcel, interleave};
+use crate::data::plane::client::PendingReply;
 use crate::data::plane::message::replication::ReplicaHandoff;
 use crate::resp::Reply;
 use std::sync::Arc;
@@ -261,5 +262,28 @@ impl Out {
         self.attachments = Attachments::default();
         self.spills.clear();
         self.spilled = 0;
+    }
+
+    /// Fills in the client's reply `number`, and outputs the replies that are now in order.
+    #[inline(always)]
+    pub fn deliver(&mut self, client: &mut Client, number: u32, reply: &[u8]) {
+        let place = number.wrapping_sub(client.front) as usize;
+        let Some(owed) = client.queue.get_mut(place) else { return };
+        let reply = if matches!(owed, PendingReply::Unwanted) { b"" } else { reply };
+        if place > 0 {
+            *owed = PendingReply::Ready(reply.to_vec());
+            return;
+        }
+        self.open(client);
+        self.bytes.extend_from_slice(reply);
+        loop {
+            client.queue.pop_front();
+            client.front = client.front.wrapping_add(1);
+            match client.queue.front() {
+                Some(PendingReply::Ready(bytes)) => self.bytes.extend_from_slice(bytes),
+                Some(&PendingReply::Guard(guard)) => self.guard(client, guard),
+                _ => break,
+            }
+        }
     }
 }

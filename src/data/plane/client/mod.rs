@@ -22,6 +22,7 @@ use crate::data::plane::client::backlog::Backlog;
 use crate::data::plane::client::long_argument::LongArgument;
 use crate::data::plane::client::session::{Login, ReplyMode, Session};
 use crate::data::plane::client::tracking::Mode;
+use crate::data::plane::client::transaction::Transaction;
 use crate::data::plane::client::withheld::{Guard, Withheld};
 use crate::data::plane::message::hop::RunAs;
 use crate::data::plane::message::replication::ReplicaHandoff;
@@ -364,6 +365,14 @@ impl Client {
     pub fn run_as(&self, now: u64) -> Option<Box<RunAs>> {
         let user = self.session.acting_user();
         (!user.is_unrestricted()).then(|| Box::new(RunAs { user: user.clone(), client: self.describe(now) }))
+    }
+
+    /// Leaves MULTI.
+    pub fn take_transaction(&mut self) -> Option<Box<Transaction>> {
+        let transaction = self.session.multi.take();
+        self.session.asking = false;
+        self.refresh_fast_path();
+        transaction
     }
 }
 

@@ -94,7 +94,7 @@ fn route(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     (session.ends.is_proxied, session.readonly) = (is_proxied, max_lag_ms.is_some());
     session.library.get_or_insert_default().max_lag_ms = max_lag_ms;
     client.refresh_fast_path();
-    plane.renew_proxied(at);
+    plane.with_relay(|relay| relay.renew(at));
     plane.ok(at)
 }
 

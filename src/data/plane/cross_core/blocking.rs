@@ -332,7 +332,7 @@ impl Plane {
         let error = with_error.then(|| Error::new("UNBLOCKED client unblocked via CLIENT UNBLOCK"));
         let Some(waiting) = &client.waiting else {
             self.cross_core.blocked.resume_later(client.reference);
-            return self.unblock_proxied(at, error.as_ref()) || self.end_wait_for_bus(at, error);
+            return self.with_relay(|relay| relay.unblock(at, error.as_ref())) || self.end_wait_for_bus(at, error);
         };
         let timeout_reply = waiting.timeout_reply;
         match error {

@@ -2,20 +2,12 @@
 
 use crate::base::ids::ClientRef;
 use crate::data::plane::Plane;
-use crate::data::plane::client::{Client, PendingReply};
+use crate::data::plane::client::PendingReply;
 use crate::data::plane::message::ThreadId;
 use crate::data::plane::message::hop::HopBatch;
-use crate::data::plane::output::Out;
 use std::sync::Arc;
 
 impl Plane {
-    /// Fills in reply `number`, and outputs the replies that are now in order.
-    pub(crate) fn deliver(&mut self, to: ClientRef, number: u32, reply: &[u8]) {
-        if let Some(client) = self.clients.get_mut(to) {
-            deliver(&mut self.output.replies, client, number, reply);
-        }
-    }
-
     /// Delivers the reply to a blocked command, which arrives between the replies to the writer's pipeline.
     pub(crate) fn deliver_unblocked(&mut self, to: ClientRef, number: u32, reply: &[u8]) {
         let Some(client) = self.clients.get_mut(to) else { return };
@@ -42,7 +34,7 @@ impl Plane {
                 let reply = &batch.replies[std::mem::replace(&mut next, *end)..*end];
                 if let Some(client) = self.clients.get_mut(entry.client) {
                     is_stalled |= client.stall.is_some();
-                    deliver(&mut self.output.replies, client, entry.number, reply);
+                    self.output.replies.deliver(client, entry.number, reply);
                 }
             }
             return is_stalled;
@@ -63,7 +55,7 @@ impl Plane {
             }
             for (entry, end) in run.iter().zip(ends) {
                 let reply = &batch.replies[std::mem::replace(&mut start, *end)..*end];
-                deliver(&mut self.output.replies, client, entry.number, reply);
+                self.output.replies.deliver(client, entry.number, reply);
             }
         }
         is_stalled
@@ -86,33 +78,18 @@ impl Plane {
     fn deliver_string(&mut self, to: ClientRef, number: u32, head: &[u8], string: &Arc<Vec<u8>>) {
         let (Some(client), out) = (self.clients.get_mut(to), &mut self.output.replies) else { return };
         if number != client.front || !matches!(client.queue.front(), Some(PendingReply::Waiting)) {
-            return deliver(out, client, number, &[head, string, b"\r\n"].concat());
+            return out.deliver(client, number, &[head, string, b"\r\n"].concat());
         }
         out.open(client);
         out.bytes.extend_from_slice(head);
         out.attach_in_place(client, string.clone());
-        deliver(out, client, number, b"");
+        out.deliver(client, number, b"");
     }
-}
 
-#[inline(always)]
-fn deliver(out: &mut Out, client: &mut Client, number: u32, reply: &[u8]) {
-    let place = number.wrapping_sub(client.front) as usize;
-    let Some(owed) = client.queue.get_mut(place) else { return };
-    let reply = if matches!(owed, PendingReply::Unwanted) { b"" } else { reply };
-    if place > 0 {
-        *owed = PendingReply::Ready(reply.to_vec());
-        return;
-    }
-    out.open(client);
-    out.bytes.extend_from_slice(reply);
-    loop {
-        client.queue.pop_front();
-        client.front = client.front.wrapping_add(1);
-        match client.queue.front() {
-            Some(PendingReply::Ready(bytes)) => out.bytes.extend_from_slice(bytes),
-            Some(&PendingReply::Guard(guard)) => out.guard(client, guard),
-            _ => break,
+    /// Fills in reply `number`, and outputs the replies that are now in order.
+    pub(crate) fn deliver(&mut self, to: ClientRef, number: u32, reply: &[u8]) {
+        if let Some(client) = self.clients.get_mut(to) {
+            self.output.replies.deliver(client, number, reply);
         }
     }
 }

@@ -192,7 +192,9 @@ impl Plane {
         let is_gone = purpose.client().is_some_and(|client| self.clients.get(client).is_none());
         let (mut flow, mut keeps_locks) = (Flow::Done, false);
         match purpose {
-            Purpose::Migration(_, number) if is_gone => self.forget_migration(number),
+            Purpose::Migration(_, number) if is_gone => {
+                _ = self.cross_core.migrations.finish(number, None, self.now.unix_ms)
+            }
             _ if is_gone => {}
             Purpose::RunningScript => {
                 self.late_lock_granted(&cores, bump);
@@ -207,7 +209,7 @@ impl Plane {
             }
             Purpose::Transaction(client) => return self.begin_transaction(client.index, &cores, true, bump),
             Purpose::Migration(client, number) => {
-                (flow, keeps_locks) = self.migration_has_stores(number, &cores);
+                (flow, keeps_locks) = self.migration_has_stores(client.index, number, &cores);
                 if !keeps_locks {
                     self.stats.stop_timer(self.clients.at_mut(client.index), 0, self.now);
                 }

@@ -126,7 +126,7 @@ impl Plane {
     #[inline]
     pub(crate) fn is_drained(&self) -> bool {
         let work = &self.cross_core;
-        work.gate.is_drained() && work.quiesce.transaction.is_none() && work.migrations.under_way() == 0
+        work.gate.is_drained() && work.quiesce.transaction.is_none() && work.migrations.is_idle()
     }
 
     pub(crate) fn answer_if_drained(&mut self, bump: &Bump) {

@@ -400,10 +400,7 @@ impl Plane {
     /// Ends the transaction and releases its locks.
     pub(crate) fn end_transaction(&mut self, at: ClientSlot) {
         let client = &mut self.clients[at];
-        let transaction = client.session.multi.take();
-        client.session.asking = false;
-        client.refresh_fast_path();
-        if let Some(transaction) = transaction {
+        if let Some(transaction) = client.take_transaction() {
             if !transaction.messages.is_empty() {
                 self.output.replies.push_message(client, &transaction.messages);
             }
@@ -426,7 +423,9 @@ impl Plane {
 
     /// Removes all of the client's watches.
     pub(crate) fn forget_watches(&mut self, at: ClientSlot) {
-        self.unwatch_proxied(at);
+        if self.proxy.watches(at) {
+            self.with_relay(|relay| relay.unwatch(at));
+        }
         let watches = std::mem::take(&mut self.clients[at].session.watches);
         if !watches.is_empty() {
             self.unwatch(watches.into_iter().map(|watch| (watch.db, watch.key)));

@@ -1,11 +1,11 @@
 //! Link selection and retries for proxied calls.
 
+use super::Relay;
 use super::forwarder::{Call, Forwarder, Kind, Sink, State, Target, Wave};
 use super::links::{Expected, Identity, Purpose, encode};
 use crate::base::ids::ClientSlot;
 use crate::base::limits;
 use crate::contract::topology::{NO_NODE, NodeFlags, NodeView};
-use crate::data::plane::Plane;
 use crate::data::plane::client::tracking::Mode;
 use crate::data::plane::links::LinkId;
 use crate::resp::Error;
@@ -17,20 +17,10 @@ use std::sync::Arc;
 /// The error for a call whose node is unreachable.
 pub(super) const UNREACHED: &[u8] = b"-CLUSTERDOWN The node that has the slot can't be reached\r\n";
 
-impl Plane {
-    /// Returns monotonic time in milliseconds.
-    #[inline]
-    pub(super) fn proxy_now(&self) -> u64 {
-        self.now.mono_ns / 1_000_000
-    }
-
+impl Relay<'_> {
     /// Runs `work` with the client's forwarder, creating it if needed.
     #[inline(always)]
-    pub(super) fn with_forwarder<T>(
-        &mut self,
-        at: ClientSlot,
-        work: impl FnOnce(&mut Plane, &mut Forwarder) -> T,
-    ) -> T {
+    pub(super) fn with_forwarder<T>(&mut self, at: ClientSlot, work: impl FnOnce(&mut Self, &mut Forwarder) -> T) -> T {
         let mut forwarder = self.proxy.take(at).unwrap_or_else(|| self.new_forwarder(at));
         let result = work(self, &mut forwarder);
         if forwarder.wave.open == 0 {
@@ -78,26 +68,17 @@ impl Plane {
         let identity = self.identity_of(forwarder.client.index, is_private || forwarder.identity.owner.is_some());
         if identity != *forwarder.identity {
             if forwarder.identity.tracking.is_some() {
-                self.invalidate_for(forwarder.client, None);
+                self.invalidate(forwarder.client, None);
             }
-            self.close_private_links(forwarder);
+            self.proxy.close_private_links(forwarder);
             forwarder.identity = Arc::new(identity);
         }
     }
 
     /// Applies session changes made while the client was not proxied.
-    pub(crate) fn renew_proxied(&mut self, at: ClientSlot) {
+    pub(crate) fn renew(&mut self, at: ClientSlot) {
         if self.proxy.forwarder(at).is_some() {
-            self.with_forwarder(at, |plane, forwarder| plane.renew_identity(forwarder, false));
-        }
-    }
-
-    pub(super) fn close_private_links(&mut self, forwarder: &mut Forwarder) {
-        forwarder.routes.clear();
-        if forwarder.identity.owner.is_some() {
-            for link in self.proxy.links.select(|link| link.identity.owner == Some(forwarder.client)) {
-                self.proxy.links.close(link);
-            }
+            self.with_forwarder(at, |relay, forwarder| relay.renew_identity(forwarder, false));
         }
     }
 
@@ -114,10 +95,10 @@ impl Plane {
         };
         let ip =
             ip.map_err(|_| Error::new(format!("ERR Node {} announces no IP address, which the proxy needs", node.id)))?;
-        let (node, now) = ((node.id, SocketAddr::new(ip, node.port)), self.proxy_now());
+        let (node, now) = ((node.id, SocketAddr::new(ip, node.port)), self.now);
         let is_tracked = purpose == Purpose::Commands && forwarder.identity.tracking.is_some();
         let listener = is_tracked.then(|| self.link_to(forwarder, place, Purpose::Pushes)).transpose()?;
-        if self.proxy.links.all.len() >= self.settings.proxy.max_links {
+        if self.proxy.links.all.len() >= self.settings.max_links {
             let idle = self.proxy.links.select(|link| link.identity.owner.is_none() && link.expected.is_empty());
             let full = Error::new("ERR The proxy has as many connections to nodes as it may: raise proxy-max-links");
             self.proxy.links.close(*idle.first().ok_or(full)?);
@@ -176,13 +157,13 @@ impl Plane {
         let is_near = |node: &NodeView| node.replicaof == primary && node.zone == zone && !is_gone(node);
         let replica =
             nodes.iter().position(is_near).filter(|_| zone != 0 && nodes[usize::from(primary)].zone != zone)?;
-        let link = self.link_to(forwarder, replica as u16, Purpose::NearReads(self.settings.proxy.max_lag_ms?)).ok()?;
+        let link = self.link_to(forwarder, replica as u16, Purpose::NearReads(self.settings.max_lag_ms?)).ok()?;
         (self.proxy.links.all.get(&link)?.ungreeted == 0).then_some(link)
     }
 
     #[inline(always)]
     fn send_call(&mut self, forwarder: &mut Forwarder, place: usize, id: LinkId, is_asking: bool) {
-        let Some(link) = self.proxy.links.for_sending(id, self.now.mono_ns / 1_000_000) else {
+        let Some(link) = self.proxy.links.for_sending(id, self.now) else {
             return self.refuse_call(forwarder, place, UNREACHED);
         };
         if link.output.len() > limits::PROXY_LINK_OUTPUT || link.expected.len() > limits::PROXY_LINK_CALLS {
@@ -211,7 +192,7 @@ impl Plane {
 
     #[cold]
     fn retry(&mut self, forwarder: &mut Forwarder) {
-        let is_late = self.proxy_now() > forwarder.wave.since + self.settings.proxy.timeout_ms;
+        let is_late = self.now > forwarder.wave.since + self.settings.timeout_ms;
         forwarder.wave.tries = forwarder.wave.tries.map(|tries| tries + 1);
         (forwarder.generation, forwarder.is_near) = (self.proxy.generation, false);
         forwarder.routes.clear();
@@ -238,8 +219,7 @@ impl Plane {
                     &Error::new(format!("TRYAGAIN Later commands went ahead of this one: {rest}")),
                 );
             } else {
-                let is_named =
-                    |node: &NodeView| is_redirected && node.is_target_of(rest, slot, self.settings.proxy.tls);
+                let is_named = |node: &NodeView| is_redirected && node.is_target_of(rest, slot, self.settings.tls);
                 let named = || self.topology.nodes.iter().position(is_named).map(|node| node as u16);
                 let node = *chosen.entry(slot).or_insert_with(|| named().unwrap_or(self.topology.owners[slot.index()]));
                 self.send_to_node(forwarder, place, node, word == "ASK");

@@ -4,24 +4,19 @@ use super::calls::is_gone;
 use super::forwarder::{Forwarder, Gather, Kind, Sink, Target};
 use super::links::{Purpose, encode};
 use super::merge::Merge;
+use super::{Effect, Relay};
 use crate::base::ids::ClientSlot;
 use crate::base::limits::{PROXY_WINDOW, SLOTS};
 use crate::contract::topology::NO_NODE;
 use crate::data::command::keyspace::parse_cursor;
 use crate::data::command::spec::flag;
 use crate::data::command::spec::options::xread_blocks;
-use crate::data::plane::Plane;
-use crate::data::plane::cross_core::transaction::WATCH_INSIDE_MULTI;
-use crate::data::plane::holds::Reason;
-use crate::data::plane::message::Notice;
-use crate::data::plane::push::pubsub::admit_subscriber;
 use crate::data::plane::request::{Command, Flow, Request, Run, StallReason, command_keys};
 use crate::data::script::known::sha_of;
 use crate::data::store::slot_of_cursor;
 use crate::resp::Error;
 use crate::slot::Slot;
 use hashbrown::HashMap;
-use std::sync::Arc;
 
 /// Prefixes of directives that affect data behavior. CONFIG SET sends these to all nodes.
 const OF_DATA: [&str; 9] =
@@ -104,109 +99,36 @@ pub(super) fn plan(command: &Command, args: &[&[u8]]) -> Result<Plan, Error> {
     })
 }
 
-impl Plane {
+impl Relay<'_> {
     /// Forwards the leading single-key commands on a fast path. Returns their count.
     #[inline(never)]
     pub(crate) fn forward_simple(&mut self, at: ClientSlot, requests: &[Request<'_>]) -> usize {
-        if !self.clients[at].session.is_plain() || self.holds.has(Reason::ClientPause) {
+        if !self.clients[at].session.is_plain() {
             return 0;
         }
-        self.with_forwarder(at, |plane, forwarder| {
+        self.with_forwarder(at, |relay, forwarder| {
             let mut count = 0;
             for request in requests {
                 let (Some(command), Some(key)) = (request.command, request.key) else { break };
                 let is_simple = command.is_simple && command.spec.arity_fits(request.args.len());
-                if !is_simple || !plane.join_wave(forwarder, kind_of(command), false) {
+                if !is_simple || !relay.join_wave(forwarder, kind_of(command), false) {
                     break;
                 }
-                plane.clients[at].session.activity.last = Some(command.spec);
-                plane.forward(forwarder, request.args, key.slot, kind_of(command));
+                relay.clients[at].session.activity.last = Some(command.spec);
+                relay.forward(forwarder, request.args, key.slot, kind_of(command));
                 count += 1;
             }
             count
         })
     }
 
-    /// Dispatches a proxied command with standalone semantics.
-    pub(crate) fn dispatch_proxied(
-        &mut self,
-        at: ClientSlot,
-        request: &Request<'_>,
-        command: &'static Command,
-    ) -> Flow {
-        if let Err(error) = self
-            .access
-            .admit(&mut self.clients[at], command.spec, request.args, self.now)
-            .and_then(|()| admit_subscriber(&self.clients[at].session, command))
-        {
-            return self.refuse(at, request, error);
-        }
-        let plan = match (self.clients[at].session.multi.is_some(), command.spec.full_name()) {
-            (true, "exec") => Ok(Plan::Exec),
-            (true, "watch") => {
-                self.reply_error(at, &Error::new(WATCH_INSIDE_MULTI));
-                return Flow::Done;
-            }
-            (true, _) if !command.runs_inside_multi() => return self.queue_command(at, request, command),
-            (true, _) => Ok(Plan::Here),
-            (false, _) => plan(command, request.args),
-        };
-        if self.holds.has(Reason::ClientPause) && self.paused(at, request, command) {
-            return Flow::Retry(StallReason::Pause);
-        }
-        let flow = plan.and_then(|plan| {
-            self.with_forwarder(at, |plane, forwarder| plane.follow_plan(forwarder, request, command, plan))
-        });
-        match flow {
-            // Its calls have failed at once.
-            Ok(Some(Flow::Blocked)) if self.clients[at].queue.is_empty() => Flow::Done,
-            Ok(Some(flow)) => flow,
-            Ok(None) => self.dispatch_own(at, request, command),
-            Err(error) => self.refuse(at, request, error),
-        }
-    }
-
-    /// Executes a proxied client's command on this node.
-    fn dispatch_own(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
-        let name = command.spec.full_name();
-        if matches!(name, "ping" | "echo" | "multi") {
-            return self.dispatch_here(at, request, command);
-        }
-        if !self.clients[at].queue.is_empty() {
-            return Flow::Retry(StallReason::Drain);
-        }
-        if name == "role" {
-            // The proxy accepts writes regardless of this node's role.
-            self.reply(at).raw(b"*3\r\n$6\r\nmaster\r\n:0\r\n*0\r\n");
-            return Flow::Done;
-        }
-        if matches!(name, "subscribe" | "psubscribe" | "ssubscribe") {
-            return self.with_listeners(at, |plane| plane.dispatch_here(at, request, command));
-        }
-        let flow = self.dispatch_here(at, request, command);
-        self.follow_session(at, None);
-        flow
-    }
-
-    /// Runs `work`, which changes subscriptions or tracking. A proxied client's reply waits until upstream nodes have
-    /// the change.
-    pub(crate) fn with_listeners<T>(&mut self, at: ClientSlot, work: impl FnOnce(&mut Plane) -> T) -> T {
-        let waits = self.clients[at].session.ends.is_proxied && !self.transacting(at);
-        let held = waits.then(|| self.clients[at].hold_replies_back());
-        let result = work(self);
-        if waits {
-            self.follow_session(at, held);
-        }
-        result
-    }
-
     /// Updates a client's links to match its session, then releases the `held` replies.
-    fn follow_session(&mut self, at: ClientSlot, held: Option<u32>) {
+    pub(super) fn follow_session(&mut self, at: ClientSlot, held: Option<u32>) {
         if self.clients.at(at).is_some() {
-            self.with_forwarder(at, |plane, forwarder| {
-                plane.renew_identity(forwarder, false);
-                plane.renew_listeners(forwarder);
-                held.into_iter().for_each(|number| plane.await_subscriptions(forwarder, number));
+            self.with_forwarder(at, |relay, forwarder| {
+                relay.renew_identity(forwarder, false);
+                relay.renew_listeners(forwarder);
+                held.into_iter().for_each(|number| relay.await_subscriptions(forwarder, number));
             });
         }
     }
@@ -214,10 +136,8 @@ impl Plane {
     /// Returns whether a call may be sent now, and prepares for it.
     #[inline]
     pub(super) fn join_wave(&mut self, forwarder: &mut Forwarder, kind: Kind, is_alone: bool) -> bool {
-        let is_near = kind == Kind::Read
-            && !is_alone
-            && self.settings.proxy.max_lag_ms.is_some()
-            && forwarder.identity.owner.is_none();
+        let is_near =
+            kind == Kind::Read && !is_alone && self.settings.max_lag_ms.is_some() && forwarder.identity.owner.is_none();
         let is_same = forwarder.generation == self.proxy.generation && forwarder.is_near == is_near;
         if forwarder.wave.open > 0 {
             return is_same && !is_alone && forwarder.wave.has_room();
@@ -230,11 +150,21 @@ impl Plane {
             forwarder.routes.clear();
         }
         forwarder.wave.clear();
-        forwarder.wave.since = self.proxy_now();
+        forwarder.wave.since = self.now;
         true
     }
 
     /// Executes a plan. Returns `None` if the command is local.
+    pub(super) fn dispatch(
+        &mut self,
+        at: ClientSlot,
+        request: &Request<'_>,
+        command: &Command,
+        plan: Plan,
+    ) -> Result<Option<Flow>, Error> {
+        self.with_forwarder(at, |relay, forwarder| relay.follow_plan(forwarder, request, command, plan))
+    }
+
     fn follow_plan(
         &mut self,
         forwarder: &mut Forwarder,
@@ -292,15 +222,13 @@ impl Plane {
             _ if !matches!(command.run, Run::Script) => return None,
             "evalsha" => b"EVAL",
             "evalsha_ro" => b"EVAL_RO",
-            "eval" | "eval_ro" if !self.scripts.known.has(&sha_of(args[1])) => {
-                let body: Arc<[u8]> = args[1].into();
-                self.outbox.broadcast(|| Notice::Script(body.clone()));
-                self.scripts.known.learn(body);
+            "eval" | "eval_ro" if !self.scripts.has(&sha_of(args[1])) => {
+                self.proxy.effects.push(Effect::CacheScript(args[1].into()));
                 return None;
             }
             _ => return None,
         };
-        self.scripts.known.find(args[1]).map(|(_, script)| (name, script.body.to_vec()))
+        self.scripts.find(args[1]).map(|(_, script)| (name, script.body.to_vec()))
     }
 
     /// Forwards a command, re-encoded so that upstream cannot parse it differently and desynchronize a shared link.
@@ -360,7 +288,7 @@ impl Plane {
     }
 
     fn ask_nodes(&mut self, forwarder: &mut Forwarder, args: &[&[u8]], merge: Merge, kind: Kind) -> Result<(), Error> {
-        let topology = self.topology.clone();
+        let topology = self.topology;
         let own = self.link_to(forwarder, topology.me, Purpose::Commands)?;
         let mut parts = vec![(Target::Link(own), Kind::Write, args.to_vec())];
         for (node, place) in topology.nodes.iter().zip(0..).filter(|(node, _)| !is_gone(node)) {

@@ -4,6 +4,7 @@
 //! *listener*, a RESP3 link, to each relevant node in the current topology. If an invalidation may have been lost, its
 //! whole cache is invalidated.
 
+use super::Relay;
 use super::calls::is_gone;
 use super::dispatch::Part;
 use super::forwarder::{Forwarder, Kind, Target};
@@ -11,7 +12,6 @@ use super::links::{Purpose, encode};
 use super::merge::Merge;
 use crate::base::ids::ClientRef;
 use crate::contract::topology::Topology;
-use crate::data::plane::Plane;
 use crate::data::plane::client::tracking::Mode;
 use crate::data::plane::links::{LinkId, Order};
 use crate::resp::frame::{content, elements};
@@ -35,20 +35,20 @@ fn may_match_events(pattern: &[u8]) -> bool {
     EVENTS.iter().any(|prefix| literal.clone().zip(*prefix).all(|(one, other)| one == other))
 }
 
-impl Plane {
+impl Relay<'_> {
     /// Prepares for a topology change.
-    pub(crate) fn reroute_proxy(&mut self, topology: &Topology) {
+    pub(crate) fn reroute(&mut self, topology: &Topology) {
         self.proxy.generation += 1;
         let tracking = self.proxy.forwarders.iter().flatten().filter(|forwarder| forwarder.identity.tracking.is_some());
         let clients: Vec<ClientRef> = tracking.map(|forwarder| forwarder.client).collect();
         if !clients.is_empty() && topology.owners != self.topology.owners {
-            clients.into_iter().for_each(|client| self.invalidate_for(client, None));
+            clients.into_iter().for_each(|client| self.invalidate(client, None));
         }
     }
 
     /// Returns the subscriptions that a client needs on each node. Events in this node's shard are delivered locally.
     fn wanted_subscriptions(&self, client: ClientRef) -> BTreeMap<u16, BTreeSet<Subscription>> {
-        let (session, topology) = (&self.clients[client.index].session, &self.topology);
+        let (session, topology) = (&self.clients[client.index].session, self.topology);
         let (mut everywhere, mut wanted) = (BTreeSet::new(), BTreeMap::new());
         if let Some(Mode::Broadcast(prefixes)) = session.tracking.as_ref().map(|tracking| &tracking.mode) {
             everywhere.extend(prefixes.iter().map(|prefix| ("PREFIX", Arc::from(&**prefix))));
@@ -106,7 +106,7 @@ impl Plane {
 
     fn subscribe_link(&mut self, client: ClientRef, id: LinkId, wanted: BTreeSet<Subscription>) {
         let is_new = self.proxy.links.all.get(&id).is_some_and(|link| link.subscribed != wanted);
-        let now = self.proxy_now();
+        let now = self.now;
         let Some(link) = is_new.then(|| self.proxy.links.for_sending(id, now)).flatten() else { return };
         for (command, name) in link.subscribed.symmetric_difference(&wanted) {
             let is_wanted = wanted.contains(&(*command, name.clone()));
@@ -118,7 +118,7 @@ impl Plane {
                 // The new link's handshake includes all prefixes.
                 "PREFIX" => {
                     self.proxy.links.close(id);
-                    return self.invalidate_for(client, None);
+                    return self.invalidate(client, None);
                 }
                 _ if is_wanted => encode(&mut link.output, &[command.as_bytes(), name]),
                 _ => encode(&mut link.output, &[command.replace("SUB", "UNSUB").as_bytes(), name]),
@@ -153,7 +153,7 @@ impl Plane {
             // A BCAST client has missed earlier changes, unless CLIENT TRACKING has not replied yet.
             let (owner, awaited) = (listener.identity.owner, listener.expected.front().copied());
             let is_awaited = awaited.is_some_and(|expected| self.kind_of_call(expected).is_some());
-            return owner.into_iter().filter(|_| !is_awaited).for_each(|client| self.invalidate_for(client, None));
+            return owner.into_iter().filter(|_| !is_awaited).for_each(|client| self.invalidate(client, None));
         };
         let remote_id = listener.remote_id.unwrap_or(0).to_string();
         let Some(tracked) = links.find(listener.node, Purpose::Commands, &listener.identity) else { return };
@@ -171,7 +171,7 @@ impl Plane {
         let parts: Vec<&[u8]> = elements(frame).collect();
         let word = |place: usize| parts.get(place).and_then(|part| content(part)).unwrap_or_default();
         if let (b"invalidate", [_, keys]) = (word(0), &parts[..]) {
-            return self.invalidate_for(
+            return self.invalidate(
                 client,
                 keys.starts_with(b"*").then(|| elements(keys).filter_map(content).map(Arc::from).collect()),
             );
@@ -183,12 +183,12 @@ impl Plane {
             b"message" => heard.channels.contains(word(1)),
             b"pmessage" => heard.patterns.contains(word(1)) && is_event_channel(word(2)),
             b"smessage" => {
-                heard.shards.contains(word(1)) && !self.routes.has_channels(Slot::of_key(word(1)), &self.topology)
+                heard.shards.contains(word(1)) && !self.routes.has_channels(Slot::of_key(word(1)), self.topology)
             }
             _ => false,
         };
         if is_wanted {
-            let mut message = self.output.replies.message_to(&mut self.clients[client.index]);
+            let mut message = self.out.message_to(&mut self.clients[client.index]);
             message.push(parts.len());
             parts.iter().for_each(|part| message.raw(part));
         }

@@ -12,6 +12,7 @@
 
 mod calls;
 mod dispatch;
+mod entry;
 mod forwarder;
 pub mod links;
 mod listen;
@@ -19,9 +20,19 @@ mod merge;
 mod replies;
 mod transaction;
 
-use crate::base::ids::ClientSlot;
+use crate::base::ids::{ClientRef, ClientSlot};
+use crate::contract::settings::ProxySettings;
+use crate::contract::topology::Topology;
+use crate::data::plane::client::table::Clients;
+use crate::data::plane::output::Out;
+use crate::data::plane::push::invalidation::Keys;
+use crate::data::route::Routes;
+use crate::data::script::known::Known;
+use crate::resp::Error;
 use forwarder::Forwarder;
 use links::Links;
+use rand_xoshiro::Xoshiro256PlusPlus;
+use std::sync::Arc;
 
 /// One core's proxy state.
 #[derive(Default)]
@@ -32,6 +43,9 @@ pub struct Proxy {
     forwarders: Vec<Option<Box<Forwarder>>>,
     /// Incremented on each topology change.
     generation: u64,
+    effects: Vec<Effect>,
+    /// Clients whose calls have all completed.
+    resumable: Vec<ClientRef>,
 }
 
 impl Proxy {
@@ -59,5 +73,53 @@ impl Proxy {
     /// Returns whether a client is blocked on an upstream node.
     pub(crate) fn is_blocked(&self, at: ClientSlot) -> bool {
         self.forwarder(at).is_some_and(|forwarder| forwarder.wave.is_blocked())
+    }
+
+    fn close_private_links(&mut self, forwarder: &mut Forwarder) {
+        forwarder.routes.clear();
+        if forwarder.identity.owner.is_some() {
+            for link in self.links.select(|link| link.identity.owner == Some(forwarder.client)) {
+                self.links.close(link);
+            }
+        }
+    }
+
+    /// Drops a client's proxy state and dedicated links.
+    pub(crate) fn remove_client(&mut self, at: ClientSlot) {
+        if let Some(mut forwarder) = self.take(at) {
+            self.close_private_links(&mut forwarder);
+        }
+    }
+}
+
+/// What the proxy needs from other subsystems.
+enum Effect {
+    Invalidate(ClientRef, Keys),
+    Close(ClientRef),
+    CountError(Error),
+    CacheScript(Arc<[u8]>),
+}
+
+/// The proxy during one event. It writes replies to clients, and records everything else as an [`Effect`].
+pub(crate) struct Relay<'a> {
+    proxy: &'a mut Proxy,
+    clients: &'a mut Clients,
+    out: &'a mut Out,
+    random: &'a mut Xoshiro256PlusPlus,
+    settings: &'a ProxySettings,
+    topology: &'a Topology,
+    routes: &'a Routes,
+    scripts: &'a Known,
+    /// Monotonic time in milliseconds.
+    now: u64,
+}
+
+impl Relay<'_> {
+    fn invalidate(&mut self, client: ClientRef, keys: Keys) {
+        self.proxy.effects.push(Effect::Invalidate(client, keys));
+    }
+
+    fn deliver(&mut self, to: ClientRef, number: u32, reply: &[u8]) {
+        self.out.deliver(&mut self.clients[to.index], number, reply);
     }
 }

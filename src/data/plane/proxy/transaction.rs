@@ -2,18 +2,18 @@
 //!
 //! WATCH uses a dedicated link. If it is lost or the slot moves, the keys count as changed.
 
+use super::Relay;
 use super::dispatch::{Plan, common_slot, plan};
 use super::forwarder::{Forwarder, Kind, Sink, Target};
 use super::links::{Expected, encode};
 use crate::base::ids::ClientSlot;
 use crate::data::command::spec::flag;
-use crate::data::plane::Plane;
 use crate::data::plane::client::transaction::Transaction;
 use crate::data::plane::request::{Flow, command_keys};
 use crate::resp::Error;
 use crate::slot::Slot;
 
-impl Plane {
+impl Relay<'_> {
     /// Forwards a transaction. Returns `None` if it is handled locally because it has no keys or was aborted.
     pub(super) fn forward_transaction(&mut self, forwarder: &mut Forwarder) -> Result<Option<Flow>, Error> {
         let at = forwarder.client.index;
@@ -24,15 +24,14 @@ impl Plane {
         let Some(slot) = self.slot_of_transaction(transaction, forwarder.watch.map(|(slot, _)| slot))? else {
             return Ok(None);
         };
-        let commands =
-            self.clients[at].session.multi.as_mut().map(|transaction| std::mem::take(&mut transaction.commands));
-        self.end_transaction(at);
+        let commands = self.clients[at].take_transaction().map(|transaction| transaction.commands);
         let (target, kind) = match forwarder.watch.take() {
             None => (Target::Slot(slot), Kind::Write),
             Some((_, Some(link))) => (Target::Link(link), Kind::WatchedExec),
             Some((_, None)) => {
                 self.unwatch_links(forwarder);
-                self.reply(at).null_array();
+                let number = self.clients[at].owe();
+                self.deliver(forwarder.client, number, self.clients[at].session.proto.null_array());
                 return Ok(Some(Flow::Done));
             }
         };
@@ -83,14 +82,12 @@ impl Plane {
     }
 
     /// Removes a client's upstream watches.
-    pub(crate) fn unwatch_proxied(&mut self, at: ClientSlot) {
-        if self.proxy.watches(at) {
-            self.with_forwarder(at, Plane::unwatch_links);
-        }
+    pub(crate) fn unwatch(&mut self, at: ClientSlot) {
+        self.with_forwarder(at, Relay::unwatch_links);
     }
 
     fn unwatch_links(&mut self, forwarder: &mut Forwarder) {
-        let (client, now) = (forwarder.client, self.proxy_now());
+        let (client, now) = (forwarder.client, self.now);
         let known = forwarder.watch.take().and_then(|(_, link)| link);
         for id in
             known.map_or_else(|| self.proxy.links.select(|link| link.identity.owner == Some(client)), |link| vec![link])

@@ -1,8 +1,8 @@
 //! CLIENT TRACKING, CACHING, GETREDIR and TRACKINGINFO. These update the session.
 //! [`invalidation`](crate::data::plane::push::invalidation) sends the messages.
 
-use super::invalidation::{Invalidations, Keys, Recipients};
-use crate::base::ids::{ClientId, ClientRef, ClientSlot};
+use super::invalidation::{Invalidations, Recipients};
+use crate::base::ids::{ClientId, ClientSlot};
 use crate::base::{limits, number};
 use crate::data::command::spec::flag;
 use crate::data::origin::Origin;
@@ -323,10 +323,6 @@ impl Plane {
         if self.push.invalidations.has_pending() {
             self.with_tracking(Invalidations::flush);
         }
-    }
-
-    pub(crate) fn invalidate_for(&mut self, client: ClientRef, keys: Keys) {
-        self.with_tracking(|tracking, to| tracking.notify(to, client, keys));
     }
 
     /// Records the reader of those keys whose stores are here.

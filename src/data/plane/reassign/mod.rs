@@ -106,7 +106,7 @@ impl Plane {
             && !self.outbox.has_hops()
             && work.requests.is_empty()
             && !work.queries.asks_data_cores()
-            && work.migrations.under_way() == 0
+            && work.migrations.is_idle()
             && !work.wakeups.has_parked()
             && !self.is_in_atomic_work()
             && !self.scripts.is_busy()

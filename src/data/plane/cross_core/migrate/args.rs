@@ -3,6 +3,7 @@
 use crate::base::number::parse_i64;
 use crate::data::command::spec::options::{MigrateOption, Parsed};
 use crate::resp::Error;
+use crate::slot::Slot;
 
 /// Used when the given timeout is not positive.
 const DEFAULT_TIMEOUT_MS: u64 = 1000;
@@ -59,5 +60,9 @@ impl MigrateArgs {
             }
         }
         Ok(())
+    }
+
+    pub fn slots(&self) -> Vec<Slot> {
+        self.keys.iter().map(|key| Slot::of_key(key)).collect()
     }
 }

@@ -1,0 +1,126 @@
+//! Routes commands and events to the proxy, and applies its effects.
+
+use super::dispatch::{Plan, plan};
+use super::{Effect, Relay};
+use crate::base::ids::{ClientRef, ClientSlot};
+use crate::data::plane::Plane;
+use crate::data::plane::cross_core::transaction::WATCH_INSIDE_MULTI;
+use crate::data::plane::holds::Reason;
+use crate::data::plane::message::Notice;
+use crate::data::plane::push::pubsub::admit_subscriber;
+use crate::data::plane::request::{Command, Flow, Request, StallReason};
+use crate::resp::Error;
+use bumpalo::Bump;
+
+impl Plane {
+    /// Runs `work` on the proxy, then applies its effects.
+    #[inline]
+    pub(crate) fn with_relay<T>(&mut self, work: impl FnOnce(&mut Relay<'_>) -> T) -> T {
+        let Plane { proxy, clients, random, topology, routes, .. } = self;
+        let (out, settings, scripts) = (&mut self.output.replies, &self.settings.proxy, &self.scripts.known);
+        let now = self.now.mono_ns / 1_000_000;
+        let result = work(&mut Relay { proxy, clients, out, random, settings, topology, routes, scripts, now });
+        std::mem::take(&mut self.proxy.effects).into_iter().for_each(|effect| self.apply_proxy_effect(effect));
+        result
+    }
+
+    #[cold]
+    fn apply_proxy_effect(&mut self, effect: Effect) {
+        match effect {
+            Effect::Invalidate(client, keys) => self.with_tracking(|tracking, to| tracking.notify(to, client, keys)),
+            Effect::Close(client) if self.clients.get(client).is_some() => self.close(client.index),
+            Effect::Close(_) => {}
+            Effect::CountError(error) => self.stats.count_error(&error),
+            Effect::CacheScript(body) => {
+                self.outbox.broadcast(|| Notice::Script(body.clone()));
+                self.scripts.known.learn(body);
+            }
+        }
+    }
+
+    /// Passes an event to the proxy, then resumes the clients whose calls it has completed.
+    pub(crate) fn drive_proxy(&mut self, bump: &Bump, event: impl FnOnce(&mut Relay<'_>)) {
+        self.with_relay(event);
+        let mut clients = std::mem::take(&mut self.proxy.resumable);
+        clients.drain(..).for_each(|client| self.resume_if_drained(client, bump));
+        self.proxy.resumable = clients;
+    }
+
+    /// Resumes a proxied client that was waiting for its output to drain.
+    pub fn output_sent(&mut self, client: ClientRef, bump: &Bump) {
+        if self.proxy.forwarder(client.index).is_some() {
+            self.drive_proxy(bump, |relay| relay.settle_calls(client, |_, _| {}));
+        }
+    }
+
+    /// Dispatches a proxied command with standalone semantics.
+    pub(crate) fn dispatch_proxied(
+        &mut self,
+        at: ClientSlot,
+        request: &Request<'_>,
+        command: &'static Command,
+    ) -> Flow {
+        if let Err(error) = self
+            .access
+            .admit(&mut self.clients[at], command.spec, request.args, self.now)
+            .and_then(|()| admit_subscriber(&self.clients[at].session, command))
+        {
+            return self.refuse(at, request, error);
+        }
+        let plan = match (self.clients[at].session.multi.is_some(), command.spec.full_name()) {
+            (true, "exec") => Ok(Plan::Exec),
+            (true, "watch") => {
+                self.reply_error(at, &Error::new(WATCH_INSIDE_MULTI));
+                return Flow::Done;
+            }
+            (true, _) if !command.runs_inside_multi() => return self.queue_command(at, request, command),
+            (true, _) => Ok(Plan::Here),
+            (false, _) => plan(command, request.args),
+        };
+        if self.holds.has(Reason::ClientPause) && self.paused(at, request, command) {
+            return Flow::Retry(StallReason::Pause);
+        }
+        let flow = plan.and_then(|plan| self.with_relay(|relay| relay.dispatch(at, request, command, plan)));
+        match flow {
+            // Its calls have failed at once.
+            Ok(Some(Flow::Blocked)) if self.clients[at].queue.is_empty() => Flow::Done,
+            Ok(Some(flow)) => flow,
+            Ok(None) => self.dispatch_own(at, request, command),
+            Err(error) => self.refuse(at, request, error),
+        }
+    }
+
+    /// Executes a proxied client's command on this node.
+    fn dispatch_own(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
+        let name = command.spec.full_name();
+        if matches!(name, "ping" | "echo" | "multi") {
+            return self.dispatch_here(at, request, command);
+        }
+        if !self.clients[at].queue.is_empty() {
+            return Flow::Retry(StallReason::Drain);
+        }
+        if name == "role" {
+            // The proxy accepts writes regardless of this node's role.
+            self.reply(at).raw(b"*3\r\n$6\r\nmaster\r\n:0\r\n*0\r\n");
+            return Flow::Done;
+        }
+        if matches!(name, "subscribe" | "psubscribe" | "ssubscribe") {
+            return self.with_listeners(at, |plane| plane.dispatch_here(at, request, command));
+        }
+        let flow = self.dispatch_here(at, request, command);
+        self.with_relay(|relay| relay.follow_session(at, None));
+        flow
+    }
+
+    /// Runs `work`, which changes subscriptions or tracking. A proxied client's reply waits until upstream nodes have
+    /// the change.
+    pub(crate) fn with_listeners<T>(&mut self, at: ClientSlot, work: impl FnOnce(&mut Plane) -> T) -> T {
+        let waits = self.clients[at].session.ends.is_proxied && !self.transacting(at);
+        let held = waits.then(|| self.clients[at].hold_replies_back());
+        let result = work(self);
+        if waits {
+            self.with_relay(|relay| relay.follow_session(at, held));
+        }
+        result
+    }
+}
