@@ -37,7 +37,7 @@ impl Plane {
     /// Closes a client once its work in flight finishes, discarding its remaining input and replies.
     pub fn close(&mut self, at: ClientSlot) {
         if self.has_begun(at) {
-            self.leave_debugger(at);
+            self.scripts.leave_debugger(self.clients[at].reference);
             self.clients[at].silence();
             let client = &mut self.clients[at];
             (client.input, client.long_argument) = (Vec::new(), None);
@@ -64,7 +64,7 @@ impl Plane {
 
     /// Removes a client from all subsystems.
     pub(crate) fn forget_client(&mut self, at: ClientSlot) {
-        self.leave_debugger(at);
+        self.scripts.leave_debugger(self.clients[at].reference);
         self.close_at_next_core(at);
         self.proxy.remove_client(at);
         self.leave_queues(at);
@@ -85,7 +85,7 @@ impl Plane {
 
     /// Handles EOF: closes the client once its commands have run and its replies are sent.
     pub fn input_ended(&mut self, at: ClientSlot) {
-        self.leave_debugger(at);
+        self.scripts.leave_debugger(self.clients[at].reference);
         let client = &mut self.clients[at];
         client.ended = true;
         if self.may_close(at) {

@@ -217,7 +217,10 @@ impl Plane {
         let Some(policy) = self.role.confirmation_policy(session) else {
             return self.dispatch_admitted(at, request, command);
         };
-        let (flags, slot) = (self.flags_of(at, request.args, command), request.key.map(|key| key.slot));
+        let (flags, slot) = (
+            self.scripts.runtime.flags_of(&self.clients[at].session, request.args, command),
+            request.key.map(|key| key.slot),
+        );
         let guard = match self.role.guard(policy, (command, flags), slot, &self.topology) {
             Ok(_) if session.reply_mode.is_silent() => return self.dispatch_admitted(at, request, command),
             Ok(None) => return self.dispatch_admitted(at, request, command),
@@ -500,7 +503,9 @@ impl Plane {
 
     /// Returns whether a pause applies to this command.
     pub(super) fn paused(&self, at: ClientSlot, request: &Request<'_>, command: &Command) -> bool {
-        self.holds.pauses(only_slot(request, command), || self.flags_of(at, request.args, command))
+        self.holds.pauses(only_slot(request, command), || {
+            self.scripts.runtime.flags_of(&self.clients[at].session, request.args, command)
+        })
     }
 
     /// Rechecks a delayed command, because a role or ACL change may have been acknowledged meanwhile. Commands of a
@@ -517,7 +522,11 @@ impl Plane {
         self.clients[at].session.require_login(command.spec)?;
         if self.role.state().restricts() {
             // A full resync may have discarded the data.
-            self.role.admit_in_state(command, self.flags_of(at, request.args, command), self.scripts.is_busy())?;
+            self.role.admit_in_state(
+                command,
+                self.scripts.runtime.flags_of(&self.clients[at].session, request.args, command),
+                self.scripts.is_busy(),
+            )?;
         }
         let checked = self.access.check(&mut self.clients[at], command.spec, request.args, self.now);
         checked.map_err(|denied| denied.error(command.spec))?;

@@ -95,15 +95,10 @@ impl Plane {
             Notice::CaughtUpAt(time) => self.role.caught_up(time),
             Notice::Relocated(former) => self.end_relocation(former),
             Notice::CloseRelocated(id) => self.clients.find(id).into_iter().for_each(|client| self.close(client.index)),
-            Notice::Functions(change) => self.follow_functions(change),
+            Notice::Functions(change) => self.scripts.follow(change, &self.settings),
             Notice::ResetChangeCount(_) => self.stats.counters.changed = 0,
-            Notice::Script(body) => self.scripts.known.learn(body),
-            Notice::MultiCoreScript(name) => {
-                self.scripts.multi_core.insert(&name);
-            }
-            Notice::NarrowScript(name) => {
-                self.scripts.only_named.insert(&name);
-            }
+            Notice::Script(body) => self.scripts.runtime.known.learn(body),
+            Notice::ScriptReach(name, is_confined) => _ = self.scripts.confinement.learn(&name, is_confined),
             Notice::Answered { client, number, reply, slow } => self.answer_waiting(client, number, &reply, slow),
             Notice::Revoked(waiter, denied) => self.reject_revoked(&waiter, denied),
             Notice::Cancel(id, reply) => self.cancelled(&id, reply),

@@ -35,6 +35,15 @@ pub(crate) struct Call<'c> {
     pub deletes_expired: bool,
 }
 
+impl<'c> Call<'c> {
+    /// Returns a RESP2 call that cannot block.
+    #[inline(always)]
+    pub fn new(command: Option<&'c Command>, db: Db, now: u64, bump: &'c Bump) -> Call<'c> {
+        let proto = Proto::Resp2;
+        Call { command, db, now, proto, key: None, bump, may_block: false, woken: None, deletes_expired: false }
+    }
+}
+
 /// Per-core handler context, borrowed from the [`Plane`].
 pub(crate) struct HandlerContext<'p> {
     /// The stores held by this core.

@@ -79,7 +79,7 @@ impl Plane {
             }
             if self.clients[at].stall.is_none() {
                 self.run_input(at, bump);
-            } else if self.talks_to_debugger(at) {
+            } else if self.scripts.stopped_for(self.clients[at].reference).is_some() {
                 self.debugger_input(at, bump);
             } else {
                 self.limit_input(at);

@@ -76,7 +76,7 @@ use crate::data::plane::registry::Registry;
 use crate::data::plane::replication::Replication;
 use crate::data::plane::request::{Done, Flow};
 use crate::data::plane::role::Role;
-use crate::data::plane::scripts::job::Scripts;
+use crate::data::plane::scripts::Scripts;
 use crate::data::plane::stats::Stats;
 use crate::data::route::Routes;
 use crate::data::store::{Store, Stores};
@@ -201,7 +201,7 @@ impl Plane {
             access: Access::new(options.common.denial_numbers.clone()),
             role: Role::default(),
             cross_core: CrossCore::new(options.common.awaited.clone()),
-            scripts: Scripts::default(),
+            scripts: Scripts::new(options.clock),
             replication: Replication::new(options.core, options.cores),
             proxy: proxy::Proxy::default(),
             push: Push::new(options.core, options.cores, options.common.subscribers.clone()),

@@ -4,13 +4,12 @@
 //! here, on the core that holds them, just before execution.
 
 use crate::base::ids::{ClientSlot, CoreId, Db};
-use crate::data::command::spec::{Keys, flag};
+use crate::data::command::spec::Keys;
 use crate::data::plane::Plane;
 use crate::data::plane::message::ThreadId;
 use crate::data::plane::request::{Command, Flow, Request, Run, StallReason, borrowed, command_keys, owned};
 use crate::data::plane::shard::{Shard, try_again};
 use crate::data::route::{SlotAccess, SlotService};
-use crate::data::script::known::shebang;
 use crate::data::script::registration::Flags;
 use crate::resp::Error;
 use crate::slot::Slot;
@@ -21,33 +20,9 @@ type KeyCheck = Box<dyn Fn(Shard<'_>) -> Result<(), Error> + Send + Sync>;
 impl Plane {
     /// Returns the access mode of a script. It counts as a write if it declares flags without `no-writes`.
     pub(crate) fn script_slot_access(&self, at: ClientSlot, args: &[&[u8]], command: &Command) -> SlotAccess {
-        let flags = self.declared_flags(args, command);
+        let flags = self.scripts.runtime.declared_flags(args, command);
         let writes = |flags: Flags| !flags.any(Flags::NO_WRITES);
         SlotAccess { write: flags.is_some_and(writes), ..self.clients[at].session.slot_access_for(command) }
-    }
-
-    /// Returns a known script's declared flags, if any.
-    fn declared_flags(&self, args: &[&[u8]], command: &Command) -> Option<Flags> {
-        let (name, scripts) = (command.spec.full_name(), &self.scripts);
-        let flags = match args.get(1)? {
-            function if name.starts_with("fcall") => scripts.libraries.function(function).map(|found| found.flags),
-            sha if name.starts_with("evalsha") => scripts.known.find(sha).map(|(_, script)| script.flags),
-            body => shebang(body).ok().map(|(flags, _)| flags),
-        };
-        flags.filter(|flags| !flags.any(Flags::COMPATIBLE))
-    }
-
-    /// Returns a command's effective flags, accounting for queued commands and declared script flags.
-    pub(crate) fn flags_of(&self, at: ClientSlot, args: &[&[u8]], command: &Command) -> u32 {
-        let flags = self.clients[at].session.flags_in_effect(command);
-        if !matches!(command.run, Run::Script) {
-            return flags;
-        }
-        let Some(declared) = self.declared_flags(args, command) else { return flags };
-        let or = |missing: Flags, flag: u32| if declared.any(missing) { 0 } else { flag };
-        let kept = flags & !(flag::STALE | flag::DENYOOM | flag::WRITE | flag::MAY_REPLICATE);
-        let stale = if declared.any(Flags::ALLOW_STALE) { flag::STALE } else { 0 };
-        kept | or(Flags::NO_WRITES, flag::WRITE) | or(Flags::ALLOW_OOM, flag::DENYOOM) | stale
     }
 
     /// Returns whether this node serves the slot of a command's keys to client `at`.

@@ -20,7 +20,7 @@ use crate::data::acl::User;
 use crate::data::exec::TimeoutReply;
 use crate::data::plane::client::backlog::Backlog;
 use crate::data::plane::client::long_argument::LongArgument;
-use crate::data::plane::client::session::{Login, ReplyMode, Session};
+use crate::data::plane::client::session::{Debugging, Login, ReplyMode, Session};
 use crate::data::plane::client::tracking::Mode;
 use crate::data::plane::client::transaction::Transaction;
 use crate::data::plane::client::withheld::{Guard, Withheld};
@@ -373,6 +373,11 @@ impl Client {
         self.session.asking = false;
         self.refresh_fast_path();
         transaction
+    }
+
+    /// Returns how its next script is to be debugged, if it is.
+    pub fn debugging(&self) -> Option<Debugging> {
+        self.session.debugging.filter(|_| !self.is_in_exec())
     }
 }
 

@@ -9,7 +9,6 @@
 use crate::base::ids::ClientSlot;
 use crate::data::plane::Plane;
 use crate::data::plane::message::ThreadId;
-use crate::data::plane::message::script::Change;
 
 impl Plane {
     /// Returns whether the client sees this core as a shard. Replicas do not advertise core ports.
@@ -23,11 +22,5 @@ impl Plane {
     pub(super) fn cores_seen_by(&self, at: ClientSlot) -> impl Iterator<Item = ThreadId> + use<> {
         let only = self.is_shard_for(at).then(|| ThreadId::from(self.core()));
         self.data_cores().filter(move |core| only.is_none_or(|only| only == *core))
-    }
-
-    /// Returns the cached reply, once, if a core port client repeats the last FUNCTION change.
-    pub(super) fn repeat_change(&mut self, at: ClientSlot, change: &Change) -> Option<Vec<u8>> {
-        let is_shard = self.is_shard_for(at);
-        self.scripts.last_remote_change.take_if(|(told, _)| is_shard && told == change).map(|(_, answer)| answer)
     }
 }

@@ -9,7 +9,6 @@ use crate::data::plane::commands::script::kill;
 use crate::data::plane::message::Notice;
 use crate::data::plane::message::script::{Change, SlowScript};
 use crate::data::plane::request::{Done, Flow, Request, SessionHandler};
-use crate::data::plane::scripts::job::Scripts;
 use crate::data::rdb::dump;
 use crate::data::script::functions::Policy;
 use crate::data::script::registration::Flags;
@@ -29,57 +28,21 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
 ];
 
 impl Plane {
-    /// Changes the libraries of this core.
-    pub(crate) fn change_functions(&mut self, change: &Change) -> Result<Vec<u8>, Error> {
-        // A function may be redefined under the same name.
-        (self.scripts.only_named, self.scripts.unconfined) = Default::default();
-        self.scripts.last_remote_change = None;
-        if let Change::Flush = change {
-            self.scripts.libraries = Default::default();
-            self.scripts.release_engine();
-            return Ok(Vec::new());
-        }
-        self.engine()?;
-        let Scripts { engine: Some(engine), libraries, .. } = &mut self.scripts else { return Ok(Vec::new()) };
-        // Collect the previous change's garbage, since this core may never run a script.
-        engine.collect_some();
-        match change {
-            Change::Load(code, replace) => return libraries.load(engine, code, *replace),
-            Change::Delete(name) if !libraries.delete(name) => return Err(Error::new("ERR Library not found")),
-            Change::Delete(_) | Change::Flush => {}
-            Change::Restore(codes, policy) => libraries.restore(engine, codes, *policy)?,
-        }
-        Ok(Vec::new())
-    }
-
-    /// Makes a change that another core has made.
-    pub(crate) fn follow_functions(&mut self, change: Change) {
-        match self.change_functions(&change) {
-            Ok(answer) => self.scripts.last_remote_change = Some((change, answer)),
-            Err(error) => log::error!("Core {} failed to apply a function library change: {error}", self.core().0),
-        }
-    }
-
     /// Changes the libraries on all cores. All shards must be held.
     pub(crate) fn change_all_functions(&mut self, change: &Change) -> Result<Vec<u8>, Error> {
-        let answer = self.change_functions(change)?;
+        let answer = self.scripts.change_functions(change, &self.settings)?;
         self.outbox.broadcast(|| Notice::Functions(change.clone()));
         self.stats.counters.changed += 1;
         Ok(answer)
     }
 
-    /// Replaces the libraries on all cores.
-    pub(crate) fn replace_functions(&mut self, codes: Vec<Vec<u8>>) -> Result<(), Error> {
-        self.restore_functions(codes, Policy::Flush)
-    }
-
     /// Restores libraries on all cores according to `policy`.
     pub(crate) fn restore_functions(&mut self, codes: Vec<Vec<u8>>, policy: Policy) -> Result<(), Error> {
-        if codes.is_empty() && (policy != Policy::Flush || self.scripts.libraries.libraries.is_empty()) {
+        if codes.is_empty() && (policy != Policy::Flush || self.scripts.runtime.libraries().libraries.is_empty()) {
             return Ok(());
         }
         let change = Change::Restore(codes.into(), policy);
-        self.change_functions(&change)?;
+        self.scripts.change_functions(&change, &self.settings)?;
         self.outbox.broadcast(|| Notice::Functions(change.clone()));
         Ok(())
     }
@@ -145,7 +108,7 @@ fn change(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         return Err(Error::OutOfMemory);
     }
     plane.on_locked_node(at, request, move |plane, args| {
-        let answer = match plane.repeat_change(at, &change) {
+        let answer = match plane.is_shard_for(at).then(|| plane.scripts.repeat(&change)).flatten() {
             Some(answer) => answer,
             None => plane.change_all_functions(&change).inspect(|_| plane.log_as_sent(Db(0), args))?,
         };
@@ -154,7 +117,7 @@ fn change(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 }
 
 fn dump_all(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
-    let libraries = plane.scripts.libraries.libraries.values();
+    let libraries = plane.scripts.runtime.libraries().libraries.values();
     let payload = dump::dump_libraries(libraries.map(|library| &*library.code));
     plane.respond(at, |reply| reply.bulk(&payload))
 }
@@ -172,7 +135,7 @@ fn list(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         }
     }
     let proto = plane.proto(at);
-    let libraries = &plane.scripts.libraries;
+    let libraries = plane.scripts.runtime.libraries();
     let mut bytes = Vec::new();
     let mut reply = Reply::new(&mut bytes, proto);
     let matches = |name: &[u8]| pattern.is_none_or(|pattern| glob::matches(pattern, name, Case::Insensitive));
@@ -207,7 +170,8 @@ fn one_line(text: &[u8]) -> Vec<u8> {
 fn stats(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     let running = plane.scripts.running_function()?;
     let now = (plane.options.clock)();
-    let (libraries, functions) = (plane.scripts.libraries.libraries.len(), plane.scripts.libraries.count());
+    let (libraries, functions) =
+        (plane.scripts.runtime.libraries().libraries.len(), plane.scripts.runtime.libraries().count());
     let mut reply = plane.reply(at);
     reply.map(2);
     reply.bulk(b"running_script");

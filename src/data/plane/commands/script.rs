@@ -1,7 +1,6 @@
 //! SCRIPT subcommands. Every core caches every script, so changes go to all cores.
 
 use crate::base::ids::ClientSlot;
-use crate::base::limits;
 use crate::data::command::help;
 use crate::data::plane::Plane;
 use crate::data::plane::client::session::Debugging;
@@ -9,9 +8,7 @@ use crate::data::plane::message::query::{Answer, Query};
 use crate::data::plane::message::script::Kill;
 use crate::data::plane::request::{Done, Flow, Request, SessionHandler};
 use crate::data::plane::scripts::busy::{BUSY_FUNCTION, BUSY_SCRIPT};
-use crate::data::plane::scripts::job::Scripts;
-use crate::data::plane::scripts::lookup::NO_SCRIPT;
-use crate::data::script::known::Known;
+use crate::data::plane::scripts::runtime::NO_SCRIPT;
 use crate::resp::Error;
 
 /// Handlers that wait for all earlier replies of their client.
@@ -28,7 +25,7 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
 fn exists(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     plane.reply(at).array(request.args.len() - 2);
     for sha in &request.args[2..] {
-        let known = plane.scripts.known.has(sha);
+        let known = plane.scripts.runtime.known.has(sha);
         plane.reply(at).int(i64::from(known));
     }
     Ok(Flow::Done)
@@ -36,7 +33,7 @@ fn exists(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 
 fn load(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let body = request.args[2].to_vec();
-    let compile = move |plane: &mut Plane| plane.load_script(&body);
+    let compile = move |plane: &mut Plane| plane.scripts.runtime.load(&body, &plane.settings);
     plane.on_cores(at, plane.data_cores(), compile, move |plane, mut results| {
         let sha = results.swap_remove(0)?;
         plane.respond(at, |reply| reply.bulk(&sha))
@@ -44,7 +41,7 @@ fn load(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 }
 
 fn show(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    let (_, script) = plane.scripts.known.find(request.args[2]).ok_or(Error::new(NO_SCRIPT))?;
+    let (_, script) = plane.scripts.runtime.known.find(request.args[2]).ok_or(Error::new(NO_SCRIPT))?;
     let body = script.body.clone();
     plane.respond(at, |reply| reply.bulk(&body))
 }
@@ -86,36 +83,6 @@ const HELP: &[&str] = &[
     "SHOW <sha1>",
     "    Return the text of a script in the scripts cache.",
 ];
-
-impl Plane {
-    /// Compiles a script on this core.
-    pub(crate) fn load_script(&mut self, body: &[u8]) -> Result<Vec<u8>, Error> {
-        self.engine()?;
-        let Scripts { engine: Some(engine), known, .. } = &mut self.scripts else { return Ok(Vec::new()) };
-        known.load(engine, body).map(|(sha, _)| sha.to_vec())
-    }
-}
-
-impl Scripts {
-    /// Clears the script cache and the interpreter's state. A running script is unaffected.
-    pub(crate) fn flush(&mut self) {
-        self.known = Known::default();
-        (self.multi_core, self.only_named) = Default::default();
-        self.release_engine();
-    }
-
-    /// Drops an unused interpreter if that is cheap, and otherwise collects garbage. Does nothing while a script runs.
-    /// The next script creates a new interpreter.
-    pub(crate) fn release_engine(&mut self) {
-        let (Some(engine), None) = (&self.engine, &self.job) else { return };
-        let unused = self.known.is_empty() && self.libraries.libraries.is_empty();
-        if unused && engine.memory() <= limits::SCRIPT_MEMORY_TO_CLOSE {
-            self.engine = None;
-        } else {
-            engine.collect_forgotten();
-        }
-    }
-}
 
 const UNKILLABLE: &str = "UNKILLABLE Sorry the script already executed write commands against the dataset. You can \
                           either wait the script termination or kill the server in a hard way using the SHUTDOWN \

@@ -137,7 +137,7 @@ impl Plane {
     fn save_after_flushall(&mut self, at: ClientSlot) -> bool {
         let in_script = at == SCRIPT_CLIENT;
         let owed = if in_script {
-            self.hold_caller_back()
+            self.scripts.caller(&mut self.clients).map(|client| (client.reference, client.hold_replies_back()))
         } else {
             let client = &mut self.clients[at];
             Some((client.reference, client.owe()))

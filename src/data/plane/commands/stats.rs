@@ -66,7 +66,7 @@ impl Plane {
             census: self.stats.census(),
             own_deadlines: self.replication.own_deadlines.len() as u64,
             migrate_connections: self.cross_core.migrations.kept() as u64,
-            scripts: self.scripts.facts(),
+            scripts: self.scripts.runtime.facts(),
             trackers: self.push.invalidations.client_count() as u64,
             peak_bytes: self.memory.usage.peak(),
             store: self.stats.store.clone(),

@@ -46,7 +46,7 @@ impl Plane {
                 self.hold(Reason::SlotMigration, holds::Scope::SlotWrites(slots.clone()));
             }
             Query::PauseSlots(None) => self.lift(Reason::SlotMigration),
-            Query::KillScript { function } => return Answer::Kill(self.kill_script(*function)),
+            Query::KillScript { function } => return Answer::Kill(self.scripts.kill(*function)),
             Query::Stand(node_state) => self.set_node_state(node_state.clone()),
             Query::Adopt(settings, topology) => self.adopt(settings.clone(), topology.clone()),
             Query::EvictClients => {

@@ -125,17 +125,9 @@ impl Plane {
             return self.notify_home(&waiter.id, Notice::Revoked(waiter.clone(), denied));
         }
         let mut out = Vec::new();
-        let call = Call {
-            command: Some(command),
-            db: waiter.db,
-            now: self.now.unix_ms,
-            proto: waiter.proto,
-            key: Some(key),
-            bump,
-            may_block: true,
-            woken: Some(key.bytes),
-            deletes_expired: self.deletes_expired(command),
-        };
+        let (proto, deletes_expired) = (waiter.proto, self.deletes_expired(command));
+        let call = Call::new(Some(command), waiter.db, self.now.unix_ms, bump);
+        let call = Call { proto, key: Some(key), may_block: true, woken: Some(key.bytes), deletes_expired, ..call };
         let result = self.run_handler(*handler, args, call, &mut out);
         if let Err(error) = &result {
             self.stats.count_error(&error);

@@ -348,17 +348,9 @@ impl Plane {
         };
         let mut outcome = Outcome::Done;
         let key = HopBatch::key(entry, args);
-        let call = Call {
-            command: Some(command),
-            db: entry.db,
-            now: self.now.unix_ms,
-            proto: entry.proto,
-            key: Some(&key),
-            bump,
-            may_block: true,
-            woken: None,
-            deletes_expired: self.deletes_expired(command),
-        };
+        let (proto, deletes_expired) = (entry.proto, self.deletes_expired(command));
+        let call = Call::new(Some(command), entry.db, self.now.unix_ms, bump);
+        let call = Call { proto, key: Some(&key), may_block: true, deletes_expired, ..call };
         if let Err(error) = self.run_handler(handler, args, call, replies) {
             self.stats.count_error(&error);
             outcome = Outcome::Failed;

@@ -113,7 +113,9 @@ impl Plane {
             match query {
                 _ if *peer != self.core().into() => self.outbox.send(*peer, Message::Ask(number, query.clone())),
                 Query::Quiet => self.cross_core.gate.wait((*peer, number)),
-                _ if self.is_early_kill(&query) => self.scripts.early_kills.push((*peer, number, query.clone())),
+                _ if self.scripts.is_early_kill(&query, &self.settings) => {
+                    self.scripts.early_kills.push((*peer, number, query.clone()))
+                }
                 _ => *answer = Some(self.answer(&query)),
             }
         }
@@ -137,7 +139,8 @@ impl Plane {
             return answered;
         }
         let keys = self.keys_for_bus(at, args);
-        let answered_ns = if at == SCRIPT_CLIENT { self.script_answered_at() } else { self.clients[at].answered_at() };
+        let caller = if at == SCRIPT_CLIENT { self.scripts.caller(&mut self.clients) } else { self.clients.at_mut(at) };
+        let answered_ns = caller.map_or(u64::MAX, |client| client.answered_at());
         let session = &self.clients[at].session;
         // The bus core uses original names, regardless of `rename-command`.
         let name = args.first().and_then(|name| self.registry.real_name(name));
@@ -225,7 +228,7 @@ impl Plane {
         if matches!(query, Query::Quiet) {
             return self.cross_core.gate.wait((from, number));
         }
-        if self.is_early_kill(&query) {
+        if self.scripts.is_early_kill(&query, &self.settings) {
             return self.scripts.early_kills.push((from, number, query));
         }
         let answer = self.answer(&query);

@@ -173,7 +173,7 @@ impl Plane {
     /// Queues a command of a client between MULTI and EXEC.
     pub(crate) fn queue_command(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
         let limit = self.settings.client_query_buffer_limit as usize;
-        let flags = self.flags_of(at, request.args, command);
+        let flags = self.scripts.runtime.flags_of(&self.clients[at].session, request.args, command);
         let Some(transaction) = &mut self.clients[at].session.multi else { return Flow::Done };
         transaction.bytes += request.args.iter().map(|arg| arg.len() + 24).sum::<usize>();
         if transaction.bytes > limit {
@@ -215,8 +215,8 @@ impl Plane {
             if matches!(command.run, Run::Script) {
                 // The interpreter is this core's.
                 needs_own = true;
-                needs_all |= self.is_multi_core_script(args, command)
-                    || !self.scripts.only_named.calls_one(args, command, &self.scripts.known);
+                needs_all |= self.scripts.needs_all_shards((command, args), &self.settings)
+                    || !self.scripts.confinement.is_confined((command, args), &self.scripts.runtime.known);
             }
         }
         self.routes.one_slot(&keys, self.clients[at].session.exec_slot_access(), &self.topology)?;

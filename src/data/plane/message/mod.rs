@@ -278,10 +278,8 @@ pub enum Notice {
     EndWait(ClientId, Option<Error>),
     /// A script that the sender has compiled.
     Script(Arc<[u8]>),
-    /// A script or function accesses undeclared keys on several cores.
-    MultiCoreScript(Box<[u8]>),
-    /// A script or function accessed only its declared keys.
-    NarrowScript(Box<[u8]>),
+    /// A script or function is confined to its slot (true), or accesses undeclared keys on several cores.
+    ScriptReach(Box<[u8]>, bool),
     /// Messages that clients of the sender published, for the other nodes of the cluster.
     Broadcast(Publications),
     /// The AOF contains the receiver's batches up to this number.

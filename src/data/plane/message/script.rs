@@ -36,6 +36,7 @@ impl LateLock {
 }
 
 /// Status messages between the core that runs a busy script and the other cores.
+#[derive(Clone)]
 pub enum News {
     /// It is busy.
     Busy(Arc<SlowScript>),
@@ -61,7 +62,7 @@ pub enum Kill {
 }
 
 /// A busy script's description, shared with all cores.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct SlowScript {
     /// Its SHA-1 or the function's name.
     pub name: Vec<u8>,

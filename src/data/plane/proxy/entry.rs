@@ -17,7 +17,7 @@ impl Plane {
     #[inline]
     pub(crate) fn with_relay<T>(&mut self, work: impl FnOnce(&mut Relay<'_>) -> T) -> T {
         let Plane { proxy, clients, random, topology, routes, .. } = self;
-        let (out, settings, scripts) = (&mut self.output.replies, &self.settings.proxy, &self.scripts.known);
+        let (out, settings, scripts) = (&mut self.output.replies, &self.settings.proxy, &self.scripts.runtime.known);
         let now = self.now.mono_ns / 1_000_000;
         let result = work(&mut Relay { proxy, clients, out, random, settings, topology, routes, scripts, now });
         std::mem::take(&mut self.proxy.effects).into_iter().for_each(|effect| self.apply_proxy_effect(effect));
@@ -33,7 +33,7 @@ impl Plane {
             Effect::CountError(error) => self.stats.count_error(&error),
             Effect::CacheScript(body) => {
                 self.outbox.broadcast(|| Notice::Script(body.clone()));
-                self.scripts.known.learn(body);
+                self.scripts.runtime.known.learn(body);
             }
         }
     }

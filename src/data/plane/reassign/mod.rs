@@ -58,7 +58,7 @@ impl Plane {
         pauses.into_iter().for_each(|hold| plane.holds.insert(hold));
         [plane.cron.paused, plane.cron.keeps_expired, plane.scripts.may_all] = debug;
         monitors.into_iter().for_each(|core| plane.monitored_by(core, true));
-        scripts.into_iter().for_each(|body| plane.scripts.known.learn(body));
+        scripts.into_iter().for_each(|body| plane.scripts.runtime.known.learn(body));
         functions.into_iter().for_each(|code| plane.handle_notice(Notice::Functions(Change::Load(code.into(), false))));
         (0..)
             .map(CoreId)
@@ -76,8 +76,8 @@ impl Plane {
             users: (self.access.users().clone(), self.access.version()),
             state: self.role.state().clone(),
             pauses: self.holds.node_pauses().collect(),
-            scripts: self.scripts.known.bodies().collect(),
-            functions: self.scripts.libraries.libraries.values().map(|library| library.code.to_vec()).collect(),
+            scripts: self.scripts.runtime.known.bodies().collect(),
+            functions: self.scripts.runtime.sources(),
             monitors: self.push.monitors.cores.clone(),
             prefixes: self.push.invalidations.prefixes_by_core().to_vec(),
             hotkeys: self.stats.hotkeys_plan(),

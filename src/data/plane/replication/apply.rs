@@ -17,10 +17,9 @@ use crate::data::plane::message::query::{Scope, StoreQuery};
 use crate::data::plane::message::replication::ApplyBatch;
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::plane::request::{Command, Outcome, Request, Run};
-use crate::data::plane::scripts::job::{Call, Caller, Ended, LockedShards};
+use crate::data::plane::scripts::job::{Call, Caller, Ended};
 use crate::data::plane::{Plane, execute};
 use crate::data::rdb::shown;
-use crate::data::route::SlotAccess;
 use crate::data::write_log::Unit;
 use crate::resp::{Error, Proto};
 use bumpalo::Bump;
@@ -171,18 +170,8 @@ impl Plane {
     fn apply_keyed(&mut self, db: Db, request: &Request<'_>, handler: Handler) -> Result<(), Error> {
         let mut reply = std::mem::take(&mut self.output.unwanted);
         reply.clear();
-        let (key, bump) = (request.key, request.bump);
-        let call = execute::Call {
-            command: request.command,
-            db,
-            now: 0,
-            proto: Proto::Resp2,
-            key: key.as_ref(),
-            bump,
-            may_block: false,
-            woken: None,
-            deletes_expired: false,
-        };
+        let call =
+            execute::Call { key: request.key.as_ref(), ..execute::Call::new(request.command, db, 0, request.bump) };
         let result = self.run_handler(handler, request.args, call, &mut reply);
         self.output.unwanted = reply;
         self.propagate_effects(db, request.args, None);
@@ -192,17 +181,7 @@ impl Plane {
     /// Runs a script replicated verbatim by an old primary or AOF. It never yields, because its effects must precede
     /// the next command. All shards must be held.
     fn apply_script(&mut self, db: Db, args: &[&[u8]], command: &'static Command) -> Result<(), Error> {
-        let call = Call {
-            debugging: None,
-            caller: Caller::Primary,
-            args,
-            command,
-            db,
-            proto: Proto::Resp2,
-            slot_access: SlotAccess::default(),
-            run_as: None,
-            shards: LockedShards::default(),
-        };
+        let call = Call::new(Caller::Primary, (command, args), db, Proto::Resp2);
         match self.begin_script(call) {
             Ok(Some(Ended { reply, failed: true, .. })) => Err(Error::Bytes(reply.trim_ascii_end()[1..].to_vec())),
             Ok(_) => Ok(()),

@@ -69,7 +69,7 @@ impl Plane {
             GlobalOp::Cut(snapshot) => self.cut(snapshot, None),
             GlobalOp::CutSlots(snapshot, slots) => self.cut(snapshot, Some(slots)),
             GlobalOp::Replace(stores, functions) => {
-                let answer = match self.replace_functions(functions) {
+                let answer = match self.restore_functions(functions, Policy::Flush) {
                     Ok(()) => Answer::Stores(self.replace(stores)),
                     Err(error) => Answer::Reply(Err(error)),
                 };
@@ -130,7 +130,7 @@ impl Plane {
     }
 
     fn cut(&mut self, number: u64, slots: Option<Arc<SlotSet>>) {
-        let (libraries, now) = (&self.scripts.libraries, self.now.unix_ms);
+        let (libraries, now) = (self.scripts.runtime.libraries(), self.now.unix_ms);
         self.replication.snapshots.begin(&mut self.stores, libraries, &self.settings, now, number, slots);
         // Even with logging off: on a replica, the cut locates the snapshot in the replication stream.
         self.replication.log.cut(number);

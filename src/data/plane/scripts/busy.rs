@@ -10,27 +10,56 @@
 //!   reply, unlock -- Over ---->  resume stalled clients
 //! ```
 
+use crate::contract::settings::Settings;
 use crate::data::plane::Plane;
 use crate::data::plane::holds::Reason;
 use crate::data::plane::message::hop::HopBatch;
 use crate::data::plane::message::query::Query;
 use crate::data::plane::message::script::{Kill, News, SlowScript};
 use crate::data::plane::message::{Message, Notice, Stalled, ThreadId};
-use crate::data::plane::scripts::job::{BusyScript, Ended, Ending, Job, Scripts};
+use crate::data::plane::scripts::Scripts;
+use crate::data::plane::scripts::job::{Ended, Job};
 use crate::resp::Error;
 use bumpalo::Bump;
 use std::sync::Arc;
+
+/// The busy scripts of the node, as one core knows them.
+#[derive(Default)]
+pub(crate) struct BusyScripts {
+    /// Each with its core, and whether it is in the final handshake.
+    known: Vec<(ThreadId, Arc<SlowScript>, bool)>,
+    /// This core's finished script, and the number of missing acknowledgements.
+    ending: Option<(Ended, usize)>,
+}
+
+impl BusyScripts {
+    /// Applies a status message. Returns this core's script once all cores have acknowledged its end.
+    fn update(&mut self, from: ThreadId, news: &News) -> Option<Ended> {
+        match news {
+            News::Busy(slow) => self.known.push((from, slow.clone(), false)),
+            News::Ending => self.known.iter_mut().for_each(|(core, _, is_ending)| *is_ending |= *core == from),
+            News::Acked => self.ending.as_mut().expect("an acknowledgement follows `Ending`").1 -= 1,
+            News::Over => self.known.retain(|(core, ..)| *core != from),
+        }
+        self.ending.take_if(|(_, missing)| *missing == 0).map(|(ended, _)| ended)
+    }
+
+    /// Returns whether this core's script waits for acknowledgements.
+    pub(super) fn awaits_acks(&self) -> bool {
+        self.ending.is_some()
+    }
+}
 
 impl Scripts {
     /// Returns whether any core has a busy script.
     #[inline]
     pub fn is_busy(&self) -> bool {
-        !self.slow.is_empty()
+        !self.busy.known.is_empty()
     }
 
     /// Returns whether all busy scripts are in their final handshake, during which commands stall.
     pub fn is_ending(&self) -> bool {
-        self.is_busy() && self.slow.iter().all(|known| known.ending)
+        self.is_busy() && self.busy.known.iter().all(|(.., is_ending)| *is_ending)
     }
 
     /// Returns whether a batch gets BUSY. It waits instead if it belongs to a round, which other cores may have run, or
@@ -46,7 +75,7 @@ impl Scripts {
     pub fn busy_error(&self) -> Error {
         let is_function = match &self.job {
             Some(job) => job.script.is_function,
-            None => self.slow.first().is_some_and(|known| known.slow.is_function),
+            None => self.busy.known.first().is_some_and(|(_, slow, _)| slow.is_function),
         };
         Error::new(if is_function { BUSY_FUNCTION } else { BUSY_SCRIPT })
     }
@@ -60,20 +89,41 @@ impl Scripts {
         if !self.is_busy() {
             return Ok(None);
         }
-        match (&self.job, self.slow.first()) {
+        match (&self.job, self.busy.known.first()) {
             (Some(job), _) if job.script.is_function => Ok(Some(job.describe())),
-            (None, Some(known)) if known.slow.is_function => {
-                let SlowScript { name, is_function, args, began_ns } = &*known.slow;
-                Ok(Some(SlowScript {
-                    name: name.clone(),
-                    is_function: *is_function,
-                    args: args.clone(),
-                    began_ns: *began_ns,
-                }))
-            }
+            (None, Some((_, slow, _))) if slow.is_function => Ok(Some(SlowScript::clone(slow))),
             (None, None) => Ok(None),
             _ => Err(self.busy_error()),
         }
+    }
+
+    /// SCRIPT KILL and FUNCTION KILL, on this core.
+    pub(crate) fn kill(&mut self, function: bool) -> Kill {
+        match &self.job {
+            None => return Kill::NotBusy,
+            // It is only waiting for other cores. In Redis it would have finished.
+            Some(job) if !job.progress.busy && job.session.is_none() && !self.wants_time() => {
+                return Kill::NotBusy;
+            }
+            Some(job) if job.progress.wrote => return Kill::Unkillable,
+            Some(job) if job.script.is_function != function => return Kill::OtherKind,
+            Some(_) => {}
+        }
+        self.job_mut().progress.restarts = false;
+        self.runtime.engine().kill();
+        log::warn!("Lua script killed by user with SCRIPT KILL.");
+        self.job_mut().leave_stop();
+        Kill::Done
+    }
+
+    /// Returns whether a kill must be deferred because the script is not yet busy. Redis reads the kill only once the
+    /// script is busy or finished. Without a threshold, kills are never deferred.
+    pub(crate) fn is_early_kill(&self, query: &Query, settings: &Settings) -> bool {
+        let is_in_time = |job: &Job| !job.progress.busy && job.session.is_none();
+        matches!(query, Query::KillScript { .. })
+            && self.wants_time()
+            && settings.busy_reply_threshold > 0
+            && self.job.as_deref().is_some_and(is_in_time)
     }
 }
 
@@ -96,71 +146,40 @@ impl Plane {
             if slow.is_function { "FUNCTION KILL" } else { "SCRIPT KILL" },
             String::from_utf8_lossy(&slow.name)
         );
-        self.outbox.broadcast(|| Notice::BusyScript(News::Busy(slow.clone())));
-        self.script_is_busy(self.core().into(), slow, bump);
+        self.announce_script_status(News::Busy(slow), bump);
         self.answer_early_kills();
     }
 
     /// Starts the final handshake for this core's busy script.
     pub(crate) fn busy_script_done(&mut self, ended: Ended, bump: &Bump) {
-        let unacked = self.options.cores - 1;
-        self.scripts.ending = Some(Box::new(Ending { ended, unacked }));
-        self.script_is_ending(self.core().into());
-        self.outbox.broadcast(|| Notice::BusyScript(News::Ending));
-        if unacked == 0 {
-            self.all_acked(bump);
-        }
+        self.scripts.busy.ending = Some((ended, self.options.cores - 1));
+        self.announce_script_status(News::Ending, bump);
     }
 
-    fn all_acked(&mut self, bump: &Bump) {
-        let Some(ending) = self.scripts.ending.take() else { return };
-        self.outbox.broadcast(|| Notice::BusyScript(News::Over));
-        self.script_is_over(self.core().into());
-        self.script_ended_late(ending.ended, bump);
+    fn announce_script_status(&mut self, news: News, bump: &Bump) {
+        self.outbox.broadcast(|| Notice::BusyScript(news.clone()));
+        self.handle_script_status(self.core().into(), news, bump);
     }
 
     /// Handles a busy script status message.
     pub(crate) fn handle_script_status(&mut self, from: ThreadId, news: News, bump: &Bump) {
-        match news {
-            News::Busy(slow) => self.script_is_busy(from, slow, bump),
-            News::Ending => {
-                self.script_is_ending(from);
-                self.outbox.notify(from, Notice::BusyScript(News::Acked));
-            }
-            News::Acked => {
-                let Some(ending) = &mut self.scripts.ending else { return };
-                ending.unacked -= 1;
-                if ending.unacked == 0 {
-                    self.all_acked(bump);
+        let ended = self.scripts.busy.update(from, &news);
+        self.holds.set_check(Reason::BusyScript, self.scripts.is_busy());
+        if let Some(ended) = ended {
+            self.announce_script_status(News::Over, bump);
+            self.script_ended_late(ended, bump);
+        } else if matches!(news, News::Ending) && from != self.core().into() {
+            self.outbox.notify(from, Notice::BusyScript(News::Acked));
+        } else if matches!(news, News::Busy(_)) {
+            let is_refused =
+                |it: &Stalled| matches!(&it.message, Message::Hop(batch) if self.scripts.refuses(it.from, batch));
+            for Stalled { from, message, .. } in self.cross_core.lock.take_deferred(is_refused) {
+                if let Message::Hop(batch) = message {
+                    self.refuse_batch(from, batch, &self.scripts.busy_error(), bump);
                 }
             }
-            News::Over => self.script_is_over(from),
+            self.release_held(bump);
         }
-    }
-
-    fn script_is_ending(&mut self, core: ThreadId) {
-        self.scripts.slow.iter_mut().filter(|known| known.core == core).for_each(|known| known.ending = true);
-    }
-
-    fn script_is_over(&mut self, core: ThreadId) {
-        self.scripts.slow.retain(|known| known.core != core);
-        self.holds.set_check(Reason::BusyScript, self.scripts.is_busy());
-    }
-
-    /// Records a busy script on `core`, and replies BUSY to waiting commands.
-    fn script_is_busy(&mut self, core: ThreadId, slow: Arc<SlowScript>, bump: &Bump) {
-        self.scripts.slow.push(BusyScript { core, slow, ending: false });
-        self.holds.set_check(Reason::BusyScript, self.scripts.is_busy());
-        let hops = self.cross_core.lock.take_deferred(
-            |stalled| matches!(&stalled.message, Message::Hop(batch) if self.scripts.refuses(stalled.from, batch)),
-        );
-        for Stalled { from, message, .. } in hops {
-            if let Message::Hop(batch) = message {
-                let error = self.scripts.busy_error();
-                self.refuse_batch(from, batch, &error, bump);
-            }
-        }
-        self.release_held(bump);
     }
 
     /// Answers `error` to all commands of a batch that have no answer yet.
@@ -172,42 +191,11 @@ impl Plane {
         self.send_back(from, batch, bump);
     }
 
-    /// Returns whether a kill must be deferred because the script is not yet busy. Redis reads the kill only once the
-    /// script is busy or finished. Without a threshold, kills are never deferred.
-    pub(crate) fn is_early_kill(&self, query: &Query) -> bool {
-        let is_in_time = |job: &Job| !job.progress.busy && job.session.is_none();
-        matches!(query, Query::KillScript { .. })
-            && self.scripts.wants_time()
-            && self.settings.busy_reply_threshold > 0
-            && self.scripts.job.as_deref().is_some_and(is_in_time)
-    }
-
     /// Answers deferred kills.
     pub(crate) fn answer_early_kills(&mut self) {
         for (from, number, query) in std::mem::take(&mut self.scripts.early_kills) {
             self.asked(from, number, query);
         }
-    }
-
-    /// SCRIPT KILL and FUNCTION KILL, on this core.
-    pub(crate) fn kill_script(&mut self, function: bool) -> Kill {
-        match &self.scripts.job {
-            None => return Kill::NotBusy,
-            // It is only waiting for other cores. In Redis it would have finished.
-            Some(job) if !job.progress.busy && job.session.is_none() && !self.scripts.wants_time() => {
-                return Kill::NotBusy;
-            }
-            Some(job) if job.progress.wrote => return Kill::Unkillable,
-            Some(job) if job.script.is_function != function => return Kill::OtherKind,
-            Some(_) => {}
-        }
-        if let Some((job, engine)) = self.scripts.job.as_mut().zip(self.scripts.engine.as_deref_mut()) {
-            job.progress.restarts = false;
-            engine.kill();
-            log::warn!("Lua script killed by user with SCRIPT KILL.");
-        }
-        self.resume_debugged_script();
-        Kill::Done
     }
 }
 

@@ -14,12 +14,10 @@ use crate::data::plane::client::transaction::Transaction;
 use crate::data::plane::client::{Client, PendingReply, SCRIPT_CLIENT};
 use crate::data::plane::execute::Call;
 use crate::data::plane::push::tracking::reads;
-use crate::data::plane::request::{Command, Flow, Outcome, Request, Run, command_keys};
-use crate::data::plane::scripts::job::{Caller, Job};
+use crate::data::plane::request::{Command, Flow, Outcome, Request, Run, borrowed, command_keys};
+use crate::data::plane::scripts::job::Job;
 use crate::data::plane::scripts::late_lock::{restart_reply, slots_of};
 use crate::data::route::SlotAccess;
-use crate::data::script::Engine;
-use crate::data::script::registration::Flags;
 use crate::resp::{Error, Proto};
 use crate::slot::Slot;
 use bumpalo::Bump;
@@ -40,9 +38,8 @@ impl Plane {
 
     /// Returns whether the command that the script asks about would be allowed.
     pub(crate) fn check_call(&mut self) -> Vec<u8> {
-        let Some(engine) = self.scripts.engine.as_deref() else { return Vec::new() };
-        let arguments = engine.arguments();
-        let args: Vec<&[u8]> = arguments.iter().collect();
+        let args = Vec::from_iter(self.scripts.runtime.engine().arguments().iter().map(<[u8]>::to_vec));
+        let args = borrowed(&args);
         let Some(command) = self.registry.find(&args) else {
             return b"-ERR Invalid command passed to redis.acl_check_cmd()\r\n".to_vec();
         };
@@ -53,14 +50,14 @@ impl Plane {
     }
 
     fn call_in(&mut self, bump: &Bump) -> Option<Vec<u8>> {
-        let engine = self.scripts.engine.as_deref()?;
+        let engine = self.scripts.runtime.engine();
         let proto = if engine.reads_resp3() { Proto::Resp3 } else { Proto::Resp2 };
         let audience = engine.audience();
         let args: &[&[u8]] =
             bump.alloc_slice_fill_iter(engine.arguments().iter().map(|arg| &*bump.alloc_slice_copy(arg)));
         let request = self.resolve(args, bump);
-        let waited = self.scripts.job.as_mut().map_or(0, |job| std::mem::take(&mut job.progress.permit_waits));
-        if self.scripts.job.as_ref().is_some_and(|job| job.progress.restarts) {
+        let waited = std::mem::take(&mut self.scripts.job_mut().progress.permit_waits);
+        if self.scripts.job().progress.restarts {
             return Some(restart_reply());
         }
         let command = match self.admit_call(&request) {
@@ -72,40 +69,29 @@ impl Plane {
                 return Some(self.stats.error_reply(&error));
             }
         };
-        if self.options.cores > 1 {
-            if self.lacks_stores(&request, command) {
-                self.note_multi_core();
-                self.lock_late(bump);
-                return None;
-            }
-            if self.needs_permit(command) && !self.take_permit(waited, bump) {
-                return None;
-            }
-            self.note_reach(&request, command);
+        if self.options.cores > 1 && !self.acquire_for_call(&request, command, waited) {
+            return None;
         }
-        if let Some(job) = &mut self.scripts.job {
-            job.progress.acted |= !command.spec.is(flag::READONLY);
-        }
+        self.scripts.job_mut().progress.acted |= !command.spec.is(flag::READONLY);
         if self.push.monitors.is_on() {
             self.push.monitors.record((self.options.wall_clock)(), self.scripts.job().db, "lua", (command, args));
         }
         let began = (self.options.clock)();
         let failed = match &command.run {
             Run::Keyed(handler) => {
-                let (reply, failed) = self.call_keyed(&request, command, *handler, proto, audience)?;
+                let (reply, failed) = self.call_keyed(&request, command, *handler, proto, audience);
                 self.count_script(command.id(), began, failed);
                 return Some(reply);
             }
             Run::Session(handler) | Run::Node(handler) => {
                 let at = self.script_client(proto);
                 let flow = self.session(at, &request, *handler);
-                if let Some(job) = &mut self.scripts.job {
-                    // SELECT holds for the rest of the script.
-                    job.db = self.clients[at].session.db;
-                    if matches!(flow, Flow::Wait | Flow::Retry(_) | Flow::Blocked) {
-                        job.progress.awaits = Some(command);
-                        return None;
-                    }
+                let job = self.scripts.job_mut();
+                // SELECT holds for the rest of the script.
+                job.db = self.clients[at].session.db;
+                if matches!(flow, Flow::Wait | Flow::Retry(_) | Flow::Blocked) {
+                    job.progress.awaits = Some(command);
+                    return None;
                 }
                 request.outcome.get() == Outcome::Failed
             }
@@ -124,27 +110,17 @@ impl Plane {
         handler: Handler,
         proto: Proto,
         audience: Option<Audience>,
-    ) -> Option<(Vec<u8>, bool)> {
-        let (db, now) = self.scripts.job.as_ref().map(|job| (job.db, job.began_ms))?;
-        let undone = self.scripts.job.as_ref().is_some_and(|job| job.is_undone());
+    ) -> (Vec<u8>, bool) {
+        let job = self.scripts.job();
+        let (db, now, undone, client) = (job.db, job.began_ms, job.is_undone(), job.caller.client());
         if undone {
             self.remember_keys(db, request.args, command);
         }
-        let mut reply = self.scripts.engine.as_deref().map_or_else(Vec::new, Engine::buffer);
+        let mut reply = self.scripts.runtime.engine().buffer();
         let (key, bump, deletes_expired) = (request.key.as_ref(), request.bump, self.deletes_expired(command));
-        let call = Call {
-            command: request.command,
-            db,
-            now,
-            proto,
-            key,
-            bump,
-            may_block: false,
-            woken: None,
-            deletes_expired,
-        };
-        let result = match self.scripts.job.as_ref().map(|job| &job.caller) {
-            Some(Caller::Client(client)) if self.is_import_source(client.index) => {
+        let call = Call { proto, key, deletes_expired, ..Call::new(request.command, db, now, bump) };
+        let result = match client {
+            Some(client) if self.is_import_source(client.index) => {
                 self.ignoring_expiry(|plane| plane.run_handler(handler, request.args, call, &mut reply))
             }
             _ => self.run_handler(handler, request.args, call, &mut reply),
@@ -159,7 +135,7 @@ impl Plane {
         if reads(command) {
             self.remember_script_keys(command, request.args);
         }
-        Some((reply, result.is_err()))
+        (reply, result.is_err())
     }
 
     /// Propagates the effects of a script's command.
@@ -169,21 +145,17 @@ impl Plane {
             Some(audience) => self.replication.log.set_audience(audience),
             None => self.replication.log.set_on(false),
         }
-        let origin = self.scripts.job.as_ref().map(|job| job.origin);
-        self.propagate_effects(db, args, origin);
+        self.propagate_effects(db, args, Some(self.scripts.job().origin));
         self.replication.log.set_on(on);
         self.replication.log.set_audience(Audience::All);
     }
 
     /// Tracks the keys that a script has read, as Redis 7.2 does, and its declared keys, as Redis 7.0 does.
     fn remember_script_keys(&mut self, command: &Command, args: &[&[u8]]) {
-        let Some(job) = &mut self.scripts.job else { return };
-        let Some(keys) = job.tracked.take() else { return };
-        let origin = job.origin;
-        self.remember_reader(origin, keys.iter().map(|key| &**key).chain(command_keys(command, args)));
-        if let Some(job) = &mut self.scripts.job {
-            job.tracked = Some(keys);
-        }
+        let Some(keys) = self.scripts.job_mut().tracked.take() else { return };
+        let read = keys.iter().map(|key| &**key).chain(command_keys(command, args));
+        self.remember_reader(self.scripts.job().origin, read);
+        self.scripts.job_mut().tracked = Some(keys);
     }
 
     /// Returns whether a script may call this command now. Texts and order are Redis's (`script.c`, `scriptCall`).
@@ -204,26 +176,7 @@ impl Plane {
         if let Some(run_as) = &job.run_as {
             self.access.admit_in_script(run_as, job.db, (command, request.args), self.now)?;
         }
-        self.admit_undone(command)?;
-
-        let (wrote, flags, lacks_room) = (job.progress.wrote, job.script.flags, job.shortages.lacks_room);
-        if job.script.read_only && command.spec.flags() & (flag::WRITE | flag::MAY_REPLICATE) != 0 {
-            return Err(Error::new("ERR Write commands are not allowed from read-only scripts."));
-        }
-        if command.spec.is(flag::WRITE) && !wrote && !self.replication.applying {
-            if self.role.is_read_only() {
-                return Err(Error::ReadOnly);
-            }
-            job.shortages.admit_write()?;
-        }
-        let may_be_short =
-            self.replication.applying || wrote || !flags.any(Flags::COMPATIBLE) && flags.any(Flags::ALLOW_OOM);
-        if !may_be_short && lacks_room && command.spec.is(flag::DENYOOM) {
-            return Err(Error::OutOfMemory);
-        }
-        if let Some(job) = &mut self.scripts.job {
-            job.progress.wrote |= command.spec.is(flag::WRITE);
-        }
+        self.scripts.job_mut().admit(command, self.role.is_read_only())?;
         self.admit_keys(request, command)?;
         Ok(command)
     }
@@ -237,23 +190,21 @@ impl Plane {
         if slots.first().is_some_and(|slot| self.routes.core(*slot).is_none()) {
             self.admit_open_slot(request, command, slots[0])?;
         }
-        for slot in slots {
-            let Some(job) = &mut self.scripts.job else { continue };
-            if !job.may_cross_slots() && *job.slot.get_or_insert(slot) != slot {
-                return Err(Error::new("ERR Script attempted to access keys that do not hash to the same slot"));
-            }
+        let job = self.scripts.job_mut();
+        if !job.may_cross_slots() && slots.into_iter().any(|slot| *job.slot.get_or_insert(slot) != slot) {
+            return Err(Error::new("ERR Script attempted to access keys that do not hash to the same slot"));
         }
         Ok(())
     }
 
     /// Checks a script's command on a slot that is not served unconditionally.
     fn admit_open_slot(&mut self, request: &Request<'_>, command: &Command, slot: Slot) -> Result<(), Error> {
-        let slot_access = self.scripts.job.as_ref().map(|job| job.slot_access).unwrap_or_default();
+        let Job { slot_access, db, .. } = *self.scripts.job();
         let slot_access = SlotAccess { write: command.spec.is(flag::WRITE), ..slot_access };
         let keys = command_keys(command, request.args);
         let down = !self.topology.cluster_ok() && self.topology.owner(slot).is_some();
         let served = self.routes.service(slot, slot_access, &self.topology);
-        let db = self.scripts.job.as_ref().map_or(Db(0), |job| job.db);
+
         let here = served.and_then(|service| self.check_keys(service, db, &keys));
         here.map_err(|_| {
             Error::new(match (down, self.settings.cluster_allow_reads_when_down) {
@@ -269,10 +220,7 @@ impl Plane {
     /// Returns the script's pseudo-client, creating it if needed.
     fn script_client(&mut self, proto: Proto) -> ClientSlot {
         let reference = ClientRef { index: SCRIPT_CLIENT, generation: self.scripts.begun };
-        let (db, cores) = match &self.scripts.job {
-            Some(job) => (job.db, self.stores.iter_mut().map(|(core, _)| core).collect()),
-            None => (Db::default(), Vec::new()),
-        };
+        let (db, cores) = (self.scripts.job().db, self.stores.iter_mut().map(|(core, _)| core).collect());
         if self.clients.get(reference).is_none() {
             let id = ClientId::new(0, self.core());
             let user = self.scripts.job().run_as.as_ref().map_or_else(User::superuser, |run_as| run_as.user.clone());
@@ -292,15 +240,9 @@ impl Plane {
 
     /// Takes the pseudo-client's reply.
     pub(crate) fn take_script_reply(&mut self, command: &Command) -> Vec<u8> {
-        let reference = ClientRef { index: SCRIPT_CLIENT, generation: self.scripts.begun };
-        let reply = self.clients.get_mut(reference).and_then(|client| match client.queue.pop_back() {
-            Some(PendingReply::Ready(reply)) => Some(reply),
-            Some(owed) => {
-                client.queue.push_back(owed);
-                None
-            }
-            None => None,
-        });
-        reply.unwrap_or_else(|| format!("-ERR {} has no reply\r\n", command.spec.full_name()).into_bytes())
+        match self.clients[SCRIPT_CLIENT].queue.pop_back_if(|reply| matches!(reply, PendingReply::Ready(_))) {
+            Some(PendingReply::Ready(reply)) => reply,
+            _ => format!("-ERR {} has no reply\r\n", command.spec.full_name()).into_bytes(),
+        }
     }
 }

@@ -12,13 +12,12 @@ use crate::base::ids::{ClientRef, ClientSlot, Db};
 use crate::base::limits;
 use crate::data::command::spec::flag;
 use crate::data::plane::Plane;
-use crate::data::plane::client::session::Debugging;
 use crate::data::plane::execute::Call;
-use crate::data::plane::request::{Command, Request, Run, command_keys};
-use crate::data::plane::scripts::job::{Before, Caller, Job};
+use crate::data::plane::request::{Command, Run, command_keys};
+use crate::data::plane::scripts::Scripts;
+use crate::data::plane::scripts::job::{Before, Job};
 use crate::data::script::engine::debugger::Lines;
 use crate::resp::parse::{self, Limits, ParseState, Parsed};
-use crate::resp::{Error, Proto};
 use bumpalo::Bump;
 
 impl Job {
@@ -32,45 +31,39 @@ impl Job {
         self.session.as_ref().is_some_and(|session| session.before.is_some())
     }
 
-    fn is_of(&self, client: ClientRef) -> bool {
-        matches!(self.caller, Caller::Client(caller) if caller == client)
+    /// Lets a script that the debugger has stopped continue in the next turn.
+    pub(crate) fn leave_stop(&mut self) {
+        self.session.iter_mut().for_each(|session| session.stopped = false);
+    }
+}
+
+impl Scripts {
+    /// Returns the script that waits for a debugger command from this client.
+    pub(crate) fn stopped_for(&mut self, client: ClientRef) -> Option<&mut Job> {
+        self.job.as_deref_mut().filter(|job| job.is_stopped() && job.caller.client() == Some(client))
+    }
+
+    /// Resumes the script if its debugging client has disconnected or reached EOF.
+    pub(crate) fn leave_debugger(&mut self, client: ClientRef) {
+        self.stopped_for(client).into_iter().for_each(Job::leave_stop);
     }
 }
 
 impl Plane {
-    /// Returns how this client's script is to be debugged, if it is.
-    pub(crate) fn debugging(&self, at: ClientSlot) -> Option<Debugging> {
-        self.clients[at].session.debugging.filter(|_| !self.transacting(at))
-    }
-
-    /// Rejects EVALSHA in debug mode.
-    pub(crate) fn admit_debugged(request: &Request<'_>) -> Result<(), Error> {
-        let sha = request.command.is_some_and(|command| command.spec.full_name().starts_with("evalsha"));
-        if sha { Err(Error::new("ERR Please use EVAL instead of EVALSHA for debugging")) } else { Ok(()) }
-    }
-
     /// Reports a stop to the debugging client. Returns false if there is none.
     pub(crate) fn stopped_in_debugger(&mut self) -> bool {
-        let Some((job, engine)) = self.scripts.job.as_mut().zip(self.scripts.engine.as_deref_mut()) else {
-            return false;
-        };
-        let (lines, Caller::Client(client)) = (engine.lines(), &job.caller) else { return false };
-        let client = *client;
-        let Some(session) = job.session.as_mut().filter(|_| self.clients.get(client).is_some()) else { return false };
+        let (lines, job) = (self.scripts.runtime.engine().lines(), self.scripts.job_mut());
+        let client = job.caller.client().filter(|client| self.clients.get(*client).is_some());
+        let Some((client, session)) = client.zip(job.session.as_mut()) else { return false };
         session.stopped = true;
         self.reply(client.index).raw(&lines_as_reply(&lines));
         true
     }
 
-    /// Returns whether what this client sends is for the debugger.
-    pub(crate) fn talks_to_debugger(&self, at: ClientSlot) -> bool {
-        let client = self.clients[at].reference;
-        self.scripts.job.as_ref().is_some_and(|job| job.is_stopped() && job.is_of(client))
-    }
-
     /// Executes buffered debugger commands.
     pub(crate) fn debugger_input(&mut self, at: ClientSlot, bump: &Bump) {
-        while self.talks_to_debugger(at) {
+        let client = self.clients[at].reference;
+        while let Some(job) = self.scripts.stopped_for(client) {
             let input = &mut self.clients[at].input;
             let mut spans = Vec::new();
             let limits = Limits::new(limits::DEBUGGER_INPUT as u64, true);
@@ -90,25 +83,10 @@ impl Plane {
                     None
                 }
             };
-            self.resume_debugged_script();
+            job.leave_stop();
             let slice_ends = (self.options.clock)() + limits::SCRIPT_SLICE_NS;
-            let Some(engine) = self.scripts.engine.as_deref_mut() else { return };
-            let step = engine.obey(words, slice_ends);
+            let step = self.scripts.runtime.engine().obey(words, slice_ends);
             self.resume_script(step, bump);
-        }
-    }
-
-    /// Resumes the script if its debugging client has disconnected or reached EOF.
-    pub(crate) fn leave_debugger(&mut self, at: ClientSlot) {
-        if self.talks_to_debugger(at) {
-            self.resume_debugged_script();
-        }
-    }
-
-    /// Resumes the debugged script by the next turn.
-    pub(crate) fn resume_debugged_script(&mut self) {
-        if let Some(session) = self.scripts.job.as_mut().and_then(|job| job.session.as_mut()) {
-            session.stopped = false;
         }
     }
 
@@ -118,21 +96,9 @@ impl Plane {
         for before in session.before.take().into_iter().flatten().rev() {
             self.undo(&before);
         }
-        let lines = self.scripts.engine.as_deref_mut().map(|engine| engine.end_debugging());
-        log::warn!("Lua debugging session ended");
-        lines_as_reply(&lines.unwrap_or_default())
-    }
 
-    /// Rejects commands that cannot be rolled back, if the session requires that.
-    pub(crate) fn admit_undone(&self, command: &Command) -> Result<(), Error> {
-        let writes = command.spec.flags() & (flag::WRITE | flag::MAY_REPLICATE) != 0;
-        let undone = self.scripts.job.as_ref().is_some_and(|job| job.is_undone());
-        if undone && writes && !matches!(command.run, Run::Keyed(_)) {
-            return Err(Error::new(
-                "ERR This command can't be undone: use SCRIPT DEBUG SYNC (redis-cli --ldb-sync-mode)",
-            ));
-        }
-        Ok(())
+        log::warn!("Lua debugging session ended");
+        lines_as_reply(&self.scripts.runtime.engine().end_debugging())
     }
 
     /// Remembers the keys that a command of the script is about to change.
@@ -181,25 +147,9 @@ impl Plane {
     /// Executes a keyed command without propagation, and returns its reply.
     fn run_quietly(&mut self, db: Db, args: &[&[u8]]) -> Vec<u8> {
         let bump = Bump::new();
-        // Use the original name, regardless of `rename-command`.
-        let spec = self.registry.find_by_full_name(args[0]).filter(|spec| self.registry.runs(spec));
-        let command = spec.map(|spec| self.registry.by_id(spec.id() as u16));
-        let Some(Run::Keyed(handler)) = command.map(|command| &command.run) else {
-            return Vec::new();
-        };
-        let mut reply = Vec::new();
-        let now = self.now.unix_ms;
-        let call = Call {
-            command,
-            db,
-            now,
-            proto: Proto::Resp2,
-            key: None,
-            bump: &bump,
-            may_block: false,
-            woken: None,
-            deletes_expired: false,
-        };
+        let command = self.registry.find_original(args).expect("the undo log uses built-in commands");
+        let Run::Keyed(handler) = &command.run else { unreachable!("they have keys") };
+        let (call, mut reply) = (Call::new(Some(command), db, self.now.unix_ms, &bump), Vec::new());
         // An error is a reply like any other.
         let _ = self.run_handler(*handler, args, call, &mut reply);
         self.forget_effects();

@@ -1,63 +1,23 @@
-//! Per-core scripting state and the running script.
+//! The running script.
 
-use crate::base::bytes::to_lower;
 use crate::base::gate::Pass;
-use crate::base::ids::{BorrowId, ClientRef, CoreId, Db, QueryId};
-use crate::base::limits;
+use crate::base::ids::{BorrowId, ClientRef, CoreId, Db};
+use crate::data::command::spec::flag;
 use crate::data::origin::Origin;
 use crate::data::plane::client::session::Debugging;
 use crate::data::plane::client::transaction::Shortages;
 use crate::data::plane::message::ThreadId;
 use crate::data::plane::message::hop::{HopBatch, RunAs};
-use crate::data::plane::message::query::Query;
-use crate::data::plane::message::script::{Change, Priority, SlowScript};
-use crate::data::plane::message::stats::ScriptFacts;
-use crate::data::plane::request::Command;
+use crate::data::plane::message::script::{Priority, SlowScript};
+use crate::data::plane::request::{Command, Run, command_keys};
 use crate::data::route::SlotAccess;
-use crate::data::script::Engine;
-use crate::data::script::functions::Libraries;
-use crate::data::script::known::{Known, Sha};
+use crate::data::script::known::Sha;
 use crate::data::script::registration::{Defined, Flags};
 use crate::data::write_log::Unit;
 use crate::mesh::shared_stats::HeldPermit;
-use crate::resp::Proto;
+use crate::resp::{Error, Proto};
 use crate::slot::Slot;
-use bumpalo::Bump;
-use hashbrown::HashSet;
 use std::rc::Rc;
-use std::sync::Arc;
-
-/// One core's scripting state.
-#[derive(Default)]
-pub struct Scripts {
-    /// The interpreter, created lazily.
-    pub(crate) engine: Option<Box<Engine>>,
-    /// The script cache.
-    pub known: Known,
-    /// The function libraries.
-    pub libraries: Libraries,
-    /// The last library change and its reply, if another core made it.
-    pub(crate) last_remote_change: Option<(Change, Vec<u8>)>,
-    pub(crate) job: Option<Box<Job>>,
-    /// Scripts that lock all shards before running.
-    pub(crate) multi_core: ScriptNames,
-    /// Scripts not proven to access only declared keys.
-    pub(crate) unconfined: ScriptNames,
-    /// Scripts known to stay in the slot of their declared keys.
-    pub(crate) only_named: ScriptNames,
-    /// The busy scripts of the node.
-    pub(crate) slow: Vec<BusyScript>,
-    /// This core's finished busy script, until all cores acknowledge.
-    pub(crate) ending: Option<Box<Ending>>,
-    /// Kills deferred until the script is busy, at most one per client.
-    pub(crate) early_kills: Vec<(ThreadId, QueryId, Query)>,
-    /// Scratch memory of the command that a script calls.
-    pub(crate) bump: Bump,
-    /// Scripts begun so far.
-    pub(crate) begun: u32,
-    /// DEBUG SET-DISABLE-DENY-SCRIPTS.
-    pub may_all: bool,
-}
 
 /// The shards locked for a script.
 #[derive(Clone, Debug, Default)]
@@ -78,6 +38,13 @@ pub enum Caller {
     Primary,
 }
 
+impl Caller {
+    /// Returns the client, if it is on this core.
+    pub fn client(&self) -> Option<ClientRef> {
+        if let Caller::Client(client) = self { Some(*client) } else { None }
+    }
+}
+
 /// Static properties of a running script.
 pub(crate) struct Running {
     pub(crate) name: Name,
@@ -89,6 +56,7 @@ pub(crate) struct Running {
 }
 
 /// What a running script has done so far.
+#[derive(Default)]
 pub(crate) struct Progress {
     /// Whether it has written, or is about to.
     pub(crate) wrote: bool,
@@ -170,42 +138,19 @@ pub struct Call<'a> {
     pub debugging: Option<Debugging>,
 }
 
+impl<'a> Call<'a> {
+    /// Returns an unrestricted call that has locked no shards.
+    pub fn new(caller: Caller, (command, args): (&'static Command, &'a [&'a [u8]]), db: Db, proto: Proto) -> Call<'a> {
+        let (slot_access, shards) = Default::default();
+        Call { caller, args, command, db, proto, slot_access, run_as: None, shards, debugging: None }
+    }
+}
+
 /// A script that is done.
 pub(crate) struct Ended {
     pub(crate) job: Box<Job>,
     pub(crate) reply: Vec<u8>,
     pub(crate) failed: bool,
-}
-
-impl Scripts {
-    /// Returns whether a script is ready for another time slice.
-    pub fn wants_time(&self) -> bool {
-        self.job
-            .as_ref()
-            .is_some_and(|job| job.progress.awaits.is_none() && job.progress.late_lock.is_none() && !job.is_stopped())
-    }
-
-    /// Returns whether a script may hold this core's shard.
-    pub(crate) fn has_store(&self) -> bool {
-        self.job.is_some() || self.ending.is_some()
-    }
-
-    /// Returns the metrics for INFO.
-    pub fn facts(&self) -> ScriptFacts {
-        ScriptFacts {
-            scripts: self.known.len() as u64,
-            bytes: self.known.bytes() as u64,
-            interpreter_bytes: self.engine.as_ref().map_or(0, |engine| engine.memory()) as u64,
-            libraries: self.libraries.libraries.len() as u64,
-            functions: self.libraries.count() as u64,
-        }
-    }
-
-    /// Returns the running script.
-    #[inline]
-    pub(crate) fn job(&self) -> &Job {
-        self.job.as_deref().expect("a script is running")
-    }
 }
 
 impl Job {
@@ -238,14 +183,48 @@ impl Job {
         let (name, is_function) = (name.bytes().to_vec(), *is_function);
         SlowScript { name, is_function, args: self.args.clone(), began_ns: self.began_ns }
     }
-}
 
-/// A core's record of a busy script.
-pub struct BusyScript {
-    /// Its core.
-    pub(crate) core: ThreadId,
-    pub(crate) slow: Arc<SlowScript>,
-    pub(crate) ending: bool,
+    /// Returns whether it needs the permit or all shards before this command, its first that writes.
+    pub(crate) fn needs_permit(&self, command: &Command) -> bool {
+        let is_known = self.progress.reach == Reach::Known || self.progress.acted || self.script.in_transaction;
+        !is_known && !command.spec.is(flag::READONLY)
+    }
+
+    /// Records whether a command accesses undeclared keys.
+    pub(crate) fn note_keys(&mut self, command: &Command, args: &[&[u8]]) {
+        if let Reach::Named(named) = &self.progress.reach
+            && self.may_cross_slots()
+            && command_keys(command, args).into_iter().any(|key| !named.iter().any(|named| **named == *key))
+        {
+            self.progress.reach = Reach::Further;
+        }
+    }
+
+    /// Checks a command against the script's flags, and the conditions under which it started.
+    pub(crate) fn admit(&mut self, command: &Command, is_read_only: bool) -> Result<(), Error> {
+        let (spec, flags) = (command.spec, self.script.flags);
+        let may_write = spec.is(flag::WRITE | flag::MAY_REPLICATE);
+        if may_write && self.is_undone() && !matches!(command.run, Run::Keyed(_)) {
+            return Err(Error::new(
+                "ERR This command can't be undone: use SCRIPT DEBUG SYNC (redis-cli --ldb-sync-mode)",
+            ));
+        }
+        if may_write && self.script.read_only {
+            return Err(Error::new("ERR Write commands are not allowed from read-only scripts."));
+        }
+        // A script that has written must not fail halfway.
+        if !self.progress.wrote && !matches!(self.caller, Caller::Primary) {
+            if spec.is(flag::WRITE) {
+                if is_read_only { Err(Error::ReadOnly) } else { self.shortages.admit_write() }?;
+            }
+            let allows_oom = !flags.any(Flags::COMPATIBLE) && flags.any(Flags::ALLOW_OOM);
+            if self.shortages.lacks_room && spec.is(flag::DENYOOM) && !allows_oom {
+                return Err(Error::OutOfMemory);
+            }
+        }
+        self.progress.wrote |= spec.is(flag::WRITE);
+        Ok(())
+    }
 }
 
 /// The session of the script that is debugged.
@@ -263,42 +242,15 @@ impl Session {
 }
 
 /// The extent of a script's key accesses.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub enum Reach {
     /// Known to be confined, or irrelevant.
+    #[default]
     Known,
     /// Only these declared keys so far.
     Named(Vec<Box<[u8]>>),
     /// May include undeclared keys.
     Further,
-}
-
-/// A bounded cache of script and function names. Losing an entry only costs time.
-#[derive(Default)]
-pub struct ScriptNames(HashSet<Box<[u8]>>);
-
-impl ScriptNames {
-    /// Returns whether the script or function that a command calls is one of them.
-    pub(crate) fn calls_one(&self, args: &[&[u8]], command: &Command, known: &Known) -> bool {
-        let Some(called) = args.get(1).filter(|_| !self.0.is_empty()) else { return false };
-        match command.spec.name() {
-            name if name.starts_with("fcall") => self.0.contains(*called),
-            name if name.starts_with("evalsha") => self.0.contains(&*to_lower(called)),
-            _ => self.0.contains(&known.name_of(called)[..]),
-        }
-    }
-
-    pub(crate) fn has(&self, name: &[u8]) -> bool {
-        self.0.contains(name)
-    }
-
-    /// Adds a name. Returns whether it is new.
-    pub(crate) fn insert(&mut self, name: &[u8]) -> bool {
-        if self.0.len() >= limits::WIDE_SCRIPTS {
-            self.0.clear();
-        }
-        self.0.insert(name.into())
-    }
 }
 
 /// A script's identifier.
@@ -317,15 +269,6 @@ impl Name {
             Name::Function(function) => &function.name,
         }
     }
-}
-
-pub(crate) const NO_ENGINE: &str = "ERR there is no interpreter";
-
-/// A finished busy script awaiting acknowledgements.
-pub struct Ending {
-    pub(crate) ended: Ended,
-    /// Outstanding acknowledgements.
-    pub(crate) unacked: usize,
 }
 
 /// An undo record: a key's DUMP payload, if it existed, and its expiry time.

@@ -27,15 +27,15 @@
 //! sends a recall to a waiting holder, and one of the two yields.
 
 use crate::base::ids::{BorrowId, CoreId};
-use crate::data::command::spec::flag;
 use crate::data::plane::Plane;
 use crate::data::plane::message::script::LateLock;
 use crate::data::plane::message::{Message, Notice};
 use crate::data::plane::request::{Command, Request, Run, command_keys};
-use crate::data::plane::scripts::job::{Caller, Job, Reach, Scripts};
+use crate::data::plane::scripts::job::{Job, Reach};
 use crate::data::plane::shard_lock::Holder;
 use crate::data::plane::shard_lock::Purpose;
-use crate::data::script::reach::{concerns_all_keys, keeps_to_keys};
+use crate::data::script::Step;
+use crate::data::script::reach::concerns_all_keys;
 use crate::resp::Error;
 use crate::slot::Slot;
 use bumpalo::Bump;
@@ -45,8 +45,35 @@ use smallvec::SmallVec;
 const PERMIT_TURNS: u32 = 200;
 
 impl Plane {
+    /// Gets the shards or the permit for a call that has `waited` so many turns. If it returns false, the call is repeated.
+    pub(super) fn acquire_for_call(&mut self, request: &Request<'_>, command: &Command, waited: u32) -> bool {
+        if self.lacks_stores(request, command) {
+            self.scripts.job_mut().progress.reach = Reach::Further;
+            let name = Box::from(self.scripts.job().name());
+            if self.scripts.confinement.learn(&name, false) {
+                self.outbox.broadcast(|| Notice::ScriptReach(name.clone(), false));
+            }
+            self.lock_late(request.bump);
+            return false;
+        }
+        let job = self.scripts.job_mut();
+        if job.needs_permit(command) && self.stores.iter_mut().count() < self.options.cores {
+            job.progress.permit = self.options.common.script_permit.try_take();
+            if job.progress.permit.is_none() {
+                if waited < PERMIT_TURNS {
+                    job.progress.permit_waits = waited + 1
+                } else {
+                    self.lock_late(request.bump)
+                }
+                return false;
+            }
+        }
+        job.note_keys(command, request.args);
+        true
+    }
+
     /// Returns whether a script's command needs a shard that this core does not hold.
-    pub(crate) fn lacks_stores(&mut self, request: &Request<'_>, command: &Command) -> bool {
+    fn lacks_stores(&mut self, request: &Request<'_>, command: &Command) -> bool {
         if matches!(command.run, Run::Node(_)) && concerns_all_keys(command.spec) {
             return !self.cores_away().is_empty();
         }
@@ -58,90 +85,11 @@ impl Plane {
     }
 
     /// Requests all missing shards at once, because a second late lock could be denied after the script has written.
-    pub(crate) fn lock_late(&mut self, bump: &Bump) {
+    fn lock_late(&mut self, bump: &Bump) {
         let cores = self.cores_away();
         let id = self.cross_core.requests.start(cores, (Purpose::RunningScript, self.cross_core.gate.enter()));
-        self.scripts.job.as_mut().expect("a script is running").progress.late_lock = Some(id);
+        self.scripts.job_mut().progress.late_lock = Some(id);
         self.acquire_next(id, bump);
-    }
-
-    /// Returns a script's initial reach. If it is unknown, accesses are compared with the declared keys.
-    pub(crate) fn reach_of(&self, caller: &Caller, name: &[u8], keys: &[&[u8]]) -> Reach {
-        let matters = self.options.cores > 1 && self.settings.cluster_enabled && !matches!(caller, Caller::Primary);
-        if !matters || self.scripts.only_named.has(name) {
-            return Reach::Known;
-        }
-        if self.scripts.unconfined.has(name) {
-            return Reach::Further;
-        }
-        Reach::Named(keys.iter().map(|key| Box::from(*key)).collect())
-    }
-
-    /// Returns whether the running script needs the permit before it calls this command, its first that writes.
-    pub(crate) fn needs_permit(&mut self, command: &Command) -> bool {
-        let Some(job) = &self.scripts.job else { return false };
-        let is_known = job.progress.reach == Reach::Known || job.progress.acted || job.script.in_transaction;
-        !is_known
-            && !command.spec.is(flag::READONLY)
-            && (0..self.options.cores).any(|core| self.stores.at(CoreId(core as u8)).is_none())
-    }
-
-    /// Takes the permit for a call that has `waited` so many turns. If it returns false, the call is repeated later.
-    pub(crate) fn take_permit(&mut self, waited: u32, bump: &Bump) -> bool {
-        let progress = &mut self.scripts.job.as_mut().expect("a script is running").progress;
-        progress.permit = self.options.common.script_permit.try_take();
-        match progress.permit {
-            Some(_) => return true,
-            None if waited < PERMIT_TURNS => progress.permit_waits = waited + 1,
-            None => self.lock_late(bump),
-        }
-        false
-    }
-
-    /// Records whether this command accesses undeclared keys.
-    pub(crate) fn note_reach(&mut self, request: &Request<'_>, command: &Command) {
-        let Some(job) = &mut self.scripts.job else { return };
-        if let Reach::Named(named) = &job.progress.reach
-            && job.may_cross_slots()
-            && command_keys(command, request.args).into_iter().any(|key| !named.iter().any(|named| **named == *key))
-        {
-            job.progress.reach = Reach::Further;
-        }
-    }
-
-    /// Records whether a finished script is confined to the slot of its declared keys.
-    pub(crate) fn record_final_reach(&mut self, job: &Job) {
-        if job.progress.reach == Reach::Further && job.may_cross_slots() && !self.scripts.unconfined.has(job.name()) {
-            self.scripts.unconfined.insert(job.name());
-        }
-        if matches!(job.progress.reach, Reach::Named(_))
-            && !job.progress.restarts
-            && self.is_confined(job)
-            && self.scripts.only_named.insert(job.name())
-        {
-            self.outbox.broadcast(|| Notice::NarrowScript(job.name().into()));
-        }
-    }
-
-    /// Returns whether no run of a script can use keys of other slots.
-    fn is_confined(&mut self, job: &Job) -> bool {
-        let Scripts { known, unconfined, .. } = &mut self.scripts;
-        let text = known.find(job.name()).filter(|_| !job.script.is_function && !unconfined.has(job.name()));
-        let is_confined = !job.may_cross_slots() || text.is_some_and(|(_, script)| keeps_to_keys(&script.body));
-        if !is_confined {
-            unconfined.insert(job.name());
-        }
-        is_confined
-    }
-
-    /// Marks the running script as multi-core on all cores.
-    pub(crate) fn note_multi_core(&mut self) {
-        let Some(job) = &mut self.scripts.job else { return };
-        job.progress.reach = Reach::Further;
-        let name = job.name().to_vec();
-        if self.scripts.multi_core.insert(&name) {
-            self.outbox.broadcast(|| Notice::MultiCoreScript(name.as_slice().into()));
-        }
     }
 
     /// Handles a late lock request for this core's shard.
@@ -177,11 +125,12 @@ impl Plane {
 
     /// Resumes the script with its newly locked shards.
     pub(crate) fn late_lock_granted(&mut self, cores: &[CoreId], bump: &Bump) {
-        if let Some(job) = &mut self.scripts.job {
-            job.progress.late_lock = None;
-        }
-        self.keep_for_script(cores);
-        self.call_again(bump);
+        let job = self.scripts.job_mut();
+        job.progress.late_lock = None;
+        let client = job.caller.client().filter(|_| job.script.in_transaction).and_then(|it| self.clients.get_mut(it));
+        let of_transaction = client.and_then(|client| client.session.multi.as_mut()?.running.as_mut());
+        of_transaction.unwrap_or(&mut job.cores).extend(cores);
+        self.resume_script(Step::Call, bump);
     }
 
     /// Handles the denial of the running script's late lock.
@@ -193,13 +142,10 @@ impl Plane {
         job.progress.restarts = job.may_restart();
         let restarts = job.progress.restarts;
         self.cancel_request(number);
-        let reply = match self.scripts.engine.as_deref_mut().filter(|_| restarts) {
-            Some(engine) => {
-                engine.kill();
-                restart_reply()
-            }
-            None => self.stats.error_reply(&Error::new(DENIED)),
-        };
+        if restarts {
+            self.scripts.runtime.engine().kill();
+        }
+        let reply = if restarts { restart_reply() } else { self.stats.error_reply(&Error::new(DENIED)) };
         self.answer_call(reply, bump);
     }
 }

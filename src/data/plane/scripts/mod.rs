@@ -1,13 +1,14 @@
-//! Scripts and functions: lookup, execution ([`run`]), command calls ([`call`]), locking on demand ([`late_lock`]),
+//! Scripts and functions: the [`runtime`], execution ([`run`]), command calls ([`call`]), locking on demand ([`late_lock`]),
 //! timeouts ([`busy`]) and debugging ([`debugger`]).
 
 pub mod busy;
 pub mod call;
+mod confinement;
 pub mod debugger;
 pub mod job;
 pub mod late_lock;
-pub(crate) mod lookup;
 pub mod run;
+pub mod runtime;
 
 #[cfg(test)]
 mod debugger_tests;
@@ -15,3 +16,103 @@ mod debugger_tests;
 mod exploit_tests;
 #[cfg(test)]
 mod late_lock_tests;
+
+use crate::base::ids::QueryId;
+use crate::contract::settings::Settings;
+use crate::data::plane::client::Client;
+use crate::data::plane::client::table::Clients;
+use crate::data::plane::message::ThreadId;
+use crate::data::plane::message::query::Query;
+use crate::data::plane::message::script::Change;
+use crate::data::plane::request::CommandLine;
+use crate::data::plane::scripts::job::Job;
+use crate::resp::Error;
+use bumpalo::Bump;
+
+/// One core's scripting state.
+pub struct Scripts {
+    /// The interpreter and its code.
+    pub runtime: runtime::Runtime,
+    pub(crate) confinement: confinement::Confinement,
+    busy: busy::BusyScripts,
+    pub(crate) job: Option<Box<Job>>,
+    /// The last library change and its reply, if another core made it.
+    last_remote_change: Option<(Change, Vec<u8>)>,
+    /// Kills deferred until the script is busy, at most one per client.
+    pub(crate) early_kills: Vec<(ThreadId, QueryId, Query)>,
+    /// Scratch memory of the command that a script calls.
+    bump: Bump,
+    /// Scripts begun so far.
+    begun: u32,
+    /// DEBUG SET-DISABLE-DENY-SCRIPTS.
+    pub may_all: bool,
+}
+
+impl Scripts {
+    /// Creates the initial state, with a monotonic clock.
+    pub fn new(clock: fn() -> u64) -> Scripts {
+        let (confinement, busy, job, last_remote_change, early_kills, bump) = Default::default();
+        let runtime = runtime::Runtime::new(clock);
+        Scripts { runtime, confinement, busy, job, last_remote_change, early_kills, bump, begun: 0, may_all: false }
+    }
+
+    /// Returns whether a script is ready for another time slice.
+    pub fn wants_time(&self) -> bool {
+        self.job
+            .as_ref()
+            .is_some_and(|job| job.progress.awaits.is_none() && job.progress.late_lock.is_none() && !job.is_stopped())
+    }
+
+    /// Returns whether a script may hold this core's shard.
+    pub(crate) fn has_store(&self) -> bool {
+        self.job.is_some() || self.busy.awaits_acks()
+    }
+
+    /// Returns the running script.
+    #[inline]
+    pub(crate) fn job(&self) -> &Job {
+        self.job.as_deref().expect("a script is running")
+    }
+
+    #[inline]
+    fn job_mut(&mut self) -> &mut Job {
+        self.job.as_deref_mut().expect("a script is running")
+    }
+
+    /// Returns the running script's client, if it is on this core.
+    pub(crate) fn caller<'c>(&self, clients: &'c mut Clients) -> Option<&'c mut Client> {
+        clients.get_mut(self.job.as_ref()?.caller.client()?)
+    }
+
+    /// Returns whether a script must lock all shards before it runs.
+    pub(crate) fn needs_all_shards(&self, call: CommandLine<'_>, settings: &Settings) -> bool {
+        !settings.cluster_enabled || self.confinement.is_multi_core(call, &self.runtime.known)
+    }
+
+    /// SCRIPT FLUSH. A running script is unaffected.
+    pub(crate) fn flush(&mut self) {
+        (self.runtime.known, self.confinement) = Default::default();
+        self.runtime.release_engine();
+    }
+
+    /// Changes the libraries of this core.
+    pub(crate) fn change_functions(&mut self, change: &Change, settings: &Settings) -> Result<Vec<u8>, Error> {
+        // A function may be redefined under the same name.
+        self.confinement.forget_analysis();
+        self.last_remote_change = None;
+        self.runtime.change(change, settings)
+    }
+
+    /// Makes a change that another core has made.
+    pub(crate) fn follow(&mut self, change: Change, settings: &Settings) {
+        match self.change_functions(&change, settings) {
+            Ok(answer) => self.last_remote_change = Some((change, answer)),
+            Err(error) => log::error!("A core failed to apply a function library change: {error}"),
+        }
+    }
+
+    /// Returns the reply to that change, once, for a core port client that repeats it.
+    pub(crate) fn repeat(&mut self, change: &Change) -> Option<Vec<u8>> {
+        self.last_remote_change.take_if(|(last, _)| last == change).map(|(_, answer)| answer)
+    }
+}

@@ -20,22 +20,23 @@ use crate::data::plane::Plane;
 use crate::data::plane::client::SCRIPT_CLIENT;
 use crate::data::plane::client::transaction::Shortages;
 use crate::data::plane::cross_core::round::Round;
-use crate::data::plane::message::ThreadId;
 use crate::data::plane::message::hop::HopBatch;
-use crate::data::plane::request::{Command, Flow, Outcome, Request, StallReason, borrowed, command_keys};
+use crate::data::plane::message::{Notice, ThreadId};
+use crate::data::plane::request::{Command, Flow, Outcome, Request, StallReason, owned};
 use crate::data::plane::scripts::debugger;
-use crate::data::plane::scripts::job::{Call, Caller, Ended, Job, LockedShards, NO_ENGINE, Progress, Running, Session};
-use crate::data::plane::scripts::lookup::Prepared;
+use crate::data::plane::scripts::job::{Call, Caller, Ended, Job, LockedShards, Progress, Reach, Running, Session};
+use crate::data::plane::scripts::runtime::Prepared;
 use crate::data::plane::shard_lock::Holder;
 use crate::data::plane::shard_lock::Purpose;
+use crate::data::plane::stats::Stats;
 use crate::data::route::{Route, SlotAccess, SlotService};
-use crate::data::script::functions::Policy;
 use crate::data::script::registration::Flags;
-use crate::data::script::{Engine, Invocation, Step, engine};
+use crate::data::script::{Invocation, Step, engine};
 use crate::data::write_log::Unit;
 use crate::resp::{Error, Reply};
 use crate::slot::Slot;
 use bumpalo::Bump;
+use std::sync::Arc;
 
 /// The commands that run scripts.
 pub const COMMANDS: &[&str] = &["eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro"];
@@ -46,21 +47,18 @@ impl Plane {
     pub(crate) fn script(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
         let (here, cores) = (self.core(), self.options.cores);
         let slot_access = self.script_slot_access(at, request.args, command);
-        let debugged = self.debugging(at).is_some();
-        if debugged && let Err(error) = Plane::admit_debugged(request) {
-            return self.refuse(at, request, error);
+        let debugged = self.clients[at].debugging().is_some();
+        if debugged && command.spec.full_name().starts_with("evalsha") {
+            return self.refuse(at, request, Error::new("ERR Please use EVAL instead of EVALSHA for debugging"));
         }
-        let route = match self.routes.route(command.spec, request.args, request.key, slot_access, here, &self.topology)
-        {
-            Route::Rejected(error) => Route::Rejected(error),
-            _ if cores > 1
-                && (debugged || self.is_import_source(at) || self.is_multi_core_script(request.args, command)) =>
-            {
-                Route::MultiCore(self.all_cores())
-            }
-            route => route,
+        let needs_all = || {
+            debugged
+                || self.is_import_source(at)
+                || self.scripts.needs_all_shards((command, request.args), &self.settings)
         };
-        match route {
+        match self.routes.route(command.spec, request.args, request.key, slot_access, here, &self.topology) {
+            Route::Rejected(error) => self.refuse(at, request, error),
+            _ if cores > 1 && needs_all() => self.span(at, request, self.all_cores()),
             Route::Local(_) if self.clients[at].has_hops() => self.hop_script(at, request, command, slot_access, here),
             Route::Local(SlotService::Full) => self.execute_script(at, request, LockedShards::default()),
             Route::Local(service) => {
@@ -71,7 +69,6 @@ impl Plane {
             }
             Route::Hop(core) => self.hop_script(at, request, command, slot_access, core),
             Route::MultiCore(cores) => self.span(at, request, cores),
-            Route::Rejected(error) => self.refuse(at, request, error),
         }
     }
 
@@ -85,7 +82,7 @@ impl Plane {
         slot_access: SlotAccess,
         core: CoreId,
     ) -> Flow {
-        let is_known = self.scripts.only_named.calls_one(request.args, command, &self.scripts.known);
+        let is_known = self.scripts.confinement.is_confined((command, request.args), &self.scripts.runtime.known);
         if !is_known && self.clients[at].has_hops() {
             return Flow::Retry(StallReason::Drain);
         }
@@ -94,14 +91,6 @@ impl Plane {
             Round::exclude(&mut self.clients[at].hops);
         }
         flow
-    }
-
-    /// Returns whether a script must lock all shards.
-    pub(crate) fn is_multi_core_script(&self, args: &[&[u8]], command: &Command) -> bool {
-        let names_none = || command_keys(command, args).is_empty();
-        !self.settings.cluster_enabled
-            || names_none()
-            || self.scripts.multi_core.calls_one(args, command, &self.scripts.known)
     }
 
     /// Runs a script with all shards locked, if the node serves its declared keys.
@@ -125,7 +114,7 @@ impl Plane {
         let client = &self.clients[at];
         let (caller, db, proto) = (Caller::Client(client.reference), client.session.db, client.session.proto);
         let slot_access = self.script_slot_access(at, request.args, command);
-        let (run_as, debugging) = (self.clients[at].run_as(self.now.unix_ms), self.debugging(at));
+        let (run_as, debugging) = (self.clients[at].run_as(self.now.unix_ms), self.clients[at].debugging());
         request.outcome.set(Outcome::Done);
         let began = self.now;
         let call = Call { caller, args: request.args, command, db, proto, slot_access, run_as, shards, debugging };
@@ -144,7 +133,9 @@ impl Plane {
             self.stats.note_reply(self.clients.at(at), request, reply.len(), began);
         }
         self.reply(at).raw(&reply);
-        self.recycle(reply);
+        if !failed {
+            self.scripts.runtime.engine().recycle(reply);
+        }
         if debugging.is_some() {
             self.close_after_reply(at);
         }
@@ -172,17 +163,8 @@ impl Plane {
         let began = (self.options.clock)();
         self.now.mono_ns = began;
         let run_as = batch.run_as.take();
-        let call = Call {
-            run_as,
-            caller: Caller::Batch(from, batch),
-            args,
-            command,
-            db: entry.db,
-            proto: entry.proto,
-            slot_access: entry.slot_access,
-            shards,
-            debugging: None,
-        };
+        let call = Call::new(Caller::Batch(from, batch), (command, args), entry.db, entry.proto);
+        let call = Call { run_as, slot_access: entry.slot_access, shards, ..call };
         let (mut caller, reply, failed) = match self.begin_script(call) {
             Ok(Some(ended)) => (ended.job.caller, ended.reply, ended.failed),
             Ok(None) => return Flow::Wait,
@@ -204,13 +186,6 @@ impl Plane {
         self.send_back(from, batch, bump);
     }
 
-    /// Returns a reply buffer to the engine for reuse.
-    fn recycle(&mut self, reply: Vec<u8>) {
-        if let Some(engine) = self.scripts.engine.as_deref_mut() {
-            engine.recycle(reply);
-        }
-    }
-
     pub(crate) fn count_script(&mut self, command: u16, began_ns: u64, failed: bool) {
         let now = (self.options.clock)();
         self.now.mono_ns = now;
@@ -224,10 +199,10 @@ impl Plane {
     /// Adds the command that the running script has just called, if there is one, to the slow log.
     #[cold]
     fn log_slow_call(&mut self, command: u16, microseconds: u64) {
-        let (Some(job), Some(engine)) = (&self.scripts.job, &self.scripts.engine) else { return };
-        let client = if let Caller::Client(client) = job.caller { self.clients.at(client.index) } else { None };
-        let args: Vec<Vec<u8>> = engine.arguments().iter().map(<[u8]>::to_vec).collect();
-        let args = borrowed(&args);
+        let Some(job) = &self.scripts.job else { return };
+        let client = job.caller.client().and_then(|client| self.clients.get(client));
+        let arguments = self.scripts.runtime.engine().arguments();
+        let args = Vec::from_iter(arguments.iter());
         self.stats.log(Kind::Slow, client, (self.registry.by_id(command), &args), microseconds, self.now);
     }
 
@@ -244,17 +219,10 @@ impl Plane {
         }
     }
 
-    /// Returns the time up to which a WAIT in the running script covers writes.
-    pub(crate) fn script_answered_at(&self) -> u64 {
-        match self.scripts.job.as_ref().map(|job| &job.caller) {
-            Some(Caller::Client(client)) => self.clients.get(*client).map_or(u64::MAX, |client| client.answered_at()),
-            _ => u64::MAX,
-        }
-    }
-
     /// Starts a script. Returns its result unless it suspends.
     pub(crate) fn begin_script(&mut self, call: Call<'_>) -> Result<Option<Ended>, (Caller, Error)> {
-        let prepared = match self.prepare_script(call.args, call.command) {
+        let share = |body: Arc<[u8]>| self.outbox.broadcast(|| Notice::Script(body.clone()));
+        let prepared = match self.scripts.runtime.prepare((call.command, call.args), &self.settings, share) {
             Ok(prepared) => prepared,
             Err(error) => return Err((call.caller, error)),
         };
@@ -270,8 +238,10 @@ impl Plane {
         }
         // The clock was read after the previous command.
         let began_ns = self.now.mono_ns;
-        let declared = !flags.any(Flags::COMPATIBLE);
-        let reach = self.reach_of(&call.caller, name.bytes(), keys);
+        let read_only = read_only || !flags.any(Flags::COMPATIBLE) && flags.any(Flags::NO_WRITES);
+        let may_lock_late = self.options.cores > 1 && self.settings.cluster_enabled && !self.replication.applying;
+        let reach =
+            if may_lock_late { self.scripts.confinement.initial_reach(name.bytes(), keys) } else { Reach::Known };
         let job = Job {
             caller: call.caller,
             cores: call.shards.cores,
@@ -281,24 +251,8 @@ impl Plane {
             proto: call.proto,
             slot_access: call.slot_access,
             run_as: call.run_as,
-            script: Running {
-                name,
-                is_function,
-                read_only: read_only || declared && flags.any(Flags::NO_WRITES),
-                flags,
-                in_transaction,
-            },
-            progress: Progress {
-                wrote: false,
-                acted: false,
-                reach,
-                restarts: false,
-                busy: false,
-                awaits: None,
-                late_lock: None,
-                permit: None,
-                permit_waits: 0,
-            },
+            script: Running { name, is_function, read_only, flags, in_transaction },
+            progress: Progress { reach, ..Progress::default() },
             origin,
             tracked: tracks.then(|| keys.iter().map(|key| Box::from(*key)).collect()),
             slot: keys.first().filter(|_| self.settings.cluster_enabled).map(|key| Slot::of_key(key)),
@@ -311,7 +265,7 @@ impl Plane {
             shortages,
             session: call.debugging.map(Session::new),
         };
-        let Some(engine) = self.scripts.engine.as_deref_mut() else { return Err((job.caller, Error::new(NO_ENGINE))) };
+        let engine = self.scripts.runtime.engine();
         if job.session.is_some() {
             let threshold = self.settings.busy_reply_threshold;
             let limit = if threshold > 0 { threshold } else { limits::DEBUGGER_LIMIT_MS };
@@ -326,8 +280,8 @@ impl Plane {
         let step = engine.start(invocation);
         self.scripts.job = Some(Box::new(job));
         let ended = self.run_until_suspended(step);
-        if let Some(job) = self.scripts.job.as_mut().filter(|job| job.args.is_empty()) {
-            job.args = call.args.iter().map(|arg| arg.to_vec()).collect();
+        if ended.is_none() {
+            self.scripts.job_mut().args = owned(call.args);
         }
         Ok(ended)
     }
@@ -363,69 +317,45 @@ impl Plane {
         self.role.check_shortages(lacks_room)
     }
 
-    /// Returns the interpreter, creating it on first use and after `lua-enable-deprecated-api` has changed.
-    pub(crate) fn engine(&mut self) -> Result<&mut Engine, Error> {
-        let (scripts, deprecated) = (&mut self.scripts, self.settings.lua_enable_deprecated_api);
-        if scripts
-            .engine
-            .as_ref()
-            .is_none_or(|engine| engine.has_deprecated_api() != deprecated && !engine.is_running())
-        {
-            let engine =
-                Engine::new(self.options.clock, deprecated).map_err(|error| Error::new(format!("ERR {error}")))?;
-            let codes: Vec<_> = scripts.libraries.libraries.values().map(|library| library.code.to_vec()).collect();
-            scripts.libraries.restore(&engine, &codes, Policy::Flush)?;
-            scripts.known.forget_compiled();
-            scripts.engine = Some(Box::new(engine));
-        }
-        scripts.engine.as_deref_mut().ok_or(Error::new(NO_ENGINE))
-    }
-
     /// Drives the script until it finishes or suspends.
     fn run_until_suspended(&mut self, mut step: Step) -> Option<Ended> {
-        if let Some(unit) = self.scripts.job.as_mut().and_then(|job| job.unit.take()) {
+        if let Some(unit) = self.scripts.job_mut().unit.take() {
             self.replication.log.resume(unit);
         }
-        loop {
-            let outcome = match step {
-                Step::Done(outcome) => outcome,
+        let outcome = loop {
+            step = match step {
+                Step::Done(outcome) => break outcome,
                 Step::Slice => return self.suspend(),
                 Step::Stop if self.stopped_in_debugger() => return self.suspend(),
-                Step::Stop => {
-                    let slice_ends = (self.options.clock)() + limits::SCRIPT_SLICE_NS;
-                    step = self.scripts.engine.as_deref_mut()?.go_on(slice_ends);
-                    continue;
-                }
-                Step::Check => {
-                    let reply = self.check_call();
-                    step = self.scripts.engine.as_deref_mut()?.reply(reply);
-                    continue;
-                }
-                Step::Call => {
-                    let Some(reply) = self.call_from_script() else { return self.suspend() };
-                    step = self.scripts.engine.as_deref_mut()?.reply(reply);
-                    continue;
+                Step::Stop => self.scripts.runtime.engine().go_on((self.options.clock)() + limits::SCRIPT_SLICE_NS),
+                Step::Check | Step::Call => {
+                    let reply =
+                        if matches!(step, Step::Call) { self.call_from_script() } else { Some(self.check_call()) };
+                    let Some(reply) = reply else { return self.suspend() };
+                    self.scripts.runtime.engine().reply(reply)
                 }
             };
-            let mut job = self.scripts.job.take()?;
-            job.progress.permit = None;
-            let told = self.end_session(&mut job);
-            self.record_final_reach(&job);
-            if !job.script.in_transaction {
-                let unit = self.replication.log.suspend();
-                self.replication.log.end(unit);
-            }
-            self.clients.remove_script_client();
-            let (reply, failed) =
-                if job.progress.restarts { (Vec::new(), false) } else { self.script_reply(&job, outcome) };
-            let reply = if told.is_empty() { reply } else { [told, reply].concat() };
-            return Some(Ended { job, reply, failed });
+        };
+        let mut job = self.scripts.job.take().expect("a script is running");
+        job.progress.permit = None;
+        let debug_output = self.end_session(&mut job);
+        if self.scripts.confinement.classify(&job, &self.scripts.runtime.known) {
+            self.outbox.broadcast(|| Notice::ScriptReach(job.name().into(), true));
         }
+        if !job.script.in_transaction {
+            let unit = self.replication.log.suspend();
+            self.replication.log.end(unit);
+        }
+        self.clients.remove_script_client();
+        let (reply, failed) =
+            if job.progress.restarts { (Vec::new(), false) } else { script_reply(&mut self.stats, &job, outcome) };
+        let reply = if debug_output.is_empty() { reply } else { [debug_output, reply].concat() };
+        Some(Ended { job, reply, failed })
     }
 
     /// Suspends the script with its shards locked.
     fn suspend(&mut self) -> Option<Ended> {
-        let job = self.scripts.job.as_mut()?;
+        let job = self.scripts.job_mut();
         if !job.script.in_transaction {
             job.unit = Some(self.replication.log.suspend());
         }
@@ -436,37 +366,13 @@ impl Plane {
         None
     }
 
-    fn script_reply(&mut self, job: &Job, outcome: engine::Outcome) -> (Vec<u8>, bool) {
-        let (text, position, counted) = match outcome {
-            engine::Outcome::Reply(reply) => {
-                let failed = reply.first() == Some(&b'-');
-                if let (true, Some(text)) = (failed, reply.strip_prefix(b"-")) {
-                    self.stats.errors.replied(text);
-                }
-                return (reply, failed);
-            }
-            engine::Outcome::Error { text, position, counted } => (text, position, counted),
-        };
-        let place = position
-            .map(|(source, line)| format!(" script: {}, on {source}:{line}.", String::from_utf8_lossy(job.name())));
-        if !counted {
-            self.stats.errors.replied(&text);
-        }
-        let text = [&*text, place.unwrap_or_default().as_bytes()].concat();
-        let mut reply = Vec::new();
-        Reply::new(&mut reply, job.proto).error(&Error::Bytes(text));
-        (reply, true)
-    }
-
     /// Gives the running script another slice of time.
     pub(crate) fn continue_script(&mut self, bump: &Bump) {
-        let Some(job) = &self.scripts.job else { return };
-        if job.progress.permit_waits > 0 {
-            return self.call_again(bump);
+        if self.scripts.job().progress.permit_waits > 0 {
+            return self.resume_script(Step::Call, bump);
         }
         self.warn_of_script(bump);
-        let Some(engine) = self.scripts.engine.as_deref_mut() else { return };
-        let step = engine.go_on((self.options.clock)() + limits::SCRIPT_SLICE_NS);
+        let step = self.scripts.runtime.engine().go_on((self.options.clock)() + limits::SCRIPT_SLICE_NS);
         self.resume_script(step, bump);
     }
 
@@ -528,14 +434,8 @@ impl Plane {
 
     /// Resumes a suspended script with the reply to its call.
     pub(crate) fn answer_call(&mut self, reply: Vec<u8>, bump: &Bump) {
-        let Some(engine) = self.scripts.engine.as_deref_mut() else { return };
-        let step = engine.reply(reply);
+        let step = self.scripts.runtime.engine().reply(reply);
         self.resume_script(step, bump);
-    }
-
-    /// Retries the call on which the script suspended.
-    pub(crate) fn call_again(&mut self, bump: &Bump) {
-        self.resume_script(Step::Call, bump);
     }
 
     pub(crate) fn resume_script(&mut self, step: Step, bump: &Bump) {
@@ -545,21 +445,27 @@ impl Plane {
             None => {}
         }
     }
+}
 
-    /// Withholds the reply to the script's caller, if local. Returns the client and the reply number that releases it.
-    pub(crate) fn hold_caller_back(&mut self) -> Option<(ClientRef, u32)> {
-        let Caller::Client(client) = self.scripts.job.as_ref()?.caller else { return None };
-        Some((client, self.clients.get_mut(client)?.hold_replies_back()))
+/// Encodes the result of a script, and counts an error. Also returns whether it is one.
+fn script_reply(stats: &mut Stats, job: &Job, outcome: engine::Outcome) -> (Vec<u8>, bool) {
+    let (text, position, counted) = match outcome {
+        engine::Outcome::Reply(reply) => {
+            let failed = reply.first() == Some(&b'-');
+            if let (true, Some(text)) = (failed, reply.strip_prefix(b"-")) {
+                stats.errors.replied(text);
+            }
+            return (reply, failed);
+        }
+        engine::Outcome::Error { text, position, counted } => (text, position, counted),
+    };
+    let place =
+        position.map(|(source, line)| format!(" script: {}, on {source}:{line}.", String::from_utf8_lossy(job.name())));
+    if !counted {
+        stats.errors.replied(&text);
     }
-
-    /// Adds shards to those held by the running script or its transaction.
-    pub(crate) fn keep_for_script(&mut self, cores: &[CoreId]) {
-        let Some(job) = &mut self.scripts.job else { return };
-        let transaction = match job.caller {
-            Caller::Client(client) if job.script.in_transaction => self.clients.get_mut(client),
-            _ => None,
-        };
-        let running = transaction.and_then(|client| client.session.multi.as_mut()?.running.as_mut());
-        running.unwrap_or(&mut job.cores).extend(cores);
-    }
+    let text = [&*text, place.unwrap_or_default().as_bytes()].concat();
+    let mut reply = Vec::new();
+    Reply::new(&mut reply, job.proto).error(&Error::Bytes(text));
+    (reply, true)
 }

@@ -1,0 +1,86 @@
+//! What a core has learned about the shards that each script needs. [`late_lock`](super::late_lock) explains its use.
+
+use crate::base::bytes::to_lower;
+use crate::base::limits;
+use crate::data::plane::request::{CommandLine, command_keys};
+use crate::data::plane::scripts::job::{Job, Reach};
+use crate::data::script::known::Known;
+use crate::data::script::reach::keeps_to_keys;
+use std::collections::HashSet;
+
+/// A bounded cache of script and function names. Losing an entry only costs time.
+#[derive(Default)]
+struct Names(HashSet<Box<[u8]>>);
+
+impl Names {
+    fn has_callee(&self, (command, args): CommandLine<'_>, known: &Known) -> bool {
+        let Some(called) = args.get(1).filter(|_| !self.0.is_empty()) else { return false };
+        match command.spec.name() {
+            name if name.starts_with("fcall") => self.0.contains(*called),
+            name if name.starts_with("evalsha") => self.0.contains(&*to_lower(called)),
+            _ => self.0.contains(&known.name_of(called)[..]),
+        }
+    }
+
+    /// Adds a name. Returns whether it is new.
+    fn insert(&mut self, name: &[u8]) -> bool {
+        if self.0.len() >= limits::WIDE_SCRIPTS {
+            self.0.clear();
+        }
+        !self.0.contains(name) && self.0.insert(name.into())
+    }
+}
+
+/// Scripts by the keys that they use.
+#[derive(Default)]
+pub(crate) struct Confinement {
+    /// These lock all shards before running.
+    multi_core: Names,
+    /// These are not proven to access only declared keys.
+    unconfined: Names,
+    /// These stay in the slot of their declared keys.
+    confined: Names,
+}
+
+impl Confinement {
+    pub fn is_confined(&self, call: CommandLine<'_>, known: &Known) -> bool {
+        self.confined.has_callee(call, known)
+    }
+
+    /// Returns whether a script in a cluster must lock all shards.
+    pub fn is_multi_core(&self, call: CommandLine<'_>, known: &Known) -> bool {
+        command_keys(call.0, call.1).is_empty() || self.multi_core.has_callee(call, known)
+    }
+
+    /// Records that a script is confined, or else multi-core. Returns whether that is new.
+    pub fn learn(&mut self, name: &[u8], is_confined: bool) -> bool {
+        if is_confined { self.confined.insert(name) } else { self.multi_core.insert(name) }
+    }
+
+    /// Forgets what depends on the code behind a name. Locking all shards is always safe.
+    pub fn forget_analysis(&mut self) {
+        (self.confined, self.unconfined) = Default::default();
+    }
+
+    /// Returns a script's initial reach. If it is unknown, accesses are compared with the declared keys.
+    pub fn initial_reach(&self, name: &[u8], keys: &[&[u8]]) -> Reach {
+        match self.confined.0.contains(name) {
+            true => Reach::Known,
+            false if self.unconfined.0.contains(name) => Reach::Further,
+            false => Reach::Named(keys.iter().map(|key| Box::from(*key)).collect()),
+        }
+    }
+
+    /// Classifies a finished script. Returns whether it has just been found to be confined.
+    pub fn classify(&mut self, job: &Job, known: &Known) -> bool {
+        let is_proven =
+            || !job.script.is_function && known.find(job.name()).is_some_and(|it| keeps_to_keys(&it.1.body));
+        match job.progress.reach {
+            Reach::Known => {}
+            Reach::Named(_) if job.progress.restarts => {}
+            Reach::Named(_) if !job.may_cross_slots() || is_proven() => return self.confined.insert(job.name()),
+            _ => _ = job.may_cross_slots() && self.unconfined.insert(job.name()),
+        }
+        false
+    }
+}

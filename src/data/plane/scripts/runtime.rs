@@ -1,0 +1,192 @@
+//! One core's interpreter, script cache and function libraries.
+
+use crate::base::{limits, number};
+use crate::contract::settings::Settings;
+use crate::data::command::spec::flag;
+use crate::data::plane::client::session::Session;
+use crate::data::plane::message::script::Change;
+use crate::data::plane::message::stats::ScriptFacts;
+use crate::data::plane::request::{Command, CommandLine, Run};
+use crate::data::plane::scripts::job::Name;
+use crate::data::script::Engine;
+use crate::data::script::functions::{Libraries, Policy};
+use crate::data::script::known::{Known, Sha, shebang};
+use crate::data::script::registration::{Flags, Kept};
+use crate::resp::Error;
+use std::sync::Arc;
+
+/// A resolved script and its arguments.
+pub(crate) struct Prepared<'a> {
+    pub(crate) function: Kept,
+    pub(crate) flags: Flags,
+    pub(crate) name: Name,
+    pub(crate) keys: &'a [&'a [u8]],
+    pub(crate) argv: &'a [&'a [u8]],
+    pub(crate) read_only: bool,
+    pub(crate) is_function: bool,
+}
+
+type Words<'a> = &'a [&'a [u8]];
+
+/// Splits the arguments into KEYS and ARGV.
+fn split_arguments<'a>(args: &'a [&'a [u8]], not_a_number: Error) -> Result<(Words<'a>, Words<'a>), Error> {
+    let count = number::parse_i64(args[2]).ok_or(not_a_number)?;
+    if count > args.len() as i64 - 3 {
+        return Err(Error::new("ERR Number of keys can't be greater than number of args"));
+    }
+    if count < 0 {
+        return Err(Error::new("ERR Number of keys can't be negative"));
+    }
+    Ok(args[3..].split_at(count as usize))
+}
+
+const SHA_DIGITS: usize = 40;
+
+pub(crate) const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+
+/// The code that a core can run.
+pub struct Runtime {
+    /// Created lazily.
+    engine: Option<Box<Engine>>,
+    /// The script cache.
+    pub known: Known,
+    libraries: Libraries,
+    clock: fn() -> u64,
+}
+
+impl Runtime {
+    /// Creates an empty runtime with a monotonic clock.
+    pub fn new(clock: fn() -> u64) -> Runtime {
+        Runtime { engine: None, known: Known::default(), libraries: Libraries::default(), clock }
+    }
+
+    /// Returns the function libraries.
+    pub fn libraries(&self) -> &Libraries {
+        &self.libraries
+    }
+
+    /// Returns their sources.
+    pub fn sources(&self) -> Vec<Vec<u8>> {
+        self.libraries.libraries.values().map(|library| library.code.to_vec()).collect()
+    }
+
+    /// Returns the interpreter, from `prepare` until the script has ended.
+    #[inline]
+    pub(crate) fn engine(&mut self) -> &mut Engine {
+        self.engine.as_deref_mut().expect("a script has an interpreter")
+    }
+
+    /// Creates the interpreter on first use and after `lua-enable-deprecated-api` has changed.
+    #[inline]
+    fn open(&mut self, settings: &Settings) -> Result<(&Engine, &mut Known, &mut Libraries), Error> {
+        let deprecated = settings.lua_enable_deprecated_api;
+        if self.engine.as_ref().is_none_or(|engine| engine.has_deprecated_api() != deprecated && !engine.is_running()) {
+            let engine = Engine::new(self.clock, deprecated).map_err(|error| Error::new(format!("ERR {error}")))?;
+            self.libraries.restore(&engine, &self.sources(), Policy::Flush)?;
+            self.known.forget_compiled();
+            self.engine = Some(Box::new(engine));
+        }
+        Ok((self.engine.as_deref().expect("created above"), &mut self.known, &mut self.libraries))
+    }
+
+    /// Compiles a script. Returns its SHA-1.
+    pub(crate) fn load(&mut self, body: &[u8], settings: &Settings) -> Result<Sha, Error> {
+        let (engine, known, _) = self.open(settings)?;
+        Ok(known.load(engine, body)?.0)
+    }
+
+    /// Finds the script that a command calls, and calls `on_new` if that added it to the cache.
+    pub(crate) fn prepare<'a>(
+        &mut self,
+        (command, args): CommandLine<'a>,
+        settings: &Settings,
+        on_new: impl FnOnce(Arc<[u8]>),
+    ) -> Result<Prepared<'a>, Error> {
+        let (name, (engine, known, libraries)) = (command.spec.full_name(), self.open(settings)?);
+        let (read_only, is_function) = (name.ends_with("_ro"), name.starts_with("fcall"));
+        if is_function {
+            let function = libraries.function(args[1]).cloned().ok_or(Error::new("ERR Function not found"))?;
+            let (keys, argv) = split_arguments(args, Error::new("ERR Bad number of keys provided"))?;
+            let (function, flags, name) = (function.function.clone(), function.flags, Name::Function(function));
+            return Ok(Prepared { function, flags, name, keys, argv, read_only, is_function });
+        }
+        if name.starts_with("evalsha") && args[1].len() != SHA_DIGITS {
+            return Err(Error::new(NO_SCRIPT));
+        }
+        let (keys, argv) = split_arguments(args, Error::NotAnInteger)?;
+        let (sha, is_new) = match name.starts_with("evalsha") {
+            true => (known.find(args[1]).ok_or(Error::new(NO_SCRIPT))?.0, false),
+            false => known.load(engine, args[1])?,
+        };
+        let (function, flags) = known.function(engine, &sha)?;
+        if is_new {
+            on_new(args[1].into());
+        }
+        Ok(Prepared { function, flags, name: Name::Script(sha), keys, argv, read_only, is_function })
+    }
+
+    /// Changes the libraries. Returns the name of a loaded one.
+    pub(super) fn change(&mut self, change: &Change, settings: &Settings) -> Result<Vec<u8>, Error> {
+        if let Change::Flush = change {
+            self.libraries = Libraries::default();
+            self.release_engine();
+            return Ok(Vec::new());
+        }
+        let (engine, _, libraries) = self.open(settings)?;
+        // Collect the previous change's garbage, since this core may never run a script.
+        engine.collect_some();
+        match change {
+            Change::Load(code, replace) => return libraries.load(engine, code, *replace),
+            Change::Delete(name) if !libraries.delete(name) => return Err(Error::new("ERR Library not found")),
+            Change::Delete(_) | Change::Flush => {}
+            Change::Restore(codes, policy) => libraries.restore(engine, codes, *policy)?,
+        }
+        Ok(Vec::new())
+    }
+
+    /// Drops an unused interpreter if that is cheap, and otherwise collects garbage. Does nothing while a script runs.
+    pub(super) fn release_engine(&mut self) {
+        let Some(engine) = self.engine.as_ref().filter(|engine| !engine.is_running()) else { return };
+        let unused = self.known.is_empty() && self.libraries.libraries.is_empty();
+        if unused && engine.memory() <= limits::SCRIPT_MEMORY_TO_CLOSE {
+            self.engine = None;
+        } else {
+            engine.collect_forgotten();
+        }
+    }
+
+    /// Returns a known script's declared flags, if any.
+    pub(crate) fn declared_flags(&self, args: &[&[u8]], command: &Command) -> Option<Flags> {
+        let name = command.spec.full_name();
+        let flags = match args.get(1)? {
+            function if name.starts_with("fcall") => self.libraries.function(function).map(|found| found.flags),
+            sha if name.starts_with("evalsha") => self.known.find(sha).map(|(_, script)| script.flags),
+            body => shebang(body).ok().map(|(flags, _)| flags),
+        };
+        flags.filter(|flags| !flags.any(Flags::COMPATIBLE))
+    }
+
+    /// Returns a command's effective flags, accounting for queued commands and declared script flags.
+    pub(crate) fn flags_of(&self, session: &Session, args: &[&[u8]], command: &Command) -> u32 {
+        let flags = session.flags_in_effect(command);
+        if !matches!(command.run, Run::Script) {
+            return flags;
+        }
+        let Some(declared) = self.declared_flags(args, command) else { return flags };
+        let or = |missing: Flags, flag: u32| if declared.any(missing) { 0 } else { flag };
+        let kept = flags & !(flag::STALE | flag::DENYOOM | flag::WRITE | flag::MAY_REPLICATE);
+        let stale = if declared.any(Flags::ALLOW_STALE) { flag::STALE } else { 0 };
+        kept | or(Flags::NO_WRITES, flag::WRITE) | or(Flags::ALLOW_OOM, flag::DENYOOM) | stale
+    }
+
+    /// Returns the metrics for INFO.
+    pub fn facts(&self) -> ScriptFacts {
+        ScriptFacts {
+            scripts: self.known.len() as u64,
+            bytes: self.known.bytes() as u64,
+            interpreter_bytes: self.engine.as_ref().map_or(0, |engine| engine.memory()) as u64,
+            libraries: self.libraries.libraries.len() as u64,
+            functions: self.libraries.count() as u64,
+        }
+    }
+}
