@@ -293,7 +293,7 @@ impl DataCore {
                     client.backlog.in_flight = client.backlog.in_flight.saturating_sub(bytes.len());
                     if result.is_err() {
                         // Its remaining input must still be read.
-                        self.plane.clients[client_of(socket).index].silence();
+                        client.silence();
                     } else {
                         self.send_rest(socket);
                     }
@@ -425,10 +425,8 @@ impl DataCore {
     fn act(&mut self) {
         for action in std::mem::take(&mut self.plane.output.actions) {
             match action {
-                Action::Close(client) => self.close_later(socket_of(client)),
-                Action::Depart(client, handoff) => self.depart(socket_of(client), handoff),
-                Action::PauseReading(client) => self.sockets.pause(&mut self.ring, socket_of(client), true),
-                Action::ResumeReading(client) => self.sockets.pause(&mut self.ring, socket_of(client), false),
+                Action::Close(client) => self.to_close.push(socket_of(client)),
+                Action::SetReadPaused(client, pause) => self.sockets.pause(&mut self.ring, socket_of(client), pause),
             }
         }
     }

@@ -3,9 +3,8 @@
 use super::DataCore;
 use crate::base::ids::ClientRef;
 use crate::base::limits;
-use crate::base::parcel::Parcel;
 use crate::cores::sockets::{client_of, socket_of};
-use crate::data::plane::output::{Action, Attachments, Segment};
+use crate::data::plane::output::{Attachments, Segment};
 use crate::ring::{Completion, PlannedSend, Socket, Wait};
 use std::io;
 use std::ops::Range;
@@ -71,14 +70,8 @@ impl DataCore {
     pub(super) fn has_finished(&self) -> bool {
         let is_done =
             |client: &&ClientRef| self.plane.clients.get(**client).is_some() && self.plane.may_close(client.index);
-        let mut finished = self
-            .plane
-            .output
-            .closing
-            .iter()
-            .filter(is_done)
-            .copied()
-            .chain(self.to_close.iter().copied().map(client_of));
+        let closing = self.plane.output.closing.iter().filter(is_done).copied();
+        let mut finished = closing.chain(self.to_close.iter().copied().map(client_of));
         finished.any(|client| !self.reply_gate.has_replies_for(client))
     }
 
@@ -132,15 +125,8 @@ impl DataCore {
             self.secure.seal_parcels(socket, &parts, &mut self.send_buffer.bytes);
             return self.plan_send(socket, start..self.send_buffer.bytes.len());
         }
-        self.send_parcels(socket, parts);
-    }
-
-    /// Appends replies to the socket's backlog, to be sent in chunks.
-    #[cold]
-    fn send_parcels(&mut self, socket: Socket, parcels: Vec<Parcel>) {
-        let client = client_of(socket).index;
-        self.plane.clients[client].backlog.add_parcels(parcels);
-        self.plane.memory.clients.mark_changed(client_of(socket));
+        self.plane.clients[client.index].backlog.add_parcels(parts);
+        self.plane.memory.clients.mark_changed(client);
         self.send_rest(socket);
     }
 
@@ -170,27 +156,17 @@ impl DataCore {
     fn sent_short(&mut self, index: u32, result: io::Result<usize>) {
         let send = *self.send_buffer.sends.get(index as usize).expect("a short send is reported in its own turn");
         self.plane.stats.counters.short_sends += 1;
-        let client = client_of(send.socket);
+        let Some(client) = self.plane.clients.get_mut(client_of(send.socket)) else { return };
         match result {
             Ok(taken) if self.send_buffer.has_strings(index as usize) => {
-                if self.plane.clients.get(client).is_some() {
-                    self.send_parcels(send.socket, self.send_buffer.rest_of(index as usize, taken));
-                }
+                client.backlog.add_parcels(self.send_buffer.rest_of(index as usize, taken))
             }
-            Ok(taken) => {
-                if let Some(client) = self.plane.clients.get_mut(client) {
-                    client.backlog.unsent.extend_from_slice(&self.send_buffer.bytes[send.start + taken..send.end]);
-                    self.plane.memory.clients.mark_changed(client_of(send.socket));
-                    self.send_rest(send.socket);
-                }
-            }
-            Err(_) => {
-                // Its remaining input must still be read.
-                if self.plane.clients.get(client).is_some() {
-                    self.plane.clients[client.index].silence();
-                }
-            }
+            Ok(taken) => client.backlog.unsent.extend_from_slice(&self.send_buffer.bytes[send.start + taken..send.end]),
+            // Its remaining input must still be read.
+            Err(_) => return client.silence(),
         }
+        self.plane.memory.clients.mark_changed(client.reference);
+        self.send_rest(send.socket);
     }
 
     /// Sends a slow socket's backlog: first its unsent bytes, then its parcels chunk by chunk.
@@ -212,11 +188,6 @@ impl DataCore {
         self.plane.enforce_output_limit(client_of(socket).index, 0);
     }
 
-    /// Schedules a close after this turn's replies are sent.
-    pub(super) fn close_later(&mut self, socket: Socket) {
-        self.to_close.push(socket);
-    }
-
     /// Closes or hands off finished clients whose replies are sent.
     fn close_finished(&mut self) {
         for client in std::mem::take(&mut self.plane.output.closing) {
@@ -225,7 +196,7 @@ impl DataCore {
             }
             if self.plane.may_close(client.index) && !self.reply_gate.has_replies_for(client) {
                 match self.plane.depart(client) {
-                    Some(handoff) => self.plane.output.actions.push(Action::Depart(client, handoff)),
+                    Some(handoff) => self.depart(socket_of(client), handoff),
                     None => self.plane.close(client.index),
                 }
             } else {

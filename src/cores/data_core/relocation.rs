@@ -4,6 +4,7 @@
 use super::DataCore;
 use crate::cores::sockets::{client_of, socket_of};
 use crate::data::plane::message::{Message, Notice, Relocated, ThreadId};
+use crate::data::plane::request::StallReason;
 use crate::ring::Socket;
 use crate::tls::Session;
 use std::any::Any;
@@ -13,7 +14,8 @@ use std::os::fd::OwnedFd;
 impl DataCore {
     /// Stops reading from relocating clients whose replies are sent.
     pub(super) fn begin_relocations(&mut self) {
-        while let Some(client) = self.plane.begin_relocation(|client| !self.reply_gate.has_replies_for(client)) {
+        let (core, is_sent) = (self.plane.core(), |client| !self.reply_gate.has_replies_for(client));
+        while let Some(client) = self.plane.relocations.begin(&mut self.plane.clients, core, is_sent) {
             if self.sockets.stop(&mut self.ring, socket_of(client)) {
                 self.ring.install(socket_of(client));
             }
@@ -28,7 +30,7 @@ impl DataCore {
         }
         let Some(fd) = fd.ok().or_else(|| self.handoffs.take_spare(socket)) else {
             self.sockets.pause(&mut self.ring, socket, false);
-            return self.plane.cancel_relocation(client.index, &self.bump);
+            return self.plane.release(client.index, StallReason::Relocation, &self.bump);
         };
         let tls = self.secure.take(socket).map(|session| session as Box<dyn Any + Send>);
         self.plane.send_client(client.index, fd, tls);

@@ -237,3 +237,34 @@ fn cause<'a>(denied: Denied, spec: &'a Spec, args: &[&'a [u8]]) -> (Reason, &'a 
     };
     (reason, if index == 0 { spec.full_name().as_bytes() } else { args[index] })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::command::spec::lookup;
+    use crate::data::plane::client::table::Clients;
+
+    #[test]
+    fn a_changed_user_is_checked_again_and_a_deleted_one_is_closed() {
+        let (mut access, mut clients, now) = (Access::new(Sequence::default()), Clients::default(), Now::default());
+        let (at, mut users) = (clients.connect().index, Users::new(b""));
+        let (client, args): (_, &[&[u8]]) = (&mut clients[at], &[b"blpop", b"jobs", b"0"]);
+        let spec = lookup(args).unwrap();
+        users.set(b"worker", &[b"on", b">secret", b"+@all", b"~jobs"], false).unwrap();
+        access.install(users.clone().into(), 1);
+        assert!(access.authenticate(client, [b"worker", b"wrong"], b"AUTH", now).is_err());
+        access.authenticate(client, [b"worker", b"secret"], b"AUTH", now).unwrap();
+        access.admit(client, spec, args, now).unwrap();
+        let grant = access.grant(&client.session);
+
+        users.set(b"worker", &[b"resetkeys"], false).unwrap();
+        access.install(users.clone().into(), 2);
+        assert!(matches!(access.recheck(grant, spec, args), Err(Denied::Key(1))));
+        assert!(access.renew(client, false) && access.admit(client, spec, args, now).is_err());
+        assert_eq!([Reason::Auth, Reason::Key, Reason::Command].map(|it| access.denied()[it as usize]), [1, 1, 0]);
+
+        users.remove(b"worker");
+        access.install(users.into(), 3);
+        assert!(!access.renew(client, false));
+    }
+}

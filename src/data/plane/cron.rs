@@ -4,14 +4,11 @@
 //! most a few hundred microseconds.
 
 use crate::base::limits;
-use crate::base::notify::Class;
-use crate::data::exec::Event;
-use crate::data::plane::Plane;
 use crate::data::plane::client::Client;
 use crate::data::plane::holds::{self, Reason};
 use crate::data::plane::message::stats::{Counters, Rates};
 use crate::data::plane::message::{Message, Notice, ThreadId};
-use crate::data::store::Removed;
+use crate::data::plane::{Plane, PlaneOptions};
 use bumpalo::Bump;
 
 /// Samples averaged per rate, as in Redis.
@@ -113,7 +110,9 @@ impl Plane {
         self.cross_core.migrations.close_idle(self.now.unix_ms);
         self.stats.refresh(self.now);
         let samples = std::mem::take(&mut self.stats.sampler.samples);
-        self.choose_relocations(&samples);
+        let PlaneOptions { core, owners, common, .. } = &self.options;
+        let used = if self.settings.core_balancing { &samples[..] } else { &[] };
+        self.relocations.choose(used, &mut self.clients, (*core, owners), &common.clients);
         if !samples.is_empty() {
             self.outbox.notify(ThreadId::BUS, Notice::Load(samples.into_iter().map(|(_, slot)| slot).collect()));
         }
@@ -197,27 +196,6 @@ impl Plane {
             || self.cron.has_more()
             || self.memory.evictor.is_due()
             || self.replication.snapshots.has_requests()
-    }
-
-    /// Publishes keyspace events for expired and evicted keys.
-    pub(crate) fn announce_removed(&mut self, removed: Vec<Removed>) {
-        let notify = self.settings.notify;
-        let mut events = Vec::new();
-        for removed in removed {
-            let (class, event) = match (removed.evicted, removed.fields.is_empty()) {
-                (true, _) => (Class::EVICTED, "evicted"),
-                (false, true) => (Class::EXPIRED, "expired"),
-                (false, false) => (Class::HASH, "hexpired"),
-            };
-            let emptied = removed.emptied.then(|| removed.key.clone());
-            if notify.contains(class) {
-                events.push(Event { event, key: removed.key, db: removed.db, fields: removed.fields });
-            }
-            if let Some(key) = emptied.filter(|_| notify.contains(Class::GENERIC)) {
-                events.push(Event::new("del", removed.db, key));
-            }
-        }
-        self.announce(events);
     }
 
     /// Checks each client's idle time, limits and memory usage at least once a second.

@@ -179,7 +179,7 @@ impl Plane {
         };
         self.clients[at].session.activity.last = Some(command.spec);
         if self.clients[at].session.ends.is_proxied {
-            return self.dispatch_proxied(at, request, command);
+            return self.dispatch_proxied(at, request);
         }
         self.dispatch_here(at, request, command)
     }
@@ -202,7 +202,7 @@ impl Plane {
             return Flow::Retry(StallReason::Store);
         }
         if self.clients[at].session.multi.is_some() && !command.runs_inside_multi() {
-            return self.queue_where_keys_are(at, request, command);
+            return self.queue_where_keys_are(at, request);
         }
         if let Err(error) = self.access.admit_sort(&self.clients[at].session, command.spec, request.args) {
             return self.refuse(at, request, error);
@@ -249,20 +249,14 @@ impl Plane {
                 (command, request.args),
             );
         }
-        let db = self.clients[at].session.db;
+        let (db, hasher) = (self.clients[at].session.db, self.options.hasher);
         let flow = match &command.run {
             Run::Keyed(_) | Run::Script if self.cross_core.blocks(command.spec, request.args) => {
                 Flow::Retry(StallReason::Store)
             }
             Run::Keyed(_)
                 if self.holds.has(Reason::MultiCoreWaiter)
-                    && wakeups::wakes_multi_core(
-                        &mut self.stores,
-                        self.options.hasher,
-                        db,
-                        command.spec,
-                        request.args,
-                    ) =>
+                    && wakeups::wakes_multi_core(&mut self.stores, hasher, db, command.spec, request.args) =>
             {
                 self.span(at, request, self.all_cores())
             }
@@ -298,12 +292,15 @@ impl Plane {
             return Err(Error::new("ERR Replica can't interact with the keyspace"));
         }
         if self.clients[at].session.multi.is_some() {
-            self.admit_to_transaction(at, request, command)?;
+            self.admit_to_transaction(at, request)?;
         } else if self.role.is_restricted() {
             // As in Redis, redirects come first: another node may accept the command.
-            self.admit_slot(at, request, command)?;
+            self.admit_slot(at, request)?;
         }
-        if command.spec.full_name() == "exec" && self.is_elsewhere(at, request.bump) {
+        if command.spec.full_name() == "exec"
+            && self.settings.cluster_enabled
+            && self.cores_needed(at, request.bump).is_err()
+        {
             return Ok(()); // EXEC says where.
         }
         if self.role.is_restricted() {
@@ -312,18 +309,13 @@ impl Plane {
         admit_subscriber(&self.clients[at].session, command)
     }
 
-    /// Returns the write offset in the client's current reply buffer.
-    fn out_position(&mut self, at: ClientSlot) -> usize {
-        self.reply(at).position()
-    }
-
     /// Returns the client's reply bytes in this turn, or 0 if it is gone.
     fn replied_to(&self, at: ClientSlot) -> usize {
         self.clients.at(at).map_or(0, |client| self.output.replies.bytes_of(client))
     }
 
     pub(super) fn session(&mut self, at: ClientSlot, request: &Request<'_>, handler: SessionHandler) -> Flow {
-        let (before, had) = (self.out_position(at), self.replied_to(at));
+        let (before, had) = (self.reply(at).position(), self.replied_to(at));
         request.outcome.set(Outcome::Done);
         self.clients[at].session.activity.executing = request.command;
         match handler(self, at, request) {
@@ -352,7 +344,7 @@ impl Plane {
 
     /// Resumes a suspended session command. `next` writes its reply.
     pub(super) fn resume(&mut self, at: ClientSlot, next: impl FnOnce(&mut Plane) -> Done) -> Flow {
-        let (before, had) = (self.out_position(at), self.replied_to(at));
+        let (before, had) = (self.reply(at).position(), self.replied_to(at));
         match next(self) {
             Ok(flow) => {
                 if flow != Flow::Wait {
@@ -402,7 +394,7 @@ impl Plane {
                 return self.execute_within_limits(at, request, command, handler);
             }
             if self.clients[at].fast_path {
-                return self.hop(at, request, command, self.clients[at].session.plain_slot_access(command.spec), core);
+                return self.hop(at, request, self.clients[at].session.plain_slot_access(command.spec), core);
             }
         }
         let slot_access = match self.clients[at].fast_path {
@@ -410,17 +402,15 @@ impl Plane {
             false => self.clients[at].session.slot_access_for(command),
         };
         match self.routes.route(command.spec, request.args, request.key, slot_access, here, &self.topology) {
-            Route::Local(_) if self.clients[at].has_hops() => self.hop(at, request, command, slot_access, here),
+            Route::Local(_) if self.clients[at].has_hops() => self.hop(at, request, slot_access, here),
+            Route::Local(SlotService::Full) => self.execute_within_limits(at, request, command, handler),
             Route::Local(service) => {
-                if service == SlotService::Full {
-                    return self.execute_within_limits(at, request, command, handler);
-                }
                 match self.check_command(service, self.clients[at].session.db, command, request.args) {
                     Ok(()) => self.execute_within_limits(at, request, command, handler),
                     Err(error) => self.refuse(at, request, error),
                 }
             }
-            Route::Hop(core) => self.hop(at, request, command, slot_access, core),
+            Route::Hop(core) => self.hop(at, request, slot_access, core),
             Route::MultiCore(cores) => self.span(at, request, cores),
             Route::Rejected(error) => self.refuse(at, request, error),
         }
@@ -428,8 +418,8 @@ impl Plane {
 
     /// Executes a keyed command once its shards are locked, repeating the admission checks.
     pub(super) fn execute(&mut self, at: ClientSlot, request: &Request<'_>, handler: Handler) -> Flow {
-        match request.command.map(|command| self.admit_again(at, request, command)) {
-            Some(Err(error)) => self.refuse(at, request, error),
+        match self.admit_again(at, request) {
+            Err(error) => self.refuse(at, request, error),
             _ if self.is_import_source(at) => self.ignoring_expiry(|plane| plane.execute_at_once(at, request, handler)),
             _ => self.execute_at_once(at, request, handler),
         }
@@ -445,16 +435,12 @@ impl Plane {
         let may_block = client.session.multi.is_none();
         let out = self.output.replies.buffer_for(client, &mut self.output.unwanted);
         let (now, key, bump) = (self.now.unix_ms, request.key.as_ref(), request.bump);
-        let surroundings = HandlerContext {
-            stores: &mut self.stores,
-            effects: &mut self.effects,
-            settings: &self.settings,
-            hasher: self.options.hasher,
-        };
+        let (stores, effects, hasher) = (&mut self.stores, &mut self.effects, self.options.hasher);
+        let context = HandlerContext { stores, effects, settings: &self.settings, hasher };
         let call =
             Call { command: request.command, db, now, proto, key, bump, may_block, woken: None, deletes_expired };
         let start = out.len();
-        if let Err(error) = surroundings.run(handler, request.args, call, out) {
+        if let Err(error) = context.run(handler, request.args, call, out) {
             request.outcome.set(Outcome::Failed);
             self.stats.count_error(&error);
         }
@@ -510,12 +496,9 @@ impl Plane {
 
     /// Rechecks a delayed command, because a role or ACL change may have been acknowledged meanwhile. Commands of a
     /// running transaction are exempt.
-    pub(crate) fn admit_again(
-        &mut self,
-        at: ClientSlot,
-        request: &Request<'_>,
-        command: &Command,
-    ) -> Result<(), Error> {
+    pub(crate) fn admit_again(&mut self, at: ClientSlot, request: &Request<'_>) -> Result<(), Error> {
+        let command = request.admitted();
+
         if self.transacting(at) {
             return Ok(());
         }

@@ -185,10 +185,4 @@ impl Plane {
         }
         self.cross_core.round.end(&mut self.outbox, self.options.core, self.replication.log.is_on())
     }
-
-    /// Takes the pending messages for other threads.
-    pub fn take_outgoing(&mut self) -> Vec<(ThreadId, Message)> {
-        self.push.publisher.flush(&mut self.outbox);
-        std::mem::take(self.outbox.queue())
-    }
 }

@@ -7,7 +7,9 @@ use super::Plane;
 use crate::base::bytes::are_equal;
 use crate::base::ids::{ClientRef, ClientSlot};
 use crate::base::limits;
+use crate::contract::settings::Settings;
 use crate::data::plane::client::long_argument::LongArgument;
+use crate::data::plane::client::session::Session;
 use crate::data::plane::holds::Reason;
 use crate::data::plane::output::Action;
 use crate::data::plane::request::{Command, Flow, Request, StallReason};
@@ -45,6 +47,44 @@ impl Batch {
         places.map(move |(start, (end, last))| {
             (&input[*start..*end], &self.spans[std::mem::replace(&mut next, *last)..*last])
         })
+    }
+
+    /// Parses the next commands of `input` . Blank lines in front of them count as used.
+    #[inline(always)]
+    fn parse(
+        &mut self,
+        session: &Session,
+        settings: &Settings,
+        input: &[u8],
+        used: &mut usize,
+        state: &mut ParseState,
+    ) {
+        let authenticated = session.login.authenticated;
+        let limits = Limits::new(settings.proto_max_bulk_len, authenticated);
+        let most = if authenticated { BATCH } else { 1 };
+        (self.count, self.position) = (0, *used);
+        self.spans.clear();
+        while self.count < most && self.position < input.len() {
+            self.starts[self.count] = self.position;
+            match parse::parse(&input[self.position..], state, &limits, &mut self.spans) {
+                Parsed::Command { consumed } => {
+                    self.position += consumed;
+                    self.ends[self.count] = (self.position, self.spans.len());
+                    self.count += 1;
+                }
+                Parsed::Empty { consumed } => {
+                    self.position += consumed;
+                    match self.count {
+                        0 => *used = self.position,
+                        count => self.ends[count - 1].0 = self.position,
+                    }
+                }
+                other => {
+                    self.interruption = Some(other);
+                    break;
+                }
+            }
+        }
     }
 }
 
@@ -155,12 +195,7 @@ impl Plane {
         let pause = waiting && client.input.len() > limits::PAUSE_INPUT;
         if pause != client.reading.is_paused {
             client.reading.is_paused = pause;
-            let reference = client.reference;
-            self.output.actions.push(if pause {
-                Action::PauseReading(reference)
-            } else {
-                Action::ResumeReading(reference)
-            });
+            self.output.actions.push(Action::SetReadPaused(client.reference, pause));
         }
     }
 
@@ -170,7 +205,7 @@ impl Plane {
         let mut used = 0;
         let mut batch = self.input.batch.take().unwrap_or_default();
         let result = loop {
-            self.parse_batch(at, input, &mut used, state, &mut batch);
+            batch.parse(&self.clients[at].session, &self.settings, input, &mut used, state);
             let requests = self.resolve_batch(input, &batch, bump);
             let flow = self.dispatch_batch(at, requests, &batch, input, &mut used);
             if used >= self.settings.large_requests.from {
@@ -258,37 +293,6 @@ impl Plane {
         self.record_time(at, &request);
         self.stats.log_large_requests(self.clients.at(at), &request, self.now);
         flow
-    }
-
-    /// Parses the next commands of `input` into `batch`. Blank lines in front of them count as used.
-    #[inline(always)]
-    fn parse_batch(&self, at: ClientSlot, input: &[u8], used: &mut usize, state: &mut ParseState, batch: &mut Batch) {
-        let authenticated = self.clients[at].session.login.authenticated;
-        let limits = Limits::new(self.settings.proto_max_bulk_len, authenticated);
-        let most = if authenticated { BATCH } else { 1 };
-        (batch.count, batch.position) = (0, *used);
-        batch.spans.clear();
-        while batch.count < most && batch.position < input.len() {
-            batch.starts[batch.count] = batch.position;
-            match parse::parse(&input[batch.position..], state, &limits, &mut batch.spans) {
-                Parsed::Command { consumed } => {
-                    batch.position += consumed;
-                    batch.ends[batch.count] = (batch.position, batch.spans.len());
-                    batch.count += 1;
-                }
-                Parsed::Empty { consumed } => {
-                    batch.position += consumed;
-                    match batch.count {
-                        0 => *used = batch.position,
-                        count => batch.ends[count - 1].0 = batch.position,
-                    }
-                }
-                other => {
-                    batch.interruption = Some(other);
-                    break;
-                }
-            }
-        }
     }
 
     /// Resolves the arguments, command and first key of each batch entry.

@@ -167,6 +167,8 @@ pub struct Plane {
     pub proxy: proxy::Proxy,
     /// Subscribers, monitors, and clients that track keys.
     pub push: Push,
+    /// Connections that move to other cores.
+    pub relocations: reassign::relocation::Relocations,
     /// Memory limits.
     pub memory: MemoryLimits,
     /// Statistics.
@@ -208,6 +210,7 @@ impl Plane {
             memory: MemoryLimits::new(&options.common, options.core, options.cores),
             stats: Stats::new(options.common.log_numbers.clone(), options.clock, options.cpu_clock),
             cron: cron::Cron::default(),
+            relocations: Default::default(),
             settings,
             topology,
             options,

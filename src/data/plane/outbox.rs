@@ -117,3 +117,29 @@ impl Outbox {
         std::mem::take(&mut self.forwarded)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_broadcast_follows_the_open_batches_and_skips_this_core() {
+        let (mut outbox, gate) = (Outbox::new(CoreId(1), 3), Gate::<()>::default());
+        outbox.batch_for(CoreId(2), 0, &gate);
+        outbox.broadcast(|| Notice::EvictClients);
+        let sent = outbox.queue().iter().map(|(to, message)| (to.0, matches!(message, Message::Hop(_))));
+        assert_eq!(Vec::from_iter(sent), [(2, true), (0, false), (2, false)]);
+    }
+
+    #[test]
+    fn a_batch_is_in_flight_until_it_is_recycled() {
+        let (mut outbox, mut gate) = (Outbox::new(CoreId(0), 2), Gate::default());
+        outbox.batch_for(CoreId(1), 0, &gate);
+        gate.wait(());
+        outbox.flush_batches();
+        let Some((_, Message::Hop(batch))) = outbox.queue().pop() else { panic!("no batch was sent") };
+        assert!(outbox.has_hops() && !gate.is_drained());
+        outbox.recycle(batch);
+        assert!(!outbox.has_hops() && gate.is_drained());
+    }
+}

@@ -8,7 +8,6 @@ use crate::base::ids::ClientRef;
 use crate::base::limits;
 use crate::base::parcel::{Parcel, interleave};
 use crate::data::plane::client::PendingReply;
-use crate::data::plane::message::replication::ReplicaHandoff;
 use crate::resp::Reply;
 use std::sync::Arc;
 
@@ -30,12 +29,8 @@ pub struct Output {
 pub enum Action {
     /// Close the socket; `remove` was called already.
     Close(ClientRef),
-    /// Take the socket from the ring and give it to the bus core; `depart` was called already.
-    Depart(ClientRef, Box<ReplicaHandoff>),
-    /// Stop reading from the socket.
-    PauseReading(ClientRef),
-    /// Resume reading from the socket.
-    ResumeReading(ClientRef),
+    /// Stop or resume reading from the socket.
+    SetReadPaused(ClientRef, bool),
 }
 
 /// One client's replies within the outbox of a turn.

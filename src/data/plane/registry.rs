@@ -51,6 +51,10 @@ impl Registry {
                 single_key: spec.single_key(),
             });
         };
+        // The bus core executes those of their subcommands that have no other handler.
+        for spec in ["acl", "cluster", "config"].into_iter().filter_map(by_full_name).flat_map(Spec::subcommands) {
+            add(spec.full_name(), Run::Node(server::to_bus));
+        }
         let keyed = [
             string::HANDLERS,
             generic::HANDLERS,

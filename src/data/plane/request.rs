@@ -85,6 +85,12 @@ impl Request<'_> {
     pub(crate) fn is_quick(&self) -> bool {
         self.command.is_none_or(|command| command.quick)
     }
+
+    /// Returns the command of a request that has been admitted.
+    #[inline(always)]
+    pub(crate) fn admitted(&self) -> &'static Command {
+        self.command.expect("unknown commands are rejected first")
+    }
 }
 
 /// How a client proceeds after a dispatch.

@@ -249,3 +249,38 @@ impl Role {
         Ok(Some(Guard { policy, is_write }))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::ClientId;
+    use crate::contract::node_state::PausedClients;
+    use crate::data::acl::User;
+    use crate::data::plane::registry::Registry;
+
+    /// Returns the error codes for GET and SET.
+    fn codes(state: NodeState, settings: Settings) -> [String; 2] {
+        let role = Role { state: state.into(), settings: settings.into(), caught_up_at_ms: 0 };
+        let (registry, session) = (Registry::new(), Session::new(ClientId(1), 0, User::superuser()));
+        [b"get", b"set"].map(|name| {
+            let result = role.admit(&session, registry.find(&[name]).unwrap(), false, Now::default());
+            assert!(result.is_ok() || role.is_restricted(), "the fast path would skip this check");
+            result.map_or_else(|error| error.to_string().split(' ').next().unwrap().into(), |()| "OK".into())
+        })
+    }
+
+    #[test]
+    fn each_state_rejects_its_commands() {
+        let replica = || NodeState { replica: true, ..NodeState::default() };
+        let (fresh, guarded) = (
+            Settings { replica_serve_stale_data: false, ..Settings::default() },
+            Settings { min_replicas_to_write: 1, ..Settings::default() },
+        );
+        assert_eq!(codes(NodeState::default(), Settings::default()), ["OK", "OK"]);
+        assert_eq!(codes(NodeState::default(), guarded), ["OK", "NOREPLICAS"]);
+        assert_eq!(codes(NodeState::of_start(), Settings::default()), ["LOADING", "LOADING"]);
+        assert_eq!(codes(replica(), Settings::default()), ["OK", "READONLY"]);
+        assert_eq!(codes(replica(), fresh), ["MASTERDOWN", "READONLY"]);
+        assert_eq!(codes(NodeState { waits: PausedClients::Writers, ..replica() }, Settings::default()), ["OK", "OK"]);
+    }
+}

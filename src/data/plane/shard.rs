@@ -5,6 +5,7 @@ use crate::contract::settings::Settings;
 use crate::contract::topology::Topology;
 use crate::data::key::KeyHasher;
 use crate::data::plane::Plane;
+use crate::data::plane::request::Command;
 use crate::data::route::{Routes, SlotService};
 use crate::data::store::Store;
 use crate::resp::Error;
@@ -65,7 +66,7 @@ impl Shard<'_> {
     }
 }
 
-pub(crate) fn try_again() -> Error {
+fn try_again() -> Error {
     Error::new("TRYAGAIN Multiple keys request during rehashing of slot")
 }
 
@@ -82,4 +83,15 @@ impl Plane {
 /// Returns whether this node has the keys of a slot, as its primary or as a replica.
 pub(crate) fn has_slot(settings: &Settings, topology: &Topology, slot: Slot) -> bool {
     !settings.cluster_enabled || topology.is_mine(slot) || topology.is_my_primarys(slot)
+}
+
+/// Rejects moving or copying a key of an open slot to another database, which may be fully migrated already. The
+/// slot's other node does the same.
+pub(crate) fn check_other_database(settings: &Settings, command: &Command, args: &[&[u8]]) -> Result<(), Error> {
+    let moves = match command.spec.full_name() {
+        "move" => true,
+        "copy" => args.iter().skip(3).any(|word| word.eq_ignore_ascii_case(b"DB")),
+        _ => false,
+    };
+    if moves && settings.databases > 1 { Err(try_again()) } else { Ok(()) }
 }

@@ -8,7 +8,7 @@ use crate::data::command::spec::Keys;
 use crate::data::plane::Plane;
 use crate::data::plane::message::ThreadId;
 use crate::data::plane::request::{Command, Flow, Request, Run, StallReason, borrowed, command_keys, owned};
-use crate::data::plane::shard::{Shard, try_again};
+use crate::data::plane::shard::{Shard, check_other_database};
 use crate::data::route::{SlotAccess, SlotService};
 use crate::data::script::registration::Flags;
 use crate::resp::Error;
@@ -26,7 +26,9 @@ impl Plane {
     }
 
     /// Returns whether this node serves the slot of a command's keys to client `at`.
-    pub(crate) fn admit_slot(&mut self, at: ClientSlot, request: &Request<'_>, command: &Command) -> Result<(), Error> {
+    pub(crate) fn admit_slot(&mut self, at: ClientSlot, request: &Request<'_>) -> Result<(), Error> {
+        let command = request.admitted();
+
         if !self.settings.cluster_enabled {
             return Ok(());
         }
@@ -38,7 +40,7 @@ impl Plane {
         if service == SlotService::Full {
             return Ok(());
         }
-        self.check_other_database(command, request.args)?;
+        check_other_database(&self.settings, command, request.args)?;
         self.check_keys(service, self.clients[at].session.db, &command_keys(command, request.args))
     }
 
@@ -50,28 +52,14 @@ impl Plane {
         command: &Command,
         args: &[&[u8]],
     ) -> Result<(), Error> {
-        self.check_other_database(command, args)?;
+        check_other_database(&self.settings, command, args)?;
         self.check_keys(service, db, &command_keys(command, args))
     }
 
-    /// Rejects moving or copying a key of an open slot to another database, which may be fully migrated already. The
-    /// slot's other node does the same.
-    pub(crate) fn check_other_database(&self, command: &Command, args: &[&[u8]]) -> Result<(), Error> {
-        let moves = match command.spec.full_name() {
-            "move" => true,
-            "copy" => args.iter().skip(3).any(|word| word.eq_ignore_ascii_case(b"DB")),
-            _ => false,
-        };
-        if moves && self.settings.databases > 1 { Err(try_again()) } else { Ok(()) }
-    }
-
     /// Queues a command in MULTI, first querying the owning core if admission depends on its keys.
-    pub(crate) fn queue_where_keys_are(
-        &mut self,
-        at: ClientSlot,
-        request: &Request<'_>,
-        command: &'static Command,
-    ) -> Flow {
+    pub(crate) fn queue_where_keys_are(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
+        let command = request.admitted();
+
         let may_be_open = request.key.is_some_and(|key| self.routes.core(key.slot).is_none());
         let keys = if may_be_open { command_keys(command, request.args) } else { Keys::new() };
         let Some((owner, check)) = self.remote_key_check(at, command, &keys) else {
@@ -82,11 +70,7 @@ impl Plane {
         }
         let args = owned(request.args);
         let flow = self.on_shards(at, [owner], check, move |plane, mut results| {
-            let Some(transaction) = &mut plane.clients[at].session.multi else { return Ok(Flow::Done) };
-            if let Some(Err(error)) = results.pop() {
-                transaction.broken = true;
-                return Err(error);
-            }
+            results.pop().transpose().inspect_err(|_| plane.clients[at].transaction().broken = true)?;
             let bump = Bump::new();
             let args = borrowed(&args);
             Ok(plane.queue_command(at, &plane.resolve(&args, &bump), command))

@@ -307,3 +307,34 @@ impl Stats {
         CoreShare { cpu_ns: (self.cpu_clock)(), slow_commands, last_slow, ..CoreShare::default() }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::plane::registry::Registry;
+
+    #[test]
+    fn only_executed_commands_count_and_unsaved_changes_survive_a_reset() {
+        let (mut stats, mut now) = (Stats::new(Default::default(), || 900, || 0), Now { unix_ms: 0, mono_ns: 100 });
+        let outcomes = [Outcome::Done, Outcome::Not, Outcome::Failed, Outcome::Blocked];
+        assert_eq!(stats.count_all(&outcomes, |outcome| (Some(0), *outcome), &mut now), 800);
+        assert_eq!((stats.counters.commands, now.mono_ns), (2, 900));
+        stats.counters.changed = 5;
+        stats.reset();
+        assert_eq!((stats.counters.commands, stats.counters.changed), (0, 5));
+    }
+
+    #[test]
+    fn slot_costs_are_recorded_while_enabled_and_dropped_with_their_slot() {
+        let (mut stats, registry) = (Stats::new(Default::default(), || 900, || 0), Registry::new());
+        let (args, slot): (&[&[u8]], _) = (&[b"get", b"k"], Slot::of_key(b"k"));
+        for is_on in [false, true] {
+            stats.configure(&Settings { slot_stats: [is_on; 2], ..Settings::default() }.into(), Now::default());
+            assert_eq!(stats.is_notable(5), is_on);
+            stats.note_cost(registry.find(args).unwrap(), args, 100, 5);
+        }
+        assert_eq!(stats.slot_costs()[slot.index()], [800, 20, 5]);
+        stats.retain_slots(|other| other != slot);
+        assert_eq!(stats.slot_costs()[slot.index()], [0; 3]);
+    }
+}

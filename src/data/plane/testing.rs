@@ -393,7 +393,7 @@ impl Node {
             self.endpoints[core].order_next_flush();
         }
         let (mut to_cores, mut answers, mut steps) = (Vec::new(), Vec::new(), Vec::new());
-        for (to, message) in plane.take_outgoing() {
+        for (to, message) in std::mem::take(plane.outbox.queue()) {
             match (to.0 as usize) < cores {
                 true => to_cores.push((to, message)),
                 false => match message {
@@ -508,7 +508,8 @@ fn after_reply(bytes: &[u8]) -> &[u8] {
 }
 
 /// One node that serves every slot.
-fn topology() -> Topology {
+/// A cluster of one node.
+pub fn topology() -> Topology {
     let me = NodeView {
         id: NodeId::parse(&[b'a'; 40]).expect("an id"),
         ip: "127.0.0.1".into(),

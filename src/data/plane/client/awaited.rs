@@ -1,6 +1,6 @@
 //! Shared counts of the slots that have multi-core waiters.
 
-use super::Waiting;
+use crate::data::plane::message::hop::Waiting;
 use crate::mesh::shared_stats::Counts;
 use crate::slot::Slot;
 

@@ -17,18 +17,16 @@ use crate::base::ids::{ClientRef, ClientSlot, CoreId};
 use crate::base::limits;
 use crate::contract::settings::Settings;
 use crate::data::acl::User;
-use crate::data::exec::TimeoutReply;
 use crate::data::plane::client::backlog::Backlog;
 use crate::data::plane::client::long_argument::LongArgument;
 use crate::data::plane::client::session::{Debugging, Login, ReplyMode, Session};
 use crate::data::plane::client::tracking::Mode;
 use crate::data::plane::client::transaction::Transaction;
 use crate::data::plane::client::withheld::{Guard, Withheld};
-use crate::data::plane::message::hop::RunAs;
+use crate::data::plane::message::hop::{RunAs, Waiting};
 use crate::data::plane::message::replication::ReplicaHandoff;
 use crate::data::plane::request::StallReason;
 use crate::resp::parse::{ParseState, Span};
-use crate::slot::Slot;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -379,18 +377,12 @@ impl Client {
     pub fn debugging(&self) -> Option<Debugging> {
         self.session.debugging.filter(|_| !self.is_in_exec())
     }
-}
 
-/// The home core's record of a blocked command.
-pub struct Waiting {
-    /// Its reply number.
-    pub(crate) number: u32,
-    /// The cores on which it is queued.
-    pub(crate) cores: Vec<CoreId>,
-    /// The slots of its keys: of the first at least, of all if they lie on several cores.
-    pub(crate) slots: Vec<Slot>,
-    pub(crate) deadline: Option<u64>,
-    pub(crate) timeout_reply: TimeoutReply,
+    /// Returns the transaction of a client that is in MULTI or EXEC.
+    #[inline]
+    pub fn transaction(&mut self) -> &mut Transaction {
+        self.session.multi.as_deref_mut().expect("the client has a transaction")
+    }
 }
 
 /// A client's last measured memory usage.

@@ -2,6 +2,7 @@
 
 use crate::base::ids::{CoreId, Db};
 use crate::data::acl::User;
+use crate::data::command::spec::flag;
 use crate::data::plane::request::Command;
 use crate::data::write_log::Unit;
 use crate::resp::Error;
@@ -43,9 +44,40 @@ pub struct Transaction {
     /// What it has logged so far, while it executes.
     pub unit: Unit,
     /// Replies to its next commands, which the bus core has executed together with an earlier one.
-    pub replies: VecDeque<Vec<u8>>,
+    replies: VecDeque<Vec<u8>>,
     /// Published messages that must not appear inside the EXEC reply.
     pub messages: Vec<u8>,
+}
+
+impl Transaction {
+    /// Queues a command with these effective flags, unless the transaction would exceed `limit` bytes.
+    #[inline]
+    pub fn push(&mut self, command: &'static Command, args: &[&[u8]], flags: u32, limit: usize) -> Result<(), Error> {
+        self.bytes += args.iter().map(|arg| arg.len() + 24).sum::<usize>();
+        if self.bytes > limit {
+            return Err(Error::new("ERR transaction exceeds client-query-buffer-limit"));
+        }
+        // Permissive flags are intersected, and restrictive flags are combined.
+        const ALLOWS: u32 = flag::STALE | flag::LOADING;
+        let before = if self.commands.is_empty() { ALLOWS } else { self.flags };
+        self.flags = (before | flags) & !ALLOWS | before & flags & ALLOWS;
+        self.commands.push(command, args);
+        Ok(())
+    }
+
+    /// Keeps the bus core's one-line replies to a command and its followers. Returns the first.
+    pub fn keep_bus_replies(&mut self, replies: &[u8]) -> Result<Vec<u8>, Error> {
+        self.replies = replies.split_inclusive(|byte| *byte == b'\n').map(<[u8]>::to_vec).collect();
+        self.next_bus_reply().unwrap_or(Ok(Vec::new()))
+    }
+
+    /// Takes the reply to the current command, if the bus core has executed it already.
+    pub fn next_bus_reply(&mut self) -> Option<Result<Vec<u8>, Error>> {
+        self.replies.pop_front().map(|reply| match reply.strip_prefix(b"-") {
+            Some(text) => Err(Error::Bytes(text.trim_ascii_end().to_vec())),
+            None => Ok(reply),
+        })
+    }
 }
 
 /// Conditions that reject writes. Evaluated once before a transaction or script, so that it cannot fail halfway.

@@ -21,18 +21,7 @@ pub const HANDLERS: &[(&str, SessionHandler)] = &[
 ];
 
 /// Handlers that wait for all earlier replies of their client.
-pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
-    ("acl|deluser", to_bus),
-    ("acl|genpass", to_bus),
-    ("acl|load", to_bus),
-    ("acl|log", log),
-    ("acl|save", to_bus),
-    ("acl|setuser", to_bus),
-];
-
-fn to_bus(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    plane.ask_bus(at, request.args)
-}
+pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[("acl|log", log)];
 
 fn who_am_i(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     let user = plane.clients[at].session.login.user.clone();
@@ -41,40 +30,24 @@ fn who_am_i(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
 
 fn list(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     let users = plane.access.users().clone();
-    let mut reply = plane.reply(at);
-    reply.array(users.iter().len());
-    users.iter().for_each(|user| reply.bulk(&user.line()));
-    Ok(Flow::Done)
+    plane.respond(at, |reply| reply.bulks(users.iter().map(|user| user.line())))
 }
 
 fn users(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     let users = plane.access.users().clone();
-    let mut reply = plane.reply(at);
-    reply.array(users.iter().len());
-    users.iter().for_each(|user| reply.bulk(&user.name));
-    Ok(Flow::Done)
+    plane.respond(at, |reply| reply.bulks(users.iter().map(|user| &user.name)))
 }
 
 fn cat(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    match request.args {
-        [_, _] => {
-            let mut reply = plane.reply(at);
-            reply.array(acl::NAMES.len());
-            acl::NAMES.iter().for_each(|(_, name)| reply.bulk(name.as_bytes()));
-        }
-        [_, _, name] => {
-            let category = acl::by_name(name).ok_or_else(|| {
-                let shown = String::from_utf8_lossy(&name[..name.len().min(128)]);
-                Error::new(format!("ERR Unknown category '{shown}'"))
-            })?;
-            let members = || all().iter().filter(|spec| spec.categories() & category != 0);
-            let mut reply = plane.reply(at);
-            reply.array(members().count());
-            members().for_each(|spec| reply.bulk(spec.full_name().as_bytes()));
-        }
+    let name = match request.args {
+        [_, _] => return plane.respond(at, |reply| reply.bulks(acl::NAMES.iter().map(|(_, name)| name))),
+        [_, _, name] => name,
         args => return Err(help::syntax_error(args)),
-    }
-    Ok(Flow::Done)
+    };
+    let shown = String::from_utf8_lossy(&name[..name.len().min(128)]);
+    let category = acl::by_name(name).ok_or_else(|| Error::new(format!("ERR Unknown category '{shown}'")))?;
+    let members = all().iter().filter(|spec| spec.categories() & category != 0).map(|spec| spec.full_name());
+    plane.respond(at, |reply| reply.bulks(Vec::from_iter(members)))
 }
 
 fn get_user(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
@@ -115,22 +88,14 @@ fn dry_run(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let unknown = || Error::new(format!("ERR Command '{}' not found", shown(args[0])));
     let spec = plane.registry.find(args).ok_or_else(unknown)?.spec;
     spec.check_arity(args.len())?;
-    let (kind, what) = match user.check(spec, args, plane.access.in_db(plane.clients[at].session.next_db())) {
-        Ok(()) => {
-            return plane.ok(at);
-        }
-        Err(Denied::Command) => {
-            let text = format!("This user has no permissions to run the '{}' command", spec.full_name());
-            return plane.respond(at, |reply| reply.bulk(text.as_bytes()));
-        }
-        Err(Denied::Database(place)) => {
-            let text = format!("This user has no permissions to access database {}", shown(args[place]));
-            return plane.respond(at, |reply| reply.bulk(text.as_bytes()));
-        }
-        Err(Denied::Key(place)) => ("key", args[place]),
-        Err(Denied::Channel(place)) => ("channel", args[place]),
+    let text = match user.check(spec, args, plane.access.in_db(plane.clients[at].session.next_db())) {
+        Ok(()) => return plane.ok(at),
+        Err(Denied::Command) => format!("run the '{}' command", spec.full_name()).into_bytes(),
+        Err(Denied::Database(index)) => format!("access database {}", shown(args[index])).into_bytes(),
+        Err(Denied::Key(index)) => [b"access the '", args[index], b"' key"].concat(),
+        Err(Denied::Channel(index)) => [b"access the '", args[index], b"' channel"].concat(),
     };
-    let text = [b"This user has no permissions to access the '", what, b"' ", kind.as_bytes()].concat();
+    let text = [b"This user has no permissions to ", &text[..]].concat();
     plane.respond(at, |reply| reply.bulk(&text))
 }
 

@@ -5,6 +5,7 @@ use crate::base::ids::ClientSlot;
 use crate::base::number::parse_i64;
 use crate::contract::ack_policy::AckPolicy;
 use crate::data::plane::Plane;
+use crate::data::plane::commands::connection::either;
 use crate::data::plane::request::{Done, Request, SessionHandler};
 use crate::resp::Error;
 
@@ -46,11 +47,7 @@ fn capa(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 }
 
 fn no_touch(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    let is_on = match request.args[2] {
-        mode if mode.eq_ignore_ascii_case(b"on") => true,
-        mode if mode.eq_ignore_ascii_case(b"off") => false,
-        _ => return Err(Error::Syntax),
-    };
+    let is_on = either(request.args[2], ["on", "off"]).ok_or(Error::Syntax)?;
     plane.clients[at].session.library.get_or_insert_default().no_touch = is_on;
     plane.clients[at].refresh_fast_path();
     plane.ok(at)

@@ -8,6 +8,7 @@ use crate::data::command::generic;
 use crate::data::command::help;
 use crate::data::plane::Plane;
 use crate::data::plane::client::session::{Login, ReplyMode};
+use crate::data::plane::commands::server::cluster_only;
 use crate::data::plane::holds;
 use crate::data::plane::message::client_filter::{Asker, ClientFilter};
 use crate::data::plane::message::query::{Answer, Pause, Query};
@@ -215,9 +216,7 @@ fn reset(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
 }
 
 fn asking(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
-    if !plane.settings.cluster_enabled {
-        return Err(Error::new("ERR This instance has cluster support disabled"));
-    }
+    cluster_only(plane)?;
     let client = &mut plane.clients[at];
     client.session.asking = true;
     client.refresh_fast_path();
@@ -273,11 +272,7 @@ fn client_reply(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Don
 }
 
 fn no_evict(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    plane.clients[at].session.no_evict = match request.args[2] {
-        mode if mode.eq_ignore_ascii_case(b"on") => true,
-        mode if mode.eq_ignore_ascii_case(b"off") => false,
-        _ => return Err(Error::Syntax),
-    };
+    plane.clients[at].session.no_evict = either(request.args[2], ["on", "off"]).ok_or(Error::Syntax)?;
     plane.memory.clients.mark_changed(plane.clients[at].reference);
     plane.ok(at)
 }
@@ -320,12 +315,8 @@ fn client_kill(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done
 }
 
 fn client_pause(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    let all = match request.args.get(3) {
-        None => true,
-        Some(mode) if mode.eq_ignore_ascii_case(b"all") => true,
-        Some(mode) if mode.eq_ignore_ascii_case(b"write") => false,
-        Some(_) => return Err(Error::new("ERR CLIENT PAUSE mode must be WRITE or ALL")),
-    };
+    let all = request.args.get(3).map_or(Some(true), |mode| either(mode, ["all", "write"]));
+    let all = all.ok_or(Error::new("ERR CLIENT PAUSE mode must be WRITE or ALL"))?;
     let time = number::parse_i64(request.args[2]).ok_or(Error::new("ERR timeout is not an integer or out of range"))?;
     let time = u64::try_from(time).map_err(|_| Error::new("ERR timeout is negative"))?;
     let mut pause = Pause { until: plane.now.unix_ms.saturating_add(time), all };
@@ -350,12 +341,8 @@ fn broadcast_with_bus(plane: &mut Plane, at: ClientSlot, query: Query) -> Done {
 }
 
 fn client_unblock(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    let with_error = match request.args.get(3) {
-        None => false,
-        Some(mode) if mode.eq_ignore_ascii_case(b"timeout") => false,
-        Some(mode) if mode.eq_ignore_ascii_case(b"error") => true,
-        Some(_) => return Err(Error::new("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
-    };
+    let with_error = request.args.get(3).map_or(Some(false), |mode| either(mode, ["error", "timeout"]));
+    let with_error = with_error.ok_or(Error::new("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"))?;
     let id = number::parse_i64(request.args[2]).ok_or(Error::NotAnInteger)?;
     let unblock = move |plane: &mut Plane| plane.unblock_client(ClientId(id as u64), with_error);
     plane.on_cores(at, plane.data_cores(), unblock, move |plane, found| {
@@ -451,4 +438,9 @@ impl Plane {
         let (users, databases) = (&**self.access.users(), self.settings.databases);
         Asker { me: self.clients[at].session.id, users, databases }
     }
+}
+
+/// Parses a word that is one of two choices. Returns whether it is the first.
+pub(super) fn either(word: &[u8], choices: [&str; 2]) -> Option<bool> {
+    choices.iter().position(|choice| word.eq_ignore_ascii_case(choice.as_bytes())).map(|index| index == 0)
 }

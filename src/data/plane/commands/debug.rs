@@ -21,6 +21,7 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[("debug", debug)];
 
 fn debug(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let [_, subcommand, args @ ..] = request.args else { return Err(Error::Arity("debug".into())) };
+    let flag = |word: &[u8]| number::parse_i64(word).map(|number| number != 0).ok_or(Error::NotAnInteger);
     let name = subcommand.to_ascii_lowercase();
     match (name.as_slice(), args) {
         (b"sleep", [seconds]) => {
@@ -30,17 +31,15 @@ fn debug(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
             plane.ask(at, [ThreadId::BUS], Query::Debug(DebugAction::Sleep(time)), move |plane, _| plane.ok(at))
         }
         (b"set-active-expire", [on]) => {
-            let on = number::parse_i64(on).ok_or(Error::NotAnInteger)? != 0;
-            plane.update_cores(at, move |plane| plane.cron.keeps_expired = !on)
+            flag(on).and_then(|on| plane.update_cores(at, move |plane| plane.cron.keeps_expired = !on))
         }
         (b"pause-cron", [on]) => {
-            let on = number::parse_i64(on).ok_or(Error::NotAnInteger)? != 0;
+            let on = flag(on)?;
             plane.outbox.notify(ThreadId::BUS, Notice::PauseCron(on));
             plane.update_cores(at, move |plane| plane.cron.paused = on)
         }
         (b"set-disable-deny-scripts", [on]) => {
-            let on = number::parse_i64(on).ok_or(Error::NotAnInteger)? != 0;
-            plane.update_cores(at, move |plane| plane.scripts.may_all = on)
+            flag(on).and_then(|on| plane.update_cores(at, move |plane| plane.scripts.may_all = on))
         }
         (b"replybuffer", [what, value]) => reply_buffer(plane, at, what, value),
         (b"populate", [count, rest @ ..]) if rest.len() <= 2 => populate(plane, at, count, rest),
@@ -51,7 +50,7 @@ fn debug(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         (b"reload", _) | (b"loadaof", []) | (b"aof-flush-sleep", [_]) => plane.ask_bus(at, request.args),
         (b"protocol", [kind]) => protocol(plane, at, kind),
         (b"set-skip-checksum-validation", [on]) => {
-            let on = number::parse_i64(on).ok_or(Error::NotAnInteger)? != 0;
+            let on = flag(on)?;
             set_in_stores(plane, at, request, move |store| store.policy.trusts_checksums = on)
         }
         (b"quicklist-packed-threshold", [size]) => packed_threshold(plane, at, request, size),

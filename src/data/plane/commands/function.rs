@@ -102,9 +102,7 @@ fn restore_of(args: &[&[u8]]) -> Result<Change, Error> {
 
 fn change(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let change = change_of(request.args)?;
-    if let Some(command) = request.command
-        && plane.lacks_room(command.spec.flags(), &[plane.core()])
-    {
+    if plane.lacks_room(request.admitted().spec.flags(), &[plane.core()]) {
         return Err(Error::OutOfMemory);
     }
     plane.on_locked_node(at, request, move |plane, args| {
@@ -131,7 +129,7 @@ fn list(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         } else if pattern.is_none() && word.eq_ignore_ascii_case(b"libraryname") {
             pattern = Some(*words.next().ok_or(Error::new("ERR library name argument was not given"))?);
         } else {
-            return Err(Error::Bytes([b"ERR Unknown argument ", &*one_line(word)].concat()));
+            return Err(Error::Bytes([b"ERR Unknown argument ", *word].concat()));
         }
     }
     let proto = plane.proto(at);
@@ -161,10 +159,6 @@ fn list(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         }
     }
     plane.respond(at, |reply| reply.raw(&bytes))
-}
-
-fn one_line(text: &[u8]) -> Vec<u8> {
-    text.iter().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte }).collect()
 }
 
 fn stats(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {

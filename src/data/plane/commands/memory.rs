@@ -227,31 +227,22 @@ fn memory_stats(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
             report.store.databases.iter().enumerate().filter(|(_, database)| database.keys > 0).collect();
 
         reply.map(before.len() + databases.len() + 2 + parts.len() + after.len() + ratios.len() + 2);
-        let number = |reply: &mut crate::resp::Reply<'_>, name: &str, value: i64| {
-            reply.bulk(name.as_bytes());
-            reply.int(value);
-        };
-        before.iter().for_each(|(name, value)| number(reply, name, *value as i64));
+
+        before.iter().for_each(|(name, value)| reply.field(name).int(*value as i64));
         for (db, _) in databases {
             // Hash table overhead is included in each key's size.
             reply.bulk(format!("db.{db}").as_bytes());
             reply.map(3);
             for name in ["overhead.hashtable.main", "overhead.hashtable.expires", "overhead.hashtable.slot-to-keys"] {
-                number(reply, name, 0);
+                reply.field(name).int(0);
             }
         }
-        number(reply, "keys.bytes-per-key", per_key as i64);
-        number(reply, "dataset.bytes", report.store.used_bytes as i64);
-        for (name, part) in parts {
-            reply.bulk(name.as_bytes());
-            reply.double(100.0 * part);
-        }
-        after.iter().for_each(|(name, value)| number(reply, name, *value as i64));
-        for (name, ratio) in ratios {
-            reply.bulk(name.as_bytes());
-            reply.double(ratio);
-        }
-        number(reply, "allocator-rss.bytes", resident as i64 - sums.active as i64);
-        number(reply, "fragmentation.bytes", sums.fragmented_bytes());
+        reply.field("keys.bytes-per-key").int(per_key as i64);
+        reply.field("dataset.bytes").int(report.store.used_bytes as i64);
+        parts.iter().for_each(|(name, part)| reply.field(name).double(100.0 * part));
+        after.iter().for_each(|(name, value)| reply.field(name).int(*value as i64));
+        ratios.iter().for_each(|(name, ratio)| reply.field(name).double(*ratio));
+        reply.field("allocator-rss.bytes").int(resident as i64 - sums.active as i64);
+        reply.field("fragmentation.bytes").int(sums.fragmented_bytes());
     })
 }

@@ -30,10 +30,6 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     }),
     ("swapdb", swapdb),
     ("info", info),
-    ("config|get", to_bus),
-    ("config|set", to_bus),
-    ("config|rewrite", to_bus),
-    ("config|help", to_bus),
     ("config|resetstat", |plane, at, _| {
         plane.ask(at, plane.everybody(), Query::Stats(StatsQuery::ResetStats), move |plane, _| plane.ok(at))
     }),
@@ -45,35 +41,8 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("cluster|countkeysinslot", count_keys_in_slot),
     ("cluster|getkeysinslot", get_keys_in_slot),
     ("cluster|keyslot", keyslot),
-    ("cluster|addslots", to_bus),
-    ("cluster|addslotsrange", to_bus),
-    ("cluster|bumpepoch", to_bus),
-    ("cluster|cancelslotmigrations", to_bus),
-    ("cluster|count-failure-reports", to_bus),
-    ("cluster|delslots", to_bus),
-    ("cluster|delslotsrange", to_bus),
-    ("cluster|failover", to_bus),
-    ("cluster|flushslots", to_bus),
-    ("cluster|forget", to_bus),
-    ("cluster|getslotmigrations", to_bus),
-    ("cluster|help", to_bus),
-    ("cluster|info", to_bus),
-    ("cluster|links", to_bus),
-    ("cluster|meet", to_bus),
-    ("cluster|migrateslots", to_bus),
-    ("cluster|migration", to_bus),
     ("cluster|myid", my_id),
-    ("cluster|myshardid", to_bus),
-    ("cluster|nodes", to_bus),
-    ("cluster|replicas", to_bus),
-    ("cluster|replicate", to_bus),
-    ("cluster|reset", to_bus),
-    ("cluster|saveconfig", to_bus),
-    ("cluster|set-config-epoch", to_bus),
     ("cluster|setslot", set_slot),
-    ("cluster|shards", to_bus),
-    ("cluster|slaves", to_bus),
-    ("cluster|slots", to_bus),
 ];
 
 /// Handlers that run locally.
@@ -174,10 +143,10 @@ fn info(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     })
 }
 
-fn to_bus(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    let is_cluster = request.args[0].eq_ignore_ascii_case(b"cluster");
-    if is_cluster && !plane.settings.cluster_enabled {
-        return Err(Error::new("ERR This instance has cluster support disabled"));
+/// Forwards a command to the bus core.
+pub(crate) fn to_bus(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
+    if request.args[0].eq_ignore_ascii_case(b"cluster") {
+        cluster_only(plane)?;
     }
     plane.ask_bus(at, request.args)
 }

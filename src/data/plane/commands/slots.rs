@@ -233,7 +233,7 @@ fn slot_stats(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done 
 /// `CLUSTER FLUSHSLOT slot [ASYNC | SYNC]` and `TRIMSLOTS RANGES count first last ...`
 fn empty_slots(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     cluster_only(plane)?;
-    let command = request.command.ok_or(Error::Syntax)?;
+    let command = request.admitted();
     let slots = slots_to_empty(command, request.args)?;
     if command.is_subcommand {
         FlushMode::parse(&request.args[3..], &plane.settings)?;

@@ -21,7 +21,7 @@
 
 pub mod clients;
 
-use crate::base::ids::{ClientId, ClientRef, ClientSlot, CoreId};
+use crate::base::ids::{ClientId, ClientRef, ClientSlot, CoreId, Db};
 use crate::base::limits;
 use crate::data::acl::Denied;
 use crate::data::command::spec::flag;
@@ -29,16 +29,15 @@ use crate::data::exec::Block;
 use crate::data::key::Key;
 use crate::data::origin::Origin;
 use crate::data::plane::Plane;
-use crate::data::plane::client::Waiting;
 use crate::data::plane::execute::Call;
 use crate::data::plane::holds::Reason;
-use crate::data::plane::message::hop::{Deferred, HopCommand, SlowCommand};
+use crate::data::plane::message::hop::{HopCommand, SlowCommand, Waiting};
 use crate::data::plane::message::{Message, Notice, ThreadId};
-use crate::data::plane::request::{Flow, Request, Run, borrowed, command_keys};
+use crate::data::plane::request::{CommandLine, Flow, Request, Run, borrowed, command_keys};
 use crate::data::plane::wakeups;
 use crate::data::route::SlotAccess;
 use crate::data::waiter::{Grant, Waiter, WaiterId};
-use crate::resp::{Error, Reply};
+use crate::resp::{Error, Proto, Reply};
 use crate::slot::Slot;
 use bumpalo::Bump;
 use std::sync::Arc;
@@ -46,25 +45,25 @@ use std::sync::Arc;
 impl Plane {
     // ---- The owner's side: queues and ready keys.
 
-    /// Puts a command of another core into the queues of its keys.
-    pub(crate) fn queue_hop(&mut self, from: ThreadId, entry: &HopCommand, args: &[&[u8]], block: Block, grant: Grant) {
-        let id = WaiterId { home: CoreId(from.0 as u8), client: entry.client, number: entry.number };
-        let waiter = Waiter {
-            id,
-            place: self.options.common.waiters.take(),
-            slots: command_keys(self.registry.by_id(entry.command), args).into_iter().map(Slot::of_key).collect(),
-            command: entry.command,
-            db: entry.db,
-            proto: entry.proto,
-            args: block.again.unwrap_or_else(|| args.iter().map(|arg| Box::from(*arg)).collect()),
-            cores: vec![self.core()],
-            keys: block.keys,
-            on_deletion: block.on_deletion,
-            is_timed: block.retry_at.is_some(),
-            cohort: block.cohort,
-            grant,
-        };
+    /// Puts a command that has blocked into the queues of its keys. Returns the record for its home core.
+    pub(crate) fn enqueue_waiter(
+        &mut self,
+        id: WaiterId,
+        (command, args): CommandLine<'_>,
+        (db, proto, grant): (Db, Proto, Grant),
+        block: Block,
+    ) -> Waiting {
+        let slots: Vec<Slot> = command_keys(command, args).into_iter().map(Slot::of_key).collect();
+        let Block { deadline, timeout_reply, keys, on_deletion, cohort, again, retry_at } = block;
+        let (cores, is_timed) = (self.routes.owners().of_all(&slots), retry_at.is_some());
+        let waiting =
+            Waiting { number: id.number, cores: cores.clone(), slots: slots.clone(), deadline, timeout_reply };
+        let args = again.unwrap_or_else(|| args.iter().map(|arg| Box::from(*arg)).collect());
+        let (place, command) = (self.options.common.waiters.take(), command.id());
+        let waiter =
+            Waiter { id, place, slots, command, db, proto, args, cores, keys, on_deletion, is_timed, cohort, grant };
         wakeups::enqueue(&mut self.stores, waiter);
+        waiting
     }
 
     /// Runs again the commands whose retry time has come, unless writes are paused. Returns whether there were any.
@@ -146,11 +145,8 @@ impl Plane {
         let elapsed = self.stats.lap(&mut self.now);
         self.stats.count(waiter.command, 1, elapsed, result.is_err());
         let slow = self.stats.is_slow(elapsed / 1000).then(|| (elapsed / 1000, waiter.args.clone()));
-        self.reply_to(&waiter.id, out, slow);
-    }
-
-    fn reply_to(&mut self, id: &WaiterId, reply: Vec<u8>, slow: Option<SlowCommand>) {
-        self.notify_home(id, Notice::Answered { client: id.client, number: id.number, reply, slow });
+        let WaiterId { client, number, .. } = waiter.id;
+        self.notify_home(&waiter.id, Notice::Answered { client, number, reply: out, slow });
     }
 
     fn notify_home(&mut self, id: &WaiterId, notice: Notice) {
@@ -167,51 +163,26 @@ impl Plane {
         for core in &waiter.cores[1..] {
             self.notify_queue(*core, *id, None);
         }
-        self.reply_to(id, reply, None);
+        self.notify_home(id, Notice::Answered { client: id.client, number: id.number, reply, slow: None });
     }
 
     // ---- The home's side: the client and its reply.
 
     /// Blocks the client on the command that just ran locally.
     pub(crate) fn wait_here(&mut self, at: ClientSlot, request: &Request<'_>, block: Block) -> Flow {
-        let Some(command) = request.command else { return Flow::Done };
-        let home = self.core();
-        let slots: Vec<Slot> = command_keys(command, request.args).into_iter().map(Slot::of_key).collect();
-        let cores = self.routes.owners().of_all(&slots);
         let client = &mut self.clients[at];
-        let id = WaiterId { home, client: client.reference, number: client.owe() };
-        let (deadline, timeout_reply) = (block.deadline, block.timeout_reply);
-        let waiting =
-            Waiting { number: id.number, cores: cores.clone(), slots: slots.clone(), deadline, timeout_reply };
-        let (db, proto) = (client.session.db, client.session.proto);
-        let waiter = Waiter {
-            id,
-            place: self.options.common.waiters.take(),
-            slots,
-            command: command.id(),
-            db,
-            proto,
-            args: block.again.unwrap_or_else(|| request.args.iter().map(|arg| Box::from(*arg)).collect()),
-            keys: block.keys,
-            cores,
-            on_deletion: block.on_deletion,
-            is_timed: block.retry_at.is_some(),
-            cohort: block.cohort,
-            grant: self.access.grant(&self.clients[at].session),
-        };
-        wakeups::enqueue(&mut self.stores, waiter);
+        let id = WaiterId { home: self.options.core, client: client.reference, number: client.owe() };
+        let session = (client.session.db, client.session.proto, self.access.grant(&client.session));
+        let waiting = self.enqueue_waiter(id, (request.admitted(), request.args), session, block);
         self.cross_core.blocked.insert(&mut self.clients[at], waiting);
         Flow::Blocked
     }
 
     /// Records that a hopped command blocked on core `from`.
-    pub(crate) fn deferred(&mut self, from: ThreadId, entry: &HopCommand, deferred: &Deferred) {
+    pub(crate) fn deferred(&mut self, from: ThreadId, entry: &HopCommand, waiting: Waiting) {
         let core = CoreId(from.0 as u8);
         match self.clients.get(entry.client) {
             Some(client) if client.is_owed(entry.number) => {
-                let (deadline, timeout_reply) = (deferred.deadline, deferred.timeout_reply);
-                let cores = vec![core];
-                let waiting = Waiting { number: entry.number, cores, slots: vec![entry.slot], deadline, timeout_reply };
                 self.cross_core.blocked.insert(&mut self.clients[entry.client.index], waiting);
             }
             // Its reply has come already.
@@ -228,10 +199,8 @@ impl Plane {
         let client = waiter.id.client;
         match self.clients.get_mut(client).and_then(|client| self.cross_core.blocked.remove(client)) {
             Some(waiting) => {
-                self.cross_core.blocked.insert(
-                    &mut self.clients[client.index],
-                    Waiting { cores: waiter.cores.clone(), slots: waiter.slots.clone(), ..*waiting },
-                );
+                let waiting = Waiting { cores: waiter.cores.clone(), slots: waiter.slots.clone(), ..*waiting };
+                self.cross_core.blocked.insert(&mut self.clients[client.index], waiting);
             }
             // The cancellation went to the previous owners.
             None => waiter.cores.iter().for_each(|core| self.notify_queue(*core, waiter.id, None)),
@@ -240,12 +209,10 @@ impl Plane {
 
     /// Delivers the reply to a blocked command.
     pub(crate) fn answer_waiting(&mut self, to: ClientRef, number: u32, reply: &[u8], slow: Option<SlowCommand>) {
-        self.deliver_unblocked(to, number, reply);
-        if self.clients.get(to).is_none() {
-            return;
-        }
+        let Some(client) = self.clients.get_mut(to) else { return };
+        self.output.replies.deliver_unblocked(client, number, reply);
         if let Some((took, args)) = slow {
-            let args: Vec<&[u8]> = args.iter().map(|arg| &**arg).collect();
+            let args = borrowed(&args);
             if let Some(command) = self.registry.find(&args) {
                 self.stats.log_if_slow(self.clients.at(to.index), (command, &args), took, self.now);
             }

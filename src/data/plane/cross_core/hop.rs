@@ -6,13 +6,12 @@
 use crate::base::ids::{ClientRef, ClientSlot, CoreId};
 use crate::base::limits;
 use crate::data::command::spec::flag;
-use crate::data::key::Key;
 use crate::data::origin::Origin;
 use crate::data::plane::Plane;
 use crate::data::plane::client::PendingReply;
 use crate::data::plane::execute::Call;
 use crate::data::plane::holds::Reason;
-use crate::data::plane::message::hop::{Deferred, HopBatch, HopCommand};
+use crate::data::plane::message::hop::{HopBatch, HopCommand};
 use crate::data::plane::message::{Message, ThreadId};
 use crate::data::plane::push::tracking::reads;
 use crate::data::plane::request::{Command, Flow, Outcome, Request, Run, StallReason, command_keys};
@@ -21,7 +20,7 @@ use crate::data::plane::shard_lock::Holder;
 use crate::data::plane::shard_lock::Purpose;
 use crate::data::plane::wakeups;
 use crate::data::route::SlotAccess;
-use crate::data::waiter::Grant;
+use crate::data::waiter::{Grant, WaiterId};
 use crate::resp::Error;
 use crate::resp::parse::Span;
 use bumpalo::Bump;
@@ -31,14 +30,9 @@ const UNTIMED_INPUT: usize = 256;
 
 impl Plane {
     /// Sends a command to `core` with the rest of this turn's commands for it.
-    pub(crate) fn hop(
-        &mut self,
-        at: ClientSlot,
-        request: &Request<'_>,
-        command: &'static Command,
-        slot_access: SlotAccess,
-        core: CoreId,
-    ) -> Flow {
+    pub(crate) fn hop(&mut self, at: ClientSlot, request: &Request<'_>, slot_access: SlotAccess, core: CoreId) -> Flow {
+        let command = request.admitted();
+
         let client = &mut self.clients[at];
         if client.queue.len() >= limits::MAX_OWED_REPLIES {
             return Flow::Retry(StallReason::Backlog);
@@ -226,7 +220,7 @@ impl Plane {
         let args = batch.args(bump);
         let mut outcomes = bumpalo::collections::Vec::with_capacity_in(batch.commands.len(), bump);
         if batch.commands.len() > 1 {
-            self.prefetch_batch(&batch);
+            self.stores.home().prefetch(batch.key_hashes());
         }
         let done = ends.len();
         let mut first = batch.commands[..done].iter().map(|entry| entry.argc as usize).sum();
@@ -259,9 +253,9 @@ impl Plane {
             }
             ends.push(replies.len());
             if let Some(block) = self.effects.block.take() {
-                let (deadline, timeout_reply) = (block.deadline, block.timeout_reply);
-                deferred.push(Deferred { index: ends.len() - 1, deadline, timeout_reply });
-                self.queue_hop(from, entry, args, block, batch.grants[&entry.client]);
+                let id = WaiterId { home: CoreId(from.0 as u8), client: entry.client, number: entry.number };
+                let session = (entry.db, entry.proto, batch.grants[&entry.client]);
+                deferred.push((ends.len() - 1, self.enqueue_waiter(id, (command, args), session, block)));
             }
             if !held.is_empty() {
                 self.serve_held(held, bump);
@@ -304,19 +298,9 @@ impl Plane {
         }
     }
 
-    fn prefetch_batch(&self, batch: &HopBatch) {
-        let key = |entry: &HopCommand| (entry.db, Key { bytes: &[], slot: entry.slot, hash: entry.hash });
-        self.stores.home().prefetch(batch.commands.iter().map(key));
-    }
-
     /// Returns whether a command may be executed here.
     #[inline(always)]
-    pub(crate) fn admit_hop(
-        &mut self,
-        entry: &HopCommand,
-        command: &'static Command,
-        args: &[&[u8]],
-    ) -> Result<(), Error> {
+    pub(crate) fn admit_hop(&mut self, entry: &HopCommand, command: &Command, args: &[&[u8]]) -> Result<(), Error> {
         if self.routes.core(entry.slot) != Some(self.options.core) {
             // The slot is open, or moved while the command was in flight.
             let service = self.routes.service(entry.slot, entry.slot_access, &self.topology)?;
@@ -338,14 +322,11 @@ impl Plane {
         replies: &mut Vec<u8>,
         bump: &Bump,
     ) -> Outcome {
-        let handler = match (self.admit_hop(entry, command, args), &command.run) {
-            (Ok(()), Run::Keyed(handler)) => *handler,
-            (Ok(()), _) => return Outcome::Not,
-            (Err(error), _) => {
-                replies.extend(self.stats.rejection(entry.command, &error));
-                return Outcome::Not;
-            }
-        };
+        if let Err(error) = self.admit_hop(entry, command, args) {
+            replies.extend(self.stats.rejection(entry.command, &error));
+            return Outcome::Not;
+        }
+        let Run::Keyed(handler) = command.run else { unreachable!("scripts are sent alone") };
         let mut outcome = Outcome::Done;
         let key = HopBatch::key(entry, args);
         let (proto, deletes_expired) = (entry.proto, self.deletes_expired(command));
@@ -369,7 +350,10 @@ impl Plane {
         if !batch.slow.is_empty() || is_large {
             self.log_hops(&batch, bump);
         }
-        if self.deliver_batch(from, &batch) {
+        if self.output.replies.deliver_batch(&mut self.clients, &batch) {
+            for (index, waiting) in batch.deferred.drain(..) {
+                self.deferred(from, &batch.commands[index], waiting);
+            }
             for of_one_client in batch.commands.chunk_by(|one, next| one.client == next.client) {
                 self.resume_if_drained(of_one_client[0].client, bump);
             }
@@ -406,7 +390,7 @@ impl Plane {
             // The rest of its pipeline may have selected another database or started a transaction since.
             let session = &mut self.clients[at].session;
             let current = (std::mem::replace(&mut session.db, entry.db), session.multi.take());
-            let admitted = self.admit_again(at, &request, command);
+            let admitted = self.admit_again(at, &request);
             let session = &mut self.clients[at].session;
             (session.db, session.multi) = current;
             match admitted {
@@ -419,7 +403,7 @@ impl Plane {
                 }
                 Err(error) => {
                     let reply = self.stats.rejection(entry.command, &error);
-                    self.deliver(entry.client, entry.number, &reply);
+                    self.output.replies.deliver(&mut self.clients[at], entry.number, &reply);
                     self.resume_if_drained(entry.client, bump);
                 }
             }
@@ -436,13 +420,9 @@ impl Plane {
             let args = rest.split_off(..entry.argc as usize).unwrap_or_default();
             let (slow, bytes) = (slow.next_if(|(slow, _)| *slow == index), end - std::mem::replace(&mut start, *end));
             let bytes = bytes + batch.attachment_of(index).map_or(0, |string| string.len() + 2);
-            if self.clients.get(entry.client).is_some() {
-                let (at, command) = (entry.client.index, self.registry.by_id(entry.command));
-                slow.into_iter().for_each(|(_, took)| {
-                    self.stats.log_if_slow(self.clients.at(at), (command, args), *took, self.now)
-                });
-                self.stats.log_if_large(self.clients.at(at), (command, args), bytes, self.now);
-            }
+            let (client, call) = (self.clients.get(entry.client), (self.registry.by_id(entry.command), args));
+            slow.into_iter().for_each(|(_, took)| self.stats.log_if_slow(client, call, *took, self.now));
+            self.stats.log_if_large(client, call, bytes, self.now);
         }
     }
 

@@ -31,18 +31,13 @@ const MAX_GROUP: usize = 64;
 impl Plane {
     /// Locks the shards of `cores`, which are in ascending order, and then runs `purpose`.
     pub(crate) fn lock_shards(&mut self, cores: Vec<CoreId>, purpose: Purpose, bump: &Bump) -> Flow {
-        self.lock_shards_with_pass(cores, purpose, self.cross_core.gate.enter(), bump)
+        let id = self.cross_core.requests.start(cores, (purpose, self.cross_core.gate.enter()));
+        self.acquire_next(id, bump)
     }
 
-    /// Does the same for work that is already in flight.
-    pub(crate) fn lock_shards_with_pass(
-        &mut self,
-        cores: Vec<CoreId>,
-        purpose: Purpose,
-        pass: Pass,
-        bump: &Bump,
-    ) -> Flow {
-        let id = self.cross_core.requests.start(cores, (purpose, pass));
+    /// Restarts work that is already in flight, with all shards.
+    pub(crate) fn relock_all(&mut self, work: (Purpose, Pass), bump: &Bump) -> Flow {
+        let id = self.cross_core.requests.start(self.all_cores(), work);
         self.acquire_next(id, bump)
     }
 
@@ -52,7 +47,7 @@ impl Plane {
             return Flow::Retry(StallReason::Drain);
         }
         let (client, args) = (self.clients[at].reference, owned(request.args));
-        match request.command.is_some_and(|command| matches!(command.run, Run::Script)) {
+        match matches!(request.admitted().run, Run::Script) {
             true => self.lock_shards(cores, Purpose::Script(client, args), request.bump),
             false => self.lock_in_group(cores, (client, Some(args)), request.bump),
         }
@@ -75,10 +70,8 @@ impl Plane {
             group.push(member);
             return Flow::Wait;
         }
-        let id = self
-            .cross_core
-            .requests
-            .start_joinable(cores, (Purpose::Group(vec![member]), self.cross_core.gate.enter()));
+        let work = (Purpose::Group(vec![member]), self.cross_core.gate.enter());
+        let id = self.cross_core.requests.start_joinable(cores, work);
         self.acquire_next(id, bump)
     }
 
@@ -93,8 +86,7 @@ impl Plane {
         let work = move |plane: &mut Plane| {
             let (args, bump) = (borrowed(&args), Bump::new());
             let request = plane.resolve(&args, &bump);
-            let admitted = request.command.map_or(Ok(()), |command| plane.admit_again(at, &request, command));
-            if let Err(error) = admitted.and_then(|()| work(plane, &args)) {
+            if let Err(error) = plane.admit_again(at, &request).and_then(|()| work(plane, &args)) {
                 plane.reply_error(at, &error);
             }
         };
@@ -147,8 +139,8 @@ impl Plane {
             self.cross_core.requests.granted(id, None);
         }
         if self.wakes_other_shards(id) {
-            let (purpose, pass) = self.cancel_request(id);
-            return self.lock_shards_with_pass(self.all_cores(), purpose, pass, bump);
+            let work = self.cancel_request(id);
+            return self.relock_all(work, bump);
         }
         self.catch_up_and_run(id, bump)
     }
@@ -205,7 +197,7 @@ impl Plane {
                 return flow;
             }
             Purpose::Transaction(client) if self.transacting(client.index) => {
-                return self.resume_transaction(client.index, bump);
+                return self.continue_transaction(client.index, bump);
             }
             Purpose::Transaction(client) => return self.begin_transaction(client.index, &cores, true, bump),
             Purpose::Migration(client, number) => {
@@ -249,13 +241,9 @@ impl Plane {
             }
             self.serve_held(cores, bump);
             self.cross_core.wakeups.begin_command(&mut self.stores);
+            let shards = || LockedShards { cores: cores.to_vec(), pass: None };
             let flow = match command {
-                Some(args) => self.execute_with_stores(
-                    client.index,
-                    &args,
-                    LockedShards { cores: cores.to_vec(), pass: None },
-                    bump,
-                ),
+                Some(args) => self.execute_with_stores(client.index, &args, shards(), bump),
                 None => self.begin_transaction(client.index, cores, false, bump),
             };
             served.push((client, flow));
@@ -271,29 +259,21 @@ impl Plane {
     fn execute_with_stores(&mut self, at: ClientSlot, args: &[Vec<u8>], shards: LockedShards, bump: &Bump) -> Flow {
         let args: &[&[u8]] = bump.alloc_slice_fill_iter(args.iter().map(|arg| &*bump.alloc_slice_copy(arg)));
         let request = self.resolve(args, bump);
-        let mut flow = Flow::Done;
-        match request.command.map(|command| (&command.run, command.spec.flags())) {
-            Some((_, flags)) if self.lacks_room(flags, &shards.cores) => {
-                self.refuse(at, &request, Error::OutOfMemory);
+        let flow = match &request.admitted().run {
+            _ if self.lacks_room(request.admitted().spec.flags(), &shards.cores) => Err(Error::OutOfMemory),
+            // In a cluster, only an import source's commands get here, and they have not been routed.
+            Run::Keyed(handler) => self.admit_slot(at, &request).map(|()| self.execute(at, &request, *handler)),
+            // Permissions and slots may have changed while waiting for the locks.
+            _ => {
+                let admitted = self.admit_again(at, &request).and_then(|()| self.admit_slot(at, &request));
+                admitted.map(|()| self.execute_script(at, &request, shards))
             }
-            Some((Run::Keyed(handler), _)) => {
-                // In a cluster, only an import source's commands get here, and they have not been routed.
-                let unrouted = request.command.filter(|_| self.settings.cluster_enabled);
-                flow = match unrouted.map(|command| self.admit_slot(at, &request, command)) {
-                    Some(Err(error)) => self.refuse(at, &request, error),
-                    _ => self.execute(at, &request, *handler),
-                };
-                self.remember_read(at, &request);
-            }
-            Some((Run::Script, _)) => {
-                flow = self.execute_multi_core_script(at, &request, shards);
-                if flow == Flow::Wait {
-                    return flow;
-                }
-            }
-            _ => {}
+        };
+        let flow = flow.unwrap_or_else(|error| self.refuse(at, &request, error));
+        if flow != Flow::Wait {
+            self.remember_read(at, &request);
+            self.record_time(at, &[request]);
         }
-        self.record_time(at, &[request]);
         flow
     }
 

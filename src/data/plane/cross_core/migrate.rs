@@ -46,14 +46,8 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[("migrate", migrate)];
 
 fn migrate(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let wanted = MigrateArgs::parse(request.args)?;
-    if let Some(command) = request.command {
-        plane.routes.check(
-            command.spec,
-            request.args,
-            plane.clients[at].session.slot_access_for(command),
-            &plane.topology,
-        )?;
-    }
+    let (command, session) = (request.admitted(), &plane.clients[at].session);
+    plane.routes.check(command.spec, request.args, session.slot_access_for(command), &plane.topology)?;
     let (client, db, is_part) = (plane.clients[at].reference, plane.clients[at].session.db, plane.transacting(at));
     let cores = plane.routes.owners().of_all(&wanted.slots());
     let issuer = Issuer { client, db, is_part, on_replica: plane.role.state().replica };

@@ -19,7 +19,7 @@ mod blocking_tests;
 mod quiesce_tests;
 
 use crate::base::gate::{Gate, Pass};
-use crate::base::ids::{ClientRef, QueryId};
+use crate::base::ids::QueryId;
 use crate::base::limits;
 use crate::data::command::spec::Spec;
 use crate::data::plane::client::awaited::AwaitedSlots;
@@ -58,8 +58,6 @@ pub struct CrossCore {
     pub(crate) blocked: blocking::clients::BlockedClients,
     /// The order in which blocked commands are woken.
     pub(crate) wakeups: wakeups::Wakeups,
-    /// Clients that are to move to other cores.
-    pub(crate) relocating: Vec<ClientRef>,
     /// Whether slots have changed cores since the node's start.
     pub(crate) has_new_owners: bool,
     /// MIGRATE state.

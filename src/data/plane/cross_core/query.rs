@@ -6,6 +6,7 @@
 use crate::base::ids::{ClientRef, ClientSlot, CoreId, Db, QueryId};
 use crate::data::plane::Plane;
 use crate::data::plane::client::SCRIPT_CLIENT;
+use crate::data::plane::cross_core::slot_changes::followers_of;
 use crate::data::plane::message::query::{Answer, BusCommand, Query, StoreQuery};
 use crate::data::plane::message::{Message, ThreadId};
 use crate::data::plane::request::{Done, Flow, StallReason};
@@ -50,6 +51,18 @@ impl Asks {
     /// Returns whether no query is in flight.
     pub(crate) fn is_empty(&self) -> bool {
         self.pending.is_empty()
+    }
+
+    fn next_id(&mut self) -> QueryId {
+        self.last.0 += 1;
+        self.last
+    }
+
+    /// Records an answer. Returns the query if that completes it.
+    fn record(&mut self, from: ThreadId, number: QueryId, answer: Answer) -> Option<Pending> {
+        let pending = self.pending.get_mut(&number)?;
+        pending.answers[pending.asked.iter().position(|peer| *peer == from)?] = Some(answer);
+        pending.answers.iter().all(Option::is_some).then(|| self.pending.remove(&number))?
     }
 }
 
@@ -106,8 +119,7 @@ impl Plane {
         if must_wait && asked.contains(&self.core().into()) && !self.transacting(at) {
             return Ok(Flow::Retry(StallReason::Store));
         }
-        self.cross_core.queries.last.0 += 1;
-        let number = self.cross_core.queries.last;
+        let number = self.cross_core.queries.next_id();
         let mut answers = Vec::from_iter(asked.iter().map(|_| None));
         for (peer, answer) in asked.iter().zip(&mut answers) {
             match query {
@@ -135,8 +147,8 @@ impl Plane {
 
     /// Forwards a command to the bus core and relays its reply.
     pub fn ask_bus(&mut self, at: ClientSlot, args: &[&[u8]]) -> Done {
-        if let Some(answered) = self.give_kept_reply(at) {
-            return answered;
+        if let Some(reply) = self.clients[at].session.multi.as_mut().and_then(|multi| multi.next_bus_reply()) {
+            return reply.and_then(|bytes| self.respond(at, |reply| reply.raw(&bytes)));
         }
         let keys = self.keys_for_bus(at, args);
         let caller = if at == SCRIPT_CLIENT { self.scripts.caller(&mut self.clients) } else { self.clients.at_mut(at) };
@@ -147,7 +159,7 @@ impl Plane {
         let words = name.into_iter().chain(args.iter().skip(1).copied());
         let command = BusCommand {
             args: words.map(<[u8]>::to_vec).collect(),
-            followers: self.followers_of(at, args),
+            followers: followers_of(self.registry.find(args), args, session, &self.access),
             proto: session.proto,
             client: session.id,
             local: session.ends.local,
@@ -184,14 +196,7 @@ impl Plane {
 
     /// Records an answer, and completes the query if it was the last.
     pub(crate) fn answered(&mut self, from: ThreadId, number: QueryId, answer: Answer, bump: &Bump) {
-        let Some(pending) = self.cross_core.queries.pending.get_mut(&number) else { return };
-        if let Some(place) = pending.asked.iter().position(|peer| *peer == from) {
-            pending.answers[place] = Some(answer);
-        }
-        if pending.answers.iter().any(Option::is_none) {
-            return;
-        }
-        let Some(pending) = self.cross_core.queries.pending.remove(&number) else { return };
+        let Some(pending) = self.cross_core.queries.record(from, number, answer) else { return };
         if self.clients.get(pending.client).is_none() {
             if let Some((db, keys)) = pending.watched {
                 self.unwatch(keys.iter().map(|key| (db, key.clone())));
@@ -237,10 +242,9 @@ impl Plane {
         {
             return self.cross_core.quiesce.defer(from, number, Query::Barrier);
         }
-        if number == QueryId::UNANSWERED {
-            return;
+        if number != QueryId::UNANSWERED {
+            self.send_answer(from, number, answer);
         }
-        self.send_answer(from, number, answer);
     }
 }
 
@@ -256,11 +260,11 @@ fn pass_on_reply(plane: &mut Plane, at: ClientSlot, answers: Vec<Answer>, is_alo
         Some(Answer::Reply(reply)) => reply?,
         _ => return Ok(Flow::Done),
     };
-    if is_alone {
-        return plane.respond(at, |out| out.raw(&reply));
-    }
-    plane.keep_replies(at, &reply);
-    plane.give_kept_reply(at).unwrap_or(Ok(Flow::Done))
+    let own = match plane.clients[at].session.multi.as_mut().filter(|_| !is_alone) {
+        Some(transaction) => transaction.keep_bus_replies(&reply)?,
+        None => reply,
+    };
+    plane.respond(at, |reply| reply.raw(&own))
 }
 
 impl Query {

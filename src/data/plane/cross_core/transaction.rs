@@ -15,12 +15,14 @@ use crate::data::plane::message::Notice;
 use crate::data::plane::message::query::{Answer, Query, StoreQuery};
 use crate::data::plane::request::{Command, Done, Flow, Request, Run, SessionHandler, command_keys};
 use crate::data::plane::scripts::job::LockedShards;
+use crate::data::plane::shard::check_other_database;
 use crate::data::plane::shard_lock::Purpose;
 use crate::resp::Error;
 use crate::slot::Slot;
 use arrayvec::ArrayVec;
 use bumpalo::Bump;
 use indexmap::IndexSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub(crate) const WATCH_INSIDE_MULTI: &str = "ERR WATCH inside MULTI is not allowed";
@@ -61,7 +63,7 @@ fn watch(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     if plane.clients[at].session.multi.is_some() {
         return Err(Error::new(WATCH_INSIDE_MULTI));
     }
-    let (Some(command), named) = (request.command, &request.args[1..]) else { return Ok(Flow::Done) };
+    let (command, named) = (request.admitted(), &request.args[1..]);
     let service = plane.routes.one_slot(named, plane.clients[at].session.slot_access_for(command), &plane.topology)?;
     plane.check_keys(service, plane.clients[at].session.db, named)?;
     let keys: Vec<Box<[u8]>> = named.iter().map(|key| Box::from(*key)).collect();
@@ -107,19 +109,10 @@ fn exec(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         plane.monitor_exec(at, request.args[0]);
         return Err(Error::new("EXECABORT Transaction discarded because of previous errors."));
     }
-    match plane.cores_needed(at, request.bump) {
-        Ok((cores, slot)) => {
-            if let Some(transaction) = &mut plane.clients[at].session.multi {
-                transaction.slot = slot;
-                transaction.said = plane.push.monitors.is_on().then(|| request.args[0].to_vec());
-            }
-            Ok(plane.lock_for_exec(at, cores, request.bump))
-        }
-        Err(error) => {
-            plane.discard_transaction(at);
-            Err(error)
-        }
-    }
+    let (cores, slot) = plane.cores_needed(at, request.bump).inspect_err(|_| plane.discard_transaction(at))?;
+    let transaction = plane.clients[at].transaction();
+    (transaction.slot, transaction.said) = (slot, plane.push.monitors.is_on().then(|| request.args[0].to_vec()));
+    Ok(plane.lock_for_exec(at, cores, request.bump))
 }
 
 /// Wraps `error` in EXECABORT.
@@ -134,14 +127,11 @@ impl Plane {
     }
 
     /// Returns whether a command may be used between MULTI and EXEC.
-    pub(crate) fn admit_to_transaction(
-        &mut self,
-        at: ClientSlot,
-        request: &Request<'_>,
-        command: &'static Command,
-    ) -> Result<(), Error> {
+    pub(crate) fn admit_to_transaction(&mut self, at: ClientSlot, request: &Request<'_>) -> Result<(), Error> {
+        let command = request.admitted();
+
         if command.spec.full_name() != "exec" {
-            self.admit_slot(at, request, command)?;
+            self.admit_slot(at, request)?;
         }
         // Queueing takes memory, whatever the command does.
         if !command.runs_inside_multi() && self.lacks_room(flag::DENYOOM, &[self.core()]) {
@@ -174,27 +164,15 @@ impl Plane {
     pub(crate) fn queue_command(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
         let limit = self.settings.client_query_buffer_limit as usize;
         let flags = self.scripts.runtime.flags_of(&self.clients[at].session, request.args, command);
-        let Some(transaction) = &mut self.clients[at].session.multi else { return Flow::Done };
-        transaction.bytes += request.args.iter().map(|arg| arg.len() + 24).sum::<usize>();
-        if transaction.bytes > limit {
-            return self.refuse(at, request, Error::new("ERR transaction exceeds client-query-buffer-limit"));
+        if let Err(error) = self.clients[at].transaction().push(command, request.args, flags, limit) {
+            return self.refuse(at, request, error);
         }
-        // Permissive flags are intersected, and restrictive flags are combined.
-        const ALLOWS: u32 = flag::STALE | flag::LOADING;
-        let before = if transaction.commands.is_empty() { ALLOWS } else { transaction.flags };
-        transaction.flags = (before | flags) & !ALLOWS | before & flags & ALLOWS;
-        transaction.commands.push(command, request.args);
         self.reply(at).simple("QUEUED");
         Flow::Done
     }
 
-    /// Returns whether the slot of the client's transaction, if it has one, is another node's.
-    pub(crate) fn is_elsewhere(&self, at: ClientSlot, bump: &Bump) -> bool {
-        self.settings.cluster_enabled && self.cores_needed(at, bump).is_err()
-    }
-
     /// The cores whose stores the client's transaction needs, ascending; in a cluster, also its slot.
-    fn cores_needed(&self, at: ClientSlot, bump: &Bump) -> Result<(Vec<CoreId>, Option<Slot>), Error> {
+    pub(crate) fn cores_needed(&self, at: ClientSlot, bump: &Bump) -> Result<(Vec<CoreId>, Option<Slot>), Error> {
         let session = &self.clients[at].session;
         let Some(transaction) = &session.multi else { return Ok((Vec::new(), None)) };
         let mut keys = bumpalo::collections::Vec::with_capacity_in(transaction.commands.len(), bump);
@@ -248,7 +226,7 @@ impl Plane {
                 keys.clear();
                 db = parse_i64(args[1]).and_then(|index| Db::named(index, self.settings.databases)).unwrap_or(db);
             } else if matches!(found.run, Run::Keyed(_)) {
-                checked = checked.and_then(|()| self.check_other_database(found, &args));
+                checked = checked.and_then(|()| check_other_database(&self.settings, found, &args));
                 keys.extend(command_keys(found, &args));
             }
         }
@@ -267,9 +245,12 @@ impl Plane {
     ) -> Flow {
         // The queued commands are timed separately.
         self.stats.stop_timer(self.clients.at_mut(at), 0, self.now);
-        let changed = self.watched_keys_changed(at);
+        let changed = self.clients[at].session.watches.iter().any(|watch| {
+            let key = self.options.hasher.key(&watch.key);
+            self.stores.of(key.slot).watch_version(watch.db, &key, self.now.unix_ms) + 1 != watch.version
+        });
         self.forget_watches(at);
-        let flags = self.clients[at].session.multi.as_ref().map_or(0, |transaction| transaction.flags);
+        let flags = self.clients[at].transaction().flags;
         // Evict only now, also for scripts: a key read by one command must still exist for the next.
         let takes_memory = flags & (flag::DENYOOM | flag::MAY_REPLICATE) != 0;
         let is_full = takes_memory && self.lacks_room(flag::DENYOOM, cores);
@@ -277,22 +258,19 @@ impl Plane {
         let served = self.check_transaction(at).and_then(|()| self.admit_exec_again(at));
         let (now, user) = (self.now.unix_ms, self.clients[at].session.login.user.clone());
         let shortages = self.role.check_shortages(is_full);
-        let Some(transaction) = &mut self.clients[at].session.multi else { return Flow::Done };
+        let transaction = self.clients[at].transaction();
         transaction.user = Some(user);
         let running = if gives_back { cores.to_vec() } else { Vec::new() };
         (transaction.running, transaction.began_ms, transaction.shortages) = (Some(running), now, shortages);
-        if let Err(error) = served {
+        let (error, count) =
+            (served.err().or_else(|| lacks_room.then(|| aborted(&Error::OutOfMemory))), transaction.commands.len());
+        if error.is_some() || changed {
             transaction.commands.clear();
-            self.reply_error(at, &error);
-        } else if lacks_room {
-            transaction.commands.clear();
-            self.reply_error(at, &aborted(&Error::OutOfMemory));
-        } else if changed {
-            transaction.commands.clear();
-            self.reply(at).null_array();
-        } else {
-            let count = transaction.commands.len();
-            self.reply(at).array(count);
+        }
+        match error {
+            Some(error) => self.reply_error(at, &error),
+            None if changed => self.reply(at).null_array(),
+            None => self.reply(at).array(count),
         }
         self.continue_transaction(at, bump)
     }
@@ -308,8 +286,9 @@ impl Plane {
 
     /// Executes the rest of a transaction, reacquiring its locks if it released them.
     pub(crate) fn continue_transaction(&mut self, at: ClientSlot, bump: &Bump) -> Flow {
-        let Some(transaction) = &mut self.clients[at].session.multi else { return Flow::Done };
-        if transaction.let_go {
+        let transaction = self.clients[at].transaction();
+        if std::mem::take(&mut transaction.let_go) {
+            transaction.interrupted = true;
             let cores = transaction.running.clone().unwrap_or_default();
             return self.lock_shards(cores, Purpose::Transaction(self.clients[at].reference), bump);
         }
@@ -324,8 +303,7 @@ impl Plane {
         }
         if flow == Flow::Wait {
             self.cross_core.quiesce.set_suspended(Some(self.clients[at].reference));
-        }
-        if flow == Flow::Done {
+        } else {
             if let Some(word) = self.clients[at].session.multi.as_mut().and_then(|multi| multi.said.take()) {
                 self.monitor_exec(at, &word);
             }
@@ -333,21 +311,6 @@ impl Plane {
             self.serve_ready(bump);
         }
         flow
-    }
-
-    /// Resumes a transaction that has reacquired its locks.
-    pub(crate) fn resume_transaction(&mut self, at: ClientSlot, bump: &Bump) -> Flow {
-        if let Some(transaction) = &mut self.clients[at].session.multi {
-            (transaction.let_go, transaction.interrupted) = (false, true);
-        }
-        self.continue_transaction(at, bump)
-    }
-
-    /// Rejects a write if the node was demoted while the transaction's locks were released.
-    fn admit_after_interruption(&self, at: ClientSlot, command: &Command) -> Result<(), Error> {
-        let interrupted = self.clients[at].session.multi.as_ref().is_some_and(|transaction| transaction.interrupted);
-        let refused = self.role.is_read_only() && command.spec.is(flag::WRITE);
-        if interrupted && refused { Err(Error::ReadOnly) } else { Ok(()) }
     }
 
     /// Executes queued commands until one waits. Quick ones are timed together, as in a pipeline.
@@ -360,10 +323,14 @@ impl Plane {
                 untimed.clear();
             }
             let request = self.request(Some(command), args, bump);
-            let admitted = self.admit_after_interruption(at, command);
-            if let Err(error) =
-                admitted.and_then(|()| self.access.admit_queued(&mut self.clients[at], command.spec, args, self.now))
-            {
+            // The node may have been demoted while the locks were released.
+            let client = &mut self.clients[at];
+            let admitted =
+                match self.role.is_read_only() && command.spec.is(flag::WRITE) && client.transaction().interrupted {
+                    true => Err(Error::ReadOnly),
+                    false => self.access.admit_queued(client, command.spec, args, self.now),
+                };
+            if let Err(error) = admitted {
                 self.reply_error(at, &error);
                 continue;
             }
@@ -410,17 +377,6 @@ impl Plane {
         }
     }
 
-    fn watched_keys_changed(&mut self, at: ClientSlot) -> bool {
-        let now = self.now.unix_ms;
-        let watches = std::mem::take(&mut self.clients[at].session.watches);
-        let changed = watches.iter().any(|watch| {
-            let key = self.options.hasher.key(&watch.key);
-            self.stores.of(key.slot).watch_version(watch.db, &key, now) + 1 != watch.version
-        });
-        self.clients[at].session.watches = watches;
-        changed
-    }
-
     /// Removes all of the client's watches.
     pub(crate) fn forget_watches(&mut self, at: ClientSlot) {
         if self.proxy.watches(at) {
@@ -434,28 +390,15 @@ impl Plane {
 
     /// Releases one watch on each key.
     pub(crate) fn unwatch(&mut self, keys: impl Iterator<Item = (Db, Box<[u8]>)>) {
-        let mut by_core: Vec<Vec<(Db, Box<[u8]>)>> = vec![Vec::new(); self.options.cores];
-        for (db, key) in keys {
-            let core = self.routes.owners().of(Slot::of_key(&key));
-            by_core[core.index()].push((db, key));
-        }
-        for (core, keys) in by_core.into_iter().enumerate().filter(|(_, keys)| !keys.is_empty()) {
-            if self.stores.at(CoreId(core as u8)).is_some() {
-                self.unwatch_here(&keys);
-            } else {
-                self.outbox.notify(CoreId(core as u8), Notice::Unwatch(keys));
-            }
-        }
-    }
-
-    /// Releases watches in the stores that this core holds.
-    pub(crate) fn unwatch_here(&mut self, keys: &[(Db, Box<[u8]>)]) {
+        let mut remote: BTreeMap<CoreId, Vec<_>> = BTreeMap::new();
         for (db, bytes) in keys {
-            let key = self.options.hasher.key(bytes);
+            let key = self.options.hasher.key(&bytes);
             let core = self.routes.owners().of(key.slot);
-            if let Some(store) = self.stores.at(core) {
-                store.unwatch(*db, &key);
+            match self.stores.at(core) {
+                Some(store) => store.unwatch(db, &key),
+                None => remote.entry(core).or_default().push((db, bytes)),
             }
         }
+        remote.into_iter().for_each(|(core, keys)| self.outbox.notify(core, Notice::Unwatch(keys)));
     }
 }

@@ -1,6 +1,6 @@
 //! Batches of commands forwarded to the core that owns their keys, and their replies.
 
-use crate::base::ids::{ClientRef, Db};
+use crate::base::ids::{ClientRef, CoreId, Db};
 use crate::base::limits;
 use crate::contract::log::{Place, Share};
 use crate::data::acl::User;
@@ -63,8 +63,8 @@ pub struct HopBatch {
     pub run_as: Option<Box<RunAs>>,
     /// For each client whose command may block: the permission check that it has passed.
     pub grants: HashMap<ClientRef, Grant>,
-    /// The commands that blocked.
-    pub deferred: Vec<Deferred>,
+    /// The commands that blocked, by index.
+    pub deferred: Vec<(usize, Waiting)>,
     /// Long reply strings by command index. `replies` has only their headers.
     pub attachments: Vec<(usize, Arc<Vec<u8>>)>,
     /// Whether this is the remainder of a returned batch.
@@ -110,9 +110,10 @@ impl HopBatch {
         self.commands.len() <= limits::SHORT_BATCH
     }
 
-    /// Bytes of arguments it holds.
-    pub fn size(&self) -> usize {
-        self.bytes.len()
+    /// Returns the database and routing key of each command, without the key's bytes.
+    #[inline]
+    pub fn key_hashes(&self) -> impl Iterator<Item = (Db, Key<'_>)> + Clone {
+        self.commands.iter().map(|entry| (entry.db, Key { bytes: &[], slot: entry.slot, hash: entry.hash }))
     }
 
     /// All arguments of all commands, in order.
@@ -132,12 +133,8 @@ impl HopBatch {
         self.bytes.clear();
         self.bytes.shrink_to(KEEP);
         self.spans.clear();
-        self.replies.clear();
+        self.clear_replies();
         self.replies.shrink_to(KEEP);
-        self.ends.clear();
-        self.deferred.clear();
-        self.attachments.clear();
-        self.slow.clear();
         self.run_as = None;
         self.grants.clear();
         (self.is_rest, self.has_begun) = (false, false);
@@ -167,12 +164,17 @@ impl HopBatch {
         let spans: usize = self.commands[..answered].iter().map(|command| command.argc as usize).sum();
         self.spans.drain(..spans);
         self.commands.drain(..answered);
+        self.clear_replies();
+        self.is_rest = true;
+    }
+
+    #[inline]
+    fn clear_replies(&mut self) {
         self.replies.clear();
         self.ends.clear();
         self.deferred.clear();
         self.attachments.clear();
         self.slow.clear();
-        self.is_rest = true;
     }
 
     /// Returns the long string that completes the reply to command number `index`.
@@ -182,14 +184,16 @@ impl HopBatch {
     }
 }
 
-/// A hopped command that blocked.
-pub struct Deferred {
-    /// Its index in the batch.
-    pub index: usize,
-    /// Its timeout as Unix time in milliseconds, if any.
-    pub deadline: Option<u64>,
-    /// The reply on timeout.
-    pub timeout_reply: TimeoutReply,
+/// The home core's record of a blocked command.
+pub struct Waiting {
+    /// Its reply number.
+    pub(crate) number: u32,
+    /// The cores on which it is queued.
+    pub(crate) cores: Vec<CoreId>,
+    /// The slots of its keys: of the first at least, of all if they lie on several cores.
+    pub(crate) slots: Vec<Slot>,
+    pub(crate) deadline: Option<u64>,
+    pub(crate) timeout_reply: TimeoutReply,
 }
 
 /// The ACL identity of a script. Omitted for unrestricted users.

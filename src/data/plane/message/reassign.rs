@@ -1,12 +1,12 @@
 //! Messages between the bus core and the data cores for slot reassignment.
 
-use crate::base::ids::{CoreId, Db};
+use crate::base::ids::Db;
 use crate::contract::node_state::NodeState;
 use crate::contract::settings::Settings;
 use crate::contract::topology::Topology;
 use crate::data::acl::Users;
-use crate::data::command::hotkeys;
-use crate::data::store::{Prefixes, Store};
+use crate::data::plane::Plane;
+use crate::data::store::Store;
 use crate::data::waiter::Waiter;
 use crate::slot::owner::OwnerMap;
 use std::collections::HashSet;
@@ -53,25 +53,17 @@ pub struct Briefing {
     pub settings: Arc<Settings>,
     /// The topology.
     pub topology: Arc<Topology>,
-    /// The user table and its version.
-    pub(crate) users: (Arc<Users>, u64),
-    pub(crate) state: Arc<NodeState>,
-    /// Client, failover and slot migration pauses.
-    pub(crate) pauses: Vec<crate::data::plane::holds::Hold>,
-    pub(crate) scripts: Vec<Arc<[u8]>>,
-    pub(crate) functions: Vec<Vec<u8>>,
-    pub(crate) monitors: Vec<CoreId>,
-    pub(crate) prefixes: Vec<Prefixes>,
-    pub(crate) hotkeys: Option<Arc<hotkeys::Plan>>,
-    /// DEBUG flags: cron paused, active expiry off, scripts unrestricted.
-    pub(crate) debug: [bool; 3],
+    /// Installs the rest, such as users and scripts.
+    pub(crate) install: Box<dyn FnOnce(&mut Plane) + Send>,
 }
 
 impl Briefing {
     /// Returns the state at node startup. Cores serve no clients until the bus core sends the node state.
     pub fn of_start(settings: Arc<Settings>, topology: Arc<Topology>, users: Arc<Users>) -> Briefing {
-        let (pauses, scripts, functions, monitors, prefixes, hotkeys, debug) = Default::default();
-        let (users, state) = ((users, 1), Arc::new(NodeState::of_start()));
-        Briefing { settings, topology, users, state, pauses, scripts, functions, monitors, prefixes, hotkeys, debug }
+        let install = |plane: &mut Plane| {
+            plane.access.install(users, 1);
+            plane.role.set_state(Arc::new(NodeState::of_start()));
+        };
+        Briefing { settings, topology, install: Box::new(install) }
     }
 }

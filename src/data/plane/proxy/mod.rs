@@ -123,3 +123,68 @@ impl Relay<'_> {
         self.out.deliver(&mut self.clients[to.index], number, reply);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::contract::settings::Settings;
+    use crate::data::key::KeyHasher;
+    use crate::data::plane::links::{LinkId, Order};
+    use crate::data::plane::registry::Registry;
+    use crate::data::plane::request::Outcome;
+    use crate::data::plane::request::Request;
+    use crate::data::plane::testing::topology;
+    use crate::slot::owner::OwnerMap;
+    use bumpalo::Bump;
+    use rand_xoshiro::rand_core::SeedableRng;
+    use std::sync::LazyLock;
+
+    /// Forwards a command on an established link, then runs `check`.
+    fn forwarded(args: &[&[u8]], check: impl FnOnce(&mut Relay<'_>, LinkId)) {
+        static REGISTRY: LazyLock<Registry> = LazyLock::new(Registry::new);
+        let (mut settings, topology, mut clients) = (Settings::default(), topology(), Clients::default());
+        settings.proxy.closes_in_doubt = true;
+        let (at, bump, key) = (clients.connect().index, &Bump::new(), Some(KeyHasher::new(0).key(args[1])));
+        let relay = &mut Relay {
+            proxy: &mut Proxy::default(),
+            clients: &mut clients,
+            out: &mut Out::default(),
+            random: &mut Xoshiro256PlusPlus::seed_from_u64(1),
+            settings: &settings.proxy,
+            topology: &topology,
+            routes: &Routes::new(&settings, &topology, OwnerMap::even(1)),
+            scripts: &Known::default(),
+            now: 0,
+        };
+        let request = Request { command: REGISTRY.find(args), args, key, bump, outcome: Outcome::Not.into() };
+        assert_eq!(relay.forward_simple(at, &[request]), 1);
+        let link = accept(relay);
+        check(relay, link);
+    }
+
+    fn accept(relay: &mut Relay<'_>) -> LinkId {
+        let Some(Order::Send(link)) = relay.proxy.links.orders.pop() else { panic!("nothing was sent") };
+        relay.received(link, b"%0\r\n");
+        link
+    }
+
+    #[test]
+    fn a_read_on_a_lost_link_is_retried() {
+        forwarded(&[b"GET", b"k"], |relay, lost| {
+            relay.link_lost(lost);
+            let link = accept(relay);
+            assert_eq!(relay.proxy.links.take_output(link), b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n");
+            relay.received(link, b"$1\r\nv\r\n");
+            assert_eq!((&relay.out.bytes[..], relay.proxy.resumable.len()), (&b"$1\r\nv\r\n"[..], 1));
+        });
+    }
+
+    #[test]
+    fn a_write_on_a_lost_link_closes_its_client_and_is_not_repeated() {
+        forwarded(&[b"INCR", b"k"], |relay, link| {
+            relay.link_lost(link);
+            assert!(matches!(relay.proxy.effects[..], [Effect::Close(_)]));
+            assert!(relay.proxy.links.all.is_empty() && relay.out.bytes.is_empty() && relay.proxy.resumable.is_empty());
+        });
+    }
+}

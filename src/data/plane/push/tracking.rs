@@ -117,6 +117,18 @@ impl TrackingArgs {
         }
         Ok(())
     }
+
+    /// Returns the new mode. Broadcast prefixes add to the `current` ones.
+    fn into_mode(self, current: Option<Mode>) -> Mode {
+        let prefixes = self.prefixes.is_empty().then(Box::default).into_iter().chain(self.prefixes);
+        match current {
+            Some(Mode::Broadcast(current)) => Mode::Broadcast(prefixes.chain(current).collect()),
+            _ if self.broadcast => Mode::Broadcast(prefixes.collect()),
+            _ if self.opt_in => Mode::Reads(TrackedCommands::Chosen(Caching::Unsaid)),
+            _ if self.opt_out => Mode::Reads(TrackedCommands::Others(Caching::Unsaid)),
+            _ => Mode::Reads(TrackedCommands::Every),
+        }
+    }
 }
 
 /// Returns the index of the first prefix that overlaps with another, and the first such other: the pair that Redis reports.
@@ -262,40 +274,6 @@ impl Session {
 }
 
 impl Plane {
-    /// Enables tracking, or disables it with `None`. Replies once every core that needs the change has it.
-    fn track(&mut self, at: ClientSlot, wanted: Option<TrackingArgs>, redirect: Option<Redirect>) -> Done {
-        let Some(wanted) = wanted else {
-            self.stop_tracking(at);
-            return self.ok(at);
-        };
-        let session = &mut self.clients[at].session;
-        wanted.check(session.tracking.as_deref())?;
-        let mut mode = match session.tracking.take().map(|tracking| tracking.mode) {
-            Some(Mode::Broadcast(prefixes)) => Mode::Broadcast(prefixes),
-            _ if wanted.broadcast => Mode::Broadcast(BTreeSet::new()),
-            _ if wanted.opt_in => Mode::Reads(TrackedCommands::Chosen(Caching::Unsaid)),
-            _ if wanted.opt_out => Mode::Reads(TrackedCommands::Others(Caching::Unsaid)),
-            _ => Mode::Reads(TrackedCommands::Every),
-        };
-        if let Mode::Broadcast(prefixes) = &mut mode {
-            if wanted.prefixes.is_empty() {
-                prefixes.insert(Box::default());
-            }
-            prefixes.extend(wanted.prefixes);
-        }
-        let broadcasts = matches!(mode, Mode::Broadcast(_));
-        let tracking = Box::new(Tracking { mode, redirect, no_loop: wanted.no_loop });
-        self.push.invalidations.set_tracking(&mut self.clients[at], Some(tracking));
-        if !broadcasts {
-            return self.ok(at);
-        }
-        let prefixes = self.push.invalidations.own_prefixes(&self.clients);
-        let core = self.core();
-        self.update_cores(at, move |plane| {
-            plane.push.invalidations.set_prefixes(&mut plane.stores, core, prefixes.clone())
-        })
-    }
-
     /// Disables tracking. The client's read records are dropped lazily, when their keys change.
     pub(crate) fn stop_tracking(&mut self, at: ClientSlot) {
         let Some(tracking) = self.push.invalidations.set_tracking(&mut self.clients[at], None) else { return };
@@ -345,6 +323,28 @@ impl Plane {
             let reader = Origin { core: self.core(), client: self.clients[at].reference };
             self.remember_reader(reader, command_keys(command, request.args).into_iter());
         }
+    }
+
+    /// Enables tracking, or disables it with `None`. Replies once every core that needs the change has it.
+    fn track(&mut self, at: ClientSlot, wanted: Option<TrackingArgs>, redirect: Option<Redirect>) -> Done {
+        let Some(wanted) = wanted else {
+            self.stop_tracking(at);
+            return self.ok(at);
+        };
+        let session = &mut self.clients[at].session;
+        wanted.check(session.tracking.as_deref())?;
+        let (no_loop, mode) = (wanted.no_loop, wanted.into_mode(session.tracking.take().map(|it| it.mode)));
+        let broadcasts = matches!(mode, Mode::Broadcast(_));
+        let tracking = Box::new(Tracking { mode, redirect, no_loop });
+        self.push.invalidations.set_tracking(&mut self.clients[at], Some(tracking));
+        if !broadcasts {
+            return self.ok(at);
+        }
+        let prefixes = self.push.invalidations.own_prefixes(&self.clients);
+        let core = self.core();
+        self.update_cores(at, move |plane| {
+            plane.push.invalidations.set_prefixes(&mut plane.stores, core, prefixes.clone())
+        })
     }
 }
 

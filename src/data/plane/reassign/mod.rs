@@ -27,7 +27,7 @@ use crate::data::command::hotkeys::Order;
 use crate::data::plane::holds::{self, Reason};
 use crate::data::plane::message::reassign::{Briefing, Changed, Holdings, Step};
 use crate::data::plane::message::script::Change;
-use crate::data::plane::message::{Message, Notice, ThreadId};
+use crate::data::plane::message::{Message, ThreadId};
 use crate::data::plane::registry::Registry;
 use crate::data::plane::shard_lock::Holder;
 use crate::data::plane::{Plane, PlaneOptions};
@@ -37,52 +37,37 @@ use bumpalo::Bump;
 impl Plane {
     /// Creates an empty core with the current node-wide state.
     pub fn briefed(options: PlaneOptions, registry: &'static Registry, briefing: Briefing) -> Plane {
-        let Briefing {
-            settings,
-            topology,
-            users,
-            state,
-            pauses,
-            scripts,
-            functions,
-            monitors,
-            prefixes,
-            hotkeys,
-            debug,
-        } = briefing;
+        let Briefing { settings, topology, install } = briefing;
         let store =
             Store::new(StoreOptions { databases: settings.databases, hasher: options.hasher, seed: options.seed });
         let mut plane = Plane::new(options, settings, topology, registry, store);
-        plane.access.install(users.0, users.1);
-        plane.role.set_state(state);
-        pauses.into_iter().for_each(|hold| plane.holds.insert(hold));
-        [plane.cron.paused, plane.cron.keeps_expired, plane.scripts.may_all] = debug;
-        monitors.into_iter().for_each(|core| plane.monitored_by(core, true));
-        scripts.into_iter().for_each(|body| plane.scripts.runtime.known.learn(body));
-        functions.into_iter().for_each(|code| plane.handle_notice(Notice::Functions(Change::Load(code.into(), false))));
-        (0..)
-            .map(CoreId)
-            .zip(prefixes)
-            .for_each(|(core, prefixes)| plane.push.invalidations.set_prefixes(&mut plane.stores, core, prefixes));
-        hotkeys.into_iter().for_each(|plan| _ = plane.stats.order_hotkeys(&Order::Start(plan), plane.now));
+        install(&mut plane);
         plane.apply_state();
         plane
     }
 
     fn briefing(&self) -> Briefing {
-        Briefing {
-            settings: self.settings.clone(),
-            topology: self.topology.clone(),
-            users: (self.access.users().clone(), self.access.version()),
-            state: self.role.state().clone(),
-            pauses: self.holds.node_pauses().collect(),
-            scripts: self.scripts.runtime.known.bodies().collect(),
-            functions: self.scripts.runtime.sources(),
-            monitors: self.push.monitors.cores.clone(),
-            prefixes: self.push.invalidations.prefixes_by_core().to_vec(),
-            hotkeys: self.stats.hotkeys_plan(),
-            debug: [self.cron.paused, self.cron.keeps_expired, self.scripts.may_all],
-        }
+        let (users, version, state) = (self.access.users().clone(), self.access.version(), self.role.state().clone());
+        let (pauses, hotkeys) = (Vec::from_iter(self.holds.node_pauses()), self.stats.hotkeys_plan());
+        let (scripts, functions) =
+            (Vec::from_iter(self.scripts.runtime.known.bodies()), self.scripts.runtime.sources());
+        let (monitors, prefixes) =
+            (self.push.monitors.cores.clone(), self.push.invalidations.prefixes_by_core().to_vec());
+        let debug = [self.cron.paused, self.cron.keeps_expired, self.scripts.may_all];
+        let install = move |plane: &mut Plane| {
+            plane.access.install(users, version);
+            plane.role.set_state(state);
+            pauses.into_iter().for_each(|hold| plane.holds.insert(hold));
+            [plane.cron.paused, plane.cron.keeps_expired, plane.scripts.may_all] = debug;
+            monitors.into_iter().for_each(|core| plane.monitored_by(core, true));
+            scripts.into_iter().for_each(|body| plane.scripts.runtime.known.learn(body));
+            functions.into_iter().for_each(|it| plane.scripts.follow(Change::Load(it.into(), false), &plane.settings));
+            for (core, prefixes) in (0..).map(CoreId).zip(prefixes) {
+                plane.push.invalidations.set_prefixes(&mut plane.stores, core, prefixes);
+            }
+            hotkeys.into_iter().for_each(|plan| _ = plane.stats.order_hotkeys(&Order::Start(plan), plane.now));
+        };
+        Briefing { settings: self.settings.clone(), topology: self.topology.clone(), install: Box::new(install) }
     }
 
     /// Handles a reassignment step from the bus core.

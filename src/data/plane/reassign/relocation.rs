@@ -15,11 +15,14 @@
 use crate::base::ids::{ClientRef, ClientSlot, CoreId};
 use crate::data::plane::Plane;
 use crate::data::plane::client::session::Session;
+use crate::data::plane::client::table::Clients;
 use crate::data::plane::client::{Client, NO_SEGMENT};
 use crate::data::plane::message::{Message, Notice, Relocated};
 use crate::data::plane::request::StallReason;
+use crate::mesh::shared_stats::Counts;
 use crate::resp::parse::ParseState;
 use crate::slot::Slot;
+use crate::slot::owner::OwnerMap;
 use bumpalo::Bump;
 use std::any::Any;
 use std::os::fd::OwnedFd;
@@ -46,35 +49,41 @@ struct Travelling {
     users_number: u64,
 }
 
-impl Plane {
-    /// Chooses the clients that are to move, by samples of their commands.
-    pub(crate) fn choose_relocations(&mut self, samples: &[(Option<ClientRef>, Slot)]) {
-        let (me, chosen) = (self.options.core, &mut self.cross_core.relocating);
-        let counts = &self.options.common.clients;
-        counts.add(me.index(), self.clients.len() as i64 - counts.get(me.index()) as i64);
-        let (all, active) =
-            ((0..self.options.cores).map(|core| counts.get(core)).sum::<u64>(), self.routes.owners().active());
+/// The clients that are to move to other cores.
+#[derive(Default)]
+pub struct Relocations {
+    chosen: Vec<ClientRef>,
+}
+
+impl Relocations {
+    /// Chooses the clients that are to move, by samples of their commands. `counts` has every core's clients.
+    pub(crate) fn choose(
+        &mut self,
+        samples: &[(Option<ClientRef>, Slot)],
+        clients: &mut Clients,
+        (me, owners): (CoreId, &OwnerMap),
+        counts: &Counts,
+    ) {
+        let chosen = &mut self.chosen;
+        counts.add(me.index(), clients.len() as i64 - counts.get(me.index()) as i64);
+        let (all, active) = ((0..owners.cores().count()).map(|core| counts.get(core)).sum::<u64>(), owners.active());
         let has_room = |core: CoreId| {
             core.index() < active && counts.get(core.index()) <= FEW_CLIENTS.max(all * 5 / 4 / active as u64)
         };
         chosen.clear();
-        for (reference, slot) in samples.iter().filter(|_| self.settings.core_balancing) {
-            let Some(client) = reference.and_then(|reference| self.clients.get_mut(reference)) else { continue };
+        for (reference, slot) in samples {
+            let Some(client) = reference.and_then(|reference| clients.get_mut(reference)) else { continue };
             if client.stall == Some(StallReason::Relocation) || !is_movable(client) {
                 continue;
             }
-            let (core, affinity) = (self.routes.owners().of(*slot), &mut client.affinity);
+            let (core, affinity) = (owners.of(*slot), &mut client.affinity);
             match affinity.lead.checked_sub(MISS) {
                 _ if core == affinity.core => affinity.lead = LEAD.min(affinity.lead + 1),
                 Some(lead) => affinity.lead = lead,
                 None => (affinity.core, affinity.lead) = (core, 1),
             }
-            if affinity.lead == LEAD
-                && core != me
-                && has_room(core)
-                && chosen.len() < PER_TICK
-                && !chosen.contains(&client.reference)
-            {
+            let should_move = affinity.lead == LEAD && core != me && has_room(core);
+            if should_move && chosen.len() < PER_TICK && !chosen.contains(&client.reference) {
                 chosen.push(client.reference);
                 counts.add(core.index(), 1);
                 counts.add(me.index(), -1);
@@ -82,25 +91,25 @@ impl Plane {
         }
     }
 
-    /// Stalls and returns a chosen client whose replies are all sent, which the driver confirms with `is_answered`.
-    pub fn begin_relocation(&mut self, is_answered: impl Fn(ClientRef) -> bool) -> Option<ClientRef> {
-        let is_ready = |client: &Client| is_movable(client) && is_idle(client) && client.affinity.core != self.core();
-        let mut chosen = self.cross_core.relocating.iter();
-        let place =
-            chosen.position(|client| self.clients.get(*client).is_some_and(is_ready) && is_answered(*client))?;
-        let client = self.cross_core.relocating.swap_remove(place);
-        self.stall(client.index, StallReason::Relocation);
-        Some(client)
+    /// Stalls and returns a chosen client of core `me` whose replies are all sent, which `is_sent` confirms.
+    #[inline]
+    pub fn begin(
+        &mut self,
+        clients: &mut Clients,
+        me: CoreId,
+        is_sent: impl Fn(ClientRef) -> bool,
+    ) -> Option<ClientRef> {
+        let is_ready = |client: &Client| is_movable(client) && is_idle(client) && client.affinity.core != me;
+        let index = self.chosen.iter().position(|it| clients.get(*it).is_some_and(is_ready) && is_sent(*it))?;
+        clients[self.chosen[index].index].stall = Some(StallReason::Relocation);
+        Some(self.chosen.swap_remove(index))
     }
+}
 
+impl Plane {
     /// Returns whether a client is moving to another core.
     pub fn is_relocating(&self, client: ClientRef) -> bool {
         self.clients.get(client).is_some_and(|client| client.stall == Some(StallReason::Relocation))
-    }
-
-    /// Cancels a move and resumes the client.
-    pub fn cancel_relocation(&mut self, at: ClientSlot, bump: &Bump) {
-        self.release(at, StallReason::Relocation, bump);
     }
 
     /// Sends a client to its next core.

@@ -65,42 +65,25 @@ impl Plane {
 
     /// Executes a global operation. All shards must be held.
     pub(crate) fn carry_out(&mut self, number: QueryId, order: GlobalOp) {
-        match order {
-            GlobalOp::Cut(snapshot) => self.cut(snapshot, None),
-            GlobalOp::CutSlots(snapshot, slots) => self.cut(snapshot, Some(slots)),
-            GlobalOp::Replace(stores, functions) => {
-                let answer = match self.restore_functions(functions, Policy::Flush) {
-                    Ok(()) => Answer::Stores(self.replace(stores)),
-                    Err(error) => Answer::Reply(Err(error)),
-                };
-                return self.outbox.send(ThreadId::BUS, Message::Answer(number, answer));
-            }
-            GlobalOp::Add { stores, functions, replaces } => {
-                let answer = match self.add(stores, functions, replaces) {
-                    Ok(used) => Answer::Stores(used),
-                    Err(error) => Answer::Reply(Err(error)),
-                };
-                return self.outbox.send(ThreadId::BUS, Message::Answer(number, answer));
-            }
+        let result = match order {
+            GlobalOp::Cut(snapshot) => Ok(self.cut(snapshot, None)),
+            GlobalOp::CutSlots(snapshot, slots) => Ok(self.cut(snapshot, Some(slots))),
+            GlobalOp::Replace(stores, functions) => self.restore_functions(functions, Policy::Flush).map(|()| {
+                Answer::Stores(self.stores.iter_mut().zip(stores).map(|((_, store), new)| store.replace(new)).collect())
+            }),
+            GlobalOp::Add { stores, functions, replaces } => self.add(stores, functions, replaces).map(Answer::Stores),
             GlobalOp::FlushAll => {
                 self.apply_flushall();
                 self.log_as_sent(Db(0), &[b"FLUSHALL"]);
                 self.replication.log.end_unit();
+                Ok(Answer::Done)
             }
             GlobalOp::Apply(batch) => {
                 self.apply_here(&batch);
-                self.outbox.send(ThreadId::BUS, Message::Applied(batch));
-                return;
+                return self.outbox.send(ThreadId::BUS, Message::Applied(batch));
             }
-        }
-        self.flush_log();
-        self.outbox.send(ThreadId::BUS, Message::Answer(number, Answer::Done));
-    }
-
-    /// Replaces all stores and returns the old ones.
-    #[expect(clippy::vec_box, reason = "stores travel in boxes")]
-    fn replace(&mut self, new: Vec<Box<Store>>) -> Vec<Box<Store>> {
-        self.stores.iter_mut().zip(new).map(|((_, store), new)| store.replace(new)).collect()
+        };
+        self.send_answer(ThreadId::BUS, number, result.unwrap_or_else(|error| Answer::Reply(Err(error))));
     }
 
     /// Merges `new` into the stores and returns it to be freed. Changes nothing on error.
@@ -129,10 +112,11 @@ impl Plane {
         Ok(new)
     }
 
-    fn cut(&mut self, number: u64, slots: Option<Arc<SlotSet>>) {
+    fn cut(&mut self, number: u64, slots: Option<Arc<SlotSet>>) -> Answer {
         let (libraries, now) = (self.scripts.runtime.libraries(), self.now.unix_ms);
         self.replication.snapshots.begin(&mut self.stores, libraries, &self.settings, now, number, slots);
         // Even with logging off: on a replica, the cut locates the snapshot in the replication stream.
         self.replication.log.cut(number);
+        Answer::Done
     }
 }

@@ -4,8 +4,10 @@
 use crate::base::ids::{ClientRef, ClientSlot};
 use crate::base::number;
 use crate::contract::replica_info::snapshot_kind;
+use crate::contract::settings::Settings;
 use crate::data::command::timeout;
 use crate::data::plane::Plane;
+use crate::data::plane::client::Client;
 use crate::data::plane::commands::server::cluster_only;
 use crate::data::plane::cross_core::query;
 use crate::data::plane::message::replication::ReplicaHandoff;
@@ -126,11 +128,18 @@ fn psync(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         // Let the bus core reject it, so that the reason is logged before the error is sent.
         return plane.ask_bus(at, request.args);
     }
+    detach(plane, at, request, is_sync)
+}
+
+/// Stops executing a client's input, and hands it over once its replies are sent.
+fn detach(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, is_sync: bool) -> Done {
     if plane.cross_core.lock.is_locked() {
         // As in Redis, a replica must not attach in the middle of a transaction, even one that disconnected it.
         return Ok(Flow::Retry(StallReason::Store));
     }
-    Ok(plane.hand_over(at, request, is_sync))
+    plane.clients[at].hand_over(request.args, is_sync, &plane.settings);
+    plane.output.closing.push(plane.clients[at].reference);
+    Ok(Flow::Wait)
 }
 
 /// Handles `CLUSTER SYNCSLOTS ESTABLISH`, which turns the connection into a slot import link. Other subcommands are
@@ -140,40 +149,34 @@ fn sync_slots(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done 
     if !request.args.get(2).is_some_and(|word| word.eq_ignore_ascii_case(b"ESTABLISH")) {
         return Err(Error::new("ERR SYNCSLOTS is for the connections by which nodes move slots"));
     }
-    if plane.cross_core.lock.is_locked() {
-        return Ok(Flow::Retry(StallReason::Store));
-    }
-    Ok(plane.hand_over(at, request, false))
+    detach(plane, at, request, false)
 }
 
-impl Plane {
-    /// Hands the connection and its current command to the bus core.
-    fn hand_over(&mut self, at: ClientSlot, request: &Request<'_>, is_old: bool) -> Flow {
-        let client = &mut self.clients[at];
-        let mut replica_info = client.session.replica_info.take().map(|said| *said).unwrap_or_default();
-        replica_info.ip = query::host_of(&client.session.ends.addr).to_owned();
+impl Client {
+    /// Marks the connection to go to the bus core with its current command.
+    fn hand_over(&mut self, args: &[&[u8]], is_old: bool, settings: &Settings) {
+        let mut replica_info = self.session.replica_info.take().map(|said| *said).unwrap_or_default();
+        replica_info.ip = query::host_of(&self.session.ends.addr).to_owned();
         replica_info.is_old = is_old;
         // Valkey 9.0 and later accept field TTLs only in their own format.
-        if replica_info.valkey_version >= 9 && !replica_info.reads_any_format && self.settings.rdb_version == 0 {
+        if replica_info.valkey_version >= 9 && !replica_info.reads_any_format && settings.rdb_version == 0 {
             replica_info.snapshot_kind |= snapshot_kind::FOR_VALKEY;
         }
-        client.handoff = Some(Box::new(ReplicaHandoff {
-            id: client.session.id,
-            user: client.session.login.user.clone(),
-            addr: client.session.ends.addr.clone(),
-            laddr: client.session.ends.laddr.clone(),
+        self.handoff = Some(Box::new(ReplicaHandoff {
+            id: self.session.id,
+            user: self.session.login.user.clone(),
+            addr: self.session.ends.addr.clone(),
+            laddr: self.session.ends.laddr.clone(),
             replica_info,
-            command: owned(request.args),
+            command: owned(args),
             said: Vec::new(),
             fd: None,
             tls: None,
         }));
-        let reference = client.reference;
-        self.output.closing.push(reference);
-        // This core executes no more of its input.
-        Flow::Wait
     }
+}
 
+impl Plane {
     /// Removes a client that is being handed off, once its replies are sent.
     pub fn depart(&mut self, reference: ClientRef) -> Option<Box<ReplicaHandoff>> {
         let client = self.clients.get_mut(reference)?;

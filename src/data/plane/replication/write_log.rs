@@ -4,9 +4,10 @@
 //! primary that is killed under load loses a few acknowledged writes.
 
 use crate::base::ids::Db;
+use crate::base::notify::Class;
 use crate::contract::settings::Settings;
 use crate::data::command::spec::flag;
-use crate::data::exec::Effects;
+use crate::data::exec::{Effects, Event};
 use crate::data::origin::Origin;
 use crate::data::plane::Plane;
 use crate::data::plane::holds::{self, Reason};
@@ -35,7 +36,7 @@ impl Plane {
     #[cold]
     fn propagate_with_removed(&mut self, db: Db, args: &[&[u8]], removed: Vec<Removed>) {
         self.propagate_changes(db, args, &removed);
-        self.announce_removed(removed);
+        self.announce(removal_events(&self.settings, removed));
         self.announce_events();
     }
 
@@ -79,7 +80,7 @@ impl Plane {
             if self.replication.log.on {
                 log_removed(&mut self.replication.log, &self.settings, &removed);
             }
-            self.announce_removed(removed);
+            self.announce(removal_events(&self.settings, removed));
         }
     }
 
@@ -162,6 +163,27 @@ fn log_removed(log: &mut Log, settings: &Settings, removed: &[Removed]) {
         let name: &[u8] = if lazy { b"UNLINK" } else { b"DEL" };
         log.command(removed.db, &[name, &removed.key]);
     }
+}
+
+/// Returns the keyspace events for expired and evicted keys.
+fn removal_events(settings: &Settings, removed: Vec<Removed>) -> Vec<Event> {
+    let notify = settings.notify;
+    let mut events = Vec::new();
+    for removed in removed {
+        let (class, event) = match (removed.evicted, removed.fields.is_empty()) {
+            (true, _) => (Class::EVICTED, "evicted"),
+            (false, true) => (Class::EXPIRED, "expired"),
+            (false, false) => (Class::HASH, "hexpired"),
+        };
+        let emptied = removed.emptied.then(|| removed.key.clone());
+        if notify.contains(class) {
+            events.push(Event { event, key: removed.key, db: removed.db, fields: removed.fields });
+        }
+        if let Some(key) = emptied.filter(|_| notify.contains(Class::GENERIC)) {
+            events.push(Event::new("del", removed.db, key));
+        }
+    }
+    events
 }
 
 #[cfg(test)]

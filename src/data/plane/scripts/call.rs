@@ -10,7 +10,6 @@ use crate::data::command::spec::flag;
 use crate::data::exec::Handler;
 use crate::data::plane::Plane;
 use crate::data::plane::client::session::Session;
-use crate::data::plane::client::transaction::Transaction;
 use crate::data::plane::client::{Client, PendingReply, SCRIPT_CLIENT};
 use crate::data::plane::execute::Call;
 use crate::data::plane::push::tracking::reads;
@@ -227,7 +226,7 @@ impl Plane {
             let mut session = Session::new(id, self.now.unix_ms, user);
             session.login.authenticated = true;
             // Like a running transaction, it already holds its shards.
-            session.multi = Some(Box::new(Transaction { running: Some(cores), ..Transaction::default() }));
+            session.multi.get_or_insert_default().running = Some(cores);
             let mut client = Client::new(reference, session);
             client.queue.push_back(PendingReply::Waiting);
             self.clients.insert(client);

@@ -84,3 +84,21 @@ impl Confinement {
         false
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::plane::registry::Registry;
+
+    #[test]
+    fn a_redefined_function_is_analyzed_again_but_stays_multi_core() {
+        let (mut scripts, registry, known) = (Confinement::default(), Registry::new(), Known::default());
+        assert!(scripts.learn(b"narrow", true) && scripts.learn(b"wide", false) && !scripts.learn(b"wide", false));
+        assert_eq!(scripts.initial_reach(b"narrow", &[]), Reach::Known);
+        scripts.forget_analysis();
+        assert_eq!(scripts.initial_reach(b"narrow", &[]), Reach::Named(Vec::new()));
+        let is_multi_core = |args: &[&[u8]]| scripts.is_multi_core((registry.find(args).unwrap(), args), &known);
+        assert!(is_multi_core(&[b"fcall", b"wide", b"1", b"key"]) && is_multi_core(&[b"fcall", b"narrow", b"0"]));
+        assert!(!is_multi_core(&[b"fcall", b"narrow", b"1", b"key"]));
+    }
+}

@@ -164,6 +164,6 @@ fn a_script_that_builds_keys_in_its_slot_sends_no_message_to_another_core() {
     let plane = &mut node.planes[core];
     let at = plane.clients.iter().next().unwrap().reference.index;
     plane.received(at, &encode(call), &bumpalo::Bump::new());
-    assert!(plane.take_outgoing().is_empty());
+    assert!(plane.outbox.is_empty());
     assert_eq!(plane.output.replies.bytes, b":2\r\n");
 }

@@ -59,7 +59,7 @@ impl Plane {
         match self.routes.route(command.spec, request.args, request.key, slot_access, here, &self.topology) {
             Route::Rejected(error) => self.refuse(at, request, error),
             _ if cores > 1 && needs_all() => self.span(at, request, self.all_cores()),
-            Route::Local(_) if self.clients[at].has_hops() => self.hop_script(at, request, command, slot_access, here),
+            Route::Local(_) if self.clients[at].has_hops() => self.hop_script(at, request, slot_access, here),
             Route::Local(SlotService::Full) => self.execute_script(at, request, LockedShards::default()),
             Route::Local(service) => {
                 match self.check_command(service, self.clients[at].session.db, command, request.args) {
@@ -67,50 +67,30 @@ impl Plane {
                     Err(error) => self.refuse(at, request, error),
                 }
             }
-            Route::Hop(core) => self.hop_script(at, request, command, slot_access, core),
+            Route::Hop(core) => self.hop_script(at, request, slot_access, core),
             Route::MultiCore(cores) => self.span(at, request, cores),
         }
     }
 
     /// Forwards a script to its keys' core. Unless known to be confined, it may lock all shards or restart, so its
     /// client must have nothing else in flight.
-    fn hop_script(
-        &mut self,
-        at: ClientSlot,
-        request: &Request<'_>,
-        command: &'static Command,
-        slot_access: SlotAccess,
-        core: CoreId,
-    ) -> Flow {
+    fn hop_script(&mut self, at: ClientSlot, request: &Request<'_>, slot_access: SlotAccess, core: CoreId) -> Flow {
+        let command = request.admitted();
+
         let is_known = self.scripts.confinement.is_confined((command, request.args), &self.scripts.runtime.known);
         if !is_known && self.clients[at].has_hops() {
             return Flow::Retry(StallReason::Drain);
         }
-        let flow = self.hop(at, request, command, slot_access, core);
+        let flow = self.hop(at, request, slot_access, core);
         if !is_known {
             Round::exclude(&mut self.clients[at].hops);
         }
         flow
     }
 
-    /// Runs a script with all shards locked, if the node serves its declared keys.
-    pub(crate) fn execute_multi_core_script(
-        &mut self,
-        at: ClientSlot,
-        request: &Request<'_>,
-        shards: LockedShards,
-    ) -> Flow {
-        let Some(command) = request.command else { return Flow::Done };
-        // Permissions and slots may have changed while waiting for the locks.
-        match self.admit_again(at, request, command).and_then(|()| self.admit_slot(at, request, command)) {
-            Err(error) => self.refuse(at, request, error),
-            Ok(()) => self.execute_script(at, request, shards),
-        }
-    }
-
     /// Runs a local client's script. If it suspends, it becomes responsible for unlocking its shards.
     pub(crate) fn execute_script(&mut self, at: ClientSlot, request: &Request<'_>, shards: LockedShards) -> Flow {
-        let Some(command) = request.command else { return Flow::Done };
+        let command = request.admitted();
         let client = &self.clients[at];
         let (caller, db, proto) = (Caller::Client(client.reference), client.session.db, client.session.proto);
         let slot_access = self.script_slot_access(at, request.args, command);
@@ -151,7 +131,7 @@ impl Plane {
         shards: LockedShards,
         bump: &Bump,
     ) -> Flow {
-        let Some(entry) = batch.commands.first().copied() else { return Flow::Done };
+        let entry = batch.commands[0];
         let args: &[&[u8]] =
             bump.alloc_slice_fill_iter(batch.args(bump).iter().map(|arg| &*bump.alloc_slice_copy(arg)));
         let command = self.registry.by_id(entry.command);
@@ -407,7 +387,7 @@ impl Plane {
                 }
                 Caller::Primary => return,
             };
-            self.lock_shards_with_pass(self.all_cores(), purpose, job.pass, bump);
+            self.relock_all((purpose, job.pass), bump);
             return;
         }
         match job.caller {

@@ -1,12 +1,13 @@
 //! ACL checks across cores.
 
-use super::*;
 use crate::contract::settings::Settings;
+use crate::data::acl::Users;
 use crate::data::plane::testing::{Connection, Node, encode};
+use std::sync::Arc;
 
 /// Changes a user as the bus core does.
 fn set(node: &mut Node, name: &str, rules: &str) {
-    let mut users = Users::clone(&node.planes[0].access.users());
+    let mut users = Users::clone(node.planes[0].access.users());
     let rules: Vec<&[u8]> = rules.split(' ').map(str::as_bytes).collect();
     users.set(name.as_bytes(), &rules, false).unwrap_or_else(|error| panic!("{error}"));
     adopt(node, users);

@@ -1,9 +1,10 @@
 //! The clients of one core that are blocked on keys, and their timeouts.
 
 use crate::base::ids::ClientRef;
+use crate::data::plane::client::Client;
 use crate::data::plane::client::awaited::AwaitedSlots;
 use crate::data::plane::client::table::Clients;
-use crate::data::plane::client::{Client, Waiting};
+use crate::data::plane::message::hop::Waiting;
 use std::collections::BTreeSet;
 
 /// The blocked clients of one core.

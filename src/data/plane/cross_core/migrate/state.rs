@@ -340,3 +340,54 @@ impl Migrations {
         late.find_map(|(number, one)| one.fail(*number, &mut self.pool, true, now))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::plane::client::table::Clients;
+
+    /// Starts a MIGRATE of an existing key to database `db`, with a timeout of 100 ms.
+    fn start(migrations: &mut Migrations, host: &[u8], db: &[u8]) -> (u64, Locked) {
+        let issuer = Issuer { client: Clients::default().connect(), db: Db(0), is_part: true, on_replica: false };
+        let args = MigrateArgs::parse(&[b"migrate", host, b"7000", b"key", db, b"100"]).unwrap();
+        let number = migrations.start(issuer, args).unwrap();
+        (number, migrations.locked(number, &[], |_, _| true, 0))
+    }
+
+    /// Has the target acknowledge SELECT.
+    fn greet(migrations: &mut Migrations) {
+        let Some(Order::Send(link)) = migrations.orders().pop() else { panic!("nothing was sent") };
+        of_link(&mut migrations.pending, link).unwrap().1.transfer.take_piece();
+        assert!(matches!(migrations.received(link, b"+OK\r\n", 0), Some(Progress::Greeted(..))));
+    }
+
+    #[test]
+    fn a_cached_connection_selects_again_after_a_command_that_ended_early() {
+        let migrations = &mut Migrations::default();
+        let (first, _) = start(migrations, b"127.0.0.1", b"0");
+        greet(migrations);
+        migrations.proceed(first, 0);
+        migrations.finish(first, None, 0);
+        let (second, locked) = start(migrations, b"127.0.0.1", b"0");
+        assert_eq!(locked, Locked::Sending);
+        migrations.finish(second, None, 0);
+
+        // The node is demoted while the target executes SELECT 5.
+        let (third, _) = start(migrations, b"127.0.0.1", b"5");
+        greet(migrations);
+        migrations.finish(third, None, 0);
+        assert_eq!(start(migrations, b"127.0.0.1", b"0").1, Locked::Connecting);
+    }
+
+    #[test]
+    fn every_address_gets_the_whole_timeout() {
+        let migrations = &mut Migrations::default();
+        let (number, locked) = start(migrations, b"localhost", b"0");
+        assert_eq!(locked, Locked::Resolve(("localhost".into(), 7000)));
+        migrations.resolved(number, vec!["[::1]:7000".parse().unwrap(), "127.0.0.1:7000".parse().unwrap()], 0);
+        assert!(migrations.time_out(101).is_none() && migrations.time_out(201).is_none());
+        let Some(Progress::Ended(_, failure @ Some(_))) = migrations.time_out(202) else { panic!("no timeout") };
+        assert!(migrations.finish(number, failure, 202).moved.is_empty());
+        assert!(migrations.is_idle() && migrations.kept() == 0);
+    }
+}
