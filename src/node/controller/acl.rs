@@ -1,6 +1,6 @@
 //! ACL commands that change users, and the ACL file. The reply is sent once every data core has applied the change.
 
-use super::{Controller, Handled, Requester, Then, as_slices};
+use super::{Controller, Handled, Requester, Then, as_slices, refusal};
 use crate::base::escape;
 use crate::base::number::parse_i64;
 use crate::cores::bus::driver::Outgoing;
@@ -69,7 +69,7 @@ fn set_user(users: &Users, config: &Config, name: &[u8], rules: &[&[u8]]) -> Res
         return Err(Error::new("ERR Usernames can't contain spaces or null characters"));
     }
     let mut users = users.clone();
-    users.set(name, rules, config.new_users_hear_all()).map_err(|error| Error::new(format!("ERR {error}")))?;
+    users.set(name, rules, config.new_users_hear_all()).map_err(refusal)?;
     Ok(users)
 }
 
@@ -86,7 +86,7 @@ fn load_users(users: &Users, config: &Config) -> Result<Users, Error> {
     if config.path("aclfile").is_none() {
         return Err(Error::new(NO_FILE));
     }
-    config.users_of_file(users).map_err(|errors| Error::new(format!("ERR {errors}")))
+    config.users_of_file(users).map_err(refusal)
 }
 
 fn save_users(users: &Users, config: &Config) -> Result<(), Error> {
@@ -124,6 +124,6 @@ fn generate(args: &[&[u8]]) -> Result<Vec<u8>, Error> {
     let digits = (bits as usize).div_ceil(4);
     let mut random = vec![0; digits];
     let read = std::fs::File::open("/dev/urandom").and_then(|mut source| source.read_exact(&mut random));
-    read.map_err(|error| Error::new(format!("ERR {error}")))?;
+    read.map_err(refusal)?;
     Ok(random.iter().map(|byte| b"0123456789abcdef"[usize::from(byte & 15)]).collect())
 }

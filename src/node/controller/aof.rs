@@ -7,7 +7,7 @@
 
 pub(super) mod state;
 
-use super::{Controller, FOR_SLOTS, Requester, seconds};
+use super::{Controller, Requester, seconds};
 use crate::contract::log::{Audience, LogBatch, LogMark, LogPart};
 use crate::contract::node_state::{Disk, DiskError};
 use crate::cores::bus::driver::Outgoing;
@@ -30,7 +30,7 @@ impl Controller {
                     }
                     start = end;
                 }
-                LogPart::Cut(number) if number & FOR_SLOTS != 0 => {}
+                LogPart::Cut(number) if self.migrations.slots_of_snapshot(number).is_some() => {}
                 LogPart::Cut(number) => self.on_cut(number, outgoing),
                 LogPart::At(_) | LogPart::Begin(..) | LogPart::End(_) => {}
             }
@@ -168,17 +168,16 @@ impl Controller {
         }
     }
 
+    pub(super) fn disk_error(&self) -> Option<DiskError> {
+        let snapshot = self.rdb.blocks_writes(&self.config).then_some(DiskError::Snapshot);
+        snapshot.or_else(|| self.aof.error().cloned().map(DiskError::Log))
+    }
+
     /// Publishes the persistence status to the data cores.
     pub(crate) fn publish_disk_state(&mut self, outgoing: &mut Outgoing) {
-        let log = !self.aof.is_off();
-        let error = if self.rdb.blocks_writes(&self.config) {
-            Some(DiskError::Snapshot)
-        } else {
-            self.aof.error().cloned().map(DiskError::Log)
-        };
         let loading = self.loading.is_loading_data();
-        let (logs, loads_long) = (log && !loading, loading && self.loading.is_slow());
-        let disk = Disk { logs, durable: logs, loading, loads_long, error };
+        let (logs, loads_long) = (!self.aof.is_off() && !loading, loading && self.loading.is_slow());
+        let disk = Disk { logs, durable: logs, loading, loads_long, error: self.disk_error() };
         self.with_replication(outgoing, |replication| replication.set_disk(disk));
     }
 }

@@ -28,7 +28,8 @@ impl Controller {
     /// Handles a failed command from the AOF, the primary or a slot import. The dataset may have diverged.
     pub(crate) fn on_apply_error(&mut self, number: u64, name: &str, error: &Error, outgoing: &mut Outgoing) {
         if number & FOR_SLOTS != 0 {
-            return self.import_refused(number, name, error, outgoing);
+            let Some((import, reason)) = self.migrations.imports.explain_error(number, name, error) else { return };
+            return self.fail_imports(&[import], &reason, outgoing);
         }
         self.apply_errors.unexpected_errors += 1;
         let from_disk = number & FROM_DISK != 0;

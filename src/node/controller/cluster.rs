@@ -11,7 +11,7 @@
 pub(super) mod driver;
 
 use super::{ClusterDriver, Controller, Holder, Then, as_slices, cluster_disabled, now};
-use crate::cluster::command::{Facts, awaits_confirmation, confirmation_timeout_ms};
+use crate::cluster::command::{Facts, awaits_confirmation};
 use crate::cluster::gossip::LinkStats;
 use crate::cluster::{Action, Cluster, LinkId, Replication};
 use crate::contract::publications::Publications;
@@ -70,6 +70,10 @@ impl Controller {
         self.cluster.as_ref().map(|driver| &driver.cluster)
     }
 
+    pub(super) fn is_cluster_replica(&self) -> bool {
+        self.cluster().is_some_and(Cluster::is_replica)
+    }
+
     fn replication_status(&self) -> Replication {
         let (replication, upstream) = (&self.replication, self.replication.upstream());
         // An operator who chose to skip keys and then runs CLUSTER FAILOVER accepts losing them.
@@ -97,18 +101,11 @@ impl Controller {
         }
     }
 
-    pub(crate) fn cluster_command(&mut self, call: ClusterCall, outgoing: &mut Outgoing) {
-        if !self.slot_migration_command(&call, outgoing) {
-            let timeout = confirmation_timeout_ms(&as_slices(&call.command.args));
-            self.try_cluster_command(call, now().mono_ms + timeout, outgoing);
-        }
-    }
-
     /// Executes a command, or postpones it up to `until` if other nodes must confirm something first.
-    fn try_cluster_command(&mut self, call: ClusterCall, until: u64, outgoing: &mut Outgoing) {
+    pub(super) fn try_cluster_command(&mut self, call: ClusterCall, until: u64, outgoing: &mut Outgoing) {
         let ClusterCall { requester, ref command, keys } = call;
         let followers = command.followers.iter().map(|args| as_slices(args));
-        let followers = followers.take_while(|args| !self.slot_migrations.sets_moving_slot(args));
+        let followers = followers.take_while(|args| !self.migrations.sets_moving_slot(args));
         let all: Vec<Vec<&[u8]>> = std::iter::once(as_slices(&command.args)).chain(followers).collect();
         let may_wait = now().mono_ms < until;
         let reached = command.reached.clone();
@@ -129,16 +126,6 @@ impl Controller {
             }
             Err(error) => requester.fail(error, outgoing),
         }
-    }
-
-    /// Retries the commands and migrations that wait for such a confirmation.
-    fn retry_unconfirmed(&mut self, outgoing: &mut Outgoing) {
-        let postponed = self.cluster.as_mut().map(ClusterDriver::take_postponed);
-        for (call, until) in postponed.unwrap_or_default() {
-            self.try_cluster_command(call, until, outgoing);
-        }
-        self.advance_exports(outgoing);
-        self.take_granted_slots(outgoing);
     }
 
     /// Queues the control plane's actions, followed by `then`.
@@ -183,17 +170,22 @@ impl Controller {
             Action::Replicate { ip, port } => self.replicate(Some((ip, port)), outgoing),
             Action::FlushAll => self.discard_data(outgoing),
             Action::PublishTopology(topology) => {
-                let is_needed = |slot| topology.is_mine(slot) || topology.importing_from(slot).is_some();
-                self.finish_lost_slots(is_needed, outgoing);
+                self.migrations.imports.lost.flush_for(&topology, self.is_cluster_replica(), &mut self.cores, outgoing);
                 self.cores.broadcast(&Query::Adopt(None, Some(topology)), outgoing);
             }
             Action::Connect { link, ip, port } => outgoing.push_link(LinkCommand::Connect { link, ip, port }),
             Action::Send(link, packet) => outgoing.push_link(LinkCommand::Send(link, packet)),
             Action::Close(link) => outgoing.push_link(LinkCommand::Close(link)),
-            Action::DropSlots(slots) => self.drop_lost_slots(slots, outgoing),
+            Action::DropSlots(slots) => {
+                self.migrations.imports.lost.delete(&slots, self.is_cluster_replica(), &mut self.cores, outgoing)
+            }
             Action::PauseWrites(until) => self.pause.set(Holder::Failover, until, &mut self.cores, outgoing),
             Action::HandedOver(number, moved) => self.handed_over(number, moved, outgoing),
-            Action::HandoverIsLate => self.handover_is_late(outgoing),
+            // Unpause writes to the granted slots, which the cores reject by now.
+            Action::HandoverIsLate if self.migrations.has_granted() => {
+                self.cores.broadcast(&Query::PauseSlots(None), outgoing)
+            }
+            Action::HandoverIsLate => {}
             Action::Confirmed => self.retry_unconfirmed(outgoing),
             Action::Deliver(batch) => self.deliver(batch, outgoing),
         }
@@ -202,7 +194,7 @@ impl Controller {
     /// Deletes the keys of a replica that is reset.
     fn discard_data(&mut self, outgoing: &mut Outgoing) {
         // This precedes the reply. The logged FLUSHALL locks all shards, which a transaction cannot wait for.
-        self.full_sync.delete(StoreQuery::Flush(Scope::All), Then::Emptied, &mut self.cores, outgoing);
+        self.cores.ask_all(&Query::Store(StoreQuery::Flush(Scope::All)), Then::Emptied, outgoing);
         self.with_replication(outgoing, |replication| replication.discard_data());
     }
 

@@ -1,12 +1,17 @@
-//! Replication connections as CLIENT LIST and CLIENT KILL see them.
+//! Replication connections: their handoff from a data core, and how CLIENT LIST and CLIENT KILL see them.
 
 use super::now;
 use crate::base::escape;
 use crate::base::ids::{ClientId, CoreId, Db};
+use crate::cores::bus::driver::Outgoing;
+use crate::cores::bus::replica_links::StreamCommand;
 use crate::data::acl::{User, Users};
 use crate::data::plane::message::client_filter::{ClientFilter, ClientType, Seen};
+use crate::data::plane::message::replication::ReplicaHandoff;
 use crate::replication::LinkId;
+use crate::tls::Session;
 use std::collections::BTreeMap;
+use std::io::Write;
 use std::sync::Arc;
 
 /// The pseudo core in the ids of connections that the bus core opens.
@@ -98,4 +103,24 @@ impl Connection {
             escape::line(self.user_name())
         )
     }
+}
+
+/// Makes a connection that a data core has handed over the stream `link`.
+pub fn adopt(handoff: &mut ReplicaHandoff, link: LinkId, nodelay: bool, outgoing: &mut Outgoing) {
+    let session = handoff.tls.take().and_then(|tls| tls.downcast().ok());
+    outgoing.streams.extend(handoff.fd.take().map(|fd| StreamCommand::Adopt(link, fd, nodelay, session)));
+}
+
+/// Sends an error and closes the connection.
+pub(crate) fn refuse(handoff: ReplicaHandoff, reason: &str) {
+    let Some(fd) = handoff.fd else { return };
+    let mut bytes = format!("-{}\r\n", escape::line(reason)).into_bytes();
+    if let Some(mut session) = handoff.tls.and_then(|tls| tls.downcast::<Session>().ok()) {
+        let plain = std::mem::take(&mut bytes);
+        let _ = session.send(&plain);
+        session.take_output(&mut bytes);
+    }
+    let mut stream = std::net::TcpStream::from(fd);
+    let _ = stream.set_nonblocking(true);
+    let _ = stream.write_all(&bytes);
 }

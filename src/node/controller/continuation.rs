@@ -95,7 +95,7 @@ impl Controller {
                 self.advance_shutdown(outgoing);
             }
             Then::StreamDrained(requester) => requester.answer(Answer::Done, outgoing),
-            Then::Emptied => self.on_deletion_done(outgoing),
+            Then::Emptied => self.install_full_sync(outgoing),
             Then::StateApplied => {
                 self.with_replication(outgoing, |replication| replication.stood());
                 self.advance_exports(outgoing);
@@ -111,12 +111,18 @@ impl Controller {
             Then::StartupKeys => self.on_startup_key_count(sum, outgoing),
             Then::Loaded => self.on_loaded(sum),
             Then::Import(number, step) => self.import_step(number, step, sum, outgoing),
-            Then::Export(number, step) => self.export_step(number, step, sum, outgoing),
+            Then::Export(number, step) => {
+                self.with_export(outgoing, |export, _, outgoing| export.resume(number, step, sum, outgoing))
+            }
             Then::Arrived(link) => {
                 outgoing.streams.extend(link.map(StreamCommand::Close));
-                self.complete_import();
+                self.migrations.complete_import(&self.config, &self.aof);
             }
-            Then::LostSlotsDropped => self.lost_slots_dropped(outgoing),
+            Then::LostSlotsDropped => {
+                self.install_full_sync(outgoing);
+                self.migrations.imports.lost.batch_done(self.is_cluster_replica(), &mut self.cores, outgoing);
+                self.advance_imports(outgoing);
+            }
             Then::Strays => self.with_cluster(outgoing, |cluster| cluster.find_strays(slots(&answers), now())),
             Then::CloseAof => {
                 self.with_replication(outgoing, |replication| replication.drain_log());

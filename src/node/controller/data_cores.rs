@@ -27,7 +27,7 @@ impl Controller {
         !self.is_snapshotting()
             && !self.loading.is_loading()
             && !self.full_sync.is_active()
-            && self.slot_migrations.is_idle()
+            && self.migrations.is_idle()
             && !self.aof.applies_backpressure()
             && !self.shutdown.is_active()
     }

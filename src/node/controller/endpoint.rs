@@ -79,7 +79,7 @@ impl Controller {
             ends_in: self.shutdown.remaining_ms(now().mono_ms),
             own_memory,
             heap: self.memory.heap(),
-            migration_bytes: self.slot_migrations.buffered_bytes(),
+            migration_bytes: self.migrations.buffered_bytes(),
             cgroup_limit: crate::node::config::memory::cgroup_limit().unwrap_or(0),
             peak_buffers,
             process: process_facts(),

@@ -1,6 +1,6 @@
 //! Parses FAILOVER. [`replication::failover`](crate::replication::failover) implements it.
 
-use super::{Controller, parse_number};
+use super::{Controller, parse_number, refusal};
 use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::query::BusCommand;
 use crate::resp::Error;
@@ -23,7 +23,7 @@ impl Controller {
         self.with_replication(outgoing, |replication| {
             done = if abort { replication.abort_failover() } else { replication.fail_over(target, timeout, force) };
         });
-        done.map_err(|reason| Error::new(format!("ERR {reason}")))
+        done.map_err(refusal)
     }
 }
 

@@ -80,6 +80,11 @@ impl<T: Default> FanOut<T> {
         self.barriers.keys().any(|(condition, _)| *condition != Condition::StreamIdle)
     }
 
+    /// Returns whether an open barrier has a matching continuation.
+    pub fn awaits(&self, matches: impl Fn(&T) -> bool) -> bool {
+        self.barriers.values().any(|barrier| matches(&barrier.then))
+    }
+
     pub fn notify(&self, notice: impl Fn() -> Notice, outgoing: &mut Outgoing) {
         outgoing.messages.extend(self.ids().map(|core| (core, Message::Tell(notice()))));
     }

@@ -37,7 +37,7 @@ impl Controller {
         if self.replication.is_emptied() {
             return Err(Error::new(NO_DATA_YET));
         }
-        if self.slot_migrations.has_imports() {
+        if self.migrations.has_imports() {
             return Err(Error::new("ERR Slots are being imported: try again when they have arrived"));
         }
         // The reload needs every shard, so a requesting transaction must release its locks.

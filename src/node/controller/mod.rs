@@ -65,7 +65,6 @@ use crate::node::controller::rdb::state::{RdbState, snapshot_path};
 use crate::node::controller::replication::full_sync::FullSync;
 use crate::node::controller::requester::Requester;
 use crate::node::controller::shutdown::state::Shutdown;
-use crate::node::controller::slot_migration::{LinkOwner, auth_command};
 use crate::node::http::HttpServer;
 use crate::node::listeners::Listeners;
 use crate::node::log::LogDrain;
@@ -82,7 +81,7 @@ use pause::{Holder, WritePause};
 use rand_xoshiro::Xoshiro256PlusPlus;
 use replication::ReplicationDriver;
 use replication::confirmations::Confirmer;
-use slot_migration::{FOR_SLOTS, SlotMigrations};
+use slot_migration::{FOR_SLOTS, LinkOwner, Outcome, SlotMigrations, auth_command, interrupted_imports};
 use std::sync::Arc;
 
 pub use aof::state::names as log_names;
@@ -136,7 +135,7 @@ pub struct Controller {
     loading: LoadState,
     resolver: Resolver,
     http: HttpServer,
-    slot_migrations: SlotMigrations,
+    migrations: SlotMigrations,
     identity: Identity,
     tls_reloader: tls_reload::TlsReloader,
     listeners: Listeners,
@@ -188,7 +187,7 @@ impl Controller {
             aof: AofState::new(resources.aof_writer, cores),
             resolver: resources.resolver,
             http: resources.http,
-            slot_migrations: SlotMigrations::default(),
+            migrations: SlotMigrations::default(),
             identity: resources.identity,
             tls_reloader: Default::default(),
             listeners,
@@ -277,9 +276,9 @@ impl Controller {
         assert_eq!(self.pause.is_held_by(Holder::Reload), self.loading.is_reloading());
         assert!(self.shutdown.is_active() || !self.pause.is_held_by(Holder::Shutdown));
         assert!(self.loading.requested().is_none() || self.loading.running().is_none());
-        assert!(self.rdb.current().is_none() || !self.slot_migrations.is_exporting_snapshot());
+        assert!(self.rdb.current().is_none() || !self.migrations.is_exporting_snapshot());
         self.cores.check_invariants();
-        self.slot_migrations.check_invariants();
+        self.migrations.check_invariants();
     }
 
     /// Executes the DEBUG subcommands that concern the bus core.
@@ -315,7 +314,7 @@ impl ControlPlane for Controller {
             Message::Reassign(step) => self.on_halt_step(from, step, outgoing),
             Message::Tell(Notice::Load(samples)) => self.resizer.balancer().add(&samples),
             Message::Applied(batch) => {
-                self.applied(&batch, outgoing);
+                self.applied(batch.window, outgoing);
                 self.advance_client_pause(outgoing);
             }
             Message::Snapshot(chunk) => self.on_chunk(chunk, outgoing),
@@ -360,7 +359,7 @@ impl ControlPlane for Controller {
         self.poll_sequencer(outgoing);
         self.tick_aof(outgoing);
         self.tick_cluster(loads, outgoing);
-        self.tick_slot_migrations(outgoing);
+        self.tick_migrations(outgoing);
         self.process_signal(outgoing);
         self.advance_shutdown(outgoing);
         self.resizer.rebalance(&self.owners, self.config.balances_cores() && self.may_halt(), now().mono_ms);
@@ -390,7 +389,7 @@ impl ControlPlane for Controller {
         self.request_acks(outgoing);
         self.poll_aof(outgoing);
         self.serve_endpoint(outgoing);
-        self.request_pauses(outgoing);
+        self.migrations.imports.request_pauses(self.cluster.as_ref(), outgoing);
         outgoing.messages.extend(std::iter::from_fn(|| self.resolver.next_answer()));
         self.run_cluster_actions(outgoing);
     }
@@ -410,7 +409,7 @@ impl ControlPlane for Controller {
     }
 
     fn stream_opened(&mut self, link: StreamId, outgoing: &mut Outgoing) {
-        match self.slot_migrations.owner_of(link) {
+        match self.migrations.owner_of(link) {
             Some(LinkOwner::Export(export)) => export.establish(auth_command(&self.config), outgoing),
             Some(LinkOwner::Request(request)) => request.send(auth_command(&self.config), outgoing),
             _ => self.with_replication(outgoing, |replication| replication.opened(link)),
@@ -418,16 +417,18 @@ impl ControlPlane for Controller {
     }
 
     fn stream_received(&mut self, link: StreamId, bytes: &[u8], outgoing: &mut Outgoing) {
-        match self.slot_migrations.owner_of(link) {
-            Some(LinkOwner::Export(_)) => self.export_received(link, bytes, outgoing),
+        match self.migrations.owner_of(link) {
+            Some(LinkOwner::Export(export)) => {
+                export.receive(bytes);
+                self.poll_export(link, outgoing);
+            }
             Some(LinkOwner::Import(import)) => {
                 import.receive(bytes);
-                let number = import.number();
-                self.dispatch_import(number, outgoing);
+                self.advance_imports(outgoing);
             }
             Some(LinkOwner::Request(request)) => {
                 if let Err(reason) = request.receive(bytes, outgoing) {
-                    self.end_request(link, "failed", &reason, outgoing);
+                    self.stream_ended(link, &reason, outgoing);
                 }
             }
             None => self.with_replication(outgoing, |replication| replication.received(link, bytes)),
@@ -435,27 +436,25 @@ impl ControlPlane for Controller {
     }
 
     fn stream_sent(&mut self, link: StreamId, count: usize, outgoing: &mut Outgoing) {
-        let Some(LinkOwner::Export(export)) = self.slot_migrations.owner_of(link) else {
+        let Some(LinkOwner::Export(_)) = self.migrations.owner_of(link) else {
             return self.with_replication(outgoing, |replication| replication.sent(link, count));
         };
-        export.on_sent(count);
-        self.feed_export(outgoing);
+        self.with_export(outgoing, |export, _, outgoing| export.on_sent(count, outgoing));
         self.advance_exports(outgoing);
     }
 
     fn stream_ended(&mut self, link: StreamId, reason: &str, outgoing: &mut Outgoing) {
-        match self.slot_migrations.owner_of(link) {
-            Some(LinkOwner::Export(export)) => {
-                if let Err(reason) = export.on_disconnect(reason) {
-                    self.end_export("failed", &reason, outgoing);
-                }
-            }
+        match self.migrations.owner_of(link) {
+            Some(LinkOwner::Export(_)) => self.with_export(outgoing, |export, _, _| export.on_disconnect(reason)),
             Some(LinkOwner::Import(import)) => {
                 import.take_link();
                 let number = import.number();
-                self.fail_import(number, &format!("the connection to the source was lost: {reason}"), outgoing);
+                self.fail_imports(&[number], &format!("the connection to the source was lost: {reason}"), outgoing);
             }
-            Some(LinkOwner::Request(_)) => self.end_request(link, "failed", reason, outgoing),
+            Some(LinkOwner::Request(_)) => {
+                let failed = Outcome::Failed(reason);
+                self.migrations.end_requests(|request| request.link() == link, failed, &self.config, outgoing);
+            }
             None => self.stream_lost(link, reason, outgoing),
         }
     }
@@ -521,6 +520,11 @@ fn parse_number<N: std::str::FromStr>(arg: &[u8]) -> Result<N, Error> {
 
 fn as_slices(args: &[Vec<u8>]) -> Vec<&[u8]> {
     args.iter().map(Vec::as_slice).collect()
+}
+
+/// Returns a generic error reply.
+fn refusal(reason: impl std::fmt::Display) -> Error {
+    Error::new(format!("ERR {reason}"))
 }
 
 fn cluster_disabled() -> Error {

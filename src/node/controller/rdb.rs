@@ -156,7 +156,7 @@ impl Controller {
 
     /// Returns whether a snapshot is running for a file, a replica or a slot export.
     pub(crate) fn is_snapshotting(&self) -> bool {
-        self.rdb.current().is_some() || self.replication.has_snapshot() || self.slot_migrations.is_exporting_snapshot()
+        self.rdb.current().is_some() || self.replication.has_snapshot() || self.migrations.is_exporting_snapshot()
     }
 
     pub(crate) fn tick_rdb(&mut self, outgoing: &mut Outgoing) {
@@ -194,8 +194,8 @@ impl Controller {
     /// Opens the file when the log reaches the snapshot's cut.
     pub(crate) fn on_cut(&mut self, number: u64, outgoing: &mut Outgoing) {
         let Some(save) = self.rdb.current().filter(|save| save.number == number) else {
-            if number & FOR_FILE != 0 {
-                // The save was cancelled before its cut.
+            if number & (FOR_FILE | FOR_SLOTS) != 0 {
+                // The save or export was cancelled before its cut.
                 self.cores.notify(|| Notice::EndSnapshot(number), outgoing);
             }
             return;
@@ -206,7 +206,7 @@ impl Controller {
             self.rdb.reply_to_bgsave(outgoing);
         }
         if let Err(error) =
-            self.rdb.open(&self.config, self.hasher, &self.waker, self.slot_migrations.importing_slots())
+            self.rdb.open(&self.config, self.hasher, &self.waker, self.migrations.imports.slots(|_| true))
         {
             return self.end_save(Err(error.to_string()), outgoing);
         }
@@ -260,8 +260,7 @@ impl Controller {
 
     pub(crate) fn on_chunk(&mut self, chunk: SnapshotPart, outgoing: &mut Outgoing) {
         if chunk.number & FOR_SLOTS != 0 {
-            self.try_export(outgoing, |export, _| export.push_chunk(chunk));
-            return self.feed_export(outgoing);
+            return self.with_export(outgoing, |export, _, outgoing| export.push_chunk(chunk, outgoing));
         }
         self.chunks.push(chunk, self.config.number("rdb-key-save-delay"), now().mono_ms);
         self.dispatch_chunks(outgoing);

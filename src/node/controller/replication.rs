@@ -7,7 +7,8 @@ mod transfer;
 mod waiting;
 pub(crate) mod windows;
 
-use super::{Controller, FOR_SLOTS, Holder, Requester, Then, now};
+use super::connections::{adopt, refuse};
+use super::{Controller, FOR_SLOTS, Holder, Requester, Then, now, parse_number};
 use crate::base::ids::{CoreId, Db, QueryId};
 use crate::contract::node_state::NodeState;
 use crate::cores::bus::driver::Outgoing;
@@ -31,13 +32,10 @@ use crate::replication::stream_splitter::Target;
 use crate::replication::{Action, LinkId, Replication, SnapshotFacts, TargetOf};
 use crate::slot::Slot;
 use crate::slot::owner::OwnerMap;
-use crate::tls::Session;
 use rand_xoshiro::Xoshiro256PlusPlus;
-use std::any::Any;
 use std::collections::{BTreeSet, HashMap};
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
@@ -253,7 +251,7 @@ impl Controller {
         match action {
             Action::Stand(node_state) => self.change_state(node_state, outgoing),
             Action::Cut(number) => {
-                let order = match self.slot_migrations.slots_of_snapshot(number) {
+                let order = match self.migrations.slots_of_snapshot(number) {
                     Some(slots) => GlobalOp::CutSlots(number, slots),
                     None => GlobalOp::Cut(number),
                 };
@@ -306,7 +304,7 @@ impl Controller {
                 self.apply(number, window, outgoing);
             }
             Action::Record(batch) => self.record(&batch, outgoing),
-            Action::Waited(ticket, count) if ticket & FOR_SLOTS != 0 => self.on_import_acks(ticket, count, outgoing),
+            Action::Waited(ticket, count) if ticket & FOR_SLOTS != 0 => self.sync_import(ticket, count, outgoing),
             Action::WaitedForDisks(ticket, ..) if ticket & FOR_SLOTS != 0 => {
                 self.on_import_durable(ticket & !FOR_SLOTS, outgoing)
             }
@@ -369,45 +367,36 @@ impl Controller {
     }
 
     /// Takes over the connection of a replica or of a slot migration source.
-    pub(crate) fn accept_handoff(&mut self, handoff: ReplicaHandoff, outgoing: &mut Outgoing) {
+    pub(crate) fn accept_handoff(&mut self, mut handoff: ReplicaHandoff, outgoing: &mut Outgoing) {
+        if handoff.fd.is_none() {
+            return;
+        }
         if handoff.command.first().is_some_and(|name| name.eq_ignore_ascii_case(b"cluster")) {
-            return self.accept_import(handoff, outgoing);
+            let result = self.accept_import(&mut handoff, outgoing);
+            return result.unwrap_or_else(|error| refuse(handoff, &error.to_string()));
         }
-        let ReplicaHandoff { id, user, addr, laddr, replica_info, mut command, said, fd, tls } = handoff;
-        let Some(fd) = fd else { return };
-        let session = tls.and_then(|tls| tls.downcast::<Session>().ok());
-        if let [_, id, _, arg, ..] = command.as_slice()
-            && arg.eq_ignore_ascii_case(b"failover")
-        {
-            log::warn!("Failover request received for replid {}.", String::from_utf8_lossy(id));
-            let replication = &self.replication;
-            if !replication.is_replica() {
-                return refuse(fd, session, "ERR PSYNC FAILOVER can't be sent to a master.");
+        match is_failover_request(&handoff.command, &self.replication) {
+            Err(reason) => return refuse(handoff, reason),
+            Ok(false) => {}
+            Ok(true) => {
+                self.set_primary(None, None, outgoing);
+                log::info!("MASTER MODE enabled (failover request from '{}')", handoff.addr);
+                // If the handoff is deferred, its retry must not repeat the failover.
+                handoff.command.truncate(3);
             }
-            if !replication.is_history(id) {
-                return refuse(fd, session, "ERR PSYNC FAILOVER replid must match my replid.");
-            }
-            self.set_primary(None, None, outgoing);
-            log::info!("MASTER MODE enabled (failover request from '{addr}')");
-            // If the handoff is deferred, its retry must not repeat the failover.
-            command.truncate(3);
         }
-        let nodelay = !self.config.flag("repl-disable-tcp-nodelay");
-        let replication = &mut self.replication;
-        if replication.is_leaving() {
+        if self.replication.is_leaving() {
             // The former primary's stream is still being applied.
-            let tls = session.map(|session| session as Box<dyn Any + Send>);
-            let handoff = ReplicaHandoff { id, user, addr, laddr, replica_info, command, said, fd: Some(fd), tls };
             return self.replication_driver.arriving.push(handoff);
         }
-        let link = replication.new_link();
-        let next = command.get(2).and_then(|text| std::str::from_utf8(text).ok()?.parse::<i64>().ok());
-        let from = command.get(1).zip(next).map(|(id, next)| (id.as_slice(), next));
-        if let Some(refusal) = replication.refusal() {
-            return refuse(fd, session, refusal);
+        let link = self.replication.new_link();
+        if let Some(reason) = self.replication.refusal() {
+            return refuse(handoff, reason);
         }
+        adopt(&mut handoff, link, !self.config.flag("repl-disable-tcp-nodelay"), outgoing);
+        let ReplicaHandoff { id, user, addr, laddr, replica_info, command, said, .. } = handoff;
         self.connections.add(link, Some((id, user)), addr, laddr);
-        outgoing.streams.push(StreamCommand::Adopt(link, fd, nodelay, session));
+        let from = command.get(1).map(Vec::as_slice).zip(command.get(2).and_then(|next| parse_number(next).ok()));
         self.with_replication(outgoing, |replication| replication.synchronise(link, replica_info, from, &said));
     }
 }
@@ -429,17 +418,17 @@ impl ReplicationDriver {
     }
 }
 
-/// Sends an error and closes the connection.
-pub(crate) fn refuse(fd: OwnedFd, session: Option<Box<Session>>, reason: &str) {
-    let mut bytes = format!("-{}\r\n", crate::base::escape::line(reason)).into_bytes();
-    if let Some(mut session) = session {
-        let plain = std::mem::take(&mut bytes);
-        let _ = session.send(&plain);
-        session.take_output(&mut bytes);
+/// Returns whether `command` is a valid PSYNC FAILOVER, or the error for an invalid one.
+pub fn is_failover_request(command: &[Vec<u8>], replication: &Replication) -> Result<bool, &'static str> {
+    if !command.get(3).is_some_and(|arg| arg.eq_ignore_ascii_case(b"failover")) {
+        return Ok(false);
     }
-    let mut stream = std::net::TcpStream::from(fd);
-    let _ = stream.set_nonblocking(true);
-    let _ = stream.write_all(&bytes);
+    log::warn!("Failover request received for replid {}.", String::from_utf8_lossy(&command[1]));
+    match (replication.is_replica(), replication.is_history(&command[1])) {
+        (false, _) => Err("ERR PSYNC FAILOVER can't be sent to a master."),
+        (true, false) => Err("ERR PSYNC FAILOVER replid must match my replid."),
+        (true, true) => Ok(true),
+    }
 }
 
 #[cfg(test)]

@@ -33,6 +33,11 @@ impl Requester {
         self.reply("+OK\r\n", outgoing);
     }
 
+    /// Replies with OK or the error.
+    pub fn finish(self, result: Result<(), Error>, outgoing: &mut Outgoing) {
+        self.answer(Answer::Reply(result.map(|()| b"+OK\r\n".to_vec())), outgoing);
+    }
+
     pub fn fail(self, error: Error, outgoing: &mut Outgoing) {
         self.answer(Answer::Reply(Err(error)), outgoing);
     }

@@ -12,8 +12,8 @@ impl Controller {
         env::set_current_dir(self.config.dir())?;
         self.aof.reset_failures();
         self.move_nodes_file();
-        if self.slot_migrations.has_imports() {
-            self.imports_changed();
+        if self.migrations.has_imports() {
+            self.migrations.imports.update_file(&self.config, &self.aof);
         }
         Ok(())
     }

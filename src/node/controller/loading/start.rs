@@ -3,7 +3,7 @@
 use super::state::Startup;
 use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::query::{Query, Scope, StatsQuery, StoreQuery};
-use crate::node::controller::{Controller, Then, now};
+use crate::node::controller::{Controller, Then, interrupted_imports, now};
 use crate::node::service;
 use crate::slot::Slot;
 
@@ -17,12 +17,15 @@ impl Controller {
         self.finish_startup(outgoing);
     }
 
-    pub(crate) fn on_populated_slots(&mut self, slots: Vec<Slot>, outgoing: &mut Outgoing) {
-        let slots = self.without_interrupted_imports(slots, outgoing);
+    pub(crate) fn on_populated_slots(&mut self, mut slots: Vec<Slot>, outgoing: &mut Outgoing) {
+        let Some(driver) = &self.cluster else { return };
+        let facts = self.replication_driver.resumption.as_ref().map(|(facts, _)| facts);
+        let offset = facts.and_then(|facts| u64::try_from(facts.replication_offset?).ok()).unwrap_or(0);
+        let interrupted = interrupted_imports(&self.config, facts.and_then(|facts| facts.imports.as_deref()));
+        let new_name = || self.replication.new_name();
+        self.migrations.imports.recover(&mut slots, &interrupted, &driver.cluster, new_name, &mut self.cores, outgoing);
         self.with_cluster(outgoing, |cluster| cluster.adopt_loaded(slots, now()));
         self.loading.enter(Startup::Replicas);
-        let position = self.replication_driver.resumption.as_ref().and_then(|(facts, _)| facts.replication_offset);
-        let offset = position.and_then(|offset| u64::try_from(offset).ok()).unwrap_or(0);
         let has_log = self.loading.has_log();
         self.with_cluster(outgoing, |cluster| match has_log {
             true => Vec::new(),

@@ -5,7 +5,6 @@ use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::replica_links::StreamCommand;
 use crate::data::load::Loaded;
 use crate::data::plane::message::GlobalOp;
-use crate::data::plane::message::query::{Query, StoreQuery};
 use crate::node::controller::{FanOut, RdbState, Then};
 use crate::node::loader::{Event, SnapshotLoader};
 use crate::replication::LinkId;
@@ -26,8 +25,6 @@ pub(crate) struct Replacing {
 pub struct FullSync {
     upstream: Option<LinkId>,
     loader: Option<SnapshotLoader>,
-    /// Deletions in flight. New stores wait for them: they take another route to the cores, so a late deletion would empty them.
-    deletions: usize,
     /// The loaded snapshot, and whether it was also saved as this node's RDB file.
     loaded: Option<(Box<Loaded>, bool)>,
     replacing: Option<Replacing>,
@@ -80,19 +77,11 @@ impl FullSync {
         self.replacing.iter_mut().for_each(|replacing| replacing.is_wanted = false);
     }
 
-    /// Broadcasts a deletion. `then` must lead to [`Self::deletion_done`].
-    pub fn delete(&mut self, query: StoreQuery, then: Then, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
-        self.deletions += 1;
-        cores.ask_all(&Query::Store(query), then, outgoing);
-    }
-
-    pub fn deletion_done(&mut self) {
-        self.deletions -= 1;
-    }
-
-    /// Sends the loaded stores to the data cores, unless a deletion is in flight.
+    /// Sends the loaded stores to the data cores, unless a deletion is in flight. It takes another route to the cores, and
+    /// could arrive late and empty the new stores.
     pub fn install(&mut self, rdb: &mut RdbState, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
-        let Some((loaded, saved)) = self.loaded.take_if(|_| self.deletions == 0) else { return };
+        let is_deletion = |then: &Then| matches!(then, Then::Emptied | Then::LostSlotsDropped);
+        let Some((loaded, saved)) = self.loaded.take_if(|_| !cores.awaits(is_deletion)) else { return };
         rdb.record_load(&loaded);
         let db = loaded.facts.replication_db.and_then(|db| u32::try_from(db).ok()).map_or(Db::default(), Db);
         let snapshot = LoadedSnapshot { db, skipped: loaded.skipped, diverged: loaded.facts.diverged };

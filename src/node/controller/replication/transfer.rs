@@ -45,12 +45,7 @@ impl Controller {
         self.cancel_stale_save(REPLACED, outgoing);
         self.postpone_rewrite(REPLACED, outgoing);
         self.full_sync.loader().into_iter().for_each(SnapshotLoader::go_on);
-        self.full_sync.delete(StoreQuery::Flush(Scope::All), Then::Emptied, &mut self.cores, outgoing);
-    }
-
-    pub(crate) fn on_deletion_done(&mut self, outgoing: &mut Outgoing) {
-        self.full_sync.deletion_done();
-        self.install_full_sync(outgoing);
+        self.cores.ask_all(&Query::Store(StoreQuery::Flush(Scope::All)), Then::Emptied, outgoing);
     }
 
     /// Installs the loaded snapshot, unless a reload is about to restore the old data.

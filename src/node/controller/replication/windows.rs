@@ -22,16 +22,18 @@ impl Controller {
         self.windows.send(number, messages, outgoing);
     }
 
-    pub(crate) fn applied(&mut self, batch: &ApplyBatch, outgoing: &mut Outgoing) {
-        if batch.window & FOR_SLOTS != 0 {
-            return self.import_applied(batch.window, outgoing);
-        }
-        if self.windows.complete(batch.window) {
-            if batch.window & FROM_DISK != 0 {
-                self.loading.window_applied(batch.window);
+    /// Records that a core has executed its part of `window`.
+    pub(crate) fn applied(&mut self, window: u64, outgoing: &mut Outgoing) {
+        if window & FOR_SLOTS != 0 {
+            if self.migrations.imports.of_window(window).is_some_and(|import| import.windows().complete(window)) {
+                self.advance_imports(outgoing);
+            }
+        } else if self.windows.complete(window) {
+            if window & FROM_DISK != 0 {
+                self.loading.window_applied(window);
                 return self.poll_load(outgoing);
             }
-            self.with_replication(outgoing, |replication| replication.applied(batch.window));
+            self.with_replication(outgoing, |replication| replication.applied(window));
         }
     }
 }

@@ -4,16 +4,55 @@
 //! buffer exceeds `client-output-buffer-limit replica`.
 
 mod changes;
-pub(super) mod state;
 
-use crate::contract::log::{Audience, LogBatch, LogPart};
+use super::{HEARTBEAT_MS, Job, MAX_ARG_BYTES, syncslots};
+use crate::base::ids::{CoreId, Db};
+use crate::base::limits;
+use crate::cluster::Cluster;
+use crate::cluster::migration::replica_sync::CONFIRMED_WITHIN_MS;
+use crate::contract::log::{Audience, LogBatch, LogPart, select};
 use crate::contract::replica_info::snapshot_kind;
 use crate::cores::bus::driver::Outgoing;
-use crate::data::plane::message::Notice;
+use crate::cores::bus::replica_links::StreamCommand;
+use crate::cores::clock;
 use crate::data::plane::message::query::{Query, StoreQuery};
-use crate::node::controller::{Controller, FOR_SLOTS, Then, now};
+use crate::data::plane::message::replication::SnapshotPart;
+use crate::data::plane::message::{Message, Notice};
+use crate::data::plane::registry::Registry;
+use crate::data::store::Progress;
+use crate::node::config::Config;
+use crate::node::controller::{FOR_SLOTS, FanOut, Then, as_slices, now, seconds};
 use crate::replication::LinkId;
-use state::{Export, Stage, TargetEvent};
+use crate::resp::parse;
+use crate::resp::parse::{Args, Limits, ParseState, Parsed};
+use std::collections::VecDeque;
+
+/// Unsent bytes at which backpressure starts.
+const IN_FLIGHT: usize = 8 * limits::LINK_OUTPUT;
+
+/// A lag in bytes that is always small enough to pause writes.
+const SMALL_LAG: usize = 64 * 1024;
+
+const _: () = assert!(SMALL_LAG < IN_FLIGHT);
+
+/// The number of outstanding replies when that of INFO is next.
+const INFO_REPLY: u8 = 2;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Stage {
+    Queued,
+    Connecting,
+    /// This many replies are outstanding.
+    Establishing(u8),
+    WaitingToSnapshot,
+    Snapshotting,
+    Replicating,
+    /// The target has nearly caught up.
+    WaitingToPause,
+    Pausing,
+    Paused,
+    Granted,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ExportStep {
@@ -25,204 +64,424 @@ pub(crate) enum ExportStep {
     Drained,
 }
 
-impl Controller {
-    fn export(&mut self) -> Option<&mut Export> {
-        self.slot_migrations.exports.front_mut()
+/// What the controller does next for an export.
+#[derive(Debug, PartialEq)]
+pub enum ExportEvent {
+    Connect(String, u16),
+    /// Make the cores log their changes.
+    Established,
+    /// Cut the snapshot with this number.
+    Cut(u64),
+    SnapshotSent,
+    /// Call [`Export::advance`].
+    Advance,
+    FailoverRequested,
+}
+
+/// An `Err` is the reason for which the controller must fail the export.
+pub type ExportResult = Result<Option<ExportEvent>, String>;
+
+pub(crate) struct Export {
+    pub job: Job,
+    stage: Stage,
+    link: Option<LinkId>,
+    input: Vec<u8>,
+    parser: ParseState,
+    received_at: u64,
+    heartbeat_at: u64,
+    /// When writes to the slots were paused.
+    paused_ns: Option<u64>,
+    number: u64,
+    /// The target's `maxmemory`, or 0 if it is unlimited or unknown.
+    target_limit: u64,
+    /// Cores that have not sent their last chunk, and one entry per chunk that may be requested.
+    missing: usize,
+    owed: Vec<CoreId>,
+    snapshot: VecDeque<Vec<u8>>,
+    changes: VecDeque<Vec<u8>>,
+    /// The database selected at the end of `changes`.
+    selected: Option<Db>,
+    bytes: usize,
+    /// Whether the log has reached the snapshot's cut.
+    is_cut: bool,
+    offered_at: Option<u64>,
+    /// Bytes that the socket has not accepted yet.
+    in_flight: usize,
+}
+
+impl Export {
+    pub fn new(job: Job, serial: u64) -> Export {
+        Export {
+            job,
+            stage: Stage::Queued,
+            link: None,
+            input: Vec::new(),
+            parser: ParseState::default(),
+            received_at: 0,
+            heartbeat_at: 0,
+            paused_ns: None,
+            number: serial | FOR_SLOTS | snapshot_kind::NO_FUNCTIONS,
+            target_limit: 0,
+            missing: 0,
+            owed: Vec::new(),
+            snapshot: VecDeque::new(),
+            changes: VecDeque::new(),
+            selected: None,
+            bytes: 0,
+            is_cut: false,
+            offered_at: None,
+            in_flight: 0,
+        }
     }
 
-    /// Runs `step` on the current export, and fails the export on an error. Returns whether `step` succeeded.
-    pub(crate) fn try_export(
+    /// Returns the target's lag in bytes.
+    pub fn waiting(&self) -> usize {
+        self.bytes + self.in_flight
+    }
+
+    pub fn stage(&self) -> Stage {
+        self.stage
+    }
+
+    pub fn link(&self) -> Option<LinkId> {
+        self.link
+    }
+
+    /// Returns the snapshot's number.
+    pub fn number(&self) -> u64 {
+        self.number
+    }
+
+    pub fn connect(&mut self, link: LinkId) {
+        (self.link, self.received_at) = (Some(link), now().mono_ms);
+        self.enter(Stage::Connecting);
+    }
+
+    pub(crate) fn establish(&mut self, auth: Option<Vec<u8>>, outgoing: &mut Outgoing) {
+        let replies = INFO_REPLY + u8::from(auth.is_some());
+        auth.into_iter().for_each(|auth| self.send(auth, outgoing));
+        self.send(b"*2\r\n$4\r\nINFO\r\n$6\r\nmemory\r\n".to_vec(), outgoing);
+        let numbers = self.job.range_args();
+        let (source, name) = (self.job.source, self.job.name.clone());
+        let mut args: Vec<&[u8]> =
+            vec![b"ESTABLISH", b"SOURCE", source.as_bytes(), b"NAME", name.as_bytes(), b"SLOTSRANGE"];
+        args.extend(numbers.iter().map(String::as_bytes));
+        self.send(syncslots(&args), outgoing);
+        self.enter(Stage::Establishing(replies));
+    }
+
+    pub fn receive(&mut self, bytes: &[u8]) {
+        (self.received_at, self.job.acked) = (now().mono_ms, seconds());
+        self.input.extend_from_slice(bytes);
+    }
+
+    /// Processes the received input up to the next event.
+    pub fn poll(&mut self, outgoing: &mut Outgoing) -> ExportResult {
+        while let Some(args) = self.next_message()? {
+            let args = as_slices(&args);
+            match (self.stage, args.as_slice()) {
+                (_, []) => {}
+                (_, [first, ..]) if first.starts_with(b"-") => {
+                    return Err(format!("the target refuses: {}", String::from_utf8_lossy(&args.join(&b' ')[1..])));
+                }
+                (Stage::Establishing(1), [b"+OK"]) => {
+                    self.send(syncslots(&[b"ACK"]), outgoing);
+                    self.enter(Stage::WaitingToSnapshot);
+                    return Ok(Some(ExportEvent::Established));
+                }
+                (Stage::Establishing(replies), [b"+OK"]) => self.stage = Stage::Establishing(replies - 1),
+                (_, [_, _, name]) if name.eq_ignore_ascii_case(b"ACK") => {}
+                (Stage::Replicating, [_, _, name]) if name.eq_ignore_ascii_case(b"REQUEST-PAUSE") => {
+                    self.enter(Stage::WaitingToPause);
+                    return Ok(Some(ExportEvent::Advance));
+                }
+                (Stage::Paused, [_, _, name]) if name.eq_ignore_ascii_case(b"REQUEST-FAILOVER") => {
+                    return Ok(Some(ExportEvent::FailoverRequested));
+                }
+                _ => return Err("unexpected message from the target".into()),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Consumes the reply to INFO once it is complete. An error, such as a missing permission, leaves the limit unknown.
+    fn read_info(&mut self) -> Option<()> {
+        let header = memchr::memchr(b'\n', &self.input)? + 1;
+        let length = String::from_utf8_lossy(&self.input[..header])
+            .strip_prefix('$')
+            .and_then(|text| text.trim().parse::<u16>().ok());
+        let end = header + length.map_or(0, |length| usize::from(length) + 2);
+        let info = String::from_utf8_lossy(self.input.get(header..end)?);
+        self.target_limit = info.lines().find_map(|line| line.strip_prefix("maxmemory:")?.parse().ok()).unwrap_or(0);
+        self.input.drain(..end);
+        self.stage = Stage::Establishing(INFO_REPLY - 1);
+        Some(())
+    }
+
+    fn next_message(&mut self) -> Result<Option<Vec<Vec<u8>>>, String> {
+        if self.stage == Stage::Establishing(INFO_REPLY) && self.read_info().is_none() {
+            return if self.input.len() <= u16::MAX.into() {
+                Ok(None)
+            } else {
+                Err("the target's INFO reply is too long".into())
+            };
+        }
+        // An error reply is free text: the inline parser would reject its unbalanced quotes.
+        if let (Some(b'-'), Some(end)) = (self.input.first(), memchr::memchr(b'\n', &self.input)) {
+            return Ok(Some(vec![self.input[..end].trim_ascii_end().to_vec()]));
+        }
+        let (mut spans, limits) = (Args::new(), Limits::new(MAX_ARG_BYTES, true));
+        let (consumed, args) = match parse::parse(&self.input, &mut self.parser, &limits, &mut spans) {
+            Parsed::Command { consumed } => (consumed, spans.iter().map(|at| at.of(&self.input).to_vec()).collect()),
+            Parsed::Inline { consumed, args } => (consumed, args),
+            Parsed::Empty { consumed } => (consumed, Vec::new()),
+            Parsed::Incomplete { .. } => return Ok(None),
+            Parsed::Error(error) => return Err(format!("protocol error from the target: {error}")),
+        };
+        self.input.drain(..consumed);
+        Ok(Some(args))
+    }
+
+    pub fn on_sent(&mut self, count: usize, outgoing: &mut Outgoing) -> ExportResult {
+        self.in_flight = self.in_flight.saturating_sub(count);
+        Ok(self.transmit(outgoing))
+    }
+
+    pub fn on_disconnect(&mut self, reason: &str) -> ExportResult {
+        self.link = None;
+        if self.stage == Stage::Granted {
+            return Ok(None); // The cluster bus reports the outcome of a grant.
+        }
+        Err(format!("the connection to the target was lost: {reason}; see CLUSTER GETSLOTMIGRATIONS there"))
+    }
+
+    /// Leaves a stage that waits for the rest of the node, if possible.
+    pub fn advance(
         &mut self,
+        cluster: &Cluster,
+        config: &Config,
+        may_snapshot: bool,
+        may_pause: bool,
+        cores: &mut FanOut<Then>,
         outgoing: &mut Outgoing,
-        step: impl FnOnce(&mut Export, &mut Outgoing) -> Result<(), String>,
-    ) -> bool {
-        let result = self.export().map(|export| step(export, outgoing));
-        result.is_some_and(|result| result.map_err(|reason| self.end_export("failed", &reason, outgoing)).is_ok())
+    ) -> ExportResult {
+        match self.stage {
+            Stage::Queued => {
+                let (host, port) = cluster.target_of(&self.job.slots, self.job.target)?;
+                return Ok(Some(ExportEvent::Connect(host, port)));
+            }
+            Stage::WaitingToSnapshot if may_snapshot => {
+                self.missing = cores.count();
+                self.enter(Stage::Snapshotting);
+                if self.target_limit > 0 {
+                    let query = Query::Store(StoreQuery::SlotBytes(self.job.slots.clone()));
+                    cores.ask_all(&query, Then::Export(self.number, ExportStep::Measured), outgoing);
+                }
+                return Ok(Some(ExportEvent::Cut(self.number)));
+            }
+            Stage::WaitingToPause => match (self.offered_at, cluster.check_offer(now())) {
+                // This node's replicas should have confirmed the offer by now.
+                (Some(at), Err(error)) if now().mono_ms > at + CONFIRMED_WITHIN_MS => return Err(error.to_string()),
+                (Some(_), Ok(())) if may_pause => self.try_pause(config, cores, outgoing),
+                _ => {}
+            },
+            _ => {}
+        }
+        Ok(None)
     }
 
-    pub(crate) fn record_for_export(&mut self, batch: &LogBatch, outgoing: &mut Outgoing) {
-        // The cut of a failed export can still arrive, and its snapshot has to be ended.
-        let is_recording = self.slot_migrations.exports.front().is_some_and(|export| export.number() != 0);
-        let (mut start, cores, registry) = (0, self.cores.count(), self.registry);
-        for entry in &batch.parts {
-            match *entry {
+    /// Continues after a barrier of export `number`, which may have ended since.
+    pub fn resume(&mut self, number: u64, step: ExportStep, sum: u64, outgoing: &mut Outgoing) -> ExportResult {
+        match step {
+            _ if number != self.number => {}
+            // Fail before the target evicts its own keys for slots that cannot fit.
+            ExportStep::Measured if sum > self.target_limit => {
+                let sizes = format!("the slots need about {sum} bytes, and its limit is {}", self.target_limit);
+                return Err(format!("the target is out of memory: raise its maxmemory or move fewer slots ({sizes})"));
+            }
+            ExportStep::Measured => {}
+            ExportStep::Offered => {
+                self.offered_at = Some(now().mono_ms);
+                return Ok(Some(ExportEvent::Advance));
+            }
+            ExportStep::Drained => {
+                debug_assert_eq!(self.stage, Stage::Pausing);
+                self.feed(usize::MAX, outgoing);
+                self.send(syncslots(&[b"PAUSED"]), outgoing);
+                self.enter(Stage::Paused);
+            }
+        }
+        Ok(None)
+    }
+
+    pub fn push_chunk(&mut self, chunk: SnapshotPart, outgoing: &mut Outgoing) -> ExportResult {
+        match chunk.step.progress {
+            _ if chunk.number != self.number || self.stage != Stage::Snapshotting => return Ok(None),
+            Progress::Lost => return Err("the data was replaced, or changes too fast".into()),
+            Progress::Complete => self.missing -= 1,
+            Progress::More => self.owed.push(chunk.core),
+        }
+        self.bytes += chunk.bytes.len();
+        self.snapshot.push_back(chunk.bytes);
+        Ok(self.transmit(outgoing))
+    }
+
+    /// Queues the logged commands that follow the cut and touch the migrating slots.
+    pub fn record(
+        &mut self,
+        batch: &LogBatch,
+        registry: &Registry,
+        config: &Config,
+        cores: usize,
+        outgoing: &mut Outgoing,
+    ) -> ExportResult {
+        let mut start = 0;
+        for part in &batch.parts {
+            match *part {
                 LogPart::Commands { db, to, end } => {
                     let commands = &batch.bytes[std::mem::replace(&mut start, end)..end];
-                    if is_recording && to != Audience::Disk {
-                        self.try_export(outgoing, |export, _| export.record(registry, db, commands));
+                    if self.is_cut && to != Audience::Disk {
+                        let kept =
+                            changes::filter(registry, &self.job.slots, commands).ok_or("all keys were deleted")?;
+                        self.push_changes(db, kept);
                     }
                 }
-                LogPart::Cut(number) if number & FOR_SLOTS != 0 => {
-                    match self.export().filter(|export| export.number() == number) {
-                        Some(export) => {
-                            export.on_cut(cores);
-                            self.feed_export(outgoing);
-                        }
-                        None => self.cores.notify(|| Notice::EndSnapshot(number), outgoing),
-                    }
+                LogPart::Cut(number) if number == self.number => {
+                    self.is_cut = true;
+                    self.owed = (0..cores as u8).flat_map(|core| [CoreId(core); limits::PARTS_AHEAD]).collect();
                 }
                 LogPart::Cut(_) | LogPart::At(_) | LogPart::Begin(..) | LogPart::End(_) => {}
             }
         }
-        if !is_recording {
-            return;
+        let limit = if self.is_cut { config.settings().output_limit_replica.hard as usize } else { 0 };
+        if limit > 0 && self.bytes > limit {
+            return Err("the slots change faster than they can be sent".into());
         }
-        let limit = self.config.settings().output_limit_replica.hard as usize;
-        if self.export().is_some_and(|export| export.exceeds(limit)) {
-            return self.end_export("failed", "the slots change faster than they can be sent", outgoing);
-        }
-        self.feed_export(outgoing);
+        Ok(self.transmit(outgoing))
     }
 
-    pub(crate) fn advance_exports(&mut self, outgoing: &mut Outgoing) {
-        match self.slot_migrations.exports.front().map(|export| export.stage()) {
-            Some(Stage::Queued) => self.connect_export(outgoing),
-            Some(Stage::WaitingToSnapshot) => self.begin_export_snapshot(outgoing),
-            Some(Stage::WaitingToPause) => self.pause_for_export(outgoing),
-            _ => {}
-        }
-    }
-
-    fn connect_export(&mut self, outgoing: &mut Outgoing) {
-        let (Some(driver), Some(export)) = (&self.cluster, self.slot_migrations.exports.front_mut()) else { return };
-        let (host, port) = match driver.cluster.target_of(&export.job.slots, export.job.target) {
-            Ok(address) => address,
-            Err(reason) => return self.end_export("failed", &reason, outgoing),
-        };
-        let link = self.replication.new_link();
-        export.connect(link);
-        self.connect_stream(link, host, port, outgoing);
-    }
-
-    pub(crate) fn export_received(&mut self, link: LinkId, bytes: &[u8], outgoing: &mut Outgoing) {
-        self.export().into_iter().for_each(|export| export.receive(bytes));
-        while let Some(export) = self.export().filter(|export| export.link() == Some(link)) {
-            match export.poll(outgoing) {
-                Ok(None) => return,
-                Ok(Some(TargetEvent::Established)) => {
-                    self.with_replication(outgoing, |replication| replication.log_for_slots(true));
-                    self.advance_exports(outgoing);
-                }
-                Ok(Some(TargetEvent::PauseRequested)) => self.advance_exports(outgoing),
-                Ok(Some(TargetEvent::FailoverRequested)) => self.grant_slots(outgoing),
-                Err(reason) => self.end_export("failed", &reason, outgoing),
+    fn push_changes(&mut self, db: Db, mut commands: Vec<u8>) {
+        if !commands.is_empty() {
+            if self.selected.replace(db) != Some(db) {
+                commands.splice(..0, select(db));
             }
+            self.bytes += commands.len();
+            self.changes.push_back(commands);
         }
     }
 
-    /// Starts the snapshot once no other is running and the cores are logging.
-    fn begin_export_snapshot(&mut self, outgoing: &mut Outgoing) {
-        if self.is_snapshotting() || !self.replication.logs_for_slots() {
-            return;
+    /// Sends queued data as backpressure allows. Reports once that the whole snapshot has been sent.
+    fn transmit(&mut self, outgoing: &mut Outgoing) -> Option<ExportEvent> {
+        // During the pause only eviction changes the slots, and the target may keep those keys.
+        if !self.is_cut || self.stage >= Stage::Paused {
+            return None;
         }
-        let cores = self.cores.count();
-        self.slot_migrations.last += 1;
-        let number = self.slot_migrations.last | FOR_SLOTS | snapshot_kind::NO_FUNCTIONS;
-        let Some(export) = self.export() else { return };
-        export.begin_snapshot(number, cores);
-        let query = Query::Store(StoreQuery::SlotBytes(export.job.slots.clone()));
-        if export.has_target_limit() {
-            self.cores.ask_all(&query, Then::Export(number, ExportStep::Measured), outgoing);
+        self.feed(IN_FLIGHT, outgoing);
+        if self.stage != Stage::Snapshotting || !self.snapshot.is_empty() {
+            return None;
         }
-        self.with_replication(outgoing, |replication| {
-            replication.hold_snapshots(true);
-            replication.cut_for_file(number);
-        });
+        if self.in_flight < IN_FLIGHT {
+            let requests = self.owed.drain(..).map(|core| (core.into(), Message::Tell(Notice::MakePart(self.number))));
+            outgoing.messages.extend(requests);
+        }
+        if self.missing == 0 {
+            self.send(syncslots(&[b"SNAPSHOT-EOF"]), outgoing);
+            self.enter(Stage::Replicating);
+            self.feed(IN_FLIGHT, outgoing);
+        }
+        (self.missing == 0).then_some(ExportEvent::SnapshotSent)
     }
 
-    pub(crate) fn feed_export(&mut self, outgoing: &mut Outgoing) {
-        if self.export().is_some_and(|export| export.transmit(outgoing)) {
-            self.with_replication(outgoing, |replication| replication.hold_snapshots(false));
-            self.offer_slots(outgoing);
-        }
-    }
-
-    /// Persists the offer while the target catches up.
-    fn offer_slots(&mut self, outgoing: &mut Outgoing) {
-        let (Some(driver), Some(export)) = (&mut self.cluster, self.slot_migrations.exports.front()) else { return };
-        match driver.cluster.offer(&export.job.slots, export.job.target, now()) {
-            Ok(actions) => self.queue_actions(actions, Then::Export(export.number(), ExportStep::Offered), outgoing),
-            Err(reason) => self.end_export("failed", &reason, outgoing),
-        }
-    }
-
-    pub(crate) fn export_step(&mut self, number: u64, step: ExportStep, sum: u64, outgoing: &mut Outgoing) {
-        let Some(export) = self.export().filter(|export| export.number() == number) else { return };
-        match step {
-            ExportStep::Measured => _ = self.try_export(outgoing, |export, _| export.check_size(sum)),
-            ExportStep::Offered => {
-                export.on_offered();
-                self.advance_exports(outgoing);
-            }
-            ExportStep::Drained => export.on_drained(outgoing),
-        }
-    }
-
-    fn pause_for_export(&mut self, outgoing: &mut Outgoing) {
-        let is_free = !self.pause.is_active() && !self.shutdown.is_active();
-        let max_lag = match self.config.number::<i64>("slot-migration-max-failover-repl-bytes") {
-            0 => self.config.number("cluster-slot-migration-handoff-max-lag-bytes"),
+    /// Pauses and drains writes to the slots if the target's lag is within the limit. -1 means any lag.
+    fn try_pause(&mut self, config: &Config, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
+        let max_lag = match config.number::<i64>("slot-migration-max-failover-repl-bytes") {
+            0 => config.number("cluster-slot-migration-handoff-max-lag-bytes"),
             bytes => bytes,
         };
-        let known = self.cluster.as_ref().map_or(Ok(()), |driver| driver.cluster.check_offer(now()));
-        let Some(export) = self.slot_migrations.exports.front_mut() else { return };
-        match known {
-            Err(error) if export.is_offer_overdue() => self.end_export("failed", &error.to_string(), outgoing),
-            Ok(()) if is_free => export.try_pause(max_lag, &mut self.cores, outgoing),
-            _ => {}
+        if max_lag == -1 || self.waiting() <= SMALL_LAG.max(max_lag as usize) {
+            self.enter(Stage::Pausing);
+            self.paused_ns = Some(clock::monotonic_ns());
+            cores.broadcast(&Query::PauseSlots(Some(self.job.slots.clone())), outgoing);
+            cores.drain(&[Query::Quiet], Then::Export(self.number, ExportStep::Drained), outgoing);
         }
     }
 
-    fn grant_slots(&mut self, outgoing: &mut Outgoing) {
-        let (Some(driver), Some(export)) = (&mut self.cluster, self.slot_migrations.exports.front_mut()) else {
-            return;
+    pub fn grant(&mut self, cluster: &mut Cluster, outgoing: &mut Outgoing) -> ExportResult {
+        cluster.grant(self.job.target, now())?;
+        self.send(syncslots(&[b"FAILOVER-GRANTED"]), outgoing);
+        self.enter(Stage::Granted);
+        Ok(None)
+    }
+
+    /// Closes the connection, and releases the pause and the snapshot on the data cores.
+    pub fn close(&mut self, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
+        outgoing.streams.extend(self.link.map(StreamCommand::Close));
+        if let Some(since) = self.paused_ns {
+            self.job.paused_us = clock::monotonic_ns().saturating_sub(since) / 1000;
+            log::info!("Slot migration {}: writes waited for {} us", self.job.name, self.job.paused_us);
+            cores.cancel(|then| matches!(then, Then::Export(..)));
+            cores.broadcast(&Query::PauseSlots(None), outgoing);
+        }
+        if self.stage == Stage::Snapshotting {
+            cores.notify(|| Notice::EndSnapshot(self.number), outgoing);
+        }
+    }
+
+    /// Checks the timeouts and sends a heartbeat.
+    pub fn tick(&mut self, now: u64, timeout: u64, max_pause_ms: u64, outgoing: &mut Outgoing) -> ExportResult {
+        let is_silent = now > self.received_at + timeout && self.stage > Stage::Queued;
+        let is_late =
+            self.paused_ns.is_some_and(|since| clock::monotonic_ns().saturating_sub(since) / 1_000_000 > max_pause_ms);
+        if self.stage == Stage::Granted {
+            return Ok(None);
+        }
+        if is_silent || is_late {
+            return Err("the target does not answer in time".into());
+        }
+        if self.stage >= Stage::WaitingToSnapshot && now >= self.heartbeat_at + HEARTBEAT_MS {
+            self.heartbeat_at = now;
+            self.send(syncslots(&[b"ACK"]), outgoing);
+        }
+        Ok(None)
+    }
+
+    pub fn check_invariants(&self, is_current: bool) {
+        assert!(is_current || self.stage == Stage::Queued);
+        assert_eq!(self.bytes, self.snapshot.iter().chain(&self.changes).map(Vec::len).sum::<usize>());
+        assert_eq!(self.paused_ns.is_some(), self.stage >= Stage::Pausing);
+    }
+
+    fn enter(&mut self, stage: Stage) {
+        self.stage = stage;
+        let state = match stage {
+            Stage::Queued | Stage::Connecting => "connecting",
+            Stage::Establishing(_) => "reading-establish-response",
+            Stage::WaitingToSnapshot => "waiting-to-snapshot",
+            Stage::Snapshotting => "snapshotting",
+            Stage::Replicating => "replicating",
+            Stage::WaitingToPause | Stage::Pausing => "waiting-to-pause",
+            Stage::Paused => "failover-paused",
+            Stage::Granted => "failover-granted",
         };
-        if let Err(reason) = driver.cluster.grant(export.job.target, now()) {
-            return self.end_export("failed", &reason, outgoing);
-        }
-        export.grant(outgoing);
-    }
-
-    /// Finishes a granted export once the cluster knows who owns the slots.
-    pub(crate) fn handed_over(&mut self, number: u64, moved: bool, outgoing: &mut Outgoing) {
-        let is_news = self.cluster.as_mut().is_some_and(|driver| driver.cluster.handover_noted(number));
-        if !is_news || self.export().is_none_or(|export| export.stage() != Stage::Granted) {
-            return;
-        }
-        match moved {
-            true => self.end_export("success", "", outgoing),
-            false => self.end_export("failed", "the target has not taken the slots", outgoing),
-        }
-        self.advance_exports(outgoing);
-    }
-
-    /// Unpauses writes to granted slots, which the cores reject by now.
-    pub(crate) fn handover_is_late(&mut self, outgoing: &mut Outgoing) {
-        if self.export().is_some_and(|export| export.stage() == Stage::Granted) {
-            self.cores.broadcast(&Query::PauseSlots(None), outgoing);
+        if state != self.job.state {
+            self.job.enter(state);
         }
     }
 
-    /// Finishes the current export. A failure loses nothing: the keys are still here.
-    pub(crate) fn end_export(&mut self, state: &'static str, message: &str, outgoing: &mut Outgoing) {
-        let Some(mut export) = self.slot_migrations.exports.pop_front() else { return };
-        if let Some(driver) = &mut self.cluster {
-            driver.cluster.withdraw();
+    fn send(&mut self, bytes: Vec<u8>, outgoing: &mut Outgoing) {
+        if let Some(link) = self.link {
+            self.in_flight += bytes.len();
+            outgoing.streams.push(StreamCommand::Send(link, bytes));
         }
-        export.close(&mut self.cores, outgoing);
-        self.archive_migration(export.job.clone(), state, message);
-        self.with_replication(outgoing, |replication| {
-            replication.log_for_slots(false);
-            if export.stage() == Stage::Snapshotting {
-                replication.hold_snapshots(false);
-            }
-        });
     }
 
-    /// Fails the exports, up to one whose slots are already granted.
-    pub(crate) fn fail_exports(&mut self, reason: &str, outgoing: &mut Outgoing) {
-        while self.slot_migrations.exports.front().is_some_and(|export| export.stage() != Stage::Granted) {
-            self.end_export("failed", reason, outgoing);
+    /// Sends queued data until `limit` bytes are in flight.
+    fn feed(&mut self, limit: usize, outgoing: &mut Outgoing) {
+        while self.in_flight < limit {
+            let next = if self.stage < Stage::Replicating { &mut self.snapshot } else { &mut self.changes };
+            let Some(bytes) = next.pop_front() else { return };
+            self.bytes -= bytes.len();
+            self.send(bytes, outgoing);
         }
     }
 }

@@ -2,6 +2,10 @@
 //!
 //! Invariant: a slot's deletion reaches the cores before any topology in which this node owns or imports it.
 
+use crate::contract::topology::Topology;
+use crate::cores::bus::driver::Outgoing;
+use crate::data::plane::message::query::{Query, StoreQuery};
+use crate::node::controller::{FanOut, Then};
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
 use std::collections::VecDeque;
@@ -9,20 +13,25 @@ use std::collections::VecDeque;
 const BATCH_SLOTS: usize = 16;
 
 #[derive(Default)]
-pub(super) struct LostSlots {
+pub struct LostSlots {
     waiting: VecDeque<Slot>,
     in_flight: VecDeque<Vec<Slot>>,
 }
 
 impl LostSlots {
-    /// Queues `slots`. Returns the size of the batch that may start now, if any.
-    pub fn add(&mut self, slots: impl IntoIterator<Item = Slot>) -> Option<usize> {
+    /// Queues `slots`, and starts a batch unless one is in flight.
+    pub fn delete(&mut self, slots: &[Slot], is_replica: bool, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
         self.waiting.extend(slots);
-        self.in_flight.is_empty().then_some(BATCH_SLOTS)
+        if self.in_flight.is_empty() {
+            self.send(BATCH_SLOTS, is_replica, cores, outgoing);
+        }
     }
 
-    pub fn has_queued(&self, matches: impl Fn(Slot) -> bool) -> bool {
-        self.waiting.iter().copied().any(matches)
+    /// Sends all queued deletions at once if the `next` topology needs one of their slots.
+    pub fn flush_for(&mut self, next: &Topology, is_replica: bool, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
+        if self.waiting.iter().any(|slot| next.is_mine(*slot) || next.importing_from(*slot).is_some()) {
+            self.send(usize::MAX, is_replica, cores, outgoing);
+        }
     }
 
     /// Returns whether a deletion of one of `slots` is queued or in flight.
@@ -30,18 +39,19 @@ impl LostSlots {
         self.waiting.iter().chain(self.in_flight.iter().flatten()).any(|slot| slots.has(*slot))
     }
 
-    /// Starts a batch of at most `limit` slots. A replica deletes nothing: its primary decides its data.
-    pub fn next_batch(&mut self, limit: usize, is_replica: bool) -> Option<Vec<Slot>> {
-        if is_replica || self.waiting.is_empty() {
-            self.waiting.clear();
-            return None;
-        }
-        self.in_flight.push_back(self.waiting.drain(..limit.min(self.waiting.len())).collect());
-        self.in_flight.back().cloned()
-    }
-
-    pub fn batch_done(&mut self) {
+    pub fn batch_done(&mut self, is_replica: bool, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
         debug_assert!(!self.in_flight.is_empty());
         self.in_flight.pop_front();
+        self.delete(&[], is_replica, cores, outgoing);
+    }
+
+    /// Starts a batch of at most `limit` slots. A replica deletes nothing: its primary decides its data.
+    fn send(&mut self, limit: usize, is_replica: bool, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
+        if is_replica || self.waiting.is_empty() {
+            return self.waiting.clear();
+        }
+        let slots: Vec<Slot> = self.waiting.drain(..limit.min(self.waiting.len())).collect();
+        self.in_flight.push_back(slots.clone());
+        cores.ask_all(&Query::Store(StoreQuery::DropSlots(slots.into())), Then::LostSlotsDropped, outgoing);
     }
 }

@@ -17,35 +17,32 @@
 //! After a failure or cancellation the source still has every key, and the target deletes its copy, if necessary after a
 //! restart.
 
-mod durability;
 mod export;
 mod import;
 mod lost;
-mod recovery;
 mod rejection;
 mod request;
+mod routing;
 
-use super::{ClusterCall, Controller, Then, as_slices, cluster_disabled, now, parse_number, seconds};
+use super::{AofState, Handled, cluster_disabled, now, parse_number, refusal, seconds};
 use crate::cluster::migration::handover::ASK_AFTER_MS;
+use crate::cluster::{Action, Cluster};
 use crate::contract::topology::NodeId;
-use crate::cores::bus::driver::Outgoing;
-use crate::data::plane::message::query::{Answer, Query, StoreQuery};
 use crate::node::config::Config;
-use crate::replication::LinkId;
+use crate::replication::{LinkId, Replication};
 use crate::resp::{Error, Proto, Reply};
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
-use export::state::Export;
+use export::Export;
+use import::Imports;
 use import::state::Import;
-use lost::LostSlots;
 use request::Request;
 use std::collections::VecDeque;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 pub(crate) use crate::contract::replica_info::FOR_SLOTS;
 pub(crate) use export::ExportStep;
-pub(crate) use import::ImportStep;
+pub(crate) use import::{ImportStep, interrupted_imports};
 
 /// The size limit of an argument in a control message.
 const MAX_ARG_BYTES: u64 = 1024;
@@ -55,18 +52,22 @@ const HEARTBEAT_MS: u64 = 1000;
 pub struct SlotMigrations {
     /// The first export is running, and the others are queued.
     exports: VecDeque<Export>,
-    imports: Vec<Import>,
+    pub imports: Imports,
     /// Claimed imports that wait for nodes.conf to be saved.
     arrived: VecDeque<Job>,
     requests: Vec<Request>,
     /// Finished migrations, oldest first.
     history: VecDeque<Job>,
     last: u64,
-    lost: LostSlots,
-    rejections: rejection::Rejections,
     was_replica: bool,
-    /// Whether the imports file lists finished imports.
-    is_file_stale: bool,
+}
+
+/// How a migration ended, and why.
+#[derive(Clone, Copy)]
+pub enum Outcome<'a> {
+    Success,
+    Failed(&'a str),
+    Cancelled(&'a str),
 }
 
 /// The migration that a connection belongs to.
@@ -79,45 +80,135 @@ pub enum LinkOwner<'a> {
 impl SlotMigrations {
     /// Returns the bytes buffered by imports and by exports.
     pub fn buffered_bytes(&self) -> [u64; 2] {
-        let imports: usize = self.imports.iter().map(Import::waiting).sum();
+        let imports: usize = self.imports.all().iter().map(Import::waiting).sum();
         [imports as u64, self.exports.front().map_or(0, Export::waiting) as u64]
     }
 
     pub(crate) fn has_imports(&self) -> bool {
-        !self.imports.is_empty()
+        !self.imports.all().is_empty()
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        self.exports.is_empty() && self.imports.is_empty()
+        self.exports.is_empty() && self.imports.all().is_empty()
     }
 
     pub fn owner_of(&mut self, link: LinkId) -> Option<LinkOwner<'_>> {
         let export = self.exports.front_mut().filter(|export| export.link() == Some(link)).map(LinkOwner::Export);
-        let import = self.imports.iter_mut().find(|import| import.link() == Some(link)).map(LinkOwner::Import);
+        let import = self.imports.of_link(link).map(LinkOwner::Import);
         export.or(import).or(self.requests.iter_mut().find(|request| request.link() == link).map(LinkOwner::Request))
+    }
+
+    fn jobs(&self) -> impl Iterator<Item = &Job> {
+        self.exports.iter().map(|export| &export.job).chain(self.imports.all().iter().map(|import| &import.job))
     }
 
     /// Returns whether any of `slots` is migrating.
     fn has_job(&self, slots: &SlotSet) -> bool {
-        let exports = self.exports.iter().map(|export| &export.job);
-        exports.chain(self.imports.iter().map(|import| &import.job)).any(|job| job.slots.overlaps(slots))
+        self.jobs().any(|job| job.slots.overlaps(slots))
     }
 
-    pub(crate) fn importing_slots(&self) -> Option<SlotSet> {
-        let slots: SlotSet = self.imports.iter().flat_map(|import| import.job.slots.iter()).collect();
-        (!slots.is_empty()).then_some(slots)
+    /// `MIGRATESLOTS SLOTSRANGE first last [first last ...] NODE id [SLOTSRANGE ...]`
+    fn migrate(&mut self, mut args: &[&[u8]], cluster: &Cluster, replication: &mut Replication) -> Handled {
+        let mut wanted = Vec::<(SlotSet, NodeId)>::new();
+        while let [arg, rest @ ..] = args {
+            if !is_keyword(arg, b"slotsrange") {
+                return Err(Error::Syntax);
+            }
+            let (slots, rest) = parse_ranges(rest)?;
+            let [arg, id, rest @ ..] = rest else { return Err(Error::Syntax) };
+            if !is_keyword(arg, b"node") {
+                return Err(Error::Syntax);
+            }
+            let unknown = || Error::new(format!("ERR Unknown node {}", String::from_utf8_lossy(id)));
+            let target = NodeId::parse(id).ok_or_else(unknown)?;
+            cluster.target_of(&slots, target).map_err(refusal)?;
+            let moves = |other: &SlotSet| other.overlaps(&slots);
+            if wanted.iter().any(|(other, _)| moves(other)) || self.has_job(&slots) {
+                return Err(Error::new("ERR A slot is being moved already"));
+            }
+            wanted.push((slots, target));
+            args = rest;
+        }
+        for (slots, target) in wanted {
+            self.last += 1;
+            let job = Job::new(replication.new_name(), true, slots, cluster.my_id(), target);
+            self.exports.push_back(Export::new(job, self.last));
+        }
+        Ok(())
+    }
+
+    /// Checks a source's ESTABLISH command, and returns the job for its import.
+    fn admit(&mut self, args: &[&[u8]], cluster: Option<&mut Cluster>, is_ready: bool) -> Result<Job, Error> {
+        let (source, name, slots) = import::parse_establish(args.get(2..).unwrap_or_default())?;
+        let cluster = cluster.ok_or_else(cluster_disabled)?;
+        cluster.may_come_from(&slots, source).map_err(refusal)?;
+        if self.has_job(&slots) {
+            return Err(refusal("a slot is being moved already"));
+        }
+        if !is_ready {
+            return Err(refusal("this node is not ready to import slots"));
+        }
+        cluster.expect_slots(&slots);
+        Ok(Job { task: self.requested(&slots, source), ..Job::new(name, false, slots, source, cluster.my_id()) })
+    }
+
+    /// Drops the queued exports. If the current one has granted its slots, returns the actions that take them back.
+    fn cancel_exports(&mut self, cluster: Option<&mut Cluster>) -> Result<Option<Vec<Action>>, Error> {
+        if self.exports.is_empty() {
+            return Err(Error::new("ERR No slot migration is in progress"));
+        }
+        self.exports.truncate(1);
+        let Some(cluster) = cluster.filter(|cluster| cluster.hands_over()) else { return Ok(None) };
+        // The other node may have the slots already.
+        let busy = format!("the slots are changing hands right now. Try again in {} seconds.", ASK_AFTER_MS / 1000);
+        cluster.take_back(now()).map(Some).ok_or(refusal(busy))
+    }
+
+    /// Finishes the oldest claimed import.
+    pub fn complete_import(&mut self, config: &Config, aof: &AofState) {
+        if let Some(job) = self.arrived.pop_front() {
+            self.archive(job, Outcome::Success, config);
+        }
+        self.imports.update_file(config, aof);
+    }
+
+    /// Records the node's role, and returns whether it has just become a primary.
+    fn was_promoted(&mut self, is_replica: bool) -> bool {
+        std::mem::replace(&mut self.was_replica, is_replica) && !is_replica
+    }
+
+    pub fn has_granted(&self) -> bool {
+        self.exports.front().is_some_and(|export| export.stage() == export::Stage::Granted)
+    }
+
+    /// Logs the outcome of a migration, and adds it to the history.
+    fn archive(&mut self, mut job: Job, outcome: Outcome<'_>, config: &Config) {
+        let (state, message) = match outcome {
+            Outcome::Success => ("success", ""),
+            Outcome::Failed(reason) => ("failed", reason),
+            Outcome::Cancelled(reason) => ("cancelled", reason),
+        };
+        job.enter(state);
+        job.message = message.to_owned();
+        let way = if job.is_export { "from" } else { "to" };
+        match state {
+            "success" => log::info!("Slots {} have moved {way} this node (migration {})", job.slots, job.name),
+            _ => log::warn!("Slots {} have not moved {way} this node (migration {}): {message}", job.slots, job.name),
+        }
+        self.history.push_back(job);
+        self.history.drain(..self.history.len().saturating_sub(config.number("cluster-slot-migration-log-max-len")));
     }
 
     /// Writes the reply to GETSLOTMIGRATIONS, latest first.
     fn write(&self, reply: &mut Reply<'_>) {
-        reply.array(self.exports.len() + self.imports.len() + self.arrived.len() + self.history.len());
+        reply.array(self.exports.len() + self.imports.all().len() + self.arrived.len() + self.history.len());
         self.exports.iter().rev().for_each(|export| export.job.write(reply, export.waiting()));
-        self.imports.iter().rev().for_each(|import| import.job.write(reply, 0));
+        self.imports.all().iter().rev().for_each(|import| import.job.write(reply, 0));
         self.history.iter().chain(&self.arrived).rev().for_each(|job| job.write(reply, 0));
     }
 
     pub(crate) fn is_exporting_snapshot(&self) -> bool {
-        self.exports.front().is_some_and(|export| export.stage() == export::state::Stage::Snapshotting)
+        self.exports.front().is_some_and(|export| export.stage() == export::Stage::Snapshotting)
     }
 
     pub(crate) fn slots_of_snapshot(&self, number: u64) -> Option<Arc<SlotSet>> {
@@ -134,8 +225,8 @@ impl SlotMigrations {
 
     pub fn check_invariants(&self) {
         self.exports.iter().enumerate().for_each(|(index, export)| export.check_invariants(index == 0));
-        for (index, import) in self.imports.iter().enumerate() {
-            assert!(!self.imports[..index].iter().any(|other| other.job.slots.overlaps(&import.job.slots)));
+        for (index, import) in self.imports.all().iter().enumerate() {
+            assert!(!self.imports.all()[..index].iter().any(|other| other.job.slots.overlaps(&import.job.slots)));
         }
     }
 }
@@ -239,7 +330,7 @@ fn is_keyword(arg: &[u8], keyword: &[u8]) -> bool {
 }
 
 /// Parses `first last ...`, and returns the slots and the remaining arguments.
-fn parse_ranges<'a>(args: &'a [&'a [u8]]) -> Result<(SlotSet, &'a [&'a [u8]]), Error> {
+fn parse_ranges<'a, 'b>(args: &'a [&'b [u8]]) -> Result<(SlotSet, &'a [&'b [u8]]), Error> {
     let invalid = || Error::new("ERR Invalid or out of range slot");
     let slot = |text: &[u8]| parse_number(text).ok().and_then(Slot::new).ok_or_else(invalid);
     let is_number = |text: &&[u8]| text.first().is_some_and(|byte| byte.is_ascii_digit() || *byte == b'-');
@@ -259,123 +350,6 @@ fn parse_ranges<'a>(args: &'a [&'a [u8]]) -> Result<(SlotSet, &'a [&'a [u8]]), E
         rest = &rest[2..];
     }
     if slots.is_empty() { Err(Error::new("ERR no range of slots is given")) } else { Ok((slots, rest)) }
-}
-
-impl Controller {
-    /// Executes an atomic slot migration subcommand. Returns false for any other.
-    pub(crate) fn slot_migration_command(&mut self, call: &ClusterCall, outgoing: &mut Outgoing) -> bool {
-        let ClusterCall { requester, command, .. } = call;
-        let args = as_slices(&command.args);
-        let done = match args.get(1).map(|name| name.to_ascii_lowercase()).as_deref() {
-            Some(b"migrateslots") => self.migrate_slots(&args[2..]),
-            Some(b"cancelslotmigrations") => self.cancel_exports(outgoing),
-            Some(b"getslotmigrations") => {
-                requester.reply_with(command.proto, outgoing, |reply| self.slot_migrations.write(reply));
-                return true;
-            }
-            Some(b"migration") => {
-                let mut bytes = Vec::new();
-                let done = self.migration_command(&args[2..], &mut Reply::new(&mut bytes, command.proto), outgoing);
-                requester.answer(Answer::Reply(done.map(|()| bytes)), outgoing);
-                return true;
-            }
-            _ if self.slot_migrations.sets_moving_slot(&args) => {
-                Err(Error::new("ERR the slot is part of an atomic slot migration"))
-            }
-            _ => return false,
-        };
-        requester.answer(Answer::Reply(done.map(|()| b"+OK\r\n".to_vec())), outgoing);
-        self.advance_exports(outgoing);
-        true
-    }
-
-    /// `MIGRATESLOTS SLOTSRANGE first last [first last ...] NODE id [SLOTSRANGE ...]`
-    fn migrate_slots<'a>(&mut self, mut args: &'a [&'a [u8]]) -> Result<(), Error> {
-        let (cluster, mut wanted) = (self.cluster().ok_or_else(cluster_disabled)?, Vec::<(SlotSet, NodeId)>::new());
-        while let [arg, rest @ ..] = args {
-            if !is_keyword(arg, b"slotsrange") {
-                return Err(Error::Syntax);
-            }
-            let (slots, rest) = parse_ranges(rest)?;
-            let [arg, id, rest @ ..] = rest else { return Err(Error::Syntax) };
-            if !is_keyword(arg, b"node") {
-                return Err(Error::Syntax);
-            }
-            let unknown = || Error::new(format!("ERR Unknown node {}", String::from_utf8_lossy(id)));
-            let target = NodeId::parse(id).ok_or_else(unknown)?;
-            cluster.target_of(&slots, target).map_err(|reason| Error::new(format!("ERR {reason}")))?;
-            let moves = |other: &SlotSet| other.overlaps(&slots);
-            if wanted.iter().any(|(other, _)| moves(other)) || self.slot_migrations.has_job(&slots) {
-                return Err(Error::new("ERR A slot is being moved already"));
-            }
-            wanted.push((slots, target));
-            args = rest;
-        }
-        let source = cluster.my_id();
-        for (slots, target) in wanted {
-            let name = self.replication.new_name();
-            self.slot_migrations.exports.push_back(Export::new(Job::new(name, true, slots, source, target)));
-        }
-        Ok(())
-    }
-
-    fn cancel_exports(&mut self, outgoing: &mut Outgoing) -> Result<(), Error> {
-        if self.slot_migrations.exports.is_empty() {
-            return Err(Error::new("ERR No slot migration is in progress"));
-        }
-        self.slot_migrations.exports.truncate(1);
-        if self.cluster().is_some_and(|cluster| cluster.hands_over()) {
-            // The other node may have the slots already.
-            let taken_back = self.cluster.as_mut().and_then(|driver| driver.cluster.take_back(now()));
-            let Some(actions) = taken_back else {
-                let seconds = ASK_AFTER_MS / 1000;
-                let text = format!("ERR the slots are changing hands right now. Try again in {seconds} seconds.");
-                return Err(Error::new(text));
-            };
-            self.queue_actions(actions, Then::Nothing, outgoing);
-            return Ok(());
-        }
-        self.end_export("cancelled", "cancelled by an operator", outgoing);
-        Ok(())
-    }
-
-    pub(crate) fn tick_slot_migrations(&mut self, outgoing: &mut Outgoing) {
-        self.tick_imports(outgoing);
-        let is_replica = self.cluster().is_some_and(|cluster| cluster.is_replica());
-        if is_replica {
-            self.fail_exports("this node is a replica now", outgoing);
-        }
-        if !is_replica && self.slot_migrations.was_replica && !self.replication.is_replica() {
-            // The former primary may have been importing slots.
-            self.cores.ask_all(&Query::Store(StoreQuery::PopulatedSlots), Then::Strays, outgoing);
-        }
-        self.slot_migrations.was_replica = is_replica || self.replication.is_replica();
-        let timeout = self.config.number::<u64>("repl-timeout") * 1000;
-        let max_pause_ms = self.config.number("cluster-slot-migration-write-pause-timeout");
-        self.try_export(outgoing, |export, outgoing| export.tick(now().mono_ms, timeout, max_pause_ms, outgoing));
-        self.tick_requests(outgoing);
-        self.advance_exports(outgoing);
-    }
-
-    /// Logs the outcome of a migration, and adds it to the history.
-    fn archive_migration(&mut self, mut job: Job, state: &'static str, message: &str) {
-        job.enter(state);
-        job.message = message.to_owned();
-        let way = if job.is_export { "from" } else { "to" };
-        match state {
-            "success" => log::info!("Slots {} have moved {way} this node (migration {})", job.slots, job.name),
-            _ => log::warn!("Slots {} have not moved {way} this node (migration {}): {message}", job.slots, job.name),
-        }
-        let kept = self.config.number::<usize>("cluster-slot-migration-log-max-len");
-        let history = &mut self.slot_migrations.history;
-        history.push_back(job);
-        history.drain(..history.len().saturating_sub(kept));
-    }
-
-    fn imports_file(&self) -> PathBuf {
-        let name = String::from_utf8_lossy(self.config.text("cluster-config-file")).into_owned();
-        self.config.dir().join(format!("{name}.imports"))
-    }
 }
 
 #[cfg(test)]

@@ -3,13 +3,15 @@
 //! The target sends MIGRATESLOTS to the source over a separate connection. The resulting import is reported under the task
 //! id that the operator received.
 
-use super::{Job, encode, parse_ranges, write_fields};
+use super::{Job, Outcome, encode, parse_ranges, write_fields};
+use crate::cluster::Cluster;
 use crate::cluster::migration::handover::LEASE_MS;
 use crate::contract::topology::NodeId;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::replica_links::StreamCommand;
-use crate::node::controller::{Controller, SlotMigrations, cluster_disabled, now};
-use crate::replication::LinkId;
+use crate::node::config::Config;
+use crate::node::controller::{SlotMigrations, cluster_disabled, now, refusal};
+use crate::replication::{LinkId, Replication};
 use crate::resp::{Error, Reply};
 use crate::slot::set::SlotSet;
 
@@ -17,7 +19,7 @@ const MAX_REPLY_BYTES: usize = 1024;
 
 /// A requested migration that the source has not started yet.
 pub struct Request {
-    job: Job,
+    pub job: Job,
     link: LinkId,
     input: Vec<u8>,
     /// Outstanding replies. At 0 the source has accepted.
@@ -28,6 +30,10 @@ pub struct Request {
 impl Request {
     pub fn link(&self) -> LinkId {
         self.link
+    }
+
+    pub fn is_late(&self, now: u64, timeout: u64) -> bool {
+        now > self.since + timeout + LEASE_MS
     }
 
     /// Sends MIGRATESLOTS to the source.
@@ -68,11 +74,53 @@ impl SlotMigrations {
         Some(self.requests.remove(index).job.name)
     }
 
-    fn tasks(&self) -> impl Iterator<Item = &Job> {
+    /// Writes the reply to MIGRATION STATUS.
+    pub(super) fn write_tasks(&self, matches: impl Fn(&Job) -> bool, reply: &mut Reply<'_>) {
         let requests = self.requests.iter().map(|request| &request.job);
-        let exports = self.exports.iter().map(|export| &export.job);
-        let imports = self.imports.iter().map(|import| &import.job);
-        requests.chain(exports).chain(imports).chain(self.history.iter().chain(&self.arrived).rev())
+        let all = requests.chain(self.jobs()).chain(self.history.iter().chain(&self.arrived).rev());
+        let tasks: Vec<&Job> = all.filter(|job| matches(job)).collect();
+        reply.array(tasks.len());
+        tasks.into_iter().for_each(|job| job.write_task(reply));
+    }
+
+    /// Executes MIGRATION IMPORT, and returns the connection to open.
+    pub(super) fn request(
+        &mut self,
+        ranges: &[&[u8]],
+        cluster: Option<&Cluster>,
+        replication: &mut Replication,
+        reply: &mut Reply<'_>,
+    ) -> Result<(LinkId, String, u16), Error> {
+        let (slots, []) = parse_ranges(ranges)? else { return Err(Error::Syntax) };
+        let cluster = cluster.ok_or_else(cluster_disabled)?;
+        let owner = slots.iter().next().and_then(|slot| cluster.other_owner(slot));
+        let source = owner.ok_or_else(|| refusal("the slots are not owned by another node"))?;
+        cluster.may_come_from(&slots, source).map_err(|_| refusal("the slots must all belong to one other master"))?;
+        let (host, port) = cluster.address_of(source).ok_or_else(|| refusal("the source's address is not known"))?;
+        if self.has_job(&slots) || self.requests.iter().any(|request| request.job.slots.overlaps(&slots)) {
+            return Err(refusal("a slot is being moved already"));
+        }
+        let job = Job::new(replication.new_name(), false, slots, source, cluster.my_id());
+        let link = replication.new_link();
+        reply.bulk(job.name.as_bytes());
+        self.requests.push(Request { job, link, input: Vec::new(), missing: 1, since: now().mono_ms });
+        Ok((link, host, port))
+    }
+
+    /// Ends the matching requests, and returns their number.
+    pub fn end_requests(
+        &mut self,
+        matches: impl Fn(&Request) -> bool,
+        outcome: Outcome<'_>,
+        config: &Config,
+        outgoing: &mut Outgoing,
+    ) -> usize {
+        let ended: Vec<Request> = self.requests.extract_if(.., |request| matches(request)).collect();
+        for request in &ended {
+            outgoing.streams.push(StreamCommand::Close(request.link));
+            self.archive(request.job.clone(), outcome, config);
+        }
+        ended.len()
     }
 }
 
@@ -110,90 +158,13 @@ impl Job {
     }
 }
 
-impl Controller {
-    /// `MIGRATION IMPORT first last [first last ...] | STATUS [ID task | ALL] | CANCEL ID task | ALL`
-    pub(super) fn migration_command(
-        &mut self,
-        args: &[&[u8]],
-        reply: &mut Reply<'_>,
-        outgoing: &mut Outgoing,
-    ) -> Result<(), Error> {
-        let [keyword, rest @ ..] = args else { return Err(Error::Syntax) };
-        let task = match rest {
-            [] => None,
-            [all] if all.eq_ignore_ascii_case(b"all") => None,
-            [id, task] if id.eq_ignore_ascii_case(b"id") => Some(*task),
-            _ if keyword.eq_ignore_ascii_case(b"import") => None,
-            _ => return Err(Error::Syntax),
-        };
-        let is_wanted = |job: &Job| task.is_none_or(|task| job.task().as_bytes() == task);
-        match keyword.to_ascii_lowercase().as_slice() {
-            b"import" => reply.bulk(self.request_slots(rest, outgoing)?.as_bytes()),
-            b"status" => {
-                let tasks: Vec<&Job> = self.slot_migrations.tasks().filter(|job| is_wanted(job)).collect();
-                reply.array(tasks.len());
-                tasks.into_iter().for_each(|job| job.write_task(reply));
-            }
-            b"cancel" if !rest.is_empty() => {
-                let migrations = &self.slot_migrations;
-                let imports = migrations.imports_where(|import| is_wanted(&import.job));
-                let requests = migrations.requests.iter().filter(|request| is_wanted(&request.job));
-                let requests: Vec<LinkId> = requests.map(Request::link).collect();
-                let leaves = migrations.exports.iter().any(|export| is_wanted(&export.job));
-                let exports = if leaves { migrations.exports.len() } else { 0 };
-                if leaves {
-                    self.cancel_exports(outgoing)?;
-                }
-                imports.iter().for_each(|number| self.fail_import(*number, "cancelled by an operator", outgoing));
-                requests.iter().for_each(|link| self.end_request(*link, "cancelled", "", outgoing));
-                reply.int((imports.len() + requests.len() + exports) as i64);
-            }
-            _ => return Err(Error::Syntax),
-        }
-        Ok(())
-    }
-
-    fn request_slots(&mut self, ranges: &[&[u8]], outgoing: &mut Outgoing) -> Result<String, Error> {
-        let refuse = |reason: &str| Error::new(format!("ERR {reason}"));
-        let (slots, []) = parse_ranges(ranges)? else { return Err(Error::Syntax) };
-        let driver = self.cluster.as_ref().ok_or_else(cluster_disabled)?;
-        let owner = slots.iter().next().and_then(|slot| driver.cluster.other_owner(slot));
-        let source = owner.ok_or_else(|| refuse("the slots are not owned by another node"))?;
-        driver
-            .cluster
-            .may_come_from(&slots, source)
-            .map_err(|_| refuse("the slots must all belong to one other master"))?;
-        let (host, port) =
-            driver.cluster.address_of(source).ok_or_else(|| refuse("the source's address is not known"))?;
-        let is_asked = |request: &Request| request.job.slots.overlaps(&slots);
-        if self.slot_migrations.has_job(&slots) || self.slot_migrations.requests.iter().any(is_asked) {
-            return Err(refuse("a slot is being moved already"));
-        }
-        let target = driver.cluster.my_id();
-        let name = self.replication.new_name();
-        let link = self.replication.new_link();
-        let job = Job::new(name.clone(), false, slots, source, target);
-        let since = now().mono_ms;
-        self.slot_migrations.requests.push(Request { job, link, input: Vec::new(), missing: 1, since });
-        self.connect_stream(link, host, port, outgoing);
-        Ok(name)
-    }
-
-    pub(crate) fn end_request(&mut self, link: LinkId, state: &'static str, message: &str, outgoing: &mut Outgoing) {
-        let requests = &mut self.slot_migrations.requests;
-        let Some(index) = requests.iter().position(|request| request.link == link) else { return };
-        let job = requests.remove(index).job;
-        outgoing.streams.push(StreamCommand::Close(link));
-        self.archive_migration(job, state, message);
-    }
-
-    /// Fails the requests that have timed out.
-    pub(super) fn tick_requests(&mut self, outgoing: &mut Outgoing) {
-        let (now, timeout) = (now().mono_ms, self.config.number::<u64>("repl-timeout") * 1000 + LEASE_MS);
-        let is_late = |request: &&Request| now > request.since + timeout;
-        let late: Vec<LinkId> =
-            self.slot_migrations.requests.iter().filter(is_late).map(|request| request.link).collect();
-        late.into_iter()
-            .for_each(|link| self.end_request(link, "failed", "the source did not start the migration", outgoing));
-    }
+/// Parses `[ID task | ALL]` into a filter.
+pub(super) fn parse_filter<'a>(args: &[&'a [u8]]) -> Result<impl Fn(&Job) -> bool + use<'a>, Error> {
+    let task = match args {
+        [] => None,
+        [all] if all.eq_ignore_ascii_case(b"all") => None,
+        [id, task] if id.eq_ignore_ascii_case(b"id") => Some(*task),
+        _ => return Err(Error::Syntax),
+    };
+    Ok(move |job: &Job| task.is_none_or(|task| job.task().as_bytes() == task))
 }

@@ -1,8 +1,14 @@
 //! Tests of the export and import state machines, without a `Controller`.
 
-use super::export::state::TargetEvent;
+use super::export::ExportEvent;
+use super::import::ImportEvent;
 use super::import::state::Stage;
+use super::lost::LostSlots;
 use super::*;
+use crate::cores::bus::driver::Outgoing;
+use crate::data::plane::message::Message;
+use crate::data::plane::message::query::{Query, StoreQuery};
+use crate::node::controller::FanOut;
 
 fn job(is_export: bool) -> Job {
     let node = NodeId::parse(&[b'a'; 40]).unwrap();
@@ -11,13 +17,13 @@ fn job(is_export: bool) -> Job {
 
 #[test]
 fn an_export_needs_all_replies_and_rejects_an_early_failover_request() {
-    let (mut export, outgoing) = (Export::new(job(true)), &mut Outgoing::default());
+    let (mut export, outgoing) = (Export::new(job(true), 1), &mut Outgoing::default());
     export.connect(LinkId(1));
     export.establish(Some(b"AUTH".to_vec()), outgoing);
     export.receive(b"+OK\r\n-NOPERM INFO\r\n+O");
     assert_eq!(export.poll(outgoing), Ok(None));
     export.receive(b"K\r\n");
-    assert_eq!(export.poll(outgoing), Ok(Some(TargetEvent::Established)));
+    assert_eq!(export.poll(outgoing), Ok(Some(ExportEvent::Established)));
     export.receive(&syncslots(&[b"REQUEST-FAILOVER"]));
     assert!(export.poll(outgoing).is_err());
     export.check_invariants(true);
@@ -30,17 +36,44 @@ fn an_import_reveals_its_keys_only_after_the_source_has_paused() {
     import.enter(Stage::Syncing);
     assert_eq!(import.on_durable(), Some(Stage::PreparingClaim));
     assert!(!import.is_revealed());
-    import.on_source_paused();
+    import.enter(Stage::WaitingForPaused);
+    assert!(matches!(import.on_control(&[b"cluster", b"syncslots", b"paused"], true), Ok(Some(ImportEvent::Sync(1)))));
     assert_eq!(import.on_durable(), Some(Stage::Revealing));
 }
 
 #[test]
 fn slots_count_as_lost_until_their_batch_is_done() {
     let (mut lost, slots) = (LostSlots::default(), job(false).slots);
-    let limit = lost.add(slots.iter()).unwrap();
-    assert_eq!(lost.next_batch(limit, false).unwrap().len(), 3);
-    assert_eq!(lost.add([]), None);
+    let (cores, outgoing) = (&mut FanOut::new(1), &mut Outgoing::default());
+    lost.delete(&slots.iter().collect::<Vec<_>>(), false, cores, outgoing);
+    lost.delete(&[Slot::new(9).unwrap()], false, cores, outgoing);
+    let [(_, Message::Ask(_, Query::Store(StoreQuery::DropSlots(batch))))] = &outgoing.messages[..] else {
+        panic!("expected one batch")
+    };
+    assert_eq!(batch.len(), 3);
     assert!(lost.overlaps(&slots));
-    lost.batch_done();
+    lost.batch_done(false, cores, outgoing);
+    assert_eq!(outgoing.messages.len(), 2);
     assert!(!lost.overlaps(&slots));
+}
+
+#[test]
+fn a_failed_import_hides_its_keys_again_and_deletes_them_once() {
+    let (mut imports, cores, outgoing) = (Imports::default(), &mut FanOut::new(1), &mut Outgoing::default());
+    let number = imports.add(job(false), Some(LinkId(1)), &[]);
+    imports.get(number).unwrap().enter(Stage::Requested);
+    assert!(imports.get(number).unwrap().clean_up().is_none());
+    imports.fail(number, "first", cores, outgoing);
+    imports.fail(number, "second", cores, outgoing);
+    assert!(matches!(outgoing.messages[..], [(_, Message::Ask(_, Query::Store(StoreQuery::HideSlots(Some(_)))))]));
+    let import = imports.get(number).unwrap();
+    assert_eq!(import.job.message, "first");
+    assert!(import.clean_up().is_some() && import.clean_up().is_none());
+}
+
+#[test]
+fn an_export_ignores_the_barriers_of_its_predecessor() {
+    let (mut export, outgoing) = (Export::new(job(true), 2), &mut Outgoing::default());
+    assert_eq!(export.resume(export.number() - 1, ExportStep::Offered, 0, outgoing), Ok(None));
+    assert_eq!(export.resume(export.number(), ExportStep::Offered, 0, outgoing), Ok(Some(ExportEvent::Advance)));
 }

@@ -1,5 +1,6 @@
 //! The state machine of one import.
 
+use super::ImportEvent;
 use crate::base::ids::Db;
 use crate::base::limits;
 use crate::cluster::migration::handover::LEASE_MS;
@@ -10,14 +11,14 @@ use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::replica_links::StreamCommand;
 use crate::data::plane::registry::Registry;
 use crate::data::plane::request::Run;
+use crate::data::rdb::shown;
 use crate::node::controller::slot_migration::{HEARTBEAT_MS, Job, syncslots};
-use crate::node::controller::{InFlightWindows, now};
+use crate::node::controller::{InFlightWindows, now, seconds};
 use crate::replication::stream_splitter::{StreamSplitter, Target, Window};
 use crate::replication::{LinkId, stream_splitter};
 use crate::slot::Slot;
 use crate::slot::owner::OwnerMap;
 use crate::slot::set::SlotSet;
-use std::sync::Arc;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
@@ -118,10 +119,6 @@ impl Import {
         self.link
     }
 
-    pub fn take_link(&mut self) -> Option<LinkId> {
-        self.link.take()
-    }
-
     pub fn windows(&mut self) -> &mut InFlightWindows {
         &mut self.in_flight
     }
@@ -132,20 +129,26 @@ impl Import {
     }
 
     /// Returns the slots to empty before the import starts.
-    pub fn prepare(&mut self) -> Arc<SlotSet> {
+    pub fn prepare(&mut self) -> Vec<Slot> {
         self.stage = Stage::Preparing;
-        self.job.slots.clone()
+        self.job.slots.iter().collect()
     }
 
-    /// Returns the slots to empty after a failure, once no window is in flight.
-    pub fn clean_up(&mut self) -> Option<Arc<SlotSet>> {
-        self.is_dropped = self.in_flight.count() == 0;
-        self.is_dropped.then(|| self.job.slots.clone())
+    pub fn take_link(&mut self) -> Option<LinkId> {
+        self.link.take()
+    }
+
+    /// Returns the slots to empty after a failure, once, when no window is in flight.
+    pub fn clean_up(&mut self) -> Option<Vec<Slot>> {
+        let is_due = self.stage == Stage::CleaningUp && !self.is_dropped && self.in_flight.count() == 0;
+        self.is_dropped |= is_due;
+        is_due.then(|| self.job.slots.iter().collect())
     }
 
     /// Returns whether the import only waits for its slots to be emptied.
-    pub fn awaits_deletion(&self, may_begin: bool) -> bool {
-        self.stage == Stage::Preparing && may_begin || self.stage == Stage::CleaningUp && self.is_dropped
+    pub fn awaits_deletion(&self, cluster: &Cluster) -> bool {
+        // Clients redirected to a joining node would get CLUSTERDOWN.
+        self.stage == Stage::Preparing && !cluster.is_joining() || self.stage == Stage::CleaningUp && self.is_dropped
     }
 
     /// Returns the next window that can run. A control message waits until all earlier windows are done.
@@ -169,8 +172,32 @@ impl Import {
         }
     }
 
-    pub fn on_source_paused(&mut self) {
-        (self.stage, self.has_all) = (Stage::Syncing, true);
+    /// Handles a control message. All earlier commands have been applied. `is_strict` is whether the source has clients with an
+    /// `ack-policy`, whose writes must become as durable here as they are there.
+    pub fn on_control(&mut self, args: &[&[u8]], is_strict: bool) -> Result<Option<ImportEvent>, String> {
+        if args.len() != 3 || !args[0].eq_ignore_ascii_case(b"CLUSTER") || !args[1].eq_ignore_ascii_case(b"SYNCSLOTS") {
+            let name = shown(args.first().copied().unwrap_or_default());
+            return Err(format!("the command '{name}' is unsupported or uses keys outside the migrating slots"));
+        }
+        match (self.stage, args[2].to_ascii_uppercase().as_slice()) {
+            (stage, b"ACK") => {
+                self.job.acked = seconds();
+                if stage == Stage::WaitingForAck {
+                    self.enter(Stage::ReceivingSnapshot);
+                }
+                Ok(None)
+            }
+            (Stage::ReceivingSnapshot, b"SNAPSHOT-EOF") => {
+                self.enter(Stage::Syncing);
+                Ok(Some(ImportEvent::Sync(self.number)))
+            }
+            (Stage::WaitingForPaused, b"PAUSED") => {
+                (self.stage, self.has_all) = (Stage::Syncing, true);
+                Ok(Some(if is_strict { ImportEvent::Sync(self.number) } else { ImportEvent::Durable(self.number) }))
+            }
+            (Stage::Requested, b"FAILOVER-GRANTED") => Ok(Some(ImportEvent::Granted(self.number))),
+            _ => Err("unexpected message from the source".into()),
+        }
     }
 
     /// Advances once the replicas and the disk have the imported data. Returns the new stage.

@@ -1,0 +1,309 @@
+//! Connects slot migrations to the cluster, replication and the AOF.
+
+use super::export::{Export, ExportEvent, ExportResult};
+use super::import::ImportEvent;
+use super::import::state::Stage;
+use super::request::{Request, parse_filter};
+use super::{ExportStep, ImportStep, Outcome};
+use crate::cluster::Cluster;
+use crate::cluster::command::confirmation_timeout_ms;
+use crate::contract::log::LogBatch;
+use crate::cores::bus::driver::Outgoing;
+use crate::data::plane::message::query::{Answer, Query, StoreQuery};
+use crate::data::plane::message::replication::ReplicaHandoff;
+use crate::node::controller::connections::adopt;
+use crate::node::controller::{
+    ClusterCall, ClusterDriver, Controller, FOR_SLOTS, Handled, Then, as_slices, cluster_disabled, now, refusal,
+};
+use crate::replication::LinkId;
+use crate::replication::primary::DiskWait;
+use crate::resp::{Error, Reply};
+
+/// The interval at which an import rechecks the number of online replicas.
+const RECHECK_MS: u64 = 1000;
+
+const CANCELLED: &str = "cancelled by an operator";
+const DEMOTED: &str = "this node is a replica now";
+
+impl Controller {
+    /// Executes an atomic slot migration subcommand, or passes any other to the control plane.
+    pub(crate) fn cluster_command(&mut self, call: ClusterCall, outgoing: &mut Outgoing) {
+        let (args, migrations) = (as_slices(&call.command.args), &mut self.migrations);
+        let done = match args.get(1).map(|name| name.to_ascii_lowercase()).as_deref() {
+            Some(b"migrateslots") => match &self.cluster {
+                Some(driver) => migrations.migrate(&args[2..], &driver.cluster, &mut self.replication),
+                None => Err(cluster_disabled()),
+            },
+            Some(b"cancelslotmigrations") => self.cancel_exports(outgoing),
+            Some(b"getslotmigrations") => {
+                return call.requester.reply_with(call.command.proto, outgoing, |reply| migrations.write(reply));
+            }
+            Some(b"migration") => {
+                let mut bytes = Vec::new();
+                let done =
+                    self.migration_command(&args[2..], &mut Reply::new(&mut bytes, call.command.proto), outgoing);
+                return call.requester.answer(Answer::Reply(done.map(|()| bytes)), outgoing);
+            }
+            _ if migrations.sets_moving_slot(&args) => Err(refusal("the slot is part of an atomic slot migration")),
+            _ => {
+                let until = now().mono_ms + confirmation_timeout_ms(&args);
+                return self.try_cluster_command(call, until, outgoing);
+            }
+        };
+        call.requester.finish(done, outgoing);
+        self.advance_exports(outgoing);
+    }
+
+    /// `MIGRATION IMPORT first last [first last ...] | STATUS [ID task | ALL] | CANCEL ID task | ALL`
+    fn migration_command(&mut self, args: &[&[u8]], reply: &mut Reply<'_>, outgoing: &mut Outgoing) -> Handled {
+        let [keyword, rest @ ..] = args else { return Err(Error::Syntax) };
+        match keyword.to_ascii_lowercase().as_slice() {
+            b"import" => {
+                let cluster = self.cluster.as_ref().map(|driver| &driver.cluster);
+                let (link, host, port) = self.migrations.request(rest, cluster, &mut self.replication, reply)?;
+                self.connect_stream(link, host, port, outgoing);
+            }
+            b"status" => self.migrations.write_tasks(parse_filter(rest)?, reply),
+            b"cancel" if !rest.is_empty() => {
+                let matches = parse_filter(rest)?;
+                let imports = self.migrations.imports.numbers(|import| matches(&import.job));
+                let mut count = imports.len();
+                if self.migrations.exports.iter().any(|export| matches(&export.job)) {
+                    count += self.migrations.exports.len();
+                    self.cancel_exports(outgoing)?;
+                }
+                self.fail_imports(&imports, CANCELLED, outgoing);
+                let matches = |request: &Request| matches(&request.job);
+                count += self.migrations.end_requests(matches, Outcome::Cancelled(""), &self.config, outgoing);
+                reply.int(count as i64);
+            }
+            _ => return Err(Error::Syntax),
+        }
+        Ok(())
+    }
+
+    fn cancel_exports(&mut self, outgoing: &mut Outgoing) -> Handled {
+        match self.migrations.cancel_exports(self.cluster.as_mut().map(|driver| &mut driver.cluster))? {
+            Some(actions) => self.queue_actions(actions, Then::Nothing, outgoing),
+            None => self.end_export(Outcome::Cancelled(CANCELLED), outgoing),
+        }
+        Ok(())
+    }
+
+    pub(crate) fn tick_migrations(&mut self, outgoing: &mut Outgoing) {
+        let is_replica = self.is_cluster_replica();
+        if is_replica {
+            self.fail_imports(&self.migrations.imports.numbers(|_| true), DEMOTED, outgoing);
+        }
+        let late = self.migrations.imports.tick(&self.config, &self.aof, self.loading.is_loading(), outgoing);
+        self.fail_imports(&late, "the source does not answer in time", outgoing);
+        while is_replica && !self.migrations.exports.is_empty() && !self.migrations.has_granted() {
+            self.end_export(Outcome::Failed(DEMOTED), outgoing);
+        }
+        if self.migrations.was_promoted(is_replica || self.replication.is_replica()) {
+            // The former primary may have been importing slots.
+            self.cores.ask_all(&Query::Store(StoreQuery::PopulatedSlots), Then::Strays, outgoing);
+        }
+        let (now, timeout) = (now().mono_ms, self.config.number::<u64>("repl-timeout") * 1000);
+        let max_pause_ms = self.config.number("cluster-slot-migration-write-pause-timeout");
+        self.with_export(outgoing, |export, _, outgoing| export.tick(now, timeout, max_pause_ms, outgoing));
+        let failed = Outcome::Failed("the source did not start the migration");
+        self.migrations.end_requests(|request| request.is_late(now, timeout), failed, &self.config, outgoing);
+        self.advance_exports(outgoing);
+    }
+
+    /// Passes an event to the current export, and acts on the result.
+    pub(crate) fn with_export(
+        &mut self,
+        outgoing: &mut Outgoing,
+        feed: impl FnOnce(&mut Export, &mut Cluster, &mut Outgoing) -> ExportResult,
+    ) {
+        let (Some(driver), Some(export)) = (&mut self.cluster, self.migrations.exports.front_mut()) else { return };
+        let result = feed(export, &mut driver.cluster, outgoing);
+        self.run_export(result, outgoing);
+    }
+
+    fn run_export(&mut self, result: ExportResult, outgoing: &mut Outgoing) {
+        match result {
+            Ok(None) => {}
+            Ok(Some(ExportEvent::Connect(host, port))) => {
+                let link = self.replication.new_link();
+                self.migrations.exports[0].connect(link);
+                self.connect_stream(link, host, port, outgoing);
+            }
+            Ok(Some(ExportEvent::Established)) => {
+                self.with_replication(outgoing, |replication| replication.log_for_slots(true));
+                self.advance_exports(outgoing);
+            }
+            Ok(Some(ExportEvent::Cut(number))) => self.with_replication(outgoing, |replication| {
+                replication.hold_snapshots(true);
+                replication.cut_for_file(number);
+            }),
+            Ok(Some(ExportEvent::SnapshotSent)) => {
+                self.with_replication(outgoing, |replication| replication.hold_snapshots(false));
+                self.offer_slots(outgoing);
+            }
+            Ok(Some(ExportEvent::Advance)) => self.advance_exports(outgoing),
+            Ok(Some(ExportEvent::FailoverRequested)) => self.with_export(outgoing, Export::grant),
+            Err(reason) => self.end_export(Outcome::Failed(&reason), outgoing),
+        }
+    }
+
+    pub(crate) fn advance_exports(&mut self, outgoing: &mut Outgoing) {
+        let may_snapshot = !self.is_snapshotting() && self.replication.logs_for_slots();
+        let may_pause = !self.pause.is_active() && !self.shutdown.is_active();
+        let (Some(driver), Some(export)) = (&self.cluster, self.migrations.exports.front_mut()) else { return };
+        let result = export.advance(&driver.cluster, &self.config, may_snapshot, may_pause, &mut self.cores, outgoing);
+        self.run_export(result, outgoing);
+    }
+
+    pub(crate) fn record_for_export(&mut self, batch: &LogBatch, outgoing: &mut Outgoing) {
+        let Some(export) = self.migrations.exports.front_mut() else { return };
+        let result = export.record(batch, self.registry, &self.config, self.cores.count(), outgoing);
+        self.run_export(result, outgoing);
+    }
+
+    pub(crate) fn poll_export(&mut self, link: LinkId, outgoing: &mut Outgoing) {
+        while let Some(export) = self.migrations.exports.front_mut().filter(|export| export.link() == Some(link)) {
+            match export.poll(outgoing) {
+                Ok(None) => return,
+                result => self.run_export(result, outgoing),
+            }
+        }
+    }
+
+    /// Persists the offer while the target catches up.
+    fn offer_slots(&mut self, outgoing: &mut Outgoing) {
+        let (Some(driver), Some(export)) = (&mut self.cluster, self.migrations.exports.front()) else { return };
+        match driver.cluster.offer(&export.job.slots, export.job.target, now()) {
+            Ok(actions) => self.queue_actions(actions, Then::Export(export.number(), ExportStep::Offered), outgoing),
+            Err(reason) => self.end_export(Outcome::Failed(&reason), outgoing),
+        }
+    }
+
+    /// Finishes a granted export once the cluster knows who owns the slots.
+    pub(crate) fn handed_over(&mut self, number: u64, moved: bool, outgoing: &mut Outgoing) {
+        let is_new = self.cluster.as_mut().is_some_and(|driver| driver.cluster.handover_noted(number));
+        if is_new && self.migrations.has_granted() {
+            let outcome = if moved { Outcome::Success } else { Outcome::Failed("the target has not taken the slots") };
+            self.end_export(outcome, outgoing);
+            self.advance_exports(outgoing);
+        }
+    }
+
+    /// Finishes the current export. A failure loses nothing: the keys are still here.
+    fn end_export(&mut self, outcome: Outcome<'_>, outgoing: &mut Outgoing) {
+        if self.migrations.is_exporting_snapshot() {
+            self.replication.hold_snapshots(false);
+        }
+        let (Some(driver), Some(mut export)) = (&mut self.cluster, self.migrations.exports.pop_front()) else { return };
+        driver.cluster.withdraw();
+        export.close(&mut self.cores, outgoing);
+        self.migrations.archive(export.job, outcome, &self.config);
+        self.with_replication(outgoing, |replication| replication.log_for_slots(false));
+    }
+
+    pub(crate) fn accept_import(&mut self, handoff: &mut ReplicaHandoff, outgoing: &mut Outgoing) -> Handled {
+        let is_busy = self.loading.is_loading() || self.loading.is_reloading() || self.shutdown.is_active();
+        let is_ready = !is_busy && self.disk_error().is_none();
+        let cluster = self.cluster.as_mut().map(|driver| &mut driver.cluster);
+        let job = self.migrations.admit(&as_slices(&handoff.command), cluster, is_ready);
+        let job = job.inspect_err(|error| log::warn!("Rejected a slot import from {}: {error}", handoff.addr))?;
+        let link = self.replication.new_link();
+        let number = self.migrations.imports.add(job, Some(link), &handoff.said);
+        adopt(handoff, link, true, outgoing);
+        // Queued actions may still delete these slots, if this node has just lost them.
+        self.queue_actions(Vec::new(), Then::Import(number, ImportStep::Begun), outgoing);
+        Ok(())
+    }
+
+    pub(crate) fn advance_imports(&mut self, outgoing: &mut Outgoing) {
+        while let Some(ClusterDriver { cluster, .. }) = &self.cluster {
+            match self.migrations.imports.poll(cluster, self.registry, &self.owners, &mut self.cores, outgoing) {
+                None => return,
+                Some(ImportEvent::Sync(number)) => {
+                    self.cores.drain(&[], Then::Import(number, ImportStep::Logged), outgoing)
+                }
+                Some(ImportEvent::Durable(number)) => self.on_import_durable(number, outgoing),
+                Some(ImportEvent::Granted(number)) => self.claim_slots(number, outgoing),
+                Some(ImportEvent::Failed(job)) => {
+                    self.migrations.archive(*job.clone(), Outcome::Failed(&job.message), &self.config)
+                }
+            }
+        }
+    }
+
+    /// Fails the given imports, and advances all of them.
+    pub(crate) fn fail_imports(&mut self, numbers: &[u64], reason: &str, outgoing: &mut Outgoing) {
+        numbers.iter().for_each(|number| self.migrations.imports.fail(*number, reason, &mut self.cores, outgoing));
+        self.advance_imports(outgoing);
+    }
+
+    /// Continues an import after a barrier. `sum` counts the cores that may have lost hidden keys.
+    pub(crate) fn import_step(&mut self, number: u64, step: ImportStep, sum: u64, outgoing: &mut Outgoing) {
+        let (is_replica, imports) = (self.is_cluster_replica(), &mut self.migrations.imports);
+        let Some(import) = imports.get(number) else { return };
+        match (import.stage(), step) {
+            (Stage::Arriving, ImportStep::Begun) => match imports.write_file(&self.config, &self.aof) {
+                Ok(()) => imports.prepare(number, is_replica, &mut self.cores, outgoing),
+                Err(error) => {
+                    self.fail_imports(&[number], &format!("writing the imports file failed: {error}"), outgoing)
+                }
+            },
+            (Stage::Syncing, ImportStep::Logged) => self.sync_import(number | FOR_SLOTS, 0, outgoing),
+            (Stage::Revealing, ImportStep::Revealed) if sum > 0 => {
+                let all = imports.numbers(|_| true);
+                self.fail_imports(&all, "all keys of this node were deleted", outgoing);
+            }
+            (Stage::Revealing, ImportStep::Revealed) => import.request_failover(outgoing),
+            _ => {}
+        }
+    }
+
+    /// Makes imported data durable on the replicas and then in the AOF before the source deletes its copy, using the
+    /// mechanisms of WAIT and WAITAOF. `acks` replicas have it so far.
+    pub(crate) fn sync_import(&mut self, ticket: u64, acks: usize, outgoing: &mut Outgoing) {
+        let replicas = self.replication.online_replicas();
+        if acks < replicas {
+            self.with_replication(outgoing, |replication| replication.wait(ticket, replicas, RECHECK_MS, u64::MAX));
+        } else if self.aof.is_off() || self.config.choice("appendfsync") == "no" {
+            self.on_import_durable(ticket & !FOR_SLOTS, outgoing);
+        } else {
+            self.await_local_sync(
+                ticket,
+                DiskWait { own: true, replicas: 0, timeout: 0, answered: u64::MAX },
+                outgoing,
+            );
+        }
+    }
+
+    pub(crate) fn on_import_durable(&mut self, number: u64, outgoing: &mut Outgoing) {
+        if self.migrations.imports.on_durable(number, &mut self.cores, outgoing) {
+            self.cluster.iter_mut().for_each(ClusterDriver::prepare_save);
+        }
+    }
+
+    fn claim_slots(&mut self, number: u64, outgoing: &mut Outgoing) {
+        let (Some(driver), Some(import)) = (&mut self.cluster, self.migrations.imports.get(number)) else { return };
+        let actions = match import.claim(&mut driver.cluster, now()) {
+            Ok(Some(actions)) => actions,
+            Ok(None) => return,
+            Err(reason) => return self.fail_imports(&[number], &reason, outgoing),
+        };
+        let Some(import) = self.migrations.imports.remove(number) else { return };
+        self.migrations.arrived.push_back(import.job.clone());
+        // Close the link afterwards: that is slow, and the source's clients are waiting.
+        self.queue_actions(actions, Then::Arrived(import.link()), outgoing);
+    }
+
+    /// Retries the commands and migrations that wait for a confirmation from other nodes.
+    pub(crate) fn retry_unconfirmed(&mut self, outgoing: &mut Outgoing) {
+        for (call, until) in self.cluster.as_mut().map(ClusterDriver::take_postponed).unwrap_or_default() {
+            self.try_cluster_command(call, until, outgoing);
+        }
+        self.advance_exports(outgoing);
+        for number in self.migrations.imports.numbers(|import| import.stage() == Stage::Granted) {
+            self.claim_slots(number, outgoing);
+        }
+    }
+}
