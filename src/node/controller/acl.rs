@@ -1,16 +1,13 @@
 //! ACL commands that change users, and the ACL file. The reply is sent once every data core has applied the change.
 
-use super::{Controller, Handled, Requester, Then, as_slices, refusal};
+use super::refusal;
 use crate::base::escape;
 use crate::base::number::parse_i64;
-use crate::cores::bus::driver::Outgoing;
 use crate::data::acl::{DEFAULT, Users};
 use crate::data::command::help;
-use crate::data::plane::message::query::{BusCommand, Query};
 use crate::node::config::Config;
-use crate::resp::{Error, Proto};
+use crate::resp::Error;
 use std::io::Read;
-use std::sync::Arc;
 
 /// The most bits ACL GENPASS makes. Source: Redis 7.0 `GENPASS_MAX_BITS`.
 const MAX_PASSWORD_BITS: i64 = 4096;
@@ -19,49 +16,22 @@ const NO_FILE: &str = "ERR This Redis instance is not configured to use an ACL f
                        the ACL SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis configuration \
                        file set) in order to store users in the Redis configuration.";
 
-impl Controller {
-    pub(crate) fn acl(&mut self, requester: Requester, command: &BusCommand, outgoing: &mut Outgoing) -> Handled {
-        let args = as_slices(&command.args);
-        let (users, reply) = match args[1].to_ascii_lowercase().as_slice() {
-            b"setuser" => (set_user(&self.users, &self.config, args[2], &args[3..])?, "+OK\r\n".into()),
-            b"deluser" => {
-                delete_users(&self.users, &args[2..]).map(|(users, count)| (users, format!(":{count}\r\n")))?
-            }
-            b"load" => (load_users(&self.users, &self.config)?, "+OK\r\n".into()),
-            b"save" => return save_users(&self.users, &self.config).map(|()| requester.ok(outgoing)),
-            b"genpass" => {
-                return generate(&args).map(|text| requester.reply_with(Proto::Resp2, outgoing, |to| to.bulk(&text)));
-            }
-            _ => return Err(help::syntax_error(&args)),
-        };
-        self.users = Arc::new(users);
-        self.close_deleted_users(outgoing);
-        let query = Query::AdoptUsers(self.users.clone(), Some(command.client));
-        self.cores.ask_all(&query, Then::Reply(requester, reply.into()), outgoing);
-        Ok(())
+/// Executes a subcommand. Returns the new users if they change, and the reply.
+pub fn execute(args: &[&[u8]], users: &Users, config: &Config) -> Result<(Option<Users>, String), Error> {
+    let ok = "+OK\r\n".to_owned();
+    match args[1].to_ascii_lowercase().as_slice() {
+        b"setuser" => Ok((Some(set_user(users, config, args[2], &args[3..])?), ok)),
+        b"deluser" => delete_users(users, &args[2..]).map(|(users, count)| (Some(users), format!(":{count}\r\n"))),
+        b"load" => Ok((Some(load_users(users, config)?), ok)),
+        b"save" => save_users(users, config).map(|()| (None, ok)),
+        b"genpass" => generate(args).map(|text| (None, format!("${}\r\n{text}\r\n", text.len()))),
+        _ => Err(help::syntax_error(args)),
     }
+}
 
-    /// Reloads the ACL file and broadcasts its users.
-    pub(crate) fn reload_users(&mut self, outgoing: &mut Outgoing) -> Result<(), Error> {
-        self.users = Arc::new(load_users(&self.users, &self.config)?);
-        self.close_deleted_users(outgoing);
-        self.cores.ask_all(&Query::AdoptUsers(self.users.clone(), None), Then::Nothing, outgoing);
-        Ok(())
-    }
-
-    /// Makes `requirepass` the default user's password.
-    pub(crate) fn apply_requirepass(&mut self, outgoing: &mut Outgoing) {
-        Arc::make_mut(&mut self.users).set_default_password(self.config.text("requirepass"));
-        self.cores.ask_all(&Query::AdoptUsers(self.users.clone(), None), Then::Nothing, outgoing);
-    }
-
-    /// Returns the `user` lines for redis.conf, unless an ACL file is configured.
-    pub(crate) fn user_lines(&self) -> Vec<Vec<u8>> {
-        match self.config.path("aclfile") {
-            Some(_) => Vec::new(),
-            None => self.users.iter().map(|user| user.config_line()).collect(),
-        }
-    }
+/// Returns the `user` lines for redis.conf, unless an ACL file is configured.
+pub fn user_lines(users: &Users, config: &Config) -> Vec<Vec<u8>> {
+    if config.path("aclfile").is_some() { Vec::new() } else { users.iter().map(|user| user.config_line()).collect() }
 }
 
 fn set_user(users: &Users, config: &Config, name: &[u8], rules: &[&[u8]]) -> Result<Users, Error> {
@@ -82,10 +52,8 @@ fn delete_users(users: &Users, names: &[&[u8]]) -> Result<(Users, usize), Error>
     Ok((users, count))
 }
 
-fn load_users(users: &Users, config: &Config) -> Result<Users, Error> {
-    if config.path("aclfile").is_none() {
-        return Err(Error::new(NO_FILE));
-    }
+pub fn load_users(users: &Users, config: &Config) -> Result<Users, Error> {
+    config.path("aclfile").ok_or(Error::new(NO_FILE))?;
     config.users_of_file(users).map_err(refusal)
 }
 
@@ -109,7 +77,7 @@ fn save_users(users: &Users, config: &Config) -> Result<(), Error> {
 }
 
 /// Executes ACL GENPASS with the kernel's CSPRNG.
-fn generate(args: &[&[u8]]) -> Result<Vec<u8>, Error> {
+fn generate(args: &[&[u8]]) -> Result<String, Error> {
     let bits = match args {
         [_, _] => 256,
         [_, _, bits] => parse_i64(bits).ok_or(Error::NotAnInteger)?,
@@ -125,5 +93,5 @@ fn generate(args: &[&[u8]]) -> Result<Vec<u8>, Error> {
     let mut random = vec![0; digits];
     let read = std::fs::File::open("/dev/urandom").and_then(|mut source| source.read_exact(&mut random));
     read.map_err(refusal)?;
-    Ok(random.iter().map(|byte| b"0123456789abcdef"[usize::from(byte & 15)]).collect())
+    Ok(random.iter().map(|byte| b"0123456789abcdef"[usize::from(byte & 15)] as char).collect())
 }

@@ -7,15 +7,14 @@
 
 pub(super) mod state;
 
-use super::{Controller, Requester, seconds};
+use super::{Controller, Phase, Requester, seconds};
 use crate::contract::log::{Audience, LogBatch, LogMark, LogPart};
 use crate::contract::node_state::{Disk, DiskError};
 use crate::cores::bus::driver::Outgoing;
-use crate::data::plane::message::query::BusCommand;
+use crate::data::plane::message::query::{Answer, BusCommand};
 use crate::data::plane::message::{Message, Notice};
 use crate::node::aof::writer::Event;
-use crate::node::controller::rdb::state::{After, Purpose};
-use crate::resp::Error;
+use crate::node::controller::rdb::state::Purpose;
 
 impl Controller {
     /// Passes the next sequenced batch to the AOF and the current slot export.
@@ -77,7 +76,7 @@ impl Controller {
 
     pub(crate) fn stop_aof(&mut self, outgoing: &mut Outgoing) {
         self.aof.disable();
-        self.fail_aof_waits(outgoing);
+        self.waits.on_aof_off(&mut self.replication, outgoing);
         self.cancel_rewrite(outgoing);
         self.publish_disk_state(outgoing);
         self.aof.acknowledge_all(outgoing);
@@ -101,25 +100,20 @@ impl Controller {
                 Event::Started(Err(error)) => self.fatal(&error),
                 Event::Uncut(number, _) if self.rdb.current().is_none_or(|save| save.number != number) => {}
                 Event::Uncut(_, error) => self.end_save(Err(error), outgoing),
-                Event::Flushed => self.on_aof_flushed(outgoing),
+                // A new base was queued after the flush, and will delete the files to be read.
+                Event::Flushed if self.aof.facts().placing => self.aof.flush(),
+                Event::Flushed if self.loading.phase() == Phase::Flushing => self.open_load(outgoing),
                 Event::Synced(tickets, is_synced) => self.on_aof_synced(&tickets, is_synced, outgoing),
                 Event::Closed => self.exit_now(),
-                Event::Taken(..) | Event::Sizes(_) | Event::Damaged | Event::Rewritten(_) => {}
+                Event::Taken(..) | Event::Sizes(_) | Event::Damaged | Event::Flushed | Event::Rewritten(_) => {}
             }
         }
     }
 
     /// Executes BGREWRITEAOF.
     pub(crate) fn rewrite_command(&mut self, requester: Requester, command: &BusCommand, outgoing: &mut Outgoing) {
-        if self.rdb.is_rewriting() || self.aof.facts().placing {
-            requester.fail(Error::new("ERR Background append only file rewriting already in progress"), outgoing);
-        } else {
-            self.aof.schedule_rewrite();
-            self.aof.reset_failures();
-            let is_deferred = self.is_snapshotting() || command.keys.is_some() || self.loading.is_loading();
-            let status = if is_deferred { "scheduled" } else { "started" };
-            requester.reply(format!("+Background append only file rewriting {status}\r\n"), outgoing);
-        }
+        let is_deferred = self.is_snapshotting() || command.keys.is_some() || self.loading.is_loading();
+        requester.answer(Answer::Reply(self.aof.request_rewrite(self.rdb.is_rewriting(), is_deferred)), outgoing);
         self.begin_scheduled(outgoing);
     }
 
@@ -136,8 +130,7 @@ impl Controller {
         if self.rdb.is_rewriting() {
             log::info!("AOF rewrite cancelled and rescheduled: {reason}");
             self.cancel_save(outgoing);
-            self.aof.schedule_rewrite();
-            self.aof.abort_rewrite();
+            self.aof.abort_rewrite(true);
         }
     }
 
@@ -147,16 +140,12 @@ impl Controller {
             // No more rewrites, but the final save may still be queued.
             return self.begin_queued_save(outgoing);
         }
-        if self.is_snapshotting() || self.aof.facts().placing || self.loading.is_loading() {
-            return;
-        }
-        if self.replication.is_emptied() {
-            // The files on disk are the only copy of the data.
+        if !self.may_snapshot() || self.aof.facts().placing {
             return;
         }
         if self.aof.facts().scheduled && self.replication.is_settled() && !self.aof.is_limited(seconds()) {
             log::info!("Background append only file rewriting started");
-            return self.begin_save(Purpose::Base, After::Nothing, outgoing);
+            return self.begin_save(Purpose::Rewrite, outgoing);
         }
         self.begin_queued_save(outgoing);
     }

@@ -1,10 +1,9 @@
 //! Errors while applying the primary's stream or the AOF: `propagation-error-behavior` and
 //! `replica-ignore-disk-write-errors`.
 
-use super::{Controller, FOR_SLOTS, now};
-use crate::cores::bus::driver::Outgoing;
 use crate::data::command::foreign::Foreign;
-use crate::node::controller::in_flight::FROM_DISK;
+use crate::node::config::Config;
+use crate::replication::Replication;
 use crate::replication::divergence::Cause;
 use crate::resp::Error;
 
@@ -13,8 +12,15 @@ const WARN_INTERVAL_MS: u64 = 10_000;
 
 #[derive(Default)]
 pub struct ApplyErrors {
-    pub(crate) unexpected_errors: u64,
+    unexpected_errors: u64,
     warned_at: Option<u64>,
+}
+
+/// The consequence of a failed command.
+pub enum Verdict {
+    Diverged(Cause),
+    RejectAof(String),
+    Exit(String),
 }
 
 /// Classifies a failed command by whether the primary's snapshot would fail to load for the same reason.
@@ -24,53 +30,47 @@ fn cause_of(name: &str, error: &Error) -> Cause {
     if loads_payload || is_unsupported { Cause::Unloadable } else { Cause::Failed }
 }
 
-impl Controller {
-    /// Handles a failed command from the AOF, the primary or a slot import. The dataset may have diverged.
-    pub(crate) fn on_apply_error(&mut self, number: u64, name: &str, error: &Error, outgoing: &mut Outgoing) {
-        if number & FOR_SLOTS != 0 {
-            let Some((import, reason)) = self.migrations.imports.explain_error(number, name, error) else { return };
-            return self.fail_imports(&[import], &reason, outgoing);
-        }
-        self.apply_errors.unexpected_errors += 1;
-        let from_disk = number & FROM_DISK != 0;
+impl ApplyErrors {
+    pub fn count(&self) -> u64 {
+        self.unexpected_errors
+    }
+
+    /// Counts a failed command from the AOF or the primary, and decides what follows.
+    pub fn record(&mut self, from_disk: bool, name: &str, error: &Error, config: &Config) -> Verdict {
+        self.unexpected_errors += 1;
         if from_disk && *error == Error::NoSuchDatabase {
-            return self.reject_aof_database(outgoing);
-        }
-        let ends = match self.config.choice("propagation-error-behavior") {
-            "panic" => from_disk || self.config.flag("replica-read-only"),
-            "panic-on-replicas" => !from_disk && self.config.flag("replica-read-only"),
-            _ => false,
-        };
-        if ends {
-            let (this, from) = if from_disk { ("server", "AOF") } else { ("replica", "master") };
-            self.fatal(&format!(
-                "This {this} panicked sending an error to its {from} after processing the command '{name}'"
+            // The next rewrite would lose the keys of that database.
+            let directive = if config.flag("cluster-enabled") { "cluster-databases" } else { "databases" };
+            let count: u64 = config.number(directive);
+            return Verdict::RejectAof(format!(
+                "The append-only file uses more databases than the {count} of this node: raise '{directive}'"
             ));
         }
-        self.replication.write_lost(cause_of(name, error));
+        let (this, from) = match (config.choice("propagation-error-behavior"), from_disk) {
+            ("panic", true) => ("server", "AOF"),
+            ("panic" | "panic-on-replicas", false) if config.flag("replica-read-only") => ("replica", "master"),
+            _ => return Verdict::Diverged(cause_of(name, error)),
+        };
+        Verdict::Exit(format!(
+            "This {this} panicked sending an error to its {from} after processing the command '{name}'"
+        ))
     }
 
-    /// A data core dropped a command because of `rdb-skip-unsupported-keys`. Only the first is logged: there may be millions.
-    pub(crate) fn write_skipped(&mut self, name: &str) {
-        let replication = &mut self.replication;
-        if replication.is_replica() && replication.divergence_cause().is_none() {
-            log::warn!("Skipped the primary's command '{name}' because of rdb-skip-unsupported-keys");
-        }
-        replication.write_lost(Cause::Skipped);
-    }
-
-    /// Exits or warns if the primary's commands cannot be persisted.
-    pub(crate) fn check_disk_for_primary(&mut self) {
-        if !self.rdb.blocks_writes(&self.config) && self.aof.error().is_none() {
-            return;
-        }
-        if !self.config.flag("replica-ignore-disk-write-errors") {
-            self.fatal("Replica was unable to write command to disk.");
-        }
-        let now = now().mono_ms;
-        if self.apply_errors.warned_at.is_none_or(|last| now > last + WARN_INTERVAL_MS) {
-            self.apply_errors.warned_at = Some(now);
+    /// Returns whether the primary's commands may be applied although they cannot be persisted, and warns if so.
+    pub fn tolerates_disk_error(&mut self, config: &Config, now: u64) -> bool {
+        let tolerates = config.flag("replica-ignore-disk-write-errors");
+        if tolerates && self.warned_at.is_none_or(|last| now > last + WARN_INTERVAL_MS) {
+            self.warned_at = Some(now);
             log::warn!("Replica is applying a command even though it is unable to write to disk.");
         }
+        tolerates
     }
+}
+
+/// A data core dropped a command because of `rdb-skip-unsupported-keys`. Only the first is logged: there may be millions.
+pub fn write_skipped(name: &str, replication: &mut Replication) {
+    if replication.is_replica() && replication.divergence_cause().is_none() {
+        log::warn!("Skipped the primary's command '{name}' because of rdb-skip-unsupported-keys");
+    }
+    replication.write_lost(Cause::Skipped);
 }

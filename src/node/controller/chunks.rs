@@ -21,7 +21,10 @@ pub struct ChunkQueue {
 }
 
 impl ChunkQueue {
-    pub fn next(&mut self, now: u64) -> Option<SnapshotPart> {
+    pub fn next(&mut self, key_delay: i64, now: u64) -> Option<SnapshotPart> {
+        if key_delay == 0 {
+            self.due = 0;
+        }
         let (over, until) = (self.due == 0, now + SLACK_MS);
         let is_eligible = |chunk: &SnapshotPart| {
             self.open_record.is_none_or(|(number, core)| number != chunk.number || core == chunk.core)
@@ -37,9 +40,5 @@ impl ChunkQueue {
     pub fn push(&mut self, chunk: SnapshotPart, key_delay: i64, now: u64) {
         self.due = self.due.max(now * 1000) + microseconds(chunk.step.keys, key_delay);
         self.chunks.push_back((self.due / 1000, chunk));
-    }
-
-    pub fn clear_delay(&mut self) {
-        self.due = 0;
     }
 }

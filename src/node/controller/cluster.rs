@@ -10,10 +10,11 @@
 
 pub(super) mod driver;
 
-use super::{ClusterDriver, Controller, Holder, Then, as_slices, cluster_disabled, now};
-use crate::cluster::command::{Facts, awaits_confirmation};
+use super::replication::role::current_primary;
+use super::{ClusterDriver, Controller, Holder, Then, cluster_disabled, now};
+use crate::cluster::command::awaits_confirmation;
 use crate::cluster::gossip::LinkStats;
-use crate::cluster::{Action, Cluster, LinkId, Replication};
+use crate::cluster::{Action, Cluster, LinkId};
 use crate::contract::publications::Publications;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::links::LinkCommand;
@@ -21,8 +22,7 @@ use crate::data::plane::message::query::{Answer, Query, Scope, StoreQuery};
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::subscribers::cores_in;
 use crate::node::controller::fan_out::Answers;
-use crate::replication::divergence::Cause;
-use crate::resp::{Error, Reply};
+use crate::resp::Error;
 use driver::{ClusterCall, ClusterStep};
 use std::sync::Arc;
 
@@ -33,11 +33,10 @@ const NOT_SAVED: &str =
 impl Controller {
     /// Passes an event to the control plane and queues its actions.
     pub(crate) fn with_cluster(&mut self, outgoing: &mut Outgoing, feed: impl FnOnce(&mut Cluster) -> Vec<Action>) {
-        let replication = self.replication_status();
         if let Some(driver) = &mut self.cluster {
             // Update both together, so that a fenced replica reports an offset that covers all it acknowledged while
             // eligible.
-            driver.cluster.replication(replication);
+            driver.cluster.replication(driver.status(&self.replication, self.pause.is_drained()));
             let actions = feed(&mut driver.cluster);
             self.replication.is_heir = driver.cluster.acknowledges_as_heir();
             self.queue_actions(actions, Then::Nothing, outgoing);
@@ -59,13 +58,6 @@ impl Controller {
         }
     }
 
-    pub(crate) fn kill_links(&mut self, node: &[u8], direction: &[u8], outgoing: &mut Outgoing) -> Result<(), Error> {
-        let off = Error::new("ERR Debug option only available for cluster mode enabled setup!");
-        let actions = self.cluster.as_mut().ok_or(off)?.cluster.kill_links(node, direction, now())?;
-        self.queue_actions(actions, Then::Nothing, outgoing);
-        Ok(())
-    }
-
     pub(crate) fn cluster(&self) -> Option<&Cluster> {
         self.cluster.as_ref().map(|driver| &driver.cluster)
     }
@@ -74,52 +66,13 @@ impl Controller {
         self.cluster().is_some_and(Cluster::is_replica)
     }
 
-    fn replication_status(&self) -> Replication {
-        let (replication, upstream) = (&self.replication, self.replication.upstream());
-        // An operator who chose to skip keys and then runs CLUSTER FAILOVER accepts losing them.
-        let has_skipped = replication.has_data() && replication.divergence_cause() == Some(Cause::Skipped);
-        let accepts_loss = has_skipped && self.cluster().is_some_and(Cluster::is_in_manual_failover);
-        let status = Replication {
-            offset: if accepts_loss { replication.offset() } else { replication.offset_of_data() },
-            data_missing: !replication.has_data(),
-            primary_silent_ms: upstream.and_then(|upstream| upstream.silent_for(now().mono_ms)),
-            link_up: upstream.map_or_else(|| replication.online_replicas() > 0, |upstream| upstream.is_up()),
-            writes_paused: self.pause.is_drained(),
-        };
-        let wanted = self.cluster().and_then(Cluster::primary_address);
-        if wanted.is_none() || wanted == self.current_primary() { status } else { status.without_link() }
-    }
-
-    fn current_primary(&self) -> Option<(String, u16)> {
-        self.replication.upstream().map(|upstream| (upstream.host().to_owned(), upstream.port()))
-    }
-
-    fn replicate(&mut self, primary: Option<(String, u16)>, outgoing: &mut Outgoing) {
-        // At startup, replication begins before this action has been saved.
-        if primary.is_none() || self.current_primary() != primary {
-            self.set_primary(primary, None, outgoing);
-        }
-    }
-
     /// Executes a command, or postpones it up to `until` if other nodes must confirm something first.
     pub(super) fn try_cluster_command(&mut self, call: ClusterCall, until: u64, outgoing: &mut Outgoing) {
-        let ClusterCall { requester, ref command, keys } = call;
-        let followers = command.followers.iter().map(|args| as_slices(args));
-        let followers = followers.take_while(|args| !self.migrations.sets_moving_slot(args));
-        let all: Vec<Vec<&[u8]>> = std::iter::once(as_slices(&command.args)).chain(followers).collect();
-        let may_wait = now().mono_ms < until;
-        let reached = command.reached.clone();
-        let replication_offset = self.replication_status().offset;
-        let facts = Facts { reached, tls: command.tls, keys, keys_in_slot: keys, replication_offset };
+        let (requester, may_wait) = (call.requester, now().mono_ms < until);
         let Some(driver) = &mut self.cluster else { return requester.fail(cluster_disabled(), outgoing) };
-        let mut bytes = Vec::new();
-        let mut reply = Reply::new(&mut bytes, command.proto);
-        let done = match &all[..] {
-            [args] => driver.cluster.command(args, now(), facts, &mut reply),
-            all => driver.cluster.commands(all, now(), may_wait, &mut reply),
-        };
-        match done {
-            Ok(actions) => self.queue_actions(actions, Then::Reply(requester, bytes), outgoing),
+        let offset = driver.status(&self.replication, self.pause.is_drained()).offset;
+        match driver.execute(&call, offset, may_wait, |args| !self.migrations.sets_moving_slot(args)) {
+            Ok((actions, bytes)) => self.queue_actions(actions, Then::Reply(requester, bytes), outgoing),
             Err(error) if awaits_confirmation(&error) && may_wait => {
                 driver.postpone(call, until);
                 self.with_cluster(outgoing, |cluster| cluster.wake(now()));
@@ -166,9 +119,15 @@ impl Controller {
     fn perform(&mut self, action: Action, outgoing: &mut Outgoing) {
         match action {
             Action::SaveConfig | Action::WriteConfig => debug_assert!(false, "the driver consumes these"),
-            Action::StopReplication => self.replicate(None, outgoing),
-            Action::Replicate { ip, port } => self.replicate(Some((ip, port)), outgoing),
-            Action::FlushAll => self.discard_data(outgoing),
+            Action::StopReplication => self.set_primary(None, None, outgoing),
+            // At startup, replication begins before this action has been saved.
+            Action::Replicate { ip, port } if current_primary(&self.replication) == Some((ip.clone(), port)) => {}
+            Action::Replicate { ip, port } => self.set_primary(Some((ip, port)), None, outgoing),
+            Action::FlushAll => {
+                // This precedes the reply. The logged FLUSHALL locks all shards, which a transaction cannot wait for.
+                self.cores.ask_all(&Query::Store(StoreQuery::Flush(Scope::All)), Then::Emptied, outgoing);
+                self.with_replication(outgoing, |replication| replication.discard_data());
+            }
             Action::PublishTopology(topology) => {
                 self.migrations.imports.lost.flush_for(&topology, self.is_cluster_replica(), &mut self.cores, outgoing);
                 self.cores.broadcast(&Query::Adopt(None, Some(topology)), outgoing);
@@ -189,13 +148,6 @@ impl Controller {
             Action::Confirmed => self.retry_unconfirmed(outgoing),
             Action::Deliver(batch) => self.deliver(batch, outgoing),
         }
-    }
-
-    /// Deletes the keys of a replica that is reset.
-    fn discard_data(&mut self, outgoing: &mut Outgoing) {
-        // This precedes the reply. The logged FLUSHALL locks all shards, which a transaction cannot wait for.
-        self.cores.ask_all(&Query::Store(StoreQuery::Flush(Scope::All)), Then::Emptied, outgoing);
-        self.with_replication(outgoing, |replication| replication.discard_data());
     }
 
     fn deliver(&self, batch: Publications, outgoing: &mut Outgoing) {

@@ -1,9 +1,14 @@
 //! CONFIG: reads and changes directives, and puts the changes into effect.
+//!
+//! Invariant: `dir` is the process's working directory, so the kernel knows its new name after a rename.
 
+use super::acl::{load_users, user_lines};
 use super::{Controller, Handled, Requester, Then, as_slices, log_names, now};
 use crate::base::heap;
+use crate::base::ids::ClientId;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::links::{LinkCommand, LinkSettings};
+use crate::data::acl::Users;
 use crate::data::plane::message::Message;
 use crate::data::plane::message::query::{BusCommand, Query};
 use crate::node::config::cluster::cluster_options;
@@ -12,7 +17,10 @@ use crate::node::start_error::StartError;
 use crate::resp::Error;
 use crate::slot::owner::OwnerMap;
 use crate::tls::Identity;
+use std::fmt::Display;
+use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
+use std::{env, io};
 
 impl Controller {
     /// Executes CONFIG.
@@ -22,15 +30,21 @@ impl Controller {
         match args[1].to_ascii_lowercase().as_slice() {
             b"get" => requester.reply_with(command.proto, outgoing, |reply| self.config.reply_get(&args[2..], reply)),
             b"help" => requester.reply_with(command.proto, outgoing, reply_help),
-            b"rewrite" => self.config.rewrite(false, self.user_lines()).map(|()| requester.ok(outgoing))?,
+            b"rewrite" => {
+                self.config.rewrite(false, user_lines(&self.users, &self.config)).map(|()| requester.ok(outgoing))?
+            }
             _ => {
                 let loading = self.loading.is_loading() || self.replication.is_loading();
                 let changes = self.config.set(&args[2..], Caller { local: command.local, loading })?;
-                let sets_password = changes.contains("requirepass");
-                self.apply_changes(changes, outgoing)?;
+                if let Err(error) = self.apply_changes(&changes, outgoing) {
+                    self.config.undo(changes);
+                    self.oom_score.apply(&self.config, self.replication.is_replica());
+                    return Err(error);
+                }
                 self.reconfigured(outgoing);
-                if sets_password {
-                    self.apply_requirepass(outgoing);
+                if changes.contains("requirepass") {
+                    Arc::make_mut(&mut self.users).set_default_password(self.config.text("requirepass"));
+                    self.cores.ask_all(&Query::AdoptUsers(self.users.clone(), None), Then::Nothing, outgoing);
                 }
                 let settings = Arc::new(self.config.settings());
                 let then = match settings.maxmemory_clients {
@@ -43,60 +57,41 @@ impl Controller {
         Ok(())
     }
 
-    /// Applies the changes that can fail, and rolls all of them back on an error.
-    fn apply_changes(&mut self, changes: Changes, outgoing: &mut Outgoing) -> Result<(), Error> {
+    /// Applies the changes that can fail. On an error the caller rolls all of them back.
+    fn apply_changes(&mut self, changes: &Changes, outgoing: &mut Outgoing) -> Handled {
         log::debug!("CONFIG SET {:?}", changes.names().collect::<Vec<_>>());
-        let score = ["oom-score-adj", "oom-score-adj-values"].into_iter().find(|name| changes.contains(name));
-        if let (Some(name), Err(error)) = (score, self.oom_score.try_apply(&self.config, self.replication.is_replica()))
+        let changed = |names: &[&'static str]| names.iter().copied().find(|name| changes.contains(name));
+        if let Some(name) = changed(&["oom-score-adj", "oom-score-adj-values"])
+            && !self.oom_score.apply(&self.config, self.replication.is_replica())
         {
-            log::warn!("Unable to write oom_score_adj: {error}");
-            self.config.undo(changes);
             return Err(set_failed(name.as_bytes(), "Failed to set the out-of-memory score."));
         }
-        let options = cluster_options(&self.config, self.owners.clone());
-        let refused = self.cluster.as_ref().and_then(|driver| driver.cluster.check(options).err());
-        let first = changes.names().next();
-        if let (Some(name), Some(reason)) = (first, refused) {
-            return Err(self.roll_back(changes, name, &reason.to_string()));
+        if let (Some(name), Some(cluster)) = (changes.names().next(), self.cluster()) {
+            cluster.check(cluster_options(&self.config, self.owners.clone())).map_err(rejected(name))?;
         }
         let identity = Identity::default();
         let tls = changes.of_tls().filter(|_| self.config.uses_tls());
-        if let (Some(name), Err(reason)) = (tls, identity.load(&self.config.tls_options())) {
-            log::warn!("{reason}");
-            return Err(self.roll_back(changes, name, "Unable to update TLS configuration. Check server logs."));
+        if let Some(name) = tls {
+            let failed = logged(name, "Unable to update TLS configuration. Check server logs.");
+            identity.load(&self.config.tls_options()).map_err(failed)?;
         }
-        let log = ["appendonly", "dir"].into_iter().find(|name| changes.contains(name));
-        if let (Some(name), true) = (log, self.config.flag("appendonly"))
-            && let Err(reason) = log_names(&self.config).check()
-        {
-            log::warn!("{reason}");
-            return Err(self.roll_back(changes, name, "Unable to turn on AOF. Check server logs."));
+        if let Some(name) = changed(&["appendonly", "dir"]).filter(|_| self.config.flag("appendonly")) {
+            log_names(&self.config).check().map_err(logged(name, "Unable to turn on AOF. Check server logs."))?;
         }
-        if changes.contains("data-cores")
-            && let Err(error) = self.resizer.prepare_cores(&self.config, &mut self.listeners)
-        {
-            return Err(self.roll_back(changes, "data-cores", &error.to_string()));
+        if changes.contains("data-cores") {
+            self.resizer.prepare_cores(&self.config, &mut self.listeners).map_err(rejected("data-cores"))?;
         }
-        if let Some(name) = ["port", "tls-port", "proxy-port", "bind"].into_iter().find(|name| changes.contains(name))
-            && let Err(error) = self.rebind(outgoing)
-        {
-            log::warn!("{error}");
-            let refusal = match name {
-                "bind" => "Failed to bind to specified addresses.",
-                _ => "Unable to listen on this port. Check server logs.",
-            };
-            return Err(self.roll_back(changes, name, refusal));
+        if let Some(name) = changed(&["port", "tls-port", "proxy-port"]) {
+            self.rebind(outgoing).map_err(logged(name, "Unable to listen on this port. Check server logs."))?;
+        } else if changes.contains("bind") {
+            self.rebind(outgoing).map_err(logged("bind", "Failed to bind to specified addresses."))?;
         }
-        if let Some(name) = ["http-port", "http-bind"].into_iter().find(|name| changes.contains(name))
-            && let Err(error) = self.http.reopen(&self.config)
-        {
-            log::warn!("{error}");
-            return Err(self.roll_back(changes, name, "Unable to bind the HTTP listener. Check server logs."));
+        if let Some(name) = changed(&["http-port", "http-bind"]) {
+            let failed = logged(name, "Unable to bind the HTTP listener. Check server logs.");
+            self.http.reopen(&self.config).map_err(failed)?;
         }
-        if changes.contains("dir")
-            && let Err(error) = self.enter_dir()
-        {
-            return Err(self.roll_back(changes, "dir", &error.to_string()));
+        if changes.contains("dir") {
+            self.enter_dir().map_err(rejected("dir"))?;
         }
         if changes.contains("data-cores") {
             self.resizer.resize_cores(&self.config, &self.owners);
@@ -113,27 +108,52 @@ impl Controller {
     /// Reloads the certificates and the ACL file. Each keeps its old value on an error.
     pub(crate) fn reload_files(&mut self, outgoing: &mut Outgoing) {
         if self.config.uses_tls() {
-            let identity = Identity::default();
-            match identity.load(&self.config.tls_options()) {
-                Ok(()) => {
-                    self.identity.become_like(&identity);
-                    log::warn!("SIGUSR1: the certificates were read again");
-                }
+            match self.identity.load(&self.config.tls_options()) {
+                Ok(()) => log::warn!("SIGUSR1: the certificates were read again"),
                 Err(reason) => log::warn!("SIGUSR1: the certificates stay as they were: {reason}"),
             }
         }
         if self.config.path("aclfile").is_some() {
-            match self.reload_users(outgoing) {
+            let users = load_users(&self.users, &self.config);
+            match users.map(|users| self.set_users(users, None, Then::Nothing, outgoing)) {
                 Ok(()) => log::warn!("SIGUSR1: the users were read again"),
                 Err(error) => log::warn!("SIGUSR1: the users stay as they were: {error}"),
             }
         }
     }
 
-    fn roll_back(&mut self, changes: Changes, name: &str, refusal: &str) -> Error {
-        self.config.undo(changes);
-        self.oom_score.apply(&self.config, self.replication.is_replica());
-        set_failed(name.as_bytes(), refusal)
+    /// Changes to the configured directory. A rewrite moves the AOF later.
+    pub(super) fn enter_dir(&mut self) -> io::Result<()> {
+        env::set_current_dir(self.config.dir())?;
+        self.aof.reset_failures();
+        self.move_nodes_file();
+        if self.migrations.has_imports() {
+            self.migrations.imports.update_file(&self.config, &self.aof);
+        }
+        Ok(())
+    }
+
+    pub(super) fn follow_renamed_dir(&mut self) {
+        let Some(new) = env::current_dir().ok().filter(|found| found != self.config.dir()) else { return };
+        let old = self.config.dir().to_owned();
+        self.config.assume("dir", new.as_os_str().as_bytes());
+        self.log_drain.configure(&self.config);
+        log::warn!("The directory {old:?} was renamed to {new:?}: set 'dir' to that before the next start");
+        self.aof.follow_rename(old, new);
+        self.move_nodes_file();
+    }
+
+    fn move_nodes_file(&self) {
+        if let (Some(driver), Some(path)) = (&self.cluster, self.config.path("cluster-config-file")) {
+            driver.saver.move_to(path);
+        }
+    }
+
+    /// Replaces the users here and on the data cores. `by` is the client that changed them.
+    pub(super) fn set_users(&mut self, users: Users, by: Option<ClientId>, then: Then, outgoing: &mut Outgoing) {
+        self.users = Arc::new(users);
+        self.close_streams(&self.connections.of_deleted_users(&self.users), outgoing);
+        self.cores.ask_all(&Query::AdoptUsers(self.users.clone(), by), then, outgoing);
     }
 
     /// Rebinds the client listeners, or restores the old ones on an error.
@@ -152,9 +172,8 @@ impl Controller {
         let options = super::replication::options(&self.config);
         self.with_replication(outgoing, |replication| replication.configure(options));
         self.reconfigure_aof(outgoing);
-        let links = link_settings(&self.config, &self.identity);
         if self.cluster.is_some() {
-            outgoing.push_link(LinkCommand::Configure(links));
+            outgoing.push_link(LinkCommand::Configure(link_settings(&self.config, &self.identity)));
         }
         self.reconfigure_cluster(outgoing);
     }
@@ -176,5 +195,18 @@ pub fn link_settings(config: &Config, identity: &Identity) -> LinkSettings {
         stall_timeout_ms: cluster_options(config, OwnerMap::even(1)).stall_timeout_ms(),
         output_limit: config.number("cluster-link-sendbuf-limit"),
         tls: config.flag("tls-cluster").then(|| identity.clone()),
+    }
+}
+
+/// Turns an error into the reply to CONFIG SET `name`.
+fn rejected<E: Display>(name: &str) -> impl Fn(E) -> Error {
+    move |error| set_failed(name.as_bytes(), &error.to_string())
+}
+
+/// Logs an error, and makes `text` the reply to CONFIG SET `name`.
+fn logged<E: Display>(name: &str, text: &str) -> impl Fn(E) -> Error {
+    move |error| {
+        log::warn!("{error}");
+        set_failed(name.as_bytes(), text)
     }
 }

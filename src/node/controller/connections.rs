@@ -21,7 +21,6 @@ const BUS: CoreId = CoreId(u8::MAX);
 pub(crate) struct Connections(BTreeMap<LinkId, Connection>);
 
 struct Connection {
-    kind: ClientType,
     id: ClientId,
     addr: String,
     laddr: String,
@@ -34,9 +33,8 @@ struct Connection {
 impl Connections {
     /// Registers the connection to the primary or, with `client`, one that a data core has handed over.
     pub fn add(&mut self, link: LinkId, client: Option<(ClientId, Arc<User>)>, addr: String, laddr: String) {
-        let kind = if client.is_some() { ClientType::Replica } else { ClientType::Primary };
         let (id, user) = client.map_or((ClientId::new(link.0, BUS), None), |(id, user)| (id, Some(user)));
-        self.0.insert(link, Connection { kind, id, addr, laddr, user, since: now().unix_ms });
+        self.0.insert(link, Connection { id, addr, laddr, user, since: now().unix_ms });
     }
 
     pub fn remove(&mut self, link: LinkId) {
@@ -63,7 +61,7 @@ impl Connection {
     fn is(&self, filter: &ClientFilter) -> bool {
         filter.matches(&Seen {
             id: self.id,
-            kind: self.kind,
+            kind: if self.user.is_none() { ClientType::Primary } else { ClientType::Replica },
             addr: &self.addr,
             laddr: &self.laddr,
             user: self.user_name(),
@@ -79,7 +77,7 @@ impl Connection {
     }
 
     fn flags(&self) -> &'static str {
-        if self.kind == ClientType::Primary { "M" } else { "S" }
+        if self.user.is_none() { "M" } else { "S" }
     }
 
     fn age(&self) -> u64 {
@@ -91,7 +89,7 @@ impl Connection {
     }
 
     fn line(&self) -> String {
-        let command = if self.kind == ClientType::Primary { "NULL" } else { "replconf" };
+        let command = if self.user.is_none() { "NULL" } else { "replconf" };
         let (flags, age) = (self.flags(), self.age());
         format!(
             "id={} addr={} laddr={} fd=-1 name= age={age} idle=0 flags={flags} db=0 sub=0 psub=0 ssub=0 multi=-1 qbuf=0 \

@@ -1,13 +1,14 @@
 //! Continuations: what the controller does when a barrier or a list of cluster actions completes.
 
 use super::slot_migration::{ExportStep, ImportStep};
-use super::{ClusterCall, Controller, Requester, now};
-use crate::base::ids::{ClientId, QueryId};
+use super::{ClusterCall, Controller, Requester, now, seconds};
+use crate::base::ids::QueryId;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::replica_links::StreamCommand;
-use crate::data::plane::message::query::{Answer, BusCommand, Query};
+use crate::data::plane::message::query::{Answer, Query, StatsQuery};
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::node::controller::fan_out::{Answers, BarrierStatus};
+use crate::node::controller::rdb::state::Purpose;
 use crate::node::http::Metrics;
 use crate::replication::LinkId;
 use crate::replication::primary::DiskWait;
@@ -27,7 +28,7 @@ pub(crate) enum Then {
     /// The messages sent right after DEBUG SLEEP have arrived.
     Awake,
     /// Execute this CLUSTER command; the sum is the number of keys it depends on.
-    Cluster(Requester, Box<BusCommand>),
+    Cluster(ClusterCall),
     /// Writes are paused and drained.
     WritesDrained,
     /// Answer CLIENT PAUSE: the primary's stream is drained.
@@ -38,8 +39,8 @@ pub(crate) enum Then {
     StateApplied,
     /// A deletion that blocks a full sync is done.
     Emptied,
-    Wait(ClientId, DiskWait),
-    WaitForDisks(ClientId, DiskWait),
+    Wait(u64, DiskWait),
+    WaitForDisks(u64, DiskWait),
     /// Fsync the AOF, which has the primary's stream up to this offset.
     SyncLog(u64),
     /// Check the save points; the sum is the change count.
@@ -85,9 +86,7 @@ impl Controller {
                 self.cores.ask_all(&Query::Barrier, Then::Awake, outgoing);
             }
             Then::Awake => outgoing.streams.push(StreamCommand::HoldAll(false)),
-            Then::Cluster(requester, command) => {
-                self.cluster_command(ClusterCall { requester, command, keys: sum }, outgoing)
-            }
+            Then::Cluster(call) => self.cluster_command(ClusterCall { keys: sum, ..call }, outgoing),
             Then::StopNoticed(core, number) => outgoing.push((core, Message::Tell(Notice::WasStopped(number)))),
             Then::WritesDrained => {
                 self.pause.mark_drained();
@@ -100,15 +99,31 @@ impl Controller {
                 self.with_replication(outgoing, |replication| replication.stood());
                 self.advance_exports(outgoing);
             }
-            Then::Wait(client, wait) => self.wait_for_replicas(client, wait, outgoing),
-            Then::WaitForDisks(client, wait) => self.begin_waitaof(client, wait, outgoing),
+            Then::Wait(ticket, _) | Then::WaitForDisks(ticket, _) if !self.waits.contains(ticket) => {}
+            Then::Wait(ticket, DiskWait { replicas, timeout, answered, .. }) => {
+                self.with_replication(outgoing, |replication| replication.wait(ticket, replicas, timeout, answered))
+            }
+            Then::WaitForDisks(ticket, wait) => self.await_local_sync(ticket, wait, outgoing),
             Then::SyncLog(offset) => self.aof.sync_stream(offset),
-            Then::SavePoint => self.check_save_points(sum, outgoing),
-            Then::Save(number) => self.cut_for_file(number, sum, outgoing),
+            Then::SavePoint => {
+                if !self.is_snapshotting() && self.rdb.reached_save_point(&self.config, sum, seconds()) {
+                    self.begin_save(Purpose::Background, outgoing);
+                }
+            }
+            Then::Save(number) => {
+                if self.rdb.set_change_count(number, sum) {
+                    self.with_replication(outgoing, |replication| replication.cut_for_file(number));
+                }
+            }
             Then::Counted => self.with_replication(outgoing, |replication| replication.counted(sum)),
             Then::Keys(number) => self.rdb.set_key_count(number, sum),
             Then::Populated => self.on_populated_slots(slots(&answers), outgoing),
-            Then::StartupKeys => self.on_startup_key_count(sum, outgoing),
+            Then::StartupKeys => {
+                if self.loading.had_data() {
+                    log::info!("The data is loaded: {sum} keys");
+                }
+                self.cores.ask_all(&Query::Stats(StatsQuery::Changes), Then::Loaded, outgoing);
+            }
             Then::Loaded => self.on_loaded(sum),
             Then::Import(number, step) => self.import_step(number, step, sum, outgoing),
             Then::Export(number, step) => {

@@ -13,7 +13,7 @@ use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::ThreadId;
 use crate::data::plane::message::reassign::Step;
 use crate::data::plane::reassign::halt::Progress;
-use crate::node::controller::replication::target_by;
+use crate::node::controller::windows::target_by;
 
 impl Controller {
     pub(super) fn halt_if_due(&mut self, outgoing: &mut Outgoing) {

@@ -4,12 +4,12 @@ use super::{Controller, Then, now};
 use crate::base::ids::DbContext;
 use crate::cluster::command::Facts;
 use crate::cores::bus::driver::Outgoing;
-use crate::data::acl::User;
+use crate::data::acl::{User, Users};
 use crate::data::command::spec;
 use crate::data::plane::message::query::{Answer, Query, StatsQuery};
 use crate::data::plane::message::stats::{NodeReport, SaveFacts};
 use crate::data::plane::message::{Message, ThreadId};
-use crate::node::controller::memory::process_facts;
+use crate::node::config::Config;
 use crate::node::http::{Metrics, Scrape, WorkerRequest};
 use crate::resp::{Proto, Reply};
 use std::sync::Arc;
@@ -30,25 +30,26 @@ impl Controller {
 
     /// A ready replica can take over, so a rolling restart that waits for readiness never leaves a shard without its data.
     fn readiness(&self) -> Result<(), &'static str> {
-        let upstream = self.replication.upstream();
-        let obstacles = [
-            (self.shutdown.is_active(), "The node is shutting down."),
-            (self.loading.is_loading(), "The node is loading its data."),
-            (
-                upstream.is_some_and(|upstream| !upstream.is_up()),
-                "The replica is not in sync with its primary: see INFO replication.",
-            ),
-            (
-                self.cluster().is_some_and(|cluster| cluster.is_down()),
-                "The cluster is down or not created yet: see CLUSTER INFO.",
-            ),
-        ];
-        obstacles.into_iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, reason)| Err(reason))
+        if self.shutdown.is_active() {
+            Err("The node is shutting down.")
+        } else if self.loading.is_loading() {
+            Err("The node is loading its data.")
+        } else if self.replication.upstream().is_some_and(|upstream| !upstream.is_up()) {
+            Err("The replica is not in sync with its primary: see INFO replication.")
+        } else if self.cluster().is_some_and(|cluster| cluster.is_down()) {
+            Err("The cluster is down or not created yet: see CLUSTER INFO.")
+        } else {
+            Ok(())
+        }
     }
 
     pub(super) fn report(&mut self) -> Answer {
         self.sample_buffers();
-        Answer::Replication(Box::new((self.node_report(), self.save_facts())))
+        let log = self.aof.report(!self.is_snapshotting() && !self.loading.is_loading());
+        let mut saves = SaveFacts { log, loading: self.loading.facts(), ..self.rdb.facts() };
+        // A snapshot for replicas counts as a background save.
+        saves.under_way |= self.replication.has_snapshot();
+        Answer::Replication(Box::new((self.node_report(), saves)))
     }
 
     pub(crate) fn sample_buffers(&mut self) {
@@ -62,7 +63,6 @@ impl Controller {
         let [stream_bytes, backlog_bytes, replica_bytes] = replication.memory();
         let waiting = replication.waiting_clients() + self.shutdown.clients();
         let (slots_to_move, slots_moved, longest_halt_ns) = self.resizer.stats();
-        let (own_memory, peak_buffers) = self.memory.stats();
         NodeReport {
             io_backend: self.resizer.backend().name(),
             slots_to_move,
@@ -75,34 +75,18 @@ impl Controller {
             replica_bytes,
             link_bytes: self.cluster.as_ref().map_or(0, |driver| driver.cluster.link_bytes()),
             waiting: waiting as u64,
-            unexpected_errors: self.apply_errors.unexpected_errors,
+            unexpected_errors: self.apply_errors.count(),
             ends_in: self.shutdown.remaining_ms(now().mono_ms),
-            own_memory,
-            heap: self.memory.heap(),
             migration_bytes: self.migrations.buffered_bytes(),
-            cgroup_limit: crate::node::config::memory::cgroup_limit().unwrap_or(0),
-            peak_buffers,
-            process: process_facts(),
             certificates: if self.config.uses_tls() { self.identity.certificates() } else { Default::default() },
+            ..self.memory.report()
         }
-    }
-
-    fn save_facts(&self) -> SaveFacts {
-        let facts = self.rdb.facts();
-        // A snapshot for replicas counts as a background save.
-        let under_way = facts.under_way || self.replication.has_snapshot();
-        let mut log = self.aof.facts();
-        // A scheduled rewrite that nothing blocks is reported as running.
-        let begins =
-            log.scheduled && !self.is_snapshotting() && !self.loading.is_loading() && !self.aof.is_backing_off();
-        (log.placing, log.scheduled) = (log.placing || begins, log.scheduled && !begins);
-        SaveFacts { log, loading: self.loading.facts(), under_way, ..facts }
     }
 
     /// Collects the metrics that the user's ACL permissions allow. INFO is the minimum.
     fn scrape(&mut self, scrape: Scrape, outgoing: &mut Outgoing) {
         const CLUSTER_INFO: &[&[u8]] = &[b"cluster", b"info"];
-        let Some(user) = self.authenticate(&scrape) else { return };
+        let Some(user) = authenticate(&scrape, &self.users, &self.config) else { return };
         let may = |args: &[&[u8]]| {
             spec::lookup(args).is_some_and(|spec| user.check(spec, args, DbContext::default()).is_ok())
         };
@@ -123,18 +107,16 @@ impl Controller {
         };
         self.cores.ask_all(&Query::Stats(StatsQuery::Scrape), Then::Scraped(scrape.to, metrics), outgoing);
     }
+}
 
-    fn authenticate(&self, scrape: &Scrape) -> Option<Arc<User>> {
-        let default = self.users.default_user();
-        let is_local = scrape.is_local && scrape.host.is_trusted(&self.config);
-        if !is_local && self.config.flag("protected-mode") && default.is_without_password() {
-            return None;
-        }
-        match &scrape.user {
-            Some((name, password)) => {
-                self.users.get(name.as_bytes()).filter(|user| user.accepts(password.as_bytes())).cloned()
-            }
-            None => default.is_open().then(|| default.clone()),
-        }
+fn authenticate(scrape: &Scrape, users: &Users, config: &Config) -> Option<Arc<User>> {
+    let default = users.default_user();
+    let is_local = scrape.is_local && scrape.host.is_trusted(config);
+    if !is_local && config.flag("protected-mode") && default.is_without_password() {
+        return None;
+    }
+    match &scrape.user {
+        Some((name, password)) => users.get(name.as_bytes()).filter(|user| user.accepts(password.as_bytes())).cloned(),
+        None => default.is_open().then(|| default.clone()),
     }
 }

@@ -1,8 +1,7 @@
 //! Parses FAILOVER. [`replication::failover`](crate::replication::failover) implements it.
 
-use super::{Controller, parse_number, refusal};
-use crate::cores::bus::driver::Outgoing;
-use crate::data::plane::message::query::BusCommand;
+use super::{Handled, parse_number, refusal};
+use crate::replication::Replication;
 use crate::resp::Error;
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -13,50 +12,32 @@ struct FailoverOptions {
     abort: bool,
 }
 
-impl Controller {
-    pub(crate) fn fail_over(&mut self, command: &BusCommand, outgoing: &mut Outgoing) -> Result<(), Error> {
-        if self.config.flag("cluster-enabled") {
-            return Err(Error::new("ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead."));
-        }
-        let FailoverOptions { target, timeout, force, abort } = parse(&command.args[1..])?;
-        let mut done = Ok(());
-        self.with_replication(outgoing, |replication| {
-            done = if abort { replication.abort_failover() } else { replication.fail_over(target, timeout, force) };
-        });
-        done.map_err(refusal)
+pub fn execute(args: &[Vec<u8>], is_cluster: bool, replication: &mut Replication) -> Handled {
+    if is_cluster {
+        return Err(Error::new("ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead."));
     }
+    let FailoverOptions { target, timeout, force, abort } = parse(&args[1..])?;
+    if abort { replication.abort_failover() } else { replication.fail_over(target, timeout, force) }.map_err(refusal)
 }
 
 fn parse(args: &[Vec<u8>]) -> Result<FailoverOptions, Error> {
-    let mut options = FailoverOptions::default();
-    let mut rest = args;
-    while let [arg, after @ ..] = rest {
-        rest = match (arg.to_ascii_lowercase().as_slice(), after) {
-            (b"abort", []) if args.len() == 1 => {
-                options.abort = true;
-                after
-            }
-            (b"timeout", [time, after @ ..]) if options.timeout.is_none() => {
-                let time = parse_number::<i64>(time)?;
-                if time <= 0 {
-                    return Err(Error::new("ERR FAILOVER timeout must be greater than 0"));
-                }
-                options.timeout = Some(time as u64);
-                after
-            }
-            (b"to", [host, port, after @ ..]) if options.target.is_none() => {
-                let port = parse_number::<i64>(port)?;
+    let (mut options, mut rest) = (FailoverOptions::default(), args.iter());
+    while let Some(arg) = rest.next() {
+        let mut value = || rest.next().ok_or(Error::Syntax);
+        match arg.to_ascii_lowercase().as_slice() {
+            b"abort" if args.len() == 1 => options.abort = true,
+            b"force" if !options.force => options.force = true,
+            b"timeout" if options.timeout.is_none() => match parse_number::<i64>(value()?)? {
+                ..=0 => return Err(Error::new("ERR FAILOVER timeout must be greater than 0")),
+                time => options.timeout = Some(time as u64),
+            },
+            b"to" if options.target.is_none() => {
+                let host = String::from_utf8_lossy(value()?).into_owned();
                 // Port 0 matches no replica.
-                let port = u16::try_from(port).unwrap_or(0);
-                options.target = Some((String::from_utf8_lossy(host).into_owned(), port));
-                after
-            }
-            (b"force", _) if !options.force => {
-                options.force = true;
-                after
+                options.target = Some((host, u16::try_from(parse_number::<i64>(value()?)?).unwrap_or(0)));
             }
             _ => return Err(Error::Syntax),
-        };
+        }
     }
     Ok(options)
 }

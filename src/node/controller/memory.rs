@@ -1,8 +1,7 @@
 //! Process memory and CPU statistics for INFO.
 
-use crate::base::heap::HeapStats;
 use crate::data::plane::memory_limit::defragmenter::HeapGauge;
-use crate::data::plane::message::stats::ProcessFacts;
+use crate::data::plane::message::stats::{NodeReport, ProcessFacts};
 use crate::node::memory_monitor::resident;
 
 pub struct ProcessMemory {
@@ -18,10 +17,6 @@ impl ProcessMemory {
         ProcessMemory { baseline: 0, peak: 0, heap }
     }
 
-    pub fn heap(&self) -> HeapStats {
-        self.heap.stats()
-    }
-
     /// Records the resident size before any data is loaded. Only the first call has an effect.
     pub fn record_baseline(&mut self) {
         if self.baseline == 0 {
@@ -33,18 +28,17 @@ impl ProcessMemory {
         self.peak = self.peak.max(bytes);
     }
 
-    /// Returns the baseline and the peak buffer size, in bytes.
-    pub fn stats(&self) -> (u64, u64) {
-        (self.baseline, self.peak)
-    }
-}
-
-/// Reads the statistics from /proc. Unreadable values are 0.
-pub(crate) fn process_facts() -> ProcessFacts {
-    ProcessFacts {
-        resident: resident(),
-        cpu: cpu_seconds("/proc/self/stat"),
-        main_thread: cpu_seconds(&format!("/proc/self/task/{}/stat", std::process::id())),
+    /// Returns a report with only the process's statistics. Those that /proc does not provide are 0.
+    pub fn report(&self) -> NodeReport {
+        let main_thread = cpu_seconds(&format!("/proc/self/task/{}/stat", std::process::id()));
+        NodeReport {
+            own_memory: self.baseline,
+            peak_buffers: self.peak,
+            heap: self.heap.stats(),
+            cgroup_limit: crate::node::config::memory::cgroup_limit().unwrap_or(0),
+            process: ProcessFacts { resident: resident(), cpu: cpu_seconds("/proc/self/stat"), main_thread },
+            ..NodeReport::default()
+        }
     }
 }
 

@@ -4,10 +4,10 @@
 //! Each subsystem is a type with private state that never sees the [`Controller`]. It takes its inputs as arguments, writes
 //! its messages to [`Outgoing`], and returns the next step. The `impl Controller` blocks connect the subsystems.
 //!
-//! - Waiting for the data cores: `fan_out`, `continuation`, `pause`, `in_flight`.
+//! - Waiting for the data cores: `fan_out`, `continuation`, `pause`, `windows`.
 //! - Commands: `requester`, `config`, `acl`, `failover`, `connections`, `shutdown`.
 //! - Other nodes: `cluster`, `slot_migration`, `replication`, `apply_errors`.
-//! - Persistence: `rdb`, `chunks`, `aof`, `write_path`, `loading`, `working_dir`.
+//! - Persistence: `rdb`, `chunks`, `aof`, `loading`.
 //! - The process: `data_cores`, `memory`, `oom_score`, `endpoint`.
 
 mod acl;
@@ -22,7 +22,6 @@ pub mod data_cores;
 mod endpoint;
 mod failover;
 mod fan_out;
-mod in_flight;
 mod loading;
 mod memory;
 mod oom_score;
@@ -33,8 +32,7 @@ mod requester;
 mod shutdown;
 mod slot_migration;
 mod tls_reload;
-mod working_dir;
-mod write_path;
+mod windows;
 
 use crate::base::ids::QueryId;
 use crate::cluster::command::Query as KeyCount;
@@ -59,12 +57,12 @@ use crate::node::controller::aof::state::AofState;
 use crate::node::controller::cluster::driver::ClusterCall;
 use crate::node::controller::connections::Connections;
 use crate::node::controller::fan_out::FanOut;
-use crate::node::controller::in_flight::InFlightWindows;
-use crate::node::controller::loading::state::{LoadState, Reload};
+use crate::node::controller::loading::state::{LoadState, Phase, Reload};
 use crate::node::controller::rdb::state::{RdbState, snapshot_path};
-use crate::node::controller::replication::full_sync::FullSync;
+use crate::node::controller::replication::full_sync::{FullSync, SpooledSnapshot};
 use crate::node::controller::requester::Requester;
 use crate::node::controller::shutdown::state::Shutdown;
+use crate::node::controller::windows::InFlightWindows;
 use crate::node::http::HttpServer;
 use crate::node::listeners::Listeners;
 use crate::node::log::LogDrain;
@@ -74,13 +72,15 @@ use crate::replication::{LinkId as StreamId, Replication};
 use crate::resp::Error;
 use crate::slot::owner::OwnerMap;
 use crate::tls::Identity;
+use acl::user_lines;
 use chunks::ChunkQueue;
 use continuation::Then;
 use data_cores::CoreResizer;
 use pause::{Holder, WritePause};
 use rand_xoshiro::Xoshiro256PlusPlus;
-use replication::ReplicationDriver;
 use replication::confirmations::Confirmer;
+use replication::role::{Role, parse_replicaof};
+use replication::waits::Waits;
 use slot_migration::{FOR_SLOTS, LinkOwner, Outcome, SlotMigrations, auth_command, interrupted_imports};
 use std::sync::Arc;
 
@@ -126,7 +126,9 @@ pub struct Controller {
     hasher: KeyHasher,
     waker: Waker,
     replication: Replication,
-    replication_driver: ReplicationDriver,
+    role: Role,
+    waits: Waits,
+    spooled: SpooledSnapshot,
     windows: InFlightWindows,
     full_sync: FullSync,
     connections: Connections,
@@ -179,7 +181,9 @@ impl Controller {
             registry: resources.registry,
             hasher: resources.hasher,
             waker: resources.waker,
-            replication_driver: ReplicationDriver::default(),
+            role: Role::default(),
+            waits: Waits::default(),
+            spooled: SpooledSnapshot::default(),
             windows: InFlightWindows::default(),
             full_sync: FullSync::default(),
             connections: Connections::default(),
@@ -209,25 +213,42 @@ impl Controller {
     }
 
     fn execute(&mut self, requester: Requester, command: Box<BusCommand>, outgoing: &mut Outgoing) -> Handled {
-        let keys = command.keys.unwrap_or(0);
         let name = command.args.first().map(|name| name.to_ascii_lowercase()).unwrap_or_default();
         match name.as_slice() {
-            b"acl" => self.acl(requester, &command, outgoing)?,
-            b"config" => self.config(requester, &command, outgoing)?,
-            b"cluster" => match key_count_query(&command) {
-                Some(query) => self.cores.ask_all(&Query::Store(query), Then::Cluster(requester, command), outgoing),
-                None => self.cluster_command(ClusterCall { requester, keys, command }, outgoing),
+            b"acl" => match acl::execute(&as_slices(&command.args), &self.users, &self.config)? {
+                (Some(users), reply) => {
+                    self.set_users(users, Some(command.client), Then::Reply(requester, reply.into()), outgoing)
+                }
+                (None, reply) => requester.reply(reply, outgoing),
             },
-            b"save" | b"bgsave" => self.save_command(requester, &command, outgoing)?,
+            b"config" => self.config(requester, &command, outgoing)?,
+            b"cluster" => {
+                let call = ClusterCall { requester, keys: command.keys.unwrap_or(0), command };
+                match key_count_query(&call.command) {
+                    Some(query) => self.cores.ask_all(&Query::Store(query), Then::Cluster(call), outgoing),
+                    None => self.cluster_command(call, outgoing),
+                }
+            }
+            b"save" | b"bgsave" => self.save(requester, &command, outgoing)?,
             b"lastsave" => requester.reply(format!(":{}\r\n", self.rdb.facts().last), outgoing),
             b"bgrewriteaof" => self.rewrite_command(requester, &command, outgoing),
             b"debug" => self.debug(requester, &command.args[1..], outgoing)?,
-            b"replicaof" | b"slaveof" => self.replicaof(requester, &command, outgoing)?,
+            b"replicaof" | b"slaveof" => match parse_replicaof(&command.args, &self.config, &self.replication)? {
+                Some(primary) => self.set_primary(primary, Some(requester), outgoing),
+                None => requester.reply("+OK Already connected to specified master\r\n", outgoing),
+            },
             b"psync" => return Err(Error::NotAnInteger),
             b"role" => requester.reply_with(command.proto, outgoing, |reply| self.replication.role(reply)),
-            b"failover" => self.fail_over(&command, outgoing).map(|()| requester.ok(outgoing))?,
-            b"wait" => self.wait(requester, &command, outgoing),
-            b"waitaof" => self.wait_for_disks(requester, &command, outgoing),
+            b"failover" => {
+                let result = failover::execute(&command.args, self.cluster.is_some(), &mut self.replication);
+                self.run_replication(outgoing);
+                requester.finish(result, outgoing);
+            }
+            // Continue once the client's writes are sequenced. A transaction cannot wait for the sequencer.
+            b"wait" | b"waitaof" => match self.waits.begin(requester, &command, self.aof.is_off())? {
+                then if command.keys.is_some() => self.cores.ask_all(&Query::Barrier, then, outgoing),
+                then => self.cores.drain(&[], then, outgoing),
+            },
             b"shutdown" => self.shutdown(requester, &command, outgoing)?,
             _ => return Err(Error::new("ERR unknown command")),
         }
@@ -275,7 +296,7 @@ impl Controller {
         assert_eq!(self.cores.count(), self.aof.recorded().len());
         assert_eq!(self.pause.is_held_by(Holder::Reload), self.loading.is_reloading());
         assert!(self.shutdown.is_active() || !self.pause.is_held_by(Holder::Shutdown));
-        assert!(self.loading.requested().is_none() || self.loading.running().is_none());
+        assert!(self.loading.phase() == Phase::Idle || !self.loading.is_running());
         assert!(self.rdb.current().is_none() || !self.migrations.is_exporting_snapshot());
         self.cores.check_invariants();
         self.migrations.check_invariants();
@@ -289,14 +310,18 @@ impl Controller {
             (b"loadaof", _) => return self.begin_reload(Reload::Aof, requester, outgoing),
             (b"segfault", []) => crash(libc::SIGSEGV),
             (b"panic", []) => crash(libc::SIGABRT),
-            (b"config-rewrite-force-all", []) => self.config.rewrite(true, self.user_lines())?,
+            (b"config-rewrite-force-all", []) => self.config.rewrite(true, user_lines(&self.users, &self.config))?,
             (b"change-repl-id", []) => self.replication.change_id(),
             (b"aof-flush-sleep", [time]) => self.aof.sleep_before_writes(parse_number(time)?),
             (b"drop-cluster-packet-filter", [kind]) => {
                 let kind = usize::try_from(parse_number::<i64>(kind)?).ok().and_then(|at| MessageKind::ALL.get(at));
                 self.cluster.iter_mut().for_each(|driver| driver.cluster.drop_kind(kind.copied()));
             }
-            (b"clusterlink", [_, direction, node]) => self.kill_links(node, direction, outgoing)?,
+            (b"clusterlink", [_, direction, node]) => {
+                let off = Error::new("ERR Debug option only available for cluster mode enabled setup!");
+                let actions = self.cluster.as_mut().ok_or(off)?.cluster.kill_links(node, direction, now())?;
+                self.queue_actions(actions, Then::Nothing, outgoing);
+            }
             _ => return Err(Error::Syntax),
         }
         requester.ok(outgoing);
@@ -321,7 +346,7 @@ impl ControlPlane for Controller {
             Message::Depart(handoff) => self.accept_handoff(*handoff, outgoing),
             Message::Tell(Notice::FlushedAll) => self.on_flushall(outgoing),
             Message::Tell(Notice::ResetChangeCount(owed)) => self.rdb.reset_changes(from, owed, outgoing),
-            Message::Tell(Notice::CancelWait(client)) => self.cancel_wait(client),
+            Message::Tell(Notice::CancelWait(client)) => self.waits.cancel(client.0, &mut self.replication),
             // The server log is flushed before this is sent.
             Message::Tell(Notice::Said(number)) => outgoing.push((from, Message::Tell(Notice::Written(number)))),
             Message::Tell(Notice::WasStopped(number)) => self.was_stopped(from, number, outgoing),
@@ -329,17 +354,19 @@ impl ControlPlane for Controller {
             Message::Tell(Notice::CannotApply(window, name, error)) => {
                 self.on_apply_error(window, &name, &error, outgoing)
             }
-            Message::Tell(Notice::SkippedWrite(name)) => self.write_skipped(&name),
-            Message::Tell(Notice::EndWait(client, error)) => self.end_wait(client, error, outgoing),
+            Message::Tell(Notice::SkippedWrite(name)) => apply_errors::write_skipped(&name, &mut self.replication),
+            Message::Tell(Notice::EndWait(client, error)) => {
+                self.waits.end(client.0, error, &mut self.replication, outgoing);
+                self.run_replication(outgoing);
+            }
             Message::Answer(number, Answer::Stores(old)) => {
-                self.on_stores_replaced(number, old, outgoing);
-                self.on_load_installed(number, Ok(()), outgoing);
+                // Freeing a large dataset would stall the bus core.
+                if let Err(error) = std::thread::Builder::new().name("freeing".into()).spawn(move || drop(old)) {
+                    log::warn!("Failed to spawn a thread; freed the old dataset on the bus core: {error}");
+                }
+                self.on_installed(number, Ok(()), outgoing);
             }
-            Message::Answer(number, Answer::Reply(Err(error))) => {
-                self.on_stores_rejected(number, &error, outgoing);
-                self.on_load_installed(number, Err(&error), outgoing);
-            }
-
+            Message::Answer(id, Answer::Reply(Err(error))) => self.on_installed(id, Err(error.to_string()), outgoing),
             Message::Tell(Notice::Broadcast(batch)) => {
                 self.with_cluster(outgoing, |cluster| cluster.publish(&batch, now()))
             }
@@ -401,11 +428,20 @@ impl ControlPlane for Controller {
     }
 
     fn delegate(&mut self, socket_of: SocketOf<'_>) -> Option<WritePath> {
-        self.detach_write_path(socket_of)
+        // The write path stays here while something has to see each batch.
+        let is_busy = self.cores.needs_log() || self.shutdown.is_active() || self.loading.is_loading();
+        let needs_batches = self.resizer.has_moves() || !self.confirmer.is_idle();
+        if is_busy || needs_batches || !self.aof.may_be_delegated(&self.config) {
+            return None;
+        }
+        let log = self.replication.detach_log(socket_of)?;
+        let (aof, aof_db, ordered) = self.aof.delegate();
+        Some(WritePath { log, aof, aof_db, ordered })
     }
 
     fn reclaimed(&mut self, path: WritePath, outgoing: &mut Outgoing) {
-        self.attach_write_path(path, outgoing);
+        self.aof.reclaim(path.aof_db, path.ordered);
+        self.with_replication(outgoing, |replication| replication.attach_log(path.log));
     }
 
     fn stream_opened(&mut self, link: StreamId, outgoing: &mut Outgoing) {
@@ -455,7 +491,10 @@ impl ControlPlane for Controller {
                 let failed = Outcome::Failed(reason);
                 self.migrations.end_requests(|request| request.link() == link, failed, &self.config, outgoing);
             }
-            None => self.stream_lost(link, reason, outgoing),
+            None => {
+                self.connections.remove(link);
+                self.with_replication(outgoing, |replication| replication.closed(link, reason));
+            }
         }
     }
 

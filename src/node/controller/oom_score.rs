@@ -15,17 +15,20 @@ pub struct OomScore {
 
 impl OomScore {
     /// Sets the configured score for the role, or restores the original one.
-    pub fn try_apply(&mut self, config: &Config, replica: bool) -> io::Result<()> {
+    fn try_apply(&mut self, config: &Config, replica: bool) -> io::Result<()> {
         let mode = config.choice("oom-score-adj");
         let Value::OomScores(scores) = config.value("oom-score-adj-values") else { return Ok(()) };
         let wanted = scores[usize::from(replica)];
-        let score = match (mode, self.base) {
-            ("no", None) => return Ok(()),
-            ("no", Some(base)) => base,
-            ("absolute", _) => wanted,
-            _ => self.base()? + wanted,
+        let base = match self.base {
+            Some(base) => base,
+            None if mode == "no" => return Ok(()),
+            None => *self.base.insert(std::fs::read_to_string(FILE)?.trim().parse().map_err(io::Error::other)?),
         };
-        self.base()?;
+        let score = match mode {
+            "no" => base,
+            "absolute" => wanted,
+            _ => base + wanted,
+        };
         if self.set != Some(score) {
             std::fs::write(FILE, score.clamp(-1000, 1000).to_string())?;
             self.set = Some(score);
@@ -36,17 +39,10 @@ impl OomScore {
         Ok(())
     }
 
-    /// Sets the score, and logs a failure.
-    pub fn apply(&mut self, config: &Config, replica: bool) {
-        if let Err(error) = self.try_apply(config, replica) {
-            log::warn!("Unable to write oom_score_adj: {error}");
-        }
-    }
-
-    fn base(&mut self) -> io::Result<i64> {
-        if self.base.is_none() {
-            self.base = Some(std::fs::read_to_string(FILE)?.trim().parse().map_err(io::Error::other)?);
-        }
-        Ok(self.base.unwrap_or(0))
+    /// Sets the score. Logs a failure, and returns false for it.
+    pub fn apply(&mut self, config: &Config, replica: bool) -> bool {
+        self.try_apply(config, replica)
+            .inspect_err(|error| log::warn!("Unable to write oom_score_adj: {error}"))
+            .is_ok()
     }
 }

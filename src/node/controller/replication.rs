@@ -2,63 +2,40 @@
 
 pub(super) mod confirmations;
 pub(super) mod full_sync;
-mod replicaof;
-mod transfer;
-mod waiting;
-pub(crate) mod windows;
+pub(super) mod role;
+pub(super) mod waits;
 
+use super::apply_errors::Verdict;
 use super::connections::{adopt, refuse};
+use super::windows::{FROM_DISK, make_round, spread, target_by};
 use super::{Controller, FOR_SLOTS, Holder, Requester, Then, now, parse_number};
-use crate::base::ids::{CoreId, Db, QueryId};
-use crate::contract::node_state::NodeState;
-use crate::cores::bus::driver::Outgoing;
+use crate::base::ids::QueryId;
+use crate::cluster::lease::Tenure;
+use crate::contract::ack_policy::AckPolicy;
+use crate::cores::bus::driver::{ControlPlane, Outgoing};
 use crate::cores::bus::replica_links::StreamCommand;
+use crate::cores::clock;
 use crate::data::command::spec::flag;
-use crate::data::load::Facts;
 use crate::data::plane::message::client_filter::ClientFilter;
-use crate::data::plane::message::query::{Query, Scope, StoreQuery};
-use crate::data::plane::message::replication::{ReplicaHandoff, SnapshotPart};
+use crate::data::plane::message::query::{Query, Scope, StatsQuery, StoreQuery};
+use crate::data::plane::message::replication::ReplicaHandoff;
 use crate::data::plane::message::{GlobalOp, Message, Notice, ThreadId};
 use crate::data::plane::registry::Registry;
-use crate::data::plane::request::Run;
-use crate::data::store::Progress;
 use crate::node::config::Config;
+use crate::node::controller::aof::state::OWN_STREAM;
 use crate::node::controller::rdb::header::header_for_replicas;
-use crate::node::loader::SnapshotLoader;
-use crate::replication::divergence::Cause;
+use crate::node::controller::replication::full_sync::Replacing;
+use crate::node::loader::{Event, SnapshotLoader};
 use crate::replication::options::{Load, Options};
 use crate::replication::primary::{DiskWait, ReplicaCommandError};
-use crate::replication::stream_splitter::Target;
-use crate::replication::{Action, LinkId, Replication, SnapshotFacts, TargetOf};
-use crate::slot::Slot;
+use crate::replication::stream_splitter::Window;
+use crate::replication::{Action, LinkId, Replication};
+use crate::resp::Error;
 use crate::slot::owner::OwnerMap;
+use confirmations::FOR_POLICY;
 use rand_xoshiro::Xoshiro256PlusPlus;
-use std::collections::{BTreeSet, HashMap};
-use std::fs::File;
-use std::io::{self, Write};
-use std::os::unix::fs::FileExt;
+use role::{Primary, is_failover_request};
 use std::sync::Arc;
-
-/// The replication position of a loaded snapshot, and the keys that had expired in it.
-pub type Resumption = (Facts, Vec<(Db, Vec<u8>)>);
-
-/// The requests and resources that wait for the replication state machine.
-#[derive(Default)]
-pub struct ReplicationDriver {
-    /// A spooled snapshot, for replicas that need its length first.
-    kept: Option<File>,
-    /// Commands that are answered once the role change has completed.
-    pub(crate) pending: Vec<Requester>,
-    /// Replicas that connected during this node's promotion.
-    arriving: Vec<ReplicaHandoff>,
-    /// Clients in WAIT or WAITAOF, by id.
-    waiting: HashMap<u64, Requester>,
-    /// Waits for the local disk whose writes are logged, until the AOF writer has answered.
-    disk_waits: HashMap<u64, DiskWait>,
-    /// Whether the node has assumed its initial role.
-    begun: bool,
-    pub resumption: Option<Resumption>,
-}
 
 /// Creates the replication state machine.
 pub fn create(
@@ -69,42 +46,8 @@ pub fn create(
 ) -> Replication {
     let (cores, header) = (owners.cores().count(), header_for_replicas(config.rdb_version()));
     let target = target_by(registry, owners);
-    Replication::new(
-        options(config),
-        cores,
-        random,
-        header,
-        target,
-        Box::new(|args| replica_command_error(registry, args)),
-    )
-}
-
-/// Returns [`target`] bound to these slot owners.
-pub(crate) fn target_by(registry: &'static Registry, owners: OwnerMap) -> TargetOf {
-    Box::new(move |args| target(registry, &owners, args))
-}
-
-/// Returns the cores that execute a replicated command.
-pub(crate) fn target(registry: &Registry, owners: &OwnerMap, args: &[&[u8]]) -> Target {
-    let Some(command) = registry.find_logged(args) else { return Target::Core(CoreId(0)) };
-    if matches!(command.run, Run::Script) || command.spec.reaches_any_key(args) {
-        // It may access undeclared keys.
-        return Target::Several;
-    }
-    let fits = command.spec.arity_fits(args.len());
-    if command.single_key > 0 && fits {
-        return Target::Core(owners.of(Slot::of_key(args[usize::from(command.single_key)])));
-    }
-    let positions = if fits { command.spec.key_indexes(args) } else { Default::default() };
-    let cores: BTreeSet<CoreId> =
-        positions.into_iter().map(|position| owners.of(Slot::of_key(args[position]))).collect();
-    match (cores.len(), cores.first(), &command.run) {
-        (1, Some(core), _) => Target::Core(*core),
-        (0, ..) if matches!(command.run, Run::Keyed(_)) => Target::Core(CoreId(0)),
-        // Every core has subscribers. Database-wide commands lock all shards, to get a single log position.
-        (0, ..) if command.spec.group() == "pubsub" => Target::All,
-        _ => Target::Several,
-    }
+    let check = Box::new(|args: &[&[u8]]| replica_command_error(registry, args));
+    Replication::new(options(config), cores, random, header, target, check)
 }
 
 /// Classifies a command that a replica sent on its replication connection.
@@ -122,16 +65,6 @@ fn replica_command_error(registry: &Registry, args: &[&[u8]]) -> Option<ReplicaC
         }
         _ => Some(ReplicaCommandError { name, error: None }),
     }
-}
-
-fn position_of(facts: &Facts) -> Option<SnapshotFacts> {
-    let offset = u64::try_from(facts.replication_offset.filter(|_| !facts.diverged)?).ok()?;
-    Some(SnapshotFacts {
-        db: facts.replication_db.unwrap_or(0),
-        id: facts.replication_id.clone()?,
-        offset,
-        diverged: false,
-    })
 }
 
 pub fn options(config: &Config) -> Options {
@@ -177,9 +110,8 @@ impl Controller {
             replication.tick(now().mono_ms);
             replication.advance_failover(held);
         });
-        if !self.replication_driver.begun {
-            let primary = self.initial_primary();
-            self.replication.foretell(primary);
+        if !self.role.has_begun() {
+            self.replication.foretell(role::initial_primary(&self.config, self.cluster()));
         }
         self.set_log_role();
     }
@@ -190,44 +122,42 @@ impl Controller {
 
     /// Assumes the initial role and replication offset, after loading and before serving clients.
     pub(crate) fn begin_replication(&mut self, outgoing: &mut Outgoing) {
-        let primary = self.initial_primary();
-        let replica = self.starts_as_replica();
-        // A cluster replica resumes from its own history, like a demoted primary.
-        let configured = primary.is_some() && self.cluster.is_none();
-        self.config.set_primary(primary.clone());
-        let driver = &mut self.replication_driver;
-        driver.begun = true;
-        let diverged = driver.resumption.as_ref().is_some_and(|(facts, _)| facts.diverged);
-        let position = driver.resumption.take().and_then(|(facts, expired)| Some((position_of(&facts)?, expired)));
-        self.with_replication(outgoing, |replication| {
-            replication.tick(now().mono_ms);
-            replication.follow(primary);
-            if diverged {
-                replication.snapshot_incomplete(Cause::Inherited, 0);
-            }
-            match position {
-                Some((position, expired)) => replication.resume(position, replica, &expired),
-                None if configured => replication.start_anew(),
-                None => {}
-            }
-        });
+        let (primary, is_replica) = (role::initial_primary(&self.config, self.cluster()), self.starts_as_replica());
+        let resumption = self.loading.resumption().take();
+        self.role.begin(primary, is_replica, resumption, &mut self.config, &mut self.replication);
+        self.run_replication(outgoing);
         self.set_log_role();
     }
 
-    fn initial_primary(&self) -> Option<(String, u16)> {
-        match &self.cluster {
-            Some(driver) => driver.cluster.primary_address(),
-            None => self.config.replica_of().map(|(host, port)| (String::from_utf8_lossy(host).into_owned(), port)),
+    pub(crate) fn starts_as_replica(&self) -> bool {
+        self.config.replica_of().is_some() || self.is_cluster_replica()
+    }
+
+    /// Replicates `primary`, or becomes a primary. Answers `requester` when the change is complete.
+    pub(super) fn set_primary(&mut self, primary: Primary, requester: Option<Requester>, outgoing: &mut Outgoing) {
+        self.config.set_primary(primary.clone());
+        if let Some(requester) = requester {
+            self.role.await_change(requester, primary.is_none() && self.replication.is_replica(), outgoing);
+        }
+        // Local data is loaded first, so that a partial resync can start from it.
+        if self.role.has_begun() {
+            self.with_replication(outgoing, |replication| replication.follow(primary));
         }
     }
 
-    pub(crate) fn starts_as_replica(&self) -> bool {
-        self.config.replica_of().is_some() || self.cluster().is_some_and(|cluster| cluster.is_replica())
+    /// Passes an event to replication and performs its actions.
+    pub(super) fn with_replication<T>(
+        &mut self,
+        outgoing: &mut Outgoing,
+        feed: impl FnOnce(&mut Replication) -> T,
+    ) -> T {
+        let result = feed(&mut self.replication);
+        self.run_replication(outgoing);
+        result
     }
 
-    /// Passes an event to replication and performs its actions.
-    pub(crate) fn with_replication(&mut self, outgoing: &mut Outgoing, feed: impl FnOnce(&mut Replication)) {
-        feed(&mut self.replication);
+    /// Performs the actions that replication has queued.
+    pub(super) fn run_replication(&mut self, outgoing: &mut Outgoing) {
         loop {
             let actions = self.replication.take_actions();
             if actions.is_empty() {
@@ -235,21 +165,21 @@ impl Controller {
             }
             actions.into_iter().for_each(|action| self.perform_replication(action, outgoing));
         }
-        if !self.replication_driver.pending.is_empty() && self.replication.is_calm() {
-            self.replication_driver.pending.drain(..).for_each(|requester| requester.ok(outgoing));
-        }
-        if !self.replication.is_leaving() {
-            for handoff in std::mem::take(&mut self.replication_driver.arriving) {
-                self.accept_handoff(handoff, outgoing);
-            }
+        for handoff in self.role.poll(&self.replication, outgoing) {
+            self.accept_handoff(handoff, outgoing);
         }
         self.begin_loading(outgoing);
     }
 
     fn perform_replication(&mut self, action: Action, outgoing: &mut Outgoing) {
-        let driver = &mut self.replication_driver;
         match action {
-            Action::Stand(node_state) => self.change_state(node_state, outgoing),
+            Action::Stand(node_state) => {
+                self.oom_score.apply(&self.config, self.replication.is_replica());
+                if node_state.followed && self.aof.is_off() {
+                    self.aof.acknowledge_all(outgoing);
+                }
+                self.cores.ask_all(&Query::Stand(Arc::new(node_state)), Then::StateApplied, outgoing);
+            }
             Action::Cut(number) => {
                 let order = match self.migrations.slots_of_snapshot(number) {
                     Some(slots) => GlobalOp::CutSlots(number, slots),
@@ -266,17 +196,16 @@ impl Controller {
                 self.connect_stream(link, host, port, outgoing);
             }
             Action::Send(link, bytes) => outgoing.send_stream(link, bytes),
-            Action::SendKept(link, from, count) => match driver.read_spooled(from, count) {
+            Action::SendKept(link, from, count) => match self.spooled.read(from, count) {
                 Ok(bytes) => outgoing.streams.push(StreamCommand::Send(link, bytes)),
                 Err(error) => log::warn!("Reading the spooled snapshot for a replica failed: {error}"),
             },
             Action::Keep(bytes) => {
-                let folder = self.config.dir();
-                if let Err(error) = driver.keep(&bytes, || tempfile::tempfile_in(folder)) {
+                if let Err(error) = self.spooled.append(&bytes, self.config.dir()) {
                     log::warn!("Spooling the snapshot for a replica failed: {error}");
                 }
             }
-            Action::ForgetKept => driver.kept = None,
+            Action::ForgetKept => self.spooled = Default::default(),
             Action::Close(link) => {
                 self.connections.remove(link);
                 outgoing.streams.push(StreamCommand::Close(link));
@@ -300,7 +229,9 @@ impl Controller {
             Action::FlushAll => _ = self.cores.run_global(GlobalOp::FlushAll, outgoing),
             Action::RestartLog => self.restart_aof(outgoing),
             Action::Apply(number, window) => {
-                self.check_disk_for_primary();
+                if self.disk_error().is_some() && !self.apply_errors.tolerates_disk_error(&self.config, now().mono_ms) {
+                    self.fatal("Replica was unable to write command to disk.");
+                }
                 self.apply(number, window, outgoing);
             }
             Action::Record(batch) => self.record(&batch, outgoing),
@@ -308,9 +239,9 @@ impl Controller {
             Action::WaitedForDisks(ticket, ..) if ticket & FOR_SLOTS != 0 => {
                 self.on_import_durable(ticket & !FOR_SLOTS, outgoing)
             }
-            Action::Waited(ticket, count) => self.reply_to_wait(ticket, &format!(":{count}\r\n"), outgoing),
+            Action::Waited(ticket, count) => self.waits.reply(ticket, &format!(":{count}\r\n"), outgoing),
             Action::WaitedForDisks(ticket, own, count) => {
-                self.reply_to_wait(ticket, &format!("*2\r\n:{}\r\n:{count}\r\n", u8::from(own)), outgoing);
+                self.waits.reply(ticket, &format!("*2\r\n:{}\r\n:{count}\r\n", u8::from(own)), outgoing);
             }
             Action::SyncLog(offset) => self.cores.drain(&[], Then::SyncLog(offset), outgoing),
         }
@@ -323,28 +254,6 @@ impl Controller {
         outgoing.streams.push(StreamCommand::Connect(link, host, port, source, tls));
     }
 
-    fn change_state(&mut self, node_state: NodeState, outgoing: &mut Outgoing) {
-        self.oom_score.apply(&self.config, self.replication.is_replica());
-        if node_state.followed && self.aof.is_off() {
-            self.aof.acknowledge_all(outgoing);
-        }
-        self.cores.ask_all(&Query::Stand(Arc::new(node_state)), Then::StateApplied, outgoing);
-    }
-
-    pub(crate) fn send_chunk_to_replicas(&mut self, chunk: SnapshotPart, outgoing: &mut Outgoing) {
-        let SnapshotPart { number, core, bytes, step } = chunk;
-        self.with_replication(outgoing, |replication| match step.progress {
-            Progress::Lost => replication.snapshot_lost(number),
-            Progress::More => replication.snapshot_part(number, core, bytes, false),
-            Progress::Complete => replication.snapshot_part(number, core, bytes, true),
-        });
-    }
-
-    pub(crate) fn stream_lost(&mut self, link: LinkId, reason: &str, outgoing: &mut Outgoing) {
-        self.connections.remove(link);
-        self.with_replication(outgoing, |replication| replication.closed(link, reason));
-    }
-
     /// Closes the replication connections that match CLIENT KILL, and returns their ids.
     pub(crate) fn kill_clients(&mut self, filter: &ClientFilter, outgoing: &mut Outgoing) -> Vec<u64> {
         let ids = self.connections.lines(filter).into_iter().map(|(id, _)| id.0).collect();
@@ -354,15 +263,10 @@ impl Controller {
         ids
     }
 
-    pub(crate) fn close_deleted_users(&mut self, outgoing: &mut Outgoing) {
-        let links = self.connections.of_deleted_users(&self.users);
-        self.close_streams(&links, outgoing);
-    }
-
-    fn close_streams(&mut self, links: &[LinkId], outgoing: &mut Outgoing) {
+    pub(super) fn close_streams(&mut self, links: &[LinkId], outgoing: &mut Outgoing) {
         for link in links {
             outgoing.streams.push(StreamCommand::Close(*link));
-            self.stream_lost(*link, "closed by a client", outgoing);
+            self.stream_ended(*link, "closed by a client", outgoing);
         }
     }
 
@@ -387,7 +291,7 @@ impl Controller {
         }
         if self.replication.is_leaving() {
             // The former primary's stream is still being applied.
-            return self.replication_driver.arriving.push(handoff);
+            return self.role.defer(handoff);
         }
         let link = self.replication.new_link();
         if let Some(reason) = self.replication.refusal() {
@@ -399,35 +303,168 @@ impl Controller {
         let from = command.get(1).map(Vec::as_slice).zip(command.get(2).and_then(|next| parse_number(next).ok()));
         self.with_replication(outgoing, |replication| replication.synchronise(link, replica_info, from, &said));
     }
-}
 
-impl ReplicationDriver {
-    fn keep(&mut self, bytes: &[u8], open: impl FnOnce() -> io::Result<File>) -> io::Result<()> {
-        let file = match &mut self.kept {
-            Some(file) => file,
-            None => self.kept.insert(open()?),
-        };
-        file.write_all(bytes)
+    pub(crate) fn apply(&mut self, number: u64, window: Window, outgoing: &mut Outgoing) {
+        let mut messages = spread(number, window, self.cores.count());
+        let replication = &mut self.replication;
+        if replication.logs_stream()
+            && let Some(share) = make_round(number, &mut messages)
+        {
+            replication.expect_window(share, clock::monotonic_ns());
+        }
+        self.windows.send(number, messages, outgoing);
     }
 
-    fn read_spooled(&self, from: u64, count: usize) -> io::Result<Vec<u8>> {
-        let mut bytes = vec![0; count];
-        let file = self.kept.as_ref().ok_or(io::ErrorKind::NotFound)?;
-        file.read_exact_at(&mut bytes, from)?;
-        Ok(bytes)
+    /// Records that a core has executed its part of `window`.
+    pub(crate) fn applied(&mut self, window: u64, outgoing: &mut Outgoing) {
+        if window & FOR_SLOTS != 0 {
+            if self.migrations.imports.of_window(window).is_some_and(|import| import.windows().complete(window)) {
+                self.advance_imports(outgoing);
+            }
+        } else if self.windows.complete(window) {
+            if window & FROM_DISK != 0 {
+                self.loading.window_applied(window);
+                return self.poll_load(outgoing);
+            }
+            self.with_replication(outgoing, |replication| replication.applied(window));
+        }
     }
-}
 
-/// Returns whether `command` is a valid PSYNC FAILOVER, or the error for an invalid one.
-pub fn is_failover_request(command: &[Vec<u8>], replication: &Replication) -> Result<bool, &'static str> {
-    if !command.get(3).is_some_and(|arg| arg.eq_ignore_ascii_case(b"failover")) {
-        return Ok(false);
+    /// Handles a failed command from the AOF, the primary or a slot import.
+    pub(super) fn on_apply_error(&mut self, window: u64, name: &str, error: &Error, outgoing: &mut Outgoing) {
+        if window & FOR_SLOTS != 0 {
+            let Some((import, reason)) = self.migrations.imports.explain_error(window, name, error) else { return };
+            return self.fail_imports(&[import], &reason, outgoing);
+        }
+        match self.apply_errors.record(window & FROM_DISK != 0, name, error, &self.config) {
+            Verdict::Diverged(cause) => self.replication.write_lost(cause),
+            Verdict::RejectAof(reason) if self.loading.is_running() => self.load_failed(&reason, outgoing),
+            Verdict::RejectAof(_) => {}
+            Verdict::Exit(reason) => self.fatal(&reason),
+        }
     }
-    log::warn!("Failover request received for replid {}.", String::from_utf8_lossy(&command[1]));
-    match (replication.is_replica(), replication.is_history(&command[1])) {
-        (false, _) => Err("ERR PSYNC FAILOVER can't be sent to a master."),
-        (true, false) => Err("ERR PSYNC FAILOVER replid must match my replid."),
-        (true, true) => Ok(true),
+
+    fn begin_load(&mut self, spooled: bool, outgoing: &mut Outgoing) {
+        let spool = spooled.then(|| full_sync::spool(&self.config, self.aof.is_off()));
+        if let Err(error) = self.full_sync.begin(self.load_plan(true), &self.config, spool, &self.waker) {
+            self.with_replication(outgoing, |replication| replication.loaded(Err(error.to_string())));
+        }
+    }
+
+    pub(crate) fn poll_full_sync(&mut self, outgoing: &mut Outgoing) {
+        match self.full_sync.poll(outgoing) {
+            None => {}
+            Some(Event::Kept) => self.with_replication(outgoing, |replication| replication.snapshot_kept()),
+            Some(Event::Loaded(loaded, saved)) => {
+                log::info!("MASTER <-> REPLICA sync: {} keys loaded", loaded.keys);
+                self.full_sync.end_load(Some((loaded, saved)));
+                self.install_full_sync(outgoing);
+            }
+            Some(Event::Failed(reason)) => {
+                self.full_sync.end_load(None);
+                self.with_replication(outgoing, |replication| replication.loaded(Err(reason)));
+            }
+        }
+    }
+
+    /// Deletes the old data, and cancels saves that would overwrite the new file or be empty.
+    pub(super) fn flush_for_sync(&mut self, outgoing: &mut Outgoing) {
+        const REPLACED: &str = "a full sync is replacing the dataset";
+        self.cancel_stale_save(REPLACED, outgoing);
+        self.postpone_rewrite(REPLACED, outgoing);
+        self.full_sync.loader().into_iter().for_each(SnapshotLoader::go_on);
+        self.cores.ask_all(&Query::Store(StoreQuery::Flush(Scope::All)), Then::Emptied, outgoing);
+    }
+
+    /// Installs the loaded snapshot, unless a reload is about to restore the old data.
+    pub(crate) fn install_full_sync(&mut self, outgoing: &mut Outgoing) {
+        if !(self.loading.is_reloading() && self.loading.is_loading()) {
+            self.full_sync.install(&mut self.rdb, &mut self.cores, outgoing);
+        }
+    }
+
+    /// Routes the result of installing new stores to the full sync or the load that waits for it.
+    pub(super) fn on_installed(&mut self, id: QueryId, result: Result<(), String>, outgoing: &mut Outgoing) {
+        if let Some(Replacing { snapshot, saved, is_wanted, .. }) = self.full_sync.installed(id) {
+            if saved && result.is_ok() {
+                // Count before the stream resumes: its changes are not in the file.
+                self.cores.ask_all(&Query::Stats(StatsQuery::Changes), Then::Loaded, outgoing);
+            }
+            if is_wanted {
+                self.with_replication(outgoing, |replication| replication.loaded(result.clone().map(|()| snapshot)));
+            }
+            if result.is_ok() {
+                self.restart_aof(outgoing);
+            }
+        } else if self.loading.installed(id) {
+            match result {
+                Ok(()) => self.poll_load(outgoing),
+                Err(reason) => self.load_failed(&reason, outgoing),
+            }
+        }
+    }
+
+    /// Starts a wait for disks. The AOF writer is asked first, because the reply includes its answer.
+    pub(crate) fn await_local_sync(&mut self, ticket: u64, wait: DiskWait, outgoing: &mut Outgoing) {
+        self.waits.await_sync(ticket, wait);
+        match self.aof.is_off() {
+            true => self.on_aof_synced(&[ticket], false, outgoing),
+            false => self.aof.request_sync(ticket),
+        }
+    }
+
+    /// Routes the AOF writer's answer to sync tickets.
+    pub(crate) fn on_aof_synced(&mut self, tickets: &[u64], is_synced: bool, outgoing: &mut Outgoing) {
+        for ticket in tickets {
+            if *ticket == OWN_STREAM {
+                if is_synced && let Some(offset) = self.aof.take_stream_offset() {
+                    self.with_replication(outgoing, |replication| replication.stream_on_disk(offset));
+                }
+            } else if ticket & FOR_POLICY != 0 {
+                self.confirmer.on_synced(if is_synced { ticket & !FOR_POLICY } else { 0 });
+            } else {
+                self.waits.on_synced(*ticket, is_synced, &mut self.replication);
+                self.run_replication(outgoing);
+            }
+        }
+    }
+
+    /// Queues a data core's request to confirm replies under `policy`.
+    pub(crate) fn confirm(&mut self, core: ThreadId, ticket: u64, policy: AckPolicy, outgoing: &mut Outgoing) {
+        let now = now();
+        if self.cluster.as_mut().is_some_and(|driver| driver.cluster.want_lease(now)) {
+            self.with_cluster(outgoing, |cluster| cluster.renew_lease_now(now));
+        }
+        let (batches, timeout) = (self.replication.received_batches(), self.config.number("ack-timeout"));
+        self.confirmer.push(core, ticket, policy, batches, timeout, now.mono_ms);
+    }
+
+    /// Answers the confirmation requests that are satisfied or have timed out.
+    pub(crate) fn answer_confirmations(&mut self, outgoing: &mut Outgoing) {
+        self.request_acks(outgoing);
+        if self.confirmer.awaits_acks() {
+            let now = now();
+            let lease = self.cluster.as_mut().map_or(Tenure::Unleased, |driver| driver.cluster.tenure(now));
+            let lease = if self.replication.is_replica() { Tenure::Lost } else { lease };
+            let acks = |offset| self.replication.count_acks(offset, lease != Tenure::Unleased);
+            self.confirmer.answer(lease, acks, now.mono_ms, outgoing);
+        }
+    }
+
+    /// Requests acknowledgements and an fsync for the confirmation requests whose batches are now sequenced.
+    pub(crate) fn request_acks(&mut self, outgoing: &mut Outgoing) {
+        let mut needs_sync = false;
+        while let Some(policy) = self.confirmer.next_sequenced(self.aof.recorded()) {
+            let mut offset = 0;
+            if policy.needs_replicas() {
+                self.with_replication(outgoing, |replication| offset = replication.offset_to_confirm());
+            }
+            self.confirmer.await_acks(offset);
+            needs_sync |= policy.disk;
+        }
+        if needs_sync {
+            self.aof.request_sync(self.confirmer.next_sync_ticket());
+        }
     }
 }
 

@@ -41,137 +41,79 @@ impl Controller {
     }
 
     pub(crate) fn shutdown(&mut self, requester: Requester, command: &BusCommand, outgoing: &mut Outgoing) -> Handled {
-        let args: Vec<Vec<u8>> = command.args[1..].iter().map(|arg| arg.to_ascii_lowercase()).collect();
-        let known: [&[u8]; 7] = [b"safe", b"failover", b"nosave", b"save", b"now", b"force", b"abort"];
-        let has = |arg: &[u8]| args.iter().any(|given| given == arg);
-        let bad = args.iter().any(|arg| !known.contains(&arg.as_slice()));
-        if bad || has(b"save") && has(b"nosave") || has(b"abort") && args.iter().any(|arg| arg != b"abort") {
-            return Err(Error::Syntax);
-        }
-        if has(b"failover") && self.cluster.is_none() {
-            return Err(Error::new("ERR SHUTDOWN FAILOVER is only supported in cluster mode."));
-        }
-        if has(b"abort") {
+        if let Some(options) = ShutdownOptions::parse(&command.args[1..], &self.config)? {
+            log::warn!("User requested shutdown...");
+            self.begin_shutdown(options, Some(requester), outgoing);
+        } else {
             self.shutdown.prepare_abort()?;
             log::info!("Shutdown manually aborted.");
-            self.cancel_shutdown(outgoing);
+            self.run_shutdown(ShutdownStep::Cancel, outgoing);
             requester.ok(outgoing);
-            return Ok(());
         }
-        log::warn!("User requested shutdown...");
-        let options = ShutdownOptions::new(has_save_points(&self.config), |arg| has(arg.as_bytes()));
-        self.begin_shutdown(options, Some(requester), outgoing);
         Ok(())
     }
 
-    pub(crate) fn begin_shutdown(
-        &mut self,
-        options: ShutdownOptions,
-        command: Option<Requester>,
-        outgoing: &mut Outgoing,
-    ) {
+    fn begin_shutdown(&mut self, options: ShutdownOptions, client: Option<Requester>, outgoing: &mut Outgoing) {
         if self.loading.is_loading() || self.replication.is_emptied() {
             // Memory holds nothing that is not on disk.
             return self.exit_now();
         }
-        let step = self.shutdown.request(options, command, now().mono_ms);
-        self.run_shutdown_step(step, outgoing);
-    }
-
-    /// Hands the slots over if that was requested, and then waits for the replicas.
-    fn step_down(&mut self, outgoing: &mut Outgoing) {
-        let (options, timeout) = (self.shutdown.options(), self.config.number::<u64>("shutdown-timeout") * 1000);
-        let cluster = self.cluster.as_mut().map(|driver| &mut driver.cluster);
-        if let Some(actions) = self.shutdown.step_down(cluster, timeout, now()) {
-            return self.queue_actions(actions, Then::Nothing, outgoing);
-        }
-        if options.safe && self.cluster().is_some_and(|cluster| cluster.is_voting_primary()) {
-            const UNSAFE: &str = "This is a voting primary. Shutting down may cause the cluster to go down.";
-            if !options.force {
-                return self.fail_shutdown(&format!("{UNSAFE} Can't exit. Add FAILOVER or FORCE."), outgoing);
-            }
-            log::warn!("{UNSAFE} Exit anyway.");
-        }
-        if self.replication.is_emptied() {
-            // The former primary has started a full sync, and must not save a partial dataset.
-            return self.exit_now();
-        }
-        self.shutdown.enter(Stage::Replicas);
-        // Later writes could not be saved.
-        self.pause.set(Holder::Shutdown, INDEFINITELY, &mut self.cores, outgoing);
-        if options.now || timeout == 0 || self.replication.is_all_there() {
-            return self.run_shutdown_step(ShutdownStep::StopWaitingForReplicas, outgoing);
-        }
-        log::info!("Waiting for replicas before shutting down.");
-        self.with_replication(outgoing, |replication| replication.ask_for_acks());
+        let step = self.shutdown.request(options, client, now().mono_ms);
+        self.run_shutdown(step, outgoing);
     }
 
     pub(crate) fn advance_shutdown(&mut self, outgoing: &mut Outgoing) {
         let step = self.shutdown.poll(self.pause.is_drained(), self.replication.is_all_there(), now().mono_ms);
-        self.run_shutdown_step(step, outgoing);
+        self.run_shutdown(step, outgoing);
     }
 
-    fn run_shutdown_step(&mut self, step: ShutdownStep, outgoing: &mut Outgoing) {
+    /// Performs `step` and those that follow from it.
+    pub(super) fn run_shutdown(&mut self, step: ShutdownStep, outgoing: &mut Outgoing) {
+        let timeout = self.config.number::<u64>("shutdown-timeout") * 1000;
         match step {
             ShutdownStep::Wait => {}
-            ShutdownStep::StepDown => self.step_down(outgoing),
+            ShutdownStep::StepDown => {
+                let cluster = self.cluster.as_mut().map(|driver| &mut driver.cluster);
+                if let Some(actions) = self.shutdown.step_down(cluster, timeout, now()) {
+                    return self.queue_actions(actions, Then::Nothing, outgoing);
+                }
+                let is_voter = self.cluster().is_some_and(|cluster| cluster.is_voting_primary());
+                self.run_shutdown(self.shutdown.check_role(is_voter, self.replication.is_emptied()), outgoing);
+            }
+            ShutdownStep::PauseWrites => {
+                // Later writes could not be saved.
+                self.pause.set(Holder::Shutdown, INDEFINITELY, &mut self.cores, outgoing);
+                if !self.shutdown.await_replicas(timeout, self.replication.is_all_there()) {
+                    return self.run_shutdown(ShutdownStep::StopWaitingForReplicas, outgoing);
+                }
+                log::info!("Waiting for replicas before shutting down.");
+                self.with_replication(outgoing, |replication| replication.ask_for_acks());
+            }
             ShutdownStep::StopWaitingForReplicas => {
                 self.replication.report_lagging();
                 self.shutdown.enter(Stage::Writes(now().mono_ms + DRAIN_TIMEOUT_MS));
                 self.advance_shutdown(outgoing);
             }
-            ShutdownStep::SaveAndExit => self.save_and_exit(self.shutdown.options(), outgoing),
-            ShutdownStep::ExitWithoutSnapshot => {
+            ShutdownStep::SaveAndExit => {
+                let next = self.shutdown.check_aof(self.aof.is_waiting(), self.aof.is_misplaced(&self.config));
+                self.run_shutdown(next, outgoing);
+            }
+            ShutdownStep::Save => self.begin_final_save(outgoing),
+            ShutdownStep::CloseAof => {
                 self.rdb.cancel_exit();
-                self.close_and_exit(outgoing);
+                self.shutdown.enter(Stage::Log);
+                self.cores.ask_all(&Query::Barrier, Then::CloseAof, outgoing);
+            }
+            ShutdownStep::Exit => self.exit_now(),
+            ShutdownStep::Cancel => {
+                let Some(requesters) = self.shutdown.cancel() else { return };
+                self.rdb.cancel_exit();
+                self.pause.set(Holder::Shutdown, None, &mut self.cores, outgoing);
+                for requester in requesters {
+                    requester.fail(Error::new("ERR Errors trying to SHUTDOWN. Check logs."), outgoing);
+                }
             }
         }
-    }
-
-    fn save_and_exit(&mut self, ShutdownOptions { save, force, .. }: ShutdownOptions, outgoing: &mut Outgoing) {
-        if self.aof.is_waiting() {
-            if !force {
-                return self.fail_shutdown("Writing initial AOF, can't exit.", outgoing);
-            }
-            log::warn!("Writing initial AOF. Exit anyway.");
-        }
-        if self.aof.is_misplaced(&self.config) && !force {
-            return self.fail_shutdown("The AOF is being moved to another directory, can't exit.", outgoing);
-        }
-        if !save {
-            return self.close_and_exit(outgoing);
-        }
-        self.shutdown.enter(Stage::Snapshot);
-        self.begin_final_save(outgoing);
-    }
-
-    pub(crate) fn on_final_save_failed(&mut self, outgoing: &mut Outgoing) {
-        if self.shutdown.options().force {
-            log::warn!("Error trying to save the DB. Exit anyway.");
-            return self.close_and_exit(outgoing);
-        }
-        self.fail_shutdown("Error trying to save the DB, can't exit.", outgoing);
-    }
-
-    fn fail_shutdown(&mut self, reason: &str, outgoing: &mut Outgoing) {
-        log::warn!("{reason}");
-        log::warn!("Errors trying to shut down the server. Check the logs for more information.");
-        self.cancel_shutdown(outgoing);
-    }
-
-    fn cancel_shutdown(&mut self, outgoing: &mut Outgoing) {
-        let Some(requesters) = self.shutdown.cancel() else { return };
-        self.rdb.cancel_exit();
-        self.pause.set(Holder::Shutdown, None, &mut self.cores, outgoing);
-        for requester in requesters {
-            requester.fail(Error::new("ERR Errors trying to SHUTDOWN. Check logs."), outgoing);
-        }
-    }
-
-    /// Closes the AOF after the cores have flushed their logs. The node then exits.
-    pub(crate) fn close_and_exit(&mut self, outgoing: &mut Outgoing) {
-        self.shutdown.enter(Stage::Log);
-        self.cores.ask_all(&Query::Barrier, Then::CloseAof, outgoing);
     }
 
     pub(crate) fn exit_now(&mut self) {

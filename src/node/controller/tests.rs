@@ -1,12 +1,17 @@
 //! Tests of the subsystems, without a `Controller`.
 
+use super::apply_errors::{ApplyErrors, Verdict};
 use super::fan_out::{BarrierStatus, FanOut};
-use super::loading::state::{MergeMode, Reload};
-use super::rdb::state::{After, Purpose};
+use super::loading::state::{MergeMode, Reload, Startup};
+use super::rdb::state::Purpose;
 use super::shutdown::state::{ShutdownOptions, ShutdownStep, Stage};
 use super::*;
+use crate::base::ids::ClientId;
 use crate::cluster::lease::Tenure;
 use crate::contract::ack_policy::{AckPolicy, Shortfall};
+use crate::replication::divergence::Cause;
+use crate::resp::Proto;
+use rand_xoshiro::rand_core::SeedableRng;
 
 /// Answers every query sent so far, and returns those that core 0 received.
 fn answer_all<T: Default>(cores: &mut FanOut<T>, logged: u64, outgoing: &mut Outgoing) -> Vec<Query> {
@@ -22,6 +27,27 @@ fn answer_all<T: Default>(cores: &mut FanOut<T>, logged: u64, outgoing: &mut Out
 
 fn flags(flags: &[&str]) -> ShutdownOptions {
     ShutdownOptions::new(true, |flag| flags.contains(&flag))
+}
+
+const CLIENT: Requester = Requester { core: ThreadId(0), id: QueryId(1) };
+
+fn command(line: &str) -> BusCommand {
+    BusCommand {
+        args: line.split(' ').map(Vec::from).collect(),
+        followers: Vec::new(),
+        proto: Proto::Resp2,
+        client: ClientId(7),
+        local: true,
+        reached: String::new(),
+        tls: false,
+        keys: None,
+        answered_ns: u64::MAX,
+    }
+}
+
+fn primary() -> Replication {
+    let registry = Box::leak(Box::new(Registry::new()));
+    replication::create(&Config::default(), OwnerMap::even(1), registry, Xoshiro256PlusPlus::seed_from_u64(1))
 }
 
 #[test]
@@ -87,12 +113,12 @@ fn a_second_sigint_exits_at_once() {
 #[test]
 fn the_final_save_goes_first_and_outlives_an_aborted_shutdown() {
     let mut rdb = RdbState::new();
-    rdb.enqueue(After::Flushed);
-    rdb.enqueue(After::End);
-    assert_eq!(rdb.dequeue(), Some(After::End));
-    rdb.begin(Purpose::Snapshot, After::End, &mut FanOut::new(1), &mut Outgoing::default());
+    rdb.enqueue(Purpose::FlushAll);
+    rdb.enqueue(Purpose::Shutdown);
+    assert_eq!(rdb.dequeue(), Some(Purpose::Shutdown));
+    rdb.begin(Purpose::Shutdown, &mut FanOut::new(1), &mut Outgoing::default());
     rdb.cancel_exit();
-    assert_eq!(rdb.current().unwrap().then, After::Nothing);
+    assert_eq!(rdb.current().unwrap().purpose, Purpose::Background);
     assert!(rdb.has_flush_save());
 }
 
@@ -115,4 +141,87 @@ fn merge_only_matters_with_noflush() {
     assert_eq!(parse("MERGE"), Some(Reload::Rdb { save: true, mode: MergeMode::Replace }));
     assert_eq!(parse("nosave merge noflush"), Some(Reload::Rdb { save: false, mode: MergeMode::Overwrite }));
     assert_eq!(parse("flush"), None);
+}
+
+#[test]
+fn bgsave_replies_at_its_cut_unless_it_is_scheduled_or_in_a_transaction() {
+    let (mut rdb, outgoing) = (RdbState::new(), &mut Outgoing::default());
+    assert!(rdb.request(CLIENT, &command("BGSAVE"), true, false).is_err());
+    assert!(rdb.request(CLIENT, &command("SAVE"), false, true).is_err());
+    assert!(rdb.cancel_bgsave(outgoing).is_err());
+    assert_eq!(rdb.request(CLIENT, &command("BGSAVE"), false, false), Ok(None));
+    assert_eq!(rdb.request(CLIENT, &command("BGSAVE SCHEDULE"), true, false), Ok(Some("Background saving scheduled")));
+    let in_transaction = BusCommand { keys: Some(0), ..command("BGSAVE") };
+    assert_eq!(rdb.request(CLIENT, &in_transaction, false, false), Ok(Some("Background saving started")));
+    assert_eq!(rdb.cancel_bgsave(outgoing), Ok("Scheduled background saving cancelled"));
+    assert_eq!((outgoing.messages.len(), rdb.dequeue()), (1, None));
+}
+
+#[test]
+fn only_force_overrides_the_obstacles_to_a_shutdown() {
+    use ShutdownStep::{Cancel, CloseAof, PauseWrites, Save};
+    for (flag, expected) in [("now", [Cancel, Cancel, Cancel]), ("force", [PauseWrites, Save, CloseAof])] {
+        let mut shutdown = Shutdown::default();
+        shutdown.request(flags(&["safe", flag]), None, 0);
+        assert_eq!(
+            [shutdown.check_role(true, false), shutdown.check_aof(true, false), shutdown.on_saved(false)],
+            expected
+        );
+    }
+}
+
+#[test]
+fn shutdown_rejects_conflicting_flags() {
+    let parse = |line| ShutdownOptions::parse(&command(line).args, &Config::default());
+    assert!(matches!((parse("ABORT abort"), parse("now NOW save")), (Ok(None), Ok(Some(_)))));
+    for bad in ["abort now", "save nosave", "soon"] {
+        assert!(matches!(parse(bad), Err(Error::Syntax)), "{bad}");
+    }
+}
+
+#[test]
+fn only_a_reload_of_the_aof_prevents_reads() {
+    let mut loading = LoadState::new(false);
+    assert!(loading.queue_reload(Reload::Aof, CLIENT, None).is_err());
+    loading.enter(Startup::Over);
+    for reload in [Reload::Aof, Reload::parse(&[]).unwrap()] {
+        loading.queue_reload(reload, CLIENT, None).unwrap();
+        assert!(!loading.is_loading());
+        loading.wait_for(Phase::Requested);
+        assert_eq!(loading.is_loading_data(), reload == Reload::Aof);
+        assert_eq!(loading.end_reload(), Some(CLIENT));
+    }
+}
+
+#[test]
+fn a_missing_database_rejects_an_aof_and_makes_a_replica_diverge() {
+    let record =
+        |from_disk| ApplyErrors::default().record(from_disk, "set", &Error::NoSuchDatabase, &Config::default());
+    assert!(matches!((record(true), record(false)), (Verdict::RejectAof(_), Verdict::Diverged(Cause::Unloadable))));
+}
+
+#[test]
+fn a_role_change_is_answered_once_the_cores_have_applied_it() {
+    let (mut role, mut replication, outgoing) = (Role::default(), primary(), &mut Outgoing::default());
+    role.reply_when_settled(CLIENT);
+    replication.follow(Some(("primary".into(), 1)));
+    while !replication.is_settled() {
+        role.poll(&replication, outgoing);
+        assert!(outgoing.messages.is_empty());
+        replication.stood();
+    }
+    role.poll(&replication, outgoing);
+    assert_eq!(outgoing.messages.len(), 1);
+}
+
+#[test]
+fn a_wait_for_the_local_disk_fails_without_an_aof() {
+    let (mut waits, outgoing) = (Waits::default(), &mut Outgoing::default());
+    assert!(waits.begin(CLIENT, &command("WAITAOF 1 2 3"), true).is_err());
+    let Ok(Then::WaitForDisks(7, wait)) = waits.begin(CLIENT, &command("WAITAOF 1 2 3"), false) else { panic!() };
+    assert_eq!((wait.own, wait.replicas, wait.timeout), (true, 2, 3));
+    waits.await_sync(7, wait);
+    waits.on_aof_off(&mut primary(), outgoing);
+    assert!(matches!(outgoing.messages[..], [(_, Message::Answer(_, Answer::Reply(Err(_))))]));
+    assert!(!waits.contains(7));
 }

@@ -49,10 +49,8 @@ pub struct AofState {
     /// Whether the disk has lost AOF data that no rewrite has restored yet.
     damaged: bool,
     sizes: Sizes,
-    rewritten_size: u64,
     facts: LogFacts,
-    /// Whether a new base awaits its manifest update, and whether the AOF was toggled since.
-    placing: bool,
+    /// Whether the AOF was toggled while a new base awaited its manifest update.
     outdated: bool,
     /// The AOF's location now and after the running rewrite.
     names: Option<Names>,
@@ -82,9 +80,7 @@ impl AofState {
             write_error: None,
             damaged: false,
             sizes: Sizes::default(),
-            rewritten_size: 0,
             facts: LogFacts { took: -1, ..LogFacts::default() },
-            placing: false,
             outdated: false,
             names: None,
             next_names: None,
@@ -99,10 +95,8 @@ impl AofState {
     pub fn facts(&self) -> LogFacts {
         LogFacts {
             enabled: self.state != State::Off,
-            placing: self.placing,
             write_failed: self.write_error.is_some(),
             current: self.sizes.base + self.sizes.incr,
-            base: self.rewritten_size,
             buffer: (self.pending.len() as u64) + self.sizes.waiting,
             syncing: self.sizes.syncing,
             delayed: self.sizes.delayed,
@@ -224,14 +218,14 @@ impl AofState {
         if self.write_error.take().is_some() {
             log::warn!("AOF reopen, just ignore the last error.");
         }
-        (self.state, self.outdated) = (State::Waiting, self.placing);
+        (self.state, self.outdated) = (State::Waiting, self.facts.placing);
         (self.accepts, self.facts.scheduled) = (false, true);
     }
 
     pub fn disable(&mut self) {
         self.submit();
         self.writer.give(Task::Close);
-        (self.state, self.outdated) = (State::Off, self.placing);
+        (self.state, self.outdated) = (State::Off, self.facts.placing);
         (self.accepts, self.facts.scheduled, self.write_error, self.damaged) = (false, false, None, false);
     }
 
@@ -250,7 +244,7 @@ impl AofState {
                 Event::Sizes(sizes) => self.sizes = *sizes,
                 Event::Damaged => self.mark_damaged(),
                 Event::Rewritten(result) => {
-                    self.placing = false;
+                    self.facts.placing = false;
                     match result {
                         // The AOF was restarted meanwhile, and this base is not part of it.
                         _ if std::mem::take(&mut self.outdated) => {}
@@ -265,7 +259,7 @@ impl AofState {
                 }
                 Event::Started(Ok(sizes)) => {
                     (self.state, self.accepts, self.selected) = (State::On, true, None);
-                    (self.sizes, self.rewritten_size) = (*sizes, sizes.base);
+                    (self.sizes, self.facts.base) = (*sizes, sizes.base);
                     self.names = Some(names(config));
                     return Some(event);
                 }

@@ -1,18 +1,22 @@
 //! Orders the control plane's actions after the writes of nodes.conf that they depend on.
 
-use crate::cluster::{Action, Cluster};
+use crate::cluster::command::Facts;
+use crate::cluster::{Action, Cluster, Replication as Status};
 use crate::data::plane::message::query::BusCommand;
-use crate::node::controller::{Requester, Then, now};
+use crate::node::controller::replication::role::current_primary;
+use crate::node::controller::{Requester, Then, as_slices, now};
 use crate::node::saver::{Outlives, Saver};
+use crate::replication::Replication;
+use crate::replication::divergence::Cause;
+use crate::resp::{Error, Reply};
 use std::collections::VecDeque;
 use std::io;
-use std::path::PathBuf;
 
 /// The control plane, its queued actions, and the writer of nodes.conf.
 pub struct ClusterDriver {
     /// The state machine.
     pub cluster: Cluster,
-    saver: Saver,
+    pub(crate) saver: Saver,
     lists: VecDeque<ActionList>,
     last: u64,
     /// The durability that the next write needs, if one is due.
@@ -52,11 +56,10 @@ pub(crate) enum ClusterStep {
 impl ClusterDriver {
     /// Creates a driver with an empty queue.
     pub fn new(cluster: Cluster, saver: Saver) -> ClusterDriver {
-        let lists = VecDeque::new();
         ClusterDriver {
             cluster,
             saver,
-            lists,
+            lists: VecDeque::new(),
             last: 0,
             unsaved: None,
             saving: None,
@@ -67,17 +70,41 @@ impl ClusterDriver {
         }
     }
 
-    /// Gets ready for a save that clients will wait for.
-    pub(crate) fn prepare_save(&mut self) {
-        self.saver.prepare();
+    /// Returns the state of replication as the control plane needs it.
+    pub(crate) fn status(&self, replication: &Replication, writes_paused: bool) -> Status {
+        let upstream = replication.upstream();
+        // An operator who chose to skip keys and then runs CLUSTER FAILOVER accepts losing them.
+        let has_skipped = replication.has_data() && replication.divergence_cause() == Some(Cause::Skipped);
+        let accepts_loss = has_skipped && self.cluster.is_in_manual_failover();
+        let status = Status {
+            offset: if accepts_loss { replication.offset() } else { replication.offset_of_data() },
+            data_missing: !replication.has_data(),
+            primary_silent_ms: upstream.and_then(|upstream| upstream.silent_for(now().mono_ms)),
+            link_up: upstream.map_or_else(|| replication.online_replicas() > 0, |upstream| upstream.is_up()),
+            writes_paused,
+        };
+        let wanted = self.cluster.primary_address();
+        if wanted.is_none() || wanted == current_primary(replication) { status } else { status.without_link() }
     }
 
-    pub(crate) fn prepares_save(&self) -> bool {
-        self.saver.is_preparing()
-    }
-
-    pub(crate) fn move_file(&self, path: PathBuf) {
-        self.saver.move_to(path);
+    /// Executes a command with the pipelined ones that `may_follow` it. Returns the actions and the reply.
+    pub(crate) fn execute(
+        &mut self,
+        &ClusterCall { ref command, keys, .. }: &ClusterCall,
+        replication_offset: u64,
+        may_wait: bool,
+        may_follow: impl Fn(&[&[u8]]) -> bool,
+    ) -> Result<(Vec<Action>, Vec<u8>), Error> {
+        let followers = command.followers.iter().map(|args| as_slices(args)).take_while(|args| may_follow(args));
+        let all: Vec<Vec<&[u8]>> = std::iter::once(as_slices(&command.args)).chain(followers).collect();
+        let (reached, mut bytes) = (command.reached.clone(), Vec::new());
+        let facts = Facts { reached, tls: command.tls, keys, keys_in_slot: keys, replication_offset };
+        let mut reply = Reply::new(&mut bytes, command.proto);
+        let actions = match &all[..] {
+            [args] => self.cluster.command(args, now(), facts, &mut reply)?,
+            all => self.cluster.commands(all, now(), may_wait, &mut reply)?,
+        };
+        Ok((actions, bytes))
     }
 
     pub(crate) fn add(&mut self, actions: Vec<Action>, then: Then) {
@@ -107,7 +134,12 @@ impl ClusterDriver {
 
     /// Advances the writes. If the one that the oldest list waits for has failed, drops that list and returns its continuation.
     pub(crate) fn poll_failed_save(&mut self) -> Option<Then> {
-        let failed = self.save()?;
+        debug_assert!(self.saved <= self.written);
+        let failed = self.collect_result();
+        if self.saving.is_none() {
+            self.save_pending();
+        }
+        let failed = failed?;
         self.cluster.save_failed();
         self.lists.pop_front_if(|list| list.number <= failed).map(|list| list.then)
     }
@@ -120,33 +152,22 @@ impl ClusterDriver {
         std::mem::take(&mut self.postponed)
     }
 
-    /// Collects the result of a write and starts the next. Returns the last list covered by a failed write.
-    fn save(&mut self) -> Option<u64> {
-        debug_assert!(self.saved <= self.written);
-        let mut failed = None;
-        if let Some(result) = self.saver.result() {
-            match (result, self.saving.take()) {
-                (Ok(()), Some((through, outlives))) => {
-                    self.cluster.saved();
-                    if self.warned_at.take().is_some() {
-                        log::info!("Writing the cluster configuration file succeeded again");
-                    }
-                    self.written = through;
-                    if outlives == Outlives::Machine {
-                        self.saved = through;
-                    }
-                }
-                (Err(error), saving) => {
-                    self.log_write_error(&error);
-                    failed = saving.map(|(through, _)| through);
-                }
-                (Ok(()), None) => {}
-            }
+    /// Collects the result of a write. If it failed, returns the last list that it covered.
+    fn collect_result(&mut self) -> Option<u64> {
+        let result = self.saver.result()?.inspect_err(|error| self.log_write_error(error));
+        let (through, outlives) = self.saving.take()?;
+        if result.is_err() {
+            return Some(through);
         }
-        if self.saving.is_none() {
-            self.save_pending();
+        self.cluster.saved();
+        if self.warned_at.take().is_some() {
+            log::info!("Writing the cluster configuration file succeeded again");
         }
-        failed
+        self.written = through;
+        if outlives == Outlives::Machine {
+            self.saved = through;
+        }
+        None
     }
 
     /// Logs a write error at most once per minute, because the write is retried continuously.

@@ -97,8 +97,8 @@ impl Starter {
         }
         let mut ports = starter.mesh.begin(1 + shares.len());
         let bus_port = ports.remove(0);
-        let places = ports.into_iter().zip(shares);
-        let wakers = places.filter_map(|(port, share)| starter.launch(&owners, briefing(), port, share)).collect();
+        let pairs = ports.into_iter().zip(shares);
+        let wakers = pairs.filter_map(|(port, share)| starter.launch(&owners, briefing(), port, share)).collect();
         Ok((starter, bus_port, wakers))
     }
 

@@ -1,34 +1,44 @@
 //! The state of startup, of DEBUG RELOAD and LOADAOF, and of the load in progress.
 
-use crate::base::ids::QueryId;
+use crate::base::ids::{Db, QueryId};
 use crate::base::limits;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::clock;
-use crate::data::load::Loaded;
+use crate::cores::wake::Waker;
+use crate::data::load::{Facts, Loaded, Plan};
 use crate::data::plane::message::GlobalOp;
 use crate::data::plane::message::stats::LoadFacts;
-use crate::node::aof::directory::Directory;
+use crate::data::plane::registry::Registry;
+use crate::node::aof::directory::{Directory, Names};
 use crate::node::aof::reader;
 use crate::node::aof::reader::LogReader;
-use crate::node::controller::in_flight::FROM_DISK;
-use crate::node::controller::replication::Resumption;
-use crate::node::controller::{FanOut, Requester, Then, seconds};
+use crate::node::config::Config;
+use crate::node::controller::windows::FROM_DISK;
+use crate::node::controller::windows::target;
+use crate::node::controller::{FanOut, Handled, Requester, Then, log_names, seconds, snapshot_path};
 use crate::node::snapshot_file::{Read, SnapshotReader};
 use crate::replication::stream_splitter::Window;
 use crate::resp::Error;
 use std::collections::HashSet;
+use std::io;
+use std::sync::Arc;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LoadKind {
-    Start,
-    Snapshot(Requester),
-    Log(Requester),
+/// What a load that has not started yet is waiting for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Phase {
+    #[default]
+    Idle,
+    /// In-flight writes, before a reload.
+    Draining,
+    /// All data cores to apply the loading state.
+    Requested,
+    /// The AOF writer.
+    Flushing,
 }
 
 /// How loaded keys combine with the existing data.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MergeMode {
-    #[default]
     Replace,
     /// Keep the existing keys; a duplicate is an error.
     Add,
@@ -64,29 +74,30 @@ pub enum LoadStep {
     Apply(u64, Window),
     /// Replace the stores.
     Install(Box<Loaded>),
-    /// The load is complete. For an AOF, this carries its directory.
-    Finish(Option<Box<Directory>>),
-    Fail(LoadKind, String),
+    /// The load is complete. This carries an AOF's directory, and the duration in seconds.
+    Finish(Option<Box<Directory>>, f64),
+    Fail(String),
 }
 
-pub enum Source {
+/// The replication position of a loaded snapshot, and the keys that had expired in it.
+pub type Resumption = (Facts, Vec<(Db, Vec<u8>)>);
+
+enum Source {
     Snapshot(SnapshotReader),
     Log(LogReader),
 }
 
 #[derive(Default)]
 pub struct LoadState {
-    /// The load that starts once all data cores have applied the loading state.
-    kind: Option<LoadKind>,
+    phase: Phase,
     load: Option<Load>,
     start: Startup,
     /// Whether an AOF was loaded, which has every acknowledged write.
     has_log: bool,
-    reloads: bool,
-    /// A reload that waits for writes to drain.
-    queued_reload: Option<(Reload, Requester)>,
-    mode: MergeMode,
-    flushing: bool,
+    /// The reload in progress. A load without one is the initial load.
+    reload: Option<(Reload, Requester)>,
+    /// From the RDB file loaded at startup, until replication begins.
+    resumption: Option<Resumption>,
     is_slow: bool,
     had_data: bool,
     is_ready: bool,
@@ -94,7 +105,6 @@ pub struct LoadState {
 }
 
 struct Load {
-    kind: LoadKind,
     source: Source,
     facts: LoadFacts,
     began_ns: u64,
@@ -135,7 +145,8 @@ impl Load {
 
 impl LoadState {
     pub fn new(begins: bool) -> LoadState {
-        LoadState { kind: begins.then_some(LoadKind::Start), had_data: begins, ..LoadState::default() }
+        let phase = if begins { Phase::Requested } else { Phase::Idle };
+        LoadState { phase, had_data: begins, ..LoadState::default() }
     }
 
     /// Returns whether clients are accepted and get LOADING instead of waiting.
@@ -144,19 +155,17 @@ impl LoadState {
     }
 
     pub fn facts(&self) -> Option<LoadFacts> {
-        let load = self.load.as_ref().filter(|load| !matches!(load.kind, LoadKind::Snapshot(..)));
-        load.map(|load| load.facts)
+        self.load.as_ref().filter(|_| self.is_loading_data()).map(|load| load.facts)
     }
 
     /// Returns whether startup or a load is pending or running.
     pub fn is_loading(&self) -> bool {
-        self.kind.is_some() || self.load.is_some() || self.start != Startup::Over
+        matches!(self.phase, Phase::Requested | Phase::Flushing) || self.load.is_some() || self.start != Startup::Over
     }
 
     /// Returns whether that also prevents reads.
     pub fn is_loading_data(&self) -> bool {
-        let kind = self.load.as_ref().map(|load| load.kind).or(self.kind);
-        self.start != Startup::Over || kind.is_some_and(|kind| !matches!(kind, LoadKind::Snapshot(..)))
+        self.is_loading() && !matches!(self.reload, Some((Reload::Rdb { .. }, _)))
     }
 
     pub fn stage(&self) -> Startup {
@@ -175,12 +184,9 @@ impl LoadState {
         self.had_data
     }
 
-    pub fn is_ready(&self) -> bool {
-        self.is_ready
-    }
-
-    pub fn mark_ready(&mut self) {
-        self.is_ready = true;
+    /// Returns true for the first call.
+    pub fn mark_ready(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_ready, true)
     }
 
     pub fn mark_slow(&mut self) {
@@ -195,47 +201,73 @@ impl LoadState {
     }
 
     pub fn is_reloading(&self) -> bool {
-        self.reloads
+        self.reload.is_some()
     }
 
     /// Holds a reload until writes are drained.
-    pub fn queue_reload(&mut self, reload: Reload, requester: Requester) {
-        if let Reload::Rdb { mode, .. } = reload {
-            self.mode = mode;
+    pub fn queue_reload(&mut self, reload: Reload, requester: Requester, obstacle: Option<&'static str>) -> Handled {
+        if self.is_loading() || self.is_reloading() {
+            return Err(Error::new("ERR Background save already in progress"));
         }
-        (self.reloads, self.queued_reload) = (true, Some((reload, requester)));
+        obstacle.map_or(Ok(()), |text| Err(Error::new(text)))?;
+        (self.phase, self.reload) = (Phase::Draining, Some((reload, requester)));
+        Ok(())
     }
 
-    pub fn take_reload(&mut self) -> Option<(Reload, Requester)> {
-        self.queued_reload.take()
+    pub fn reload(&self) -> Option<(Reload, Requester)> {
+        self.reload
     }
 
-    pub fn end_reload(&mut self) {
-        (self.reloads, self.mode) = (false, MergeMode::Replace);
+    pub fn end_reload(&mut self) -> Option<Requester> {
+        (self.phase, self.load) = (Phase::Idle, None);
+        self.reload.take().map(|(_, requester)| requester)
     }
 
-    pub fn request(&mut self, kind: LoadKind) {
-        self.kind = Some(kind);
+    pub fn phase(&self) -> Phase {
+        self.phase
     }
 
-    pub fn requested(&self) -> Option<LoadKind> {
-        self.kind
+    pub fn wait_for(&mut self, phase: Phase) {
+        self.phase = phase;
     }
 
-    pub fn running(&self) -> Option<LoadKind> {
-        self.load.as_ref().map(|load| load.kind)
+    pub fn is_running(&self) -> bool {
+        self.load.is_some()
     }
 
-    /// Sets whether the load waits for an AOF flush, and returns the previous value.
-    pub fn set_flushing(&mut self, flushing: bool) -> bool {
-        std::mem::replace(&mut self.flushing, flushing)
+    pub fn resumption(&mut self) -> &mut Option<Resumption> {
+        &mut self.resumption
     }
 
     /// Starts the requested load.
-    pub fn begin(&mut self, source: Source) {
-        debug_assert!(self.kind.is_some());
-        self.load = self.kind.take().map(|kind| Load {
-            kind,
+    pub fn begin(
+        &mut self,
+        config: &Config,
+        mut plan: Plan,
+        names: Names,
+        registry: &'static Registry,
+        waker: &Waker,
+    ) -> io::Result<()> {
+        let reload = self.reload.map(|(reload, _)| reload);
+        // A reloading node must propagate each expiry: if the key just vanished, replicas and the AOF would apply later
+        // writes to the old value.
+        plan.keep_expired |= matches!(reload, Some(Reload::Rdb { .. }));
+        let (settings, waker) = (Arc::new(config.settings()), waker.try_clone()?);
+        let source = if reload.map_or(config.flag("appendonly"), |reload| reload == Reload::Aof) {
+            if reload.is_none() {
+                seed_aof_from_rdb(config).map_err(io::Error::other)?;
+            }
+            let owners = plan.owners.clone();
+            let target = Box::new(move |args: &[&[u8]]| target(registry, &owners, args));
+            let may_truncate = config.flag("aof-load-truncated");
+            let max_corrupt_tail = config.number("aof-load-corrupt-tail-max-size");
+            let request = reader::Request { names, plan, settings, may_truncate, max_corrupt_tail, registry, target };
+            Source::Log(LogReader::start(request, waker)?)
+        } else {
+            Source::Snapshot(SnapshotReader::start(snapshot_path(config), plan, settings, waker)?)
+        };
+        self.phase = Phase::Idle;
+        self.load = Some(Load {
             source,
             facts: LoadFacts { began: seconds(), ..LoadFacts::default() },
             began_ns: clock::monotonic_ns(),
@@ -245,6 +277,7 @@ impl LoadState {
             together: false,
             ended: None,
         });
+        Ok(())
     }
 
     /// Returns the next step, unless the reader or the data cores have to catch up.
@@ -259,7 +292,10 @@ impl LoadState {
                     return None;
                 }
                 if let Some(directory) = load.ended.take() {
-                    return Some(LoadStep::Finish(directory));
+                    let seconds = clock::monotonic_ns().saturating_sub(load.began_ns) as f64 / 1e9;
+                    self.has_log = directory.as_ref().is_some_and(|directory| !directory.is_empty());
+                    self.load = None;
+                    return Some(LoadStep::Finish(directory, seconds));
                 }
             }
             if let Some(window) = load.next.take() {
@@ -272,7 +308,6 @@ impl LoadState {
                 load.in_flight.insert(number);
                 return Some(LoadStep::Apply(number, window));
             }
-            let kind = load.kind;
             let event = match &load.source {
                 Source::Log(reader) => reader.event(),
                 Source::Snapshot(reader) => reader.event().map(|event| match event {
@@ -289,15 +324,15 @@ impl LoadState {
                 reader::Event::Window(window) => load.next = Some(window),
                 reader::Event::End(directory) => load.ended = Some(Some(directory)),
                 reader::Event::Base(loaded) => return Some(LoadStep::Install(loaded)),
-                reader::Event::Missing if kind == LoadKind::Start => load.ended = Some(None),
-                reader::Event::Missing => return Some(LoadStep::Fail(kind, "there is no snapshot file".into())),
-                reader::Event::Failed(reason) => return Some(LoadStep::Fail(kind, reason)),
+                reader::Event::Missing if self.reload.is_none() => load.ended = Some(None),
+                reader::Event::Missing => return Some(LoadStep::Fail("there is no snapshot file".into())),
+                reader::Event::Failed(reason) => return Some(LoadStep::Fail(reason)),
             }
         }
     }
 
-    /// Sends the loaded stores to the data cores. Returns the replication position of an RDB file loaded at startup.
-    pub fn install(&mut self, loaded: Loaded, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) -> Option<Resumption> {
+    /// Sends the loaded stores to the data cores.
+    pub fn install(&mut self, loaded: Loaded, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
         let Loaded { keys, expired, empty, skipped, functions, stores, mut facts } = loaded;
         let dead = expired.len();
         log::info!("Done loading RDB, keys loaded: {keys}, keys expired: {dead}, empty keys skipped: {empty}.");
@@ -306,21 +341,23 @@ impl LoadState {
             facts.diverged = true;
         }
         let stores = stores.into_iter().map(Box::new).collect();
-        let op = match std::mem::take(&mut self.mode) {
-            MergeMode::Replace => GlobalOp::Replace(stores, functions),
-            mode => GlobalOp::Add { stores, functions, replaces: mode == MergeMode::Overwrite },
+        let op = match self.reload {
+            Some((Reload::Rdb { mode, .. }, _)) if mode != MergeMode::Replace => {
+                GlobalOp::Add { stores, functions, replaces: mode == MergeMode::Overwrite }
+            }
+            _ => GlobalOp::Replace(stores, functions),
         };
-        let load = self.load.as_mut()?;
+        let Some(load) = &mut self.load else { return };
         load.replacing = Some(cores.run_global(op, outgoing));
-        let Source::Snapshot(_) = load.source else { return None };
-        load.ended = Some(None);
-        (load.kind == LoadKind::Start).then_some((facts, expired))
+        if let Source::Snapshot(_) = load.source {
+            load.ended = Some(None);
+            self.resumption = self.reload.is_none().then_some((facts, expired));
+        }
     }
 
-    /// Records the answer to global operation `id`. Returns the load that waited for it, if any.
-    pub fn installed(&mut self, id: QueryId) -> Option<LoadKind> {
-        let load = self.load.as_mut()?;
-        load.replacing.take_if(|awaited| *awaited == id).map(|_| load.kind)
+    /// Records the answer to global operation `id`. Returns whether the load waited for it.
+    pub fn installed(&mut self, id: QueryId) -> bool {
+        self.load.as_mut().is_some_and(|load| load.replacing.take_if(|awaited| *awaited == id).is_some())
     }
 
     pub fn window_applied(&mut self, number: u64) {
@@ -330,14 +367,34 @@ impl LoadState {
         }
     }
 
-    /// Ends the load, and returns its kind and its duration in seconds.
-    pub fn finish(&mut self, directory: Option<&Directory>) -> Option<(LoadKind, f64)> {
-        let load = self.load.take()?;
-        self.has_log = directory.is_some_and(|directory| !directory.is_empty());
-        Some((load.kind, clock::monotonic_ns().saturating_sub(load.began_ns) as f64 / 1e9))
+    /// Logs a failed load. Returns the reply to a reload or, as `Err`, the message with which startup fails.
+    pub fn explain_failure(&self, reason: &str, config: &Config) -> Result<Error, String> {
+        const FATAL: &str = "Fatal error loading the DB, check server logs. Exiting.";
+        let text = match self.reload {
+            Some((Reload::Rdb { .. }, _)) => "ERR Error trying to load the RDB dump",
+            Some((Reload::Aof, _)) => "ERR Error trying to load the AOF files, check server logs",
+            None if config.flag("appendonly") => {
+                return Err(format!("{reason}. {FATAL} (redis-check-aof tells where a file is damaged.)"));
+            }
+            None => {
+                let path = snapshot_path(config).display().to_string();
+                log::error!("Error while reading the snapshot {path}: {reason}");
+                let hint = format!("(redis-check-rdb {path} locates the corruption.)");
+                return Err(format!("{reason}. Terminating server after rdb file reading failure. {FATAL} {hint}"));
+            }
+        };
+        log::error!("{text}: {reason}");
+        Ok(Error::new(text))
     }
+}
 
-    pub fn abort(&mut self) {
-        (self.kind, self.load) = (None, None);
+/// Uses the RDB file as the base of an AOF that was enabled while the node was down. Redis would ignore that file, and
+/// overwrite it with an empty one at shutdown.
+fn seed_aof_from_rdb(config: &Config) -> Result<(), String> {
+    let (mut directory, path) = (Directory::open(log_names(config))?, snapshot_path(config));
+    if directory.has_log() || !path.is_file() {
+        return Ok(());
     }
+    log::warn!("Found an RDB file but no AOF: using the RDB file as the AOF base");
+    directory.begin_with(&path, config.flag("aof-use-rdb-preamble"))
 }

@@ -1,11 +1,12 @@
 //! The save in progress, the queue of saves after it, and the clients that wait for them.
 
 use crate::base::ids::{ClientRef, CoreId};
+use crate::base::limits;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::wake::Waker;
 use crate::data::key::KeyHasher;
 use crate::data::load::Loaded;
-use crate::data::plane::message::query::{Query, Scope, StatsQuery, StoreQuery};
+use crate::data::plane::message::query::{BusCommand, Query, Scope, StatsQuery, StoreQuery};
 use crate::data::plane::message::replication::SnapshotPart;
 use crate::data::plane::message::stats::{SaveFacts, SaveProgress};
 use crate::data::plane::message::{Message, Notice, ThreadId};
@@ -17,6 +18,7 @@ use crate::node::controller::rdb::header::header;
 use crate::node::controller::{FanOut, Requester, Then, seconds};
 use crate::node::snapshot_file::{Destination, Format, SnapshotWriter, Written};
 use crate::replication::SnapshotFacts;
+use crate::resp::Error;
 use crate::slot::set::SlotSet;
 use std::collections::VecDeque;
 use std::io;
@@ -34,7 +36,7 @@ const MAX_RESTARTS: u8 = 3;
 pub struct RdbState {
     facts: SaveFacts,
     save: Option<Save>,
-    waiting: VecDeque<After>,
+    waiting: VecDeque<Purpose>,
     /// Clients whose FLUSHALL waits for the save, with their reply slots.
     flushall_clients: Vec<(ThreadId, ClientRef, u32)>,
     bgsave_clients: Vec<Requester>,
@@ -46,14 +48,8 @@ pub struct RdbState {
     checked_at: u64,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Purpose {
-    /// The RDB file.
-    #[default]
-    Snapshot,
-    /// The base of the AOF.
-    Base,
-}
+/// The error of a replica that has flushed its data for a full sync.
+pub const NO_DATA_YET: &str = "ERR This replica has no data to save: the full sync with its master is incomplete";
 
 #[derive(Default)]
 pub struct Save {
@@ -71,26 +67,29 @@ pub struct Save {
     /// For each queued write, the core to ask for another chunk when it completes.
     written: VecDeque<Option<CoreId>>,
     keys: u64,
-    of: u64,
+    total_keys: u64,
     position: Option<SnapshotFacts>,
-    pub then: After,
 }
 
-/// What follows a snapshot.
+/// Why a snapshot is written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum After {
+pub enum Purpose {
+    /// BGSAVE or a save point.
     #[default]
-    Nothing,
-    Answer(Requester),
-    /// Nothing, and earlier changes still count as unsaved. Used after FLUSHALL.
-    Flushed,
-    Reload(Requester),
-    End,
+    Background,
+    /// SAVE.
+    Command(Requester),
+    /// After FLUSHALL. Earlier changes still count as unsaved.
+    FlushAll,
+    Reload,
+    Shutdown,
+    /// The base of the AOF. All others write the RDB file.
+    Rewrite,
 }
 
-impl After {
+impl Purpose {
     pub fn is_awaited(self) -> bool {
-        !matches!(self, After::Nothing | After::Flushed)
+        matches!(self, Purpose::Command(_) | Purpose::Reload | Purpose::Shutdown)
     }
 }
 
@@ -104,38 +103,83 @@ impl RdbState {
         self.save.as_ref()
     }
 
-    pub fn enqueue(&mut self, after: After) {
-        match after {
-            After::End => self.waiting.push_front(after),
-            _ => self.waiting.push_back(after),
+    pub fn purpose(&self) -> Option<Purpose> {
+        self.current().map(|save| save.purpose)
+    }
+
+    pub fn enqueue(&mut self, purpose: Purpose) {
+        match purpose {
+            Purpose::Shutdown => self.waiting.push_front(purpose),
+            _ => self.waiting.push_back(purpose),
         }
     }
 
-    /// Removes queued background saves. Returns whether there were any.
-    pub fn unschedule_bgsave(&mut self) -> bool {
-        let before = self.waiting.len();
-        self.waiting.retain(|after| *after != After::Nothing);
-        self.waiting.len() < before
+    /// Queues SAVE or BGSAVE. Returns the status to reply with, unless the reply is deferred.
+    pub fn request(
+        &mut self,
+        requester: Requester,
+        command: &BusCommand,
+        is_snapshotting: bool,
+        is_emptied: bool,
+    ) -> Result<Option<&'static str>, Error> {
+        let (purpose, may_wait) = match &command.args[1..] {
+            _ if command.args[0].eq_ignore_ascii_case(b"save") => (Purpose::Command(requester), true),
+            [] => (Purpose::Background, false),
+            [arg] if arg.eq_ignore_ascii_case(b"schedule") => (Purpose::Background, true),
+            _ => return Err(Error::Syntax),
+        };
+        if is_emptied {
+            return Err(Error::new(NO_DATA_YET));
+        }
+        if self.facts().under_way {
+            return Err(Error::new("ERR Background save already in progress"));
+        }
+        let is_busy = is_snapshotting && !self.is_flush_save();
+        if is_busy && !may_wait {
+            return Err(Error::new(
+                "ERR Another child process is active (AOF?): can't BGSAVE right now. Use BGSAVE SCHEDULE in order to \
+                 schedule a BGSAVE whenever possible.",
+            ));
+        }
+        self.enqueue(purpose);
+        match purpose {
+            Purpose::Command(_) => {}
+            _ if is_busy => return Ok(Some("Background saving scheduled")),
+            // A transaction cannot wait for the cut, which needs the shards that it has locked.
+            _ if command.keys.is_some() => return Ok(Some("Background saving started")),
+            _ => self.bgsave_clients.push(requester),
+        }
+        Ok(None)
     }
 
-    pub fn dequeue(&mut self) -> Option<After> {
+    /// BGSAVE CANCEL: removes queued background saves, and returns the status. The caller ends a running one.
+    pub fn cancel_bgsave(&mut self, outgoing: &mut Outgoing) -> Result<&'static str, Error> {
+        let status = match self.purpose() {
+            Some(Purpose::Background) => "Background saving cancelled",
+            _ if self.waiting.contains(&Purpose::Background) => "Scheduled background saving cancelled",
+            _ => return Err(Error::new("ERR Background saving is currently not in progress or scheduled")),
+        };
+        self.waiting.retain(|purpose| *purpose != Purpose::Background);
+        if self.purpose() != Some(Purpose::Background) {
+            self.reply_to_bgsave(outgoing);
+        }
+        log::info!("{status} by user request");
+        Ok(status)
+    }
+
+    pub fn dequeue(&mut self) -> Option<Purpose> {
         self.waiting.pop_front()
     }
 
     /// Returns whether a save after FLUSHALL is running or queued.
     pub fn has_flush_save(&self) -> bool {
-        self.is_flush_save() || self.waiting.contains(&After::Flushed)
-    }
-
-    /// Defers the reply to BGSAVE until the snapshot's cut.
-    pub fn reply_at_cut(&mut self, requester: Requester) {
-        self.bgsave_clients.push(requester);
+        self.is_flush_save() || self.waiting.contains(&Purpose::FlushAll)
     }
 
     /// Turns the final save of a shutdown into a background save.
     pub fn cancel_exit(&mut self) {
-        let all = self.save.iter_mut().map(|save| &mut save.then).chain(&mut self.waiting);
-        all.filter(|after| **after == After::End).for_each(|after| *after = After::Nothing);
+        let all = self.save.iter_mut().map(|save| &mut save.purpose).chain(&mut self.waiting);
+        all.filter(|purpose| **purpose == Purpose::Shutdown).for_each(|purpose| *purpose = Purpose::Background);
     }
 
     pub fn record_load(&mut self, loaded: &Loaded) {
@@ -154,23 +198,26 @@ impl RdbState {
         }
     }
 
-    /// Returns the unsaved changes and their age in seconds if they reach a save point.
-    pub fn reached_save_point(&self, config: &Config, changed: u64, now: u64) -> Option<(u64, u64)> {
+    /// Returns whether the unsaved changes reach a save point, and logs it if so.
+    pub fn reached_save_point(&self, config: &Config, changed: u64, now: u64) -> bool {
         let (age, changes) = (now.saturating_sub(self.facts.last), changed.saturating_sub(self.facts.changed));
         let may_try = !self.facts.failed || now > self.attempted_at + RETRY_SECS;
         let reached = |&(seconds, min_changes): &(i64, i64)| changes as i64 >= min_changes && age as i64 > seconds;
-        (may_try && save_points(config).iter().any(reached)).then_some((changes, age))
+        let is_due = may_try && save_points(config).iter().any(reached);
+        if is_due {
+            log::info!("{changes} changes in {age} seconds. Saving...");
+        }
+        is_due
     }
 
     /// Starts a save by requesting the change and key counts.
-    pub fn begin(&mut self, purpose: Purpose, then: After, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
+    pub fn begin(&mut self, purpose: Purpose, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
         debug_assert!(self.save.is_none());
         self.last += 1;
         self.attempted_at = seconds();
         self.facts.begun += 1;
         let number = self.last | FOR_FILE;
-        self.save =
-            Some(Save { number, purpose, began: self.attempted_at, missing: cores.count(), then, ..Save::default() });
+        self.save = Some(Save { number, purpose, began: self.attempted_at, missing: cores.count(), ..Save::default() });
         cores.ask_all(&Query::Stats(StatsQuery::Changes), Then::Save(number), outgoing);
         cores.ask_all(&Query::Store(StoreQuery::Size(Scope::All)), Then::Keys(number), outgoing);
     }
@@ -185,7 +232,7 @@ impl RdbState {
     }
 
     pub fn set_key_count(&mut self, number: u64, keys: u64) {
-        self.find(number).into_iter().for_each(|save| save.of = keys);
+        self.find(number).into_iter().for_each(|save| save.total_keys = keys);
     }
 
     pub fn set_position(&mut self, number: u64, position: Option<SnapshotFacts>) {
@@ -194,15 +241,19 @@ impl RdbState {
         }
     }
 
-    /// Starts the writer thread with the file header. `imports` are the slots that are only partly present.
+    /// Starts the writer thread and requests the first chunks. `imports` are the slots that are only partly present.
     pub fn open(
         &mut self,
         config: &Config,
         hasher: KeyHasher,
         waker: &Waker,
         imports: Option<SlotSet>,
+        outgoing: &mut Outgoing,
     ) -> io::Result<()> {
         debug_assert!(self.save.as_ref().is_some_and(|save| save.writer.is_none()));
+        if self.purpose() == Some(Purpose::Background) {
+            self.reply_to_bgsave(outgoing);
+        }
         let base = self.is_rewriting();
         let destination = self.destination(config, hasher, base);
         let Some(save) = &mut self.save else { return Ok(()) };
@@ -215,6 +266,8 @@ impl RdbState {
         }
         writer.push(bytes);
         save.written.push_back(None);
+        let cores = (0..save.missing as u16).flat_map(|core| [ThreadId(core); limits::PARTS_AHEAD]);
+        outgoing.messages.extend(cores.map(|core| (core, Message::Tell(Notice::MakePart(save.number)))));
         Ok(())
     }
 
@@ -262,9 +315,20 @@ impl RdbState {
         self.save.take()
     }
 
+    /// Ends the save on the data cores, whether or not it is complete.
+    pub fn end(&mut self, cores: &FanOut<Then>, outgoing: &mut Outgoing) -> Option<Save> {
+        let save = self.save.take()?;
+        cores.notify(|| Notice::EndSnapshot(save.number), outgoing);
+        if save.purpose == Purpose::Background {
+            // BGSAVE did start, even if it never reached its cut.
+            self.reply_to_bgsave(outgoing);
+        }
+        Some(save)
+    }
+
     pub fn record_result(&mut self, save: &Save, result: &Result<(), String>) {
         // As in Redis, only a failed background save blocks writes: other failures are reported to their client.
-        self.facts.failed = result.is_err() && (self.facts.failed || save.then == After::Nothing);
+        self.facts.failed = result.is_err() && (self.facts.failed || save.purpose == Purpose::Background);
         self.facts.took = seconds().saturating_sub(save.began) as i64;
         self.restarts = 0;
         if let Err(error) = result {
@@ -272,14 +336,14 @@ impl RdbState {
         }
         log::info!("DB saved on disk");
         self.facts.last = seconds();
-        if save.then != After::Flushed {
+        if save.purpose != Purpose::FlushAll {
             self.facts.changed = save.changed;
         }
         self.facts.saves += 1;
     }
 
     /// Replies to BGSAVE. Later writes are not in the snapshot.
-    pub fn reply_to_bgsave(&mut self, outgoing: &mut Outgoing) {
+    fn reply_to_bgsave(&mut self, outgoing: &mut Outgoing) {
         self.bgsave_clients.drain(..).for_each(|requester| requester.reply("+Background saving started\r\n", outgoing));
     }
 
@@ -307,7 +371,7 @@ impl RdbState {
     }
 
     pub fn is_rewriting(&self) -> bool {
-        self.save.as_ref().is_some_and(|save| save.purpose == Purpose::Base)
+        self.purpose() == Some(Purpose::Rewrite)
     }
 
     fn destination(&self, config: &Config, hasher: KeyHasher, base: bool) -> Destination {
@@ -317,7 +381,7 @@ impl RdbState {
         let checked = config.flag("rdbchecksum");
         if !base {
             // The final save uses redis-server's temporary name, which tools look for.
-            let is_last = self.save.as_ref().is_some_and(|save| save.then == After::End);
+            let is_last = self.purpose() == Some(Purpose::Shutdown);
             let name = if is_last { std::process::id().to_string() } else { name };
             return Destination {
                 unfinished: dir.join(format!("temp-{name}.rdb")),
@@ -342,19 +406,19 @@ impl RdbState {
     }
 
     pub fn is_flush_save(&self) -> bool {
-        self.save.as_ref().is_some_and(|save| save.then == After::Flushed)
+        self.purpose() == Some(Purpose::FlushAll)
     }
 
     pub fn facts(&self) -> SaveFacts {
         let progress = self.save.as_ref().map(|save| SaveProgress {
-            for_log: save.purpose == Purpose::Base,
+            for_log: save.purpose == Purpose::Rewrite,
             began: save.began,
             keys: save.keys,
-            of: save.of,
+            of: save.total_keys,
         });
         // Redis saves synchronously after FLUSHALL, so that save is never reported as running.
         let begun = progress.is_some_and(|progress| !progress.for_log) && !self.is_flush_save();
-        let under_way = begun || self.is_flush_save() && self.waiting.contains(&After::Nothing);
+        let under_way = begun || self.is_flush_save() && self.waiting.contains(&Purpose::Background);
         SaveFacts { under_way, scheduled: !self.waiting.is_empty(), progress, ..self.facts }
     }
 }

@@ -1,14 +1,23 @@
-//! A replica's side of a full sync: loads the primary's snapshot on a thread, then installs the new stores.
+//! Full syncs. A replica loads the primary's snapshot on a thread, then installs the new stores.
 
 use crate::base::ids::{Db, QueryId};
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::replica_links::StreamCommand;
-use crate::data::load::Loaded;
+use crate::cores::clock;
+use crate::cores::wake::Waker;
+use crate::data::load::{Loaded, Plan};
 use crate::data::plane::message::GlobalOp;
-use crate::node::controller::{FanOut, RdbState, Then};
-use crate::node::loader::{Event, SnapshotLoader};
+use crate::node::config::Config;
+use crate::node::controller::rdb::state::has_save_points;
+use crate::node::controller::{FanOut, RdbState, Then, snapshot_path};
+use crate::node::loader::{Event, SnapshotLoader, Spool};
 use crate::replication::LinkId;
 use crate::replication::upstream::LoadedSnapshot;
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::Arc;
 
 /// A snapshot whose stores are being installed.
 pub(crate) struct Replacing {
@@ -39,8 +48,9 @@ impl FullSync {
         self.upstream = Some(link);
     }
 
-    pub fn begin(&mut self, loader: SnapshotLoader) {
-        self.loader = Some(loader);
+    pub fn begin(&mut self, plan: Plan, config: &Config, spool: Option<Spool>, waker: &Waker) -> io::Result<()> {
+        self.loader = Some(SnapshotLoader::start(plan, Arc::new(config.settings()), spool, waker.try_clone()?)?);
+        Ok(())
     }
 
     /// Passes bytes to the loader, and stops reading from the primary when its queue fills up.
@@ -96,5 +106,31 @@ impl FullSync {
 
     pub(crate) fn remove_spool(&mut self) {
         self.loader.take().iter().for_each(SnapshotLoader::remove_file);
+    }
+}
+
+/// Returns the paths for a primary's snapshot. It replaces this node's RDB file, unless `rdb-del-sync-files` applies.
+pub fn spool(config: &Config, is_aof_off: bool) -> Spool {
+    let is_temporary = config.flag("rdb-del-sync-files") && !has_save_points(config) && is_aof_off;
+    let unfinished = config.dir().join(format!("temp-{}.{}.rdb", clock::unix_us(), std::process::id()));
+    Spool { unfinished, path: (!is_temporary).then(|| snapshot_path(config)) }
+}
+
+/// A primary's snapshot in a temporary file, for replicas that need its length first.
+#[derive(Default)]
+pub struct SpooledSnapshot(Option<File>);
+
+impl SpooledSnapshot {
+    pub fn append(&mut self, bytes: &[u8], dir: &Path) -> io::Result<()> {
+        match &mut self.0 {
+            Some(file) => file.write_all(bytes),
+            None => self.0.insert(tempfile::tempfile_in(dir)?).write_all(bytes),
+        }
+    }
+
+    pub fn read(&self, from: u64, count: usize) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; count];
+        self.0.as_ref().ok_or(io::ErrorKind::NotFound)?.read_exact_at(&mut bytes, from)?;
+        Ok(bytes)
     }
 }

@@ -4,26 +4,30 @@ use crate::cluster::failover::step_down::StepDown;
 use crate::cluster::now::Now;
 use crate::cluster::{Action, Cluster};
 use crate::cores::bus::driver::Signal;
+use crate::node::config::Config;
 use crate::node::controller::Requester;
+use crate::node::controller::rdb::state::has_save_points;
 use crate::resp::Error;
 
 /// How long a shutdown without a save waits for in-flight writes: a script may never finish.
 pub const DRAIN_TIMEOUT_MS: u64 = 500;
 
+const FLAGS: [&str; 6] = ["save", "nosave", "now", "force", "safe", "failover"];
+
 /// The flags of SHUTDOWN, `shutdown-on-sigint` or `shutdown-on-sigterm`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ShutdownOptions {
-    pub save: bool,
+    save: bool,
     /// Overrides `save` in an earlier request.
-    pub nosave: bool,
+    nosave: bool,
     /// Without waiting for replicas.
-    pub now: bool,
+    now: bool,
     /// Even if the snapshot can't be saved.
-    pub force: bool,
+    force: bool,
     /// Only if this node owns no slots.
-    pub safe: bool,
+    safe: bool,
     /// After handing the slots over to a replica.
-    pub failover: bool,
+    failover: bool,
 }
 
 /// What a shutdown is waiting for.
@@ -52,9 +56,14 @@ struct Attempt {
 pub enum ShutdownStep {
     Wait,
     StepDown,
+    PauseWrites,
     StopWaitingForReplicas,
     SaveAndExit,
-    ExitWithoutSnapshot,
+    Save,
+    /// Close the AOF after the cores have flushed their logs. The node then exits.
+    CloseAof,
+    Exit,
+    Cancel,
 }
 
 /// The shutdown in progress, if any, and a signal that has not started one yet.
@@ -67,9 +76,24 @@ pub struct Shutdown {
 
 impl ShutdownOptions {
     pub fn new(has_save_points: bool, has: impl Fn(&'static str) -> bool) -> Self {
-        let [save, nosave, now, force, safe, failover] =
-            ["save", "nosave", "now", "force", "safe", "failover"].map(has);
+        let [save, nosave, now, force, safe, failover] = FLAGS.map(has);
         ShutdownOptions { save: save || has_save_points && !nosave, nosave, now, force, safe, failover }
+    }
+
+    /// Parses the arguments of SHUTDOWN. Returns `None` for ABORT.
+    pub fn parse(args: &[Vec<u8>], config: &Config) -> Result<Option<Self>, Error> {
+        let count = |flag: &str| args.iter().filter(|arg| arg.eq_ignore_ascii_case(flag.as_bytes())).count();
+        let has = |flag: &str| count(flag) > 0;
+        if has("abort") && count("abort") == args.len() {
+            return Ok(None);
+        }
+        if FLAGS.into_iter().map(count).sum::<usize>() < args.len() || has("save") && has("nosave") {
+            return Err(Error::Syntax);
+        }
+        if has("failover") && !config.flag("cluster-enabled") {
+            return Err(Error::new("ERR SHUTDOWN FAILOVER is only supported in cluster mode."));
+        }
+        Ok(Some(Self::new(has_save_points(config), has)))
     }
 }
 
@@ -78,7 +102,7 @@ impl Shutdown {
         self.attempt.is_some()
     }
 
-    pub fn options(&self) -> ShutdownOptions {
+    fn options(&self) -> ShutdownOptions {
         self.attempt.as_ref().map(|attempt| attempt.options).unwrap_or_default()
     }
 
@@ -127,7 +151,7 @@ impl Shutdown {
                 ShutdownStep::StepDown
             }
             Stage::Replicas if options.now => ShutdownStep::StopWaitingForReplicas,
-            Stage::Snapshot if options.nosave => ShutdownStep::ExitWithoutSnapshot,
+            Stage::Snapshot if options.nosave => ShutdownStep::CloseAof,
             _ => ShutdownStep::Wait,
         }
     }
@@ -150,6 +174,49 @@ impl Shutdown {
         attempt.step_down.advance(cluster.filter(|_| attempt.options.failover)?, now)
     }
 
+    /// Decides whether the node may exit in the role that it has after stepping down.
+    pub fn check_role(&self, is_voter: bool, is_emptied: bool) -> ShutdownStep {
+        const UNSAFE: &str = "This is a voting primary. Shutting down may cause the cluster to go down.";
+        if self.options().safe && is_voter {
+            if !self.options().force {
+                return fail(&format!("{UNSAFE} Can't exit. Add FAILOVER or FORCE."));
+            }
+            log::warn!("{UNSAFE} Exit anyway.");
+        }
+        // A former primary that has started a full sync must not save a partial dataset.
+        if is_emptied { ShutdownStep::Exit } else { ShutdownStep::PauseWrites }
+    }
+
+    /// Returns whether to wait for the replicas.
+    pub fn await_replicas(&mut self, timeout: u64, synced: bool) -> bool {
+        self.enter(Stage::Replicas);
+        !self.options().now && timeout > 0 && !synced
+    }
+
+    /// Decides whether the node may exit with an AOF that awaits its first rewrite, or is outside `dir`.
+    pub fn check_aof(&mut self, is_incomplete: bool, is_misplaced: bool) -> ShutdownStep {
+        match self.options().force {
+            true if is_incomplete => log::warn!("Writing initial AOF. Exit anyway."),
+            false if is_incomplete => return fail("Writing initial AOF, can't exit."),
+            false if is_misplaced => return fail("The AOF is being moved to another directory, can't exit."),
+            _ => {}
+        }
+        if !self.options().save {
+            return ShutdownStep::CloseAof;
+        }
+        self.enter(Stage::Snapshot);
+        ShutdownStep::Save
+    }
+
+    pub fn on_saved(&self, is_saved: bool) -> ShutdownStep {
+        match is_saved {
+            true => {}
+            false if self.options().force => log::warn!("Error trying to save the DB. Exit anyway."),
+            false => return fail("Error trying to save the DB, can't exit."),
+        }
+        ShutdownStep::CloseAof
+    }
+
     pub fn enter(&mut self, stage: Stage) {
         debug_assert!(self.attempt.as_ref().is_some_and(|attempt| attempt.stage < stage));
         self.attempt.iter_mut().for_each(|attempt| attempt.stage = stage);
@@ -170,4 +237,10 @@ impl Shutdown {
     pub fn cancel(&mut self) -> Option<Vec<Requester>> {
         self.attempt.take().map(|attempt| attempt.commands)
     }
+}
+
+fn fail(reason: &str) -> ShutdownStep {
+    log::warn!("{reason}");
+    log::warn!("Errors trying to shut down the server. Check the logs for more information.");
+    ShutdownStep::Cancel
 }

@@ -220,11 +220,8 @@ impl Export {
 
     fn next_message(&mut self) -> Result<Option<Vec<Vec<u8>>>, String> {
         if self.stage == Stage::Establishing(INFO_REPLY) && self.read_info().is_none() {
-            return if self.input.len() <= u16::MAX.into() {
-                Ok(None)
-            } else {
-                Err("the target's INFO reply is too long".into())
-            };
+            let fits = self.input.len() <= u16::MAX.into();
+            return if fits { Ok(None) } else { Err("the target's INFO reply is too long".into()) };
         }
         // An error reply is free text: the inline parser would reject its unbalanced quotes.
         if let (Some(b'-'), Some(end)) = (self.input.first(), memchr::memchr(b'\n', &self.input)) {

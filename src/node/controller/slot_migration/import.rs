@@ -19,7 +19,7 @@ use crate::cores::bus::replica_links::StreamCommand;
 use crate::data::plane::message::query::{Query, StoreQuery};
 use crate::data::plane::registry::Registry;
 use crate::node::config::Config;
-use crate::node::controller::replication::windows::spread;
+use crate::node::controller::windows::spread;
 use crate::node::controller::{AofState, ClusterDriver, FOR_SLOTS, FanOut, Then, now};
 use crate::replication::LinkId;
 use crate::resp::Error;
@@ -191,7 +191,7 @@ impl Imports {
     /// Asks the sources to pause writes once nodes.conf is ready for a fast save.
     pub fn request_pauses(&mut self, driver: Option<&ClusterDriver>, outgoing: &mut Outgoing) {
         let ready = self.active.iter_mut().filter(|import| import.stage() == Stage::PreparingClaim);
-        for import in ready.filter(|_| !driver.is_some_and(ClusterDriver::prepares_save)) {
+        for import in ready.filter(|_| !driver.is_some_and(|driver| driver.saver.is_preparing())) {
             import.enter(Stage::WaitingForPaused);
             import.send(syncslots(&[b"REQUEST-PAUSE"]), outgoing);
         }

@@ -279,7 +279,7 @@ impl Controller {
 
     pub(crate) fn on_import_durable(&mut self, number: u64, outgoing: &mut Outgoing) {
         if self.migrations.imports.on_durable(number, &mut self.cores, outgoing) {
-            self.cluster.iter_mut().for_each(ClusterDriver::prepare_save);
+            self.cluster.iter_mut().for_each(|driver| driver.saver.prepare());
         }
     }
 

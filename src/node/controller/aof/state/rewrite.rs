@@ -5,10 +5,12 @@
 //! ```
 
 use super::{AofState, State, names};
+use crate::data::plane::message::stats::LogFacts;
 use crate::node::aof::writer::{Incr, Task};
 use crate::node::config::Config;
+use crate::node::controller::rdb::state::Save;
 use crate::node::controller::seconds;
-use std::path::PathBuf;
+use crate::resp::Error;
 
 /// Consecutive failures before backoff starts, and its limit. Source: Redis 7.0 `aofRewriteLimited`.
 const BACKOFF_THRESHOLD: u64 = 3;
@@ -17,8 +19,21 @@ const MAX_BACKOFF_MINUTES: u64 = 60;
 const URGENT_BACKOFF_SECS: u64 = 5;
 
 impl AofState {
-    pub fn is_backing_off(&self) -> bool {
-        self.retry_at != 0
+    /// Returns the status for INFO. A scheduled rewrite that nothing blocks is reported as running.
+    pub fn report(&self, may_rewrite: bool) -> LogFacts {
+        let facts = self.facts();
+        let begins = facts.scheduled && may_rewrite && self.retry_at == 0;
+        LogFacts { placing: facts.placing || begins, scheduled: facts.scheduled && !begins, ..facts }
+    }
+
+    /// Executes BGREWRITEAOF, and returns its reply.
+    pub fn request_rewrite(&mut self, is_running: bool, is_deferred: bool) -> Result<Vec<u8>, Error> {
+        if is_running || self.facts.placing {
+            return Err(Error::new("ERR Background append only file rewriting already in progress"));
+        }
+        (self.facts.scheduled, self.facts.failures) = (true, 0);
+        let status = if is_deferred { "scheduled" } else { "started" };
+        Ok(format!("+Background append only file rewriting {status}\r\n").into())
     }
 
     pub fn reset_failures(&mut self) {
@@ -44,11 +59,8 @@ impl AofState {
             return false;
         }
         if self.retry_at != 0 {
-            let limited = now < self.retry_at;
-            if !limited {
-                self.retry_at = 0;
-            }
-            return limited;
+            self.retry_at = if now < self.retry_at { self.retry_at } else { 0 };
+            return self.retry_at != 0;
         }
         if self.needs_rewrite() {
             self.retry_at = now + URGENT_BACKOFF_SECS;
@@ -62,10 +74,6 @@ impl AofState {
             self.backoff
         );
         true
-    }
-
-    pub fn schedule_rewrite(&mut self) {
-        self.facts.scheduled = true;
     }
 
     /// Starts the incremental file for the writes after snapshot `number`.
@@ -84,14 +92,14 @@ impl AofState {
         self.writer.give(Task::Cut(number, incr, names));
     }
 
-    pub fn base_written(&mut self, result: Result<PathBuf, String>, snapshot: bool, seconds: u64) {
-        self.facts.took = seconds as i64;
+    pub fn base_written(&mut self, save: Save, result: Result<(), String>) {
+        self.facts.took = seconds().saturating_sub(save.began) as i64;
         match result {
-            Ok(path) => {
+            Ok(()) => {
                 log::info!("Background AOF rewrite terminated with success");
                 self.submit();
-                self.placing = true;
-                self.writer.give(Task::Rewritten(path, snapshot));
+                self.facts.placing = true;
+                self.writer.give(Task::Rewritten(save.path, save.is_snapshot));
             }
             Err(error) => self.rewrite_failed(&error),
         }
@@ -101,12 +109,12 @@ impl AofState {
         log::warn!("Background AOF rewrite terminated with error: {error}");
         self.facts.failed = true;
         self.facts.failures += 1;
-        self.abort_rewrite();
+        self.abort_rewrite(false);
     }
 
-    /// Cleans up after an unfinished rewrite, and schedules another if the AOF is incomplete.
-    pub fn abort_rewrite(&mut self) {
-        self.facts.scheduled |= self.needs_rewrite();
+    /// Cleans up after an unfinished rewrite, and schedules another on `retry` or if the AOF is incomplete.
+    pub fn abort_rewrite(&mut self, retry: bool) {
+        self.facts.scheduled |= retry || self.needs_rewrite();
         if self.state == State::Waiting {
             self.accepts = false;
             self.pending.clear();
@@ -135,7 +143,7 @@ impl AofState {
     }
 
     pub fn rewritten(&mut self) {
-        self.rewritten_size = self.sizes.base + self.sizes.incr;
+        self.facts.base = self.sizes.base + self.sizes.incr;
         (self.facts.failed, self.facts.failures) = (false, 0);
         // Damage after the cut has scheduled another rewrite.
         self.damaged &= self.facts.scheduled;

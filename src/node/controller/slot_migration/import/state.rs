@@ -54,6 +54,7 @@ pub(crate) struct Import {
     in_flight: InFlightWindows,
     /// Whether the deletion after a failure has started.
     is_dropped: bool,
+    /// Whether backpressure has stopped reading from the source.
     is_paused: bool,
     /// Whether the source has paused writes and sent its last changes.
     has_all: bool,

@@ -1,0 +1,126 @@
+//! The node's role: the initial one, REPLICAOF, and the requests that wait for a role change.
+
+use crate::cluster::Cluster;
+use crate::cores::bus::driver::Outgoing;
+use crate::data::load::Facts;
+use crate::data::plane::message::replication::ReplicaHandoff;
+use crate::data::plane::message::{Message, Notice};
+use crate::node::config::Config;
+use crate::node::controller::loading::state::Resumption;
+use crate::node::controller::{Requester, now, parse_number};
+use crate::replication::divergence::Cause;
+use crate::replication::{Replication, SnapshotFacts};
+use crate::resp::Error;
+
+/// The host and port to replicate from, or `None` for a primary.
+pub type Primary = Option<(String, u16)>;
+
+#[derive(Default)]
+pub struct Role {
+    /// Whether the node has assumed its initial role.
+    has_begun: bool,
+    /// Commands that are answered once the data cores have applied the node's state.
+    pending: Vec<Requester>,
+    /// Replicas that connected during this node's promotion.
+    deferred: Vec<ReplicaHandoff>,
+}
+
+impl Role {
+    pub fn has_begun(&self) -> bool {
+        self.has_begun
+    }
+
+    /// Assumes the initial role, at the replication offset of the loaded snapshot.
+    pub fn begin(
+        &mut self,
+        primary: Primary,
+        is_replica: bool,
+        resumption: Option<Resumption>,
+        config: &mut Config,
+        replication: &mut Replication,
+    ) {
+        self.has_begun = true;
+        // A cluster replica resumes from its own history, like a demoted primary.
+        let is_configured = primary.is_some() && !config.flag("cluster-enabled");
+        config.set_primary(primary.clone());
+        replication.tick(now().mono_ms);
+        replication.follow(primary);
+        if resumption.as_ref().is_some_and(|(facts, _)| facts.diverged) {
+            replication.snapshot_incomplete(Cause::Inherited, 0);
+        }
+        match resumption.and_then(|(facts, expired)| Some((position_of(&facts)?, expired))) {
+            Some((position, expired)) => replication.resume(position, is_replica, &expired),
+            None if is_configured => replication.start_anew(),
+            None => {}
+        }
+    }
+
+    pub fn await_change(&mut self, requester: Requester, is_promotion: bool, outgoing: &mut Outgoing) {
+        // Draining the primary's stream needs the shards. Becoming a replica only needs a transaction's consent.
+        let notice = if is_promotion { Notice::ReleaseLocks(requester.id) } else { Notice::ChangesRole(requester.id) };
+        outgoing.push((requester.core, Message::Tell(notice)));
+        self.reply_when_settled(requester);
+    }
+
+    pub fn reply_when_settled(&mut self, requester: Requester) {
+        self.pending.push(requester);
+    }
+
+    pub fn defer(&mut self, handoff: ReplicaHandoff) {
+        self.deferred.push(handoff);
+    }
+
+    /// Answers the commands whose change is complete, and returns the replicas that can be accepted now.
+    pub fn poll(&mut self, replication: &Replication, outgoing: &mut Outgoing) -> Vec<ReplicaHandoff> {
+        if !self.pending.is_empty() && replication.is_calm() {
+            self.pending.drain(..).for_each(|requester| requester.ok(outgoing));
+        }
+        if replication.is_leaving() { Vec::new() } else { std::mem::take(&mut self.deferred) }
+    }
+}
+
+pub fn initial_primary(config: &Config, cluster: Option<&Cluster>) -> Primary {
+    let configured = || config.replica_of().map(|(host, port)| (String::from_utf8_lossy(host).into_owned(), port));
+    cluster.map_or_else(configured, Cluster::primary_address)
+}
+
+pub fn current_primary(replication: &Replication) -> Primary {
+    replication.upstream().map(|upstream| (upstream.host().to_owned(), upstream.port()))
+}
+
+/// Checks REPLICAOF. Returns `None` if this node already replicates that primary.
+pub fn parse_replicaof(args: &[Vec<u8>], config: &Config, replication: &Replication) -> Result<Option<Primary>, Error> {
+    if config.flag("cluster-enabled") {
+        return Err(Error::new("ERR REPLICAOF not allowed in cluster mode."));
+    }
+    if args[1].eq_ignore_ascii_case(b"no") && args[2].eq_ignore_ascii_case(b"one") {
+        return Ok(Some(None));
+    }
+    if replication.is_failing_over() {
+        return Err(Error::new("ERR REPLICAOF not allowed while failing over."));
+    }
+    let host = String::from_utf8_lossy(&args[1]).into_owned();
+    let port = u16::try_from(parse_number::<i64>(&args[2])?).map_err(|_| Error::new("ERR Invalid master port"))?;
+    let is_same =
+        replication.upstream().is_some_and(|old| old.host().eq_ignore_ascii_case(&host) && old.port() == port);
+    Ok((!is_same).then_some(Some((host, port))))
+}
+
+/// Returns whether `command` is a valid PSYNC FAILOVER, or the error for an invalid one.
+pub fn is_failover_request(command: &[Vec<u8>], replication: &Replication) -> Result<bool, &'static str> {
+    if !command.get(3).is_some_and(|arg| arg.eq_ignore_ascii_case(b"failover")) {
+        return Ok(false);
+    }
+    log::warn!("Failover request received for replid {}.", String::from_utf8_lossy(&command[1]));
+    match (replication.is_replica(), replication.is_history(&command[1])) {
+        (false, _) => Err("ERR PSYNC FAILOVER can't be sent to a master."),
+        (true, false) => Err("ERR PSYNC FAILOVER replid must match my replid."),
+        (true, true) => Ok(true),
+    }
+}
+
+fn position_of(facts: &Facts) -> Option<SnapshotFacts> {
+    let offset = u64::try_from(facts.replication_offset.filter(|_| !facts.diverged)?).ok()?;
+    let (db, id) = (facts.replication_db.unwrap_or(0), facts.replication_id.clone()?);
+    Some(SnapshotFacts { db, id, offset, diverged: false })
+}

@@ -1,0 +1,81 @@
+//! The clients in WAIT and WAITAOF. A ticket is a client id, or the number of a slot import.
+
+use crate::cores::bus::driver::Outgoing;
+use crate::data::plane::message::query::BusCommand;
+use crate::node::controller::{Requester, Then, parse_number};
+use crate::replication::Replication;
+use crate::replication::primary::{DiskWait, OwnDisk};
+use crate::resp::Error;
+use std::collections::HashMap;
+
+const NO_LOG: &str = "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.";
+
+#[derive(Default)]
+pub struct Waits {
+    clients: HashMap<u64, Requester>,
+    /// Waits for the local disk whose writes are logged, until the AOF writer has answered.
+    syncing: HashMap<u64, DiskWait>,
+}
+
+impl Waits {
+    /// Registers `WAIT replicas timeout` or `WAITAOF local replicas timeout`, and returns what follows the client's writes.
+    pub fn begin(&mut self, requester: Requester, command: &BusCommand, is_aof_off: bool) -> Result<Then, Error> {
+        let number = |from_end: usize| parse_number::<u64>(&command.args[command.args.len() - from_end]).unwrap_or(0);
+        let (ticket, for_disks) = (command.client.0, command.args[0].eq_ignore_ascii_case(b"waitaof"));
+        let own = for_disks && number(3) > 0;
+        if own && is_aof_off {
+            return Err(Error::new(NO_LOG));
+        }
+        self.clients.insert(ticket, requester);
+        let wait = DiskWait { own, replicas: number(2) as usize, timeout: number(1), answered: command.answered_ns };
+        Ok(if for_disks { Then::WaitForDisks(ticket, wait) } else { Then::Wait(ticket, wait) })
+    }
+
+    pub fn contains(&self, ticket: u64) -> bool {
+        self.clients.contains_key(&ticket)
+    }
+
+    pub fn await_sync(&mut self, ticket: u64, wait: DiskWait) {
+        self.syncing.insert(ticket, wait);
+    }
+
+    /// Passes the AOF writer's answer on to replication.
+    pub fn on_synced(&mut self, ticket: u64, has_it: bool, replication: &mut Replication) {
+        if let Some(DiskWait { own, replicas, timeout, answered }) = self.syncing.remove(&ticket) {
+            replication.wait_for_disks(ticket, replicas, Some(OwnDisk { wanted: own, has_it }), timeout, answered);
+        } else if has_it {
+            replication.is_on_disk(ticket);
+        }
+    }
+
+    /// Fails the waits for the local disk.
+    pub fn on_aof_off(&mut self, replication: &mut Replication, outgoing: &mut Outgoing) {
+        let syncing = std::mem::take(&mut self.syncing).into_iter().filter(|(_, wait)| wait.own);
+        for ticket in syncing.map(|(ticket, _)| ticket).chain(replication.waits_for_own_disk()) {
+            self.end(ticket, Some(Error::new(NO_LOG)), replication, outgoing);
+        }
+    }
+
+    pub fn reply(&mut self, ticket: u64, reply: &str, outgoing: &mut Outgoing) {
+        self.clients.remove(&ticket).into_iter().for_each(|requester| requester.reply(reply, outgoing));
+    }
+
+    /// Unblocks a client with `error`, or with the current count.
+    pub fn end(&mut self, ticket: u64, error: Option<Error>, replication: &mut Replication, outgoing: &mut Outgoing) {
+        if let Some(wait) = self.syncing.get_mut(&ticket) {
+            (wait.own, wait.replicas) = (false, 0);
+        }
+        let Some(error) = error else { return replication.end_wait(ticket) };
+        if let Some(requester) = self.clients.remove(&ticket) {
+            replication.wait_no_more(ticket);
+            requester.fail(error, outgoing);
+        }
+    }
+
+    /// Forgets a client that has disconnected.
+    pub fn cancel(&mut self, ticket: u64, replication: &mut Replication) {
+        self.syncing.remove(&ticket);
+        self.clients.remove(&ticket);
+        replication.wait_no_more(ticket);
+    }
+}
