@@ -364,3 +364,15 @@ fn a_blocking_command_that_times_out_counts_as_a_successful_call() {
         "{stats}"
     );
 }
+
+#[test]
+fn waitaof_is_answered_when_the_aof_is_turned_off_during_a_slow_write() {
+    let node = Node::start(&["--appendonly", "yes", "--enable-debug-command", "yes"]);
+    let mut clients = [(); 3].map(|()| node.connect());
+    assert_eq!(clients[0].run("DEBUG AOF-FLUSH-SLEEP 1000000"), "+OK\r\n");
+    for (client, line) in clients.iter_mut().zip(["SET a 1", "WAITAOF 0 1 50", "CONFIG SET appendonly no"]) {
+        client.begin(line);
+        std::thread::sleep(std::time::Duration::from_millis(150));
+    }
+    assert!(clients[1].reply().starts_with(b"*2\r\n"));
+}

@@ -9,7 +9,9 @@ use super::*;
 use crate::base::ids::ClientId;
 use crate::cluster::lease::Tenure;
 use crate::contract::ack_policy::{AckPolicy, Shortfall};
+use crate::replication::Action;
 use crate::replication::divergence::Cause;
+use crate::replication::primary::DiskWait;
 use crate::resp::Proto;
 use rand_xoshiro::rand_core::SeedableRng;
 
@@ -224,4 +226,12 @@ fn a_wait_for_the_local_disk_fails_without_an_aof() {
     waits.on_aof_off(&mut primary(), outgoing);
     assert!(matches!(outgoing.messages[..], [(_, Message::Answer(_, Answer::Reply(Err(_))))]));
     assert!(!waits.contains(7));
+}
+
+#[test]
+fn an_import_proceeds_when_the_aof_is_turned_off() {
+    let (mut waits, mut replication) = (Waits::default(), primary());
+    waits.await_sync(FOR_SLOTS, DiskWait { own: true, replicas: 0, timeout: 0, answered: u64::MAX });
+    waits.on_aof_off(&mut replication, &mut Outgoing::default());
+    assert!(matches!(replication.take_actions()[..], [Action::WaitedForDisks(FOR_SLOTS, ..)]));
 }

@@ -48,11 +48,12 @@ impl Waits {
         }
     }
 
-    /// Fails the waits for the local disk.
+    /// Fails the clients that wait for the local disk. Other clients keep waiting for replicas, and slot imports proceed.
     pub fn on_aof_off(&mut self, replication: &mut Replication, outgoing: &mut Outgoing) {
-        let syncing = std::mem::take(&mut self.syncing).into_iter().filter(|(_, wait)| wait.own);
-        for ticket in syncing.map(|(ticket, _)| ticket).chain(replication.waits_for_own_disk()) {
-            self.end(ticket, Some(Error::new(NO_LOG)), replication, outgoing);
+        let syncing: Vec<u64> = self.syncing.keys().copied().collect();
+        syncing.into_iter().for_each(|ticket| self.on_synced(ticket, false, replication));
+        for ticket in replication.waits_for_own_disk() {
+            self.end(ticket, self.contains(ticket).then(|| Error::new(NO_LOG)), replication, outgoing);
         }
     }
 
