@@ -1,9 +1,8 @@
 //! Formats CLUSTER NODES and nodes.conf. See [`nodes_conf`](super::nodes_conf) for the grammar.
 
-use super::nodes::{Node, NodeIx, NodeTable};
+use super::nodes::{Node, NodeIx};
 use super::now::Now;
-use super::options::Options;
-use super::slots::{Run, SlotMap};
+use super::slots::Run;
 use super::view::View;
 use crate::contract::topology::{Direction, NodeFlags, Transport};
 use crate::slot::Slot;
@@ -23,38 +22,26 @@ pub(super) const FLAG_NAMES: [(NodeFlags, &str); 8] = [
 ];
 
 pub struct Describer<'c> {
-    nodes: &'c NodeTable,
-    slots: &'c SlotMap,
-    options: &'c Options,
+    view: &'c View,
     /// By owner, then by slot.
     runs: Vec<Run>,
+    /// `None` selects the nodes.conf format, which omits handshakes and persists Arrived slots as importing.
     client: Option<Transport>,
-    for_file: bool,
 }
 
 /// Bytes preallocated per line.
 const USUAL_LINE: usize = 160;
 
 impl<'c> Describer<'c> {
-    pub fn new(View { nodes, slots, options, .. }: &'c View) -> Self {
-        let mut runs = slots.runs().to_vec();
+    pub fn new(view: &'c View, client: Option<Transport>) -> Self {
+        let mut runs = view.slots.runs().to_vec();
         runs.sort_by_key(|run| run.owner);
-        Describer { nodes, slots, options, runs, client: None, for_file: false }
+        Describer { view, runs, client }
     }
 
-    /// Selects the nodes.conf format, which persists Arrived slots as importing.
-    pub fn for_file(self) -> Self {
-        Describer { for_file: true, ..self }
-    }
-
-    pub fn for_client(self, transport: Transport) -> Self {
-        Describer { client: Some(transport), ..self }
-    }
-
-    /// Formats all nodes that have none of the flags in `without`.
-    pub fn all(&self, without: NodeFlags) -> String {
-        let mut text = String::with_capacity(USUAL_LINE * self.nodes.len());
-        for (ix, _) in self.nodes.iter().filter(|(_, node)| !node.flags.any(without)) {
+    pub fn all(&self) -> String {
+        let mut text = String::with_capacity(USUAL_LINE * self.view.nodes.len());
+        for (ix, _) in self.view.nodes.iter().filter(|(_, node)| self.client.is_some() || !node.is_in_handshake()) {
             self.write_line(&mut text, ix);
             text.push('\n');
         }
@@ -69,10 +56,10 @@ impl<'c> Describer<'c> {
     }
 
     fn write_line(&self, line: &mut String, ix: NodeIx) {
-        let node = &self.nodes[ix];
+        let node = &self.view.nodes[ix];
         *line += node.id.as_str();
         let (ip, port) = match self.client {
-            Some(Transport { tls, ipv6 }) => (node.client_ip(ipv6), node.client_port(tls, self.options)),
+            Some(Transport { tls, ipv6 }) => (node.client_ip(ipv6), node.client_port(tls, &self.view.options)),
             None => (node.ip.as_str().into(), node.port),
         };
         write_to(line, format_args!(" {ip}:{port}@{}", node.bus_port));
@@ -83,11 +70,11 @@ impl<'c> Describer<'c> {
         *line += " ";
         write_flags(line, node.flags);
         *line += " ";
-        *line += node.replicaof.map_or("-", |primary| self.nodes[primary].id.as_str());
+        *line += node.replicaof.map_or("-", |primary| self.view.nodes[primary].id.as_str());
         let unix_ms = |moment: Option<Now>| moment.map_or(0, |moment| moment.unix_ms);
         let (ping, pong) = (unix_ms(node.waiting_since()), unix_ms(node.pong_received));
         let link = if node.is_connected() { "connected" } else { "disconnected" };
-        write_to(line, format_args!(" {ping} {pong} {} {link}", self.nodes.effective_epoch(node)));
+        write_to(line, format_args!(" {ping} {pong} {} {link}", self.view.nodes.effective_epoch(node)));
         self.write_slots(line, ix, node);
     }
 
@@ -106,16 +93,21 @@ impl<'c> Describer<'c> {
         }
         if node.is_myself() {
             for (slot, (arrow, other)) in self.open_slots() {
-                write_to(line, format_args!(" [{}-{arrow}-{}]", slot.number(), self.nodes[other].id));
+                write_to(line, format_args!(" [{}-{arrow}-{}]", slot.number(), self.view.nodes[other].id));
             }
         }
     }
 
     /// Reports a slot that is open in both directions as migrating, as Redis does.
     fn open_slots(&self) -> BTreeMap<Slot, (char, NodeIx)> {
-        let importing = self.slots.all_open(Direction::Importing).map(|(slot, other)| (slot, ('<', other)));
-        let migrating = self.slots.all_open(Direction::Migrating).map(|(slot, other)| (slot, ('>', other)));
-        let arrived = self.slots.per_key_arrivals().filter(|_| self.for_file).map(|(slot, other)| (slot, ('<', other)));
+        let importing = self.view.slots.all_open(Direction::Importing).map(|(slot, other)| (slot, ('<', other)));
+        let migrating = self.view.slots.all_open(Direction::Migrating).map(|(slot, other)| (slot, ('>', other)));
+        let arrived = self
+            .view
+            .slots
+            .per_key_arrivals()
+            .filter(|_| self.client.is_none())
+            .map(|(slot, other)| (slot, ('<', other)));
         arrived.chain(importing).chain(migrating).collect()
     }
 }

@@ -20,7 +20,6 @@
 use super::LinkId;
 use super::nodes::{Node, NodeIx};
 use super::now::Now;
-use super::pending::Pending;
 use super::view::View;
 use crate::contract::topology::NodeId;
 
@@ -52,9 +51,6 @@ pub enum Tenure {
 /// This node's lease. All times are monotonic.
 #[derive(Debug, Default)]
 pub(super) struct Lease {
-    /// See [`Terms`](super::wire::Terms).
-    is_strict: bool,
-    lapses: bool,
     wanted_until: u64,
     requested_at: u64,
     /// The duration of leases requested since `valid_from`. Earlier ones are void.
@@ -66,8 +62,6 @@ pub(super) struct Lease {
     safe_at: u64,
     /// When this node last lost slots that were not migrating.
     deposed_at: Option<u64>,
-    /// The last clock reading.
-    clocks: Option<Now>,
     awake_since: u64,
     voter_since: Option<u64>,
     /// The primary and link last notified of this replica's eligibility.
@@ -75,30 +69,17 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    pub fn depose(&mut self) {
-        self.deposed_at = self.clocks.map(|now| now.mono_ms);
-    }
-
-    /// Returns the time of the last tick or packet.
-    pub fn last_clock(&self) -> Now {
-        self.clocks.unwrap_or_default()
+    pub fn depose(&mut self, view: &View) {
+        self.deposed_at = view.own.clock.map(|now| now.mono_ms);
     }
 
     fn lasts(&self, from: u64, now: Now) -> bool {
         now.mono_ms < from + self.time_ms - self.time_ms / 10
     }
 
-    pub fn is_strict(&self) -> bool {
-        self.is_strict
-    }
-
-    pub fn lapses(&self) -> bool {
-        self.lapses
-    }
-
     /// Records that a reply needs a lease. Returns whether one must be requested immediately.
-    pub fn want(&mut self, now: Now) -> bool {
-        self.is_strict = true;
+    pub fn want(&mut self, view: &mut View, now: Now) -> bool {
+        view.own.is_strict = true;
         std::mem::replace(&mut self.wanted_until, now.mono_ms + WANTED_MS) <= now.mono_ms
     }
 
@@ -115,16 +96,10 @@ impl Lease {
         }
     }
 
-    /// Adopts strict mode from another node of this shard.
-    pub fn adopt_strictness(&mut self, view: &View, sender: NodeIx) {
-        let shard = |node: NodeIx| view.nodes[node].replicaof.unwrap_or(node);
-        self.is_strict |= view.nodes[sender].terms().is_strict && shard(sender) == shard(view.me);
-    }
-
     /// Ends the lease if the machine may have been suspended, or the lease time has changed.
-    pub fn check_clocks(&mut self, view: &View, now: Now) {
+    pub fn check_clocks(&mut self, view: &mut View, now: Now) {
         let time_ms = view.options.lease_ms();
-        let last = self.clocks.replace(now).unwrap_or(now);
+        let last = view.own.clock.replace(now).unwrap_or(now);
         let has_jumped = now.unix_ms.saturating_sub(last.unix_ms) > now.since(last) + JUMP_MS;
         if std::mem::replace(&mut self.time_ms, time_ms) != time_ms || has_jumped {
             (self.held_from, self.valid_from, self.requested_at) = (None, now.mono_ms + 1, 0);
@@ -135,15 +110,15 @@ impl Lease {
     }
 
     /// Updates the cluster state when the lease expires or is regained.
-    pub fn check_expiry(&mut self, view: &mut View, pending: &mut Pending, now: Now) {
-        let has_expired = self.lapses && !self.lasts(self.safe_at, now);
+    pub fn check_expiry(&mut self, view: &mut View, now: Now) {
+        let has_expired = view.own.lapses && !self.lasts(self.safe_at, now);
         let has_lapsed = view.is_voter(view.me) && (has_expired || view.looks_crashed_to_others());
         if has_lapsed && !has_expired {
             self.held_from = None;
-            pending.publish |= view.state.rejoin(now);
+            view.pending.publish |= view.state.rejoin(now);
         }
         if std::mem::replace(&mut view.state.has_lapsed, has_lapsed) != has_lapsed {
-            pending.evaluate = true;
+            view.pending.evaluate = true;
             if has_lapsed {
                 log::warn!(
                     "The lease has expired: rejecting commands until the other nodes are reachable. Check the cluster bus port."
@@ -153,15 +128,15 @@ impl Lease {
     }
 
     /// Updates the lease mode. Returns whether a renewal is due.
-    pub fn tick(&mut self, view: &View, pending: &mut Pending, now: Now) -> bool {
+    pub fn tick(&mut self, view: &mut View, now: Now) -> bool {
         let is_voter = view.is_voter(view.me);
         let may_be_replaced = view.state.has_lapsed || eligible_replicas(view).any(|node| !node.has_failed());
         let lapses = is_voter && view.options.has_short_lease() && view.foreign_nodes == 0 && may_be_replaced;
         let is_down = view.state.has_lapsed || is_rejoining(view, now);
         self.voter_since = is_voter.then(|| self.voter_since.unwrap_or(now.mono_ms));
         // Peers apply the previous timeout until they are notified.
-        pending.announce |= self.lapses != lapses && is_voter;
-        if !std::mem::replace(&mut self.lapses, lapses) {
+        view.pending.announce |= view.own.lapses != lapses && is_voter;
+        if !std::mem::replace(&mut view.own.lapses, lapses) {
             self.safe_at = now.mono_ms;
         }
         let is_missed = now.mono_ms < self.wanted_until && self.held_from.is_none_or(|from| !self.lasts(from, now));
@@ -179,9 +154,9 @@ impl Lease {
 
     /// Starts a renewal if a lease is needed. Returns the links on which to request it.
     pub fn renew(&mut self, view: &mut View, now: Now) -> Option<Vec<LinkId>> {
-        let is_late = self.lapses && now.mono_ms > self.safe_at + 3 * self.time_ms / RENEWALS / 2;
+        let is_late = view.own.lapses && now.mono_ms > self.safe_at + 3 * self.time_ms / RENEWALS / 2;
         let asks_voters = is_late || now.mono_ms < self.wanted_until || is_rejoining(view, now);
-        if !view.is_voter(view.me) || view.foreign_nodes > 0 || !self.lapses && !asks_voters {
+        if !view.is_voter(view.me) || view.foreign_nodes > 0 || !view.own.lapses && !asks_voters {
             return None;
         }
         let is_asked = |ix: NodeIx, node: &Node| node.replicaof == Some(view.me) || asks_voters && view.is_voter(ix);
@@ -194,7 +169,7 @@ impl Lease {
     }
 
     /// Records that `node` granted the lease requested at `stamp`.
-    pub fn record_grant(&mut self, view: &mut View, pending: &mut Pending, node: NodeIx, stamp: u64, now: Now) {
+    pub fn record_grant(&mut self, view: &mut View, node: NodeIx, stamp: u64, now: Now) {
         if !(self.valid_from..=now.mono_ms).contains(&stamp) {
             return;
         }
@@ -204,7 +179,7 @@ impl Lease {
         if view.is_voter(node) && self.held_from < Some(stamp) && voters.count() >= view.quorum() {
             self.held_from = Some(stamp);
             view.state.lease_granted(stamp);
-            pending.evaluate |= view.state.down().is_some();
+            view.pending.evaluate |= view.state.down().is_some();
         }
         // Without a quorum such a primary confirms no write, so its replicas must be free to replace it.
         let needs_quorum = view.options.ack_replicas > 0 && now.mono_ms < self.wanted_until;
@@ -241,10 +216,10 @@ fn has_forfeited_lease(view: &View, primary: NodeIx) -> bool {
     view.options.fast_failure_detection && view.looks_crashed(primary)
 }
 
-pub(super) fn count_foreign_nodes(view: &mut View, pending: &mut Pending) {
+pub(super) fn count_foreign_nodes(view: &mut View) {
     let count = view.nodes.iter().filter(|(_, node)| node.is_foreign()).count();
     let before = std::mem::replace(&mut view.foreign_nodes, count);
-    pending.publish |= before != count;
+    view.pending.publish |= before != count;
     match (before, count) {
         (0, 1..) => log::warn!(
             "This cluster has nodes that are not coreslot, or too old: there are no leases, and ack-policy replicas and \
@@ -263,6 +238,12 @@ fn is_rejoining(view: &View, now: Now) -> bool {
     view.options.fast_failure_detection && view.state.must_wait_to_rejoin(&view.options, now)
 }
 
+/// Adopts strict mode from another node of this shard.
+pub(super) fn adopt_strictness(view: &mut View, sender: NodeIx) {
+    let shard = |node: NodeIx| view.nodes[node].replicaof.unwrap_or(node);
+    view.own.is_strict |= view.nodes[sender].terms().is_strict && shard(sender) == shard(view.me);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -271,13 +252,13 @@ mod tests {
     #[test]
     fn a_lease_needs_a_quorum_and_ends_on_expiry_or_a_clock_jump() {
         let (mut view, mut lease) = (view_of(0), Lease::default());
-        lease.check_clocks(&view, at(0));
+        lease.check_clocks(&mut view, at(0));
         for (node, status) in [(0, Tenure::InDoubt), (3, Tenure::InDoubt), (1, Tenure::Held)] {
-            lease.record_grant(&mut view, &mut Pending::default(), NodeIx(node), 10, at(20));
+            lease.record_grant(&mut view, NodeIx(node), 10, at(20));
             assert_eq!(lease.status(&view, at(20)), status);
         }
         assert_eq!(lease.status(&view, at(10 + view.options.lease_ms() * 9 / 10)), Tenure::InDoubt);
-        lease.check_clocks(&view, Now { unix_ms: 1000, mono_ms: 30 });
+        lease.check_clocks(&mut view, Now { unix_ms: 1000, mono_ms: 30 });
         assert_eq!(lease.status(&view, at(30)), Tenure::InDoubt);
     }
 }

@@ -3,11 +3,12 @@
 use super::Cluster;
 use super::describe::Describer;
 use super::epochs::Epochs;
+use super::migration::Migration;
 use super::nodes::{Node, NodeIx, NodeTable};
 use super::nodes_conf::{ARRIVED, Corrupt, DISCLAIMED, HANDOVER, NodeLine, NodesConf, Problem, SHARD};
 use super::now::Now;
 use super::options::{Options, OptionsError};
-use super::slots::SlotMap;
+use super::slots::{Phase, SlotMap, slots_in};
 use super::view::View;
 use crate::contract::topology::{Direction, NodeFlags, NodeId};
 use crate::slot::Slot;
@@ -35,51 +36,74 @@ impl Cluster {
         let mut epochs = Epochs { current: conf.current_epoch, last_vote: conf.last_vote_epoch };
         epochs.catch_up(&nodes);
         log::info!("Node configuration loaded, I'm {}", nodes[me].id);
-        let mut cluster = Cluster::assemble(View { slots, epochs, ..View::new(options, nodes, me) }, random)?;
-        cluster.set_shard(conf.shard.unwrap_or(cluster.implied_shard()));
+        let mut view = View::new(options, nodes, me);
+        (view.slots, view.epochs) = (slots, epochs);
+        view.set_shard(conf.shard.unwrap_or(view.implied_shard()));
         for (source, slots) in &conf.arrived {
-            let Some(source) = cluster.view.nodes.find(*source).filter(|source| *source != me) else { continue };
-            let mine = slots.iter().filter(|slot| cluster.view.slots.owner(*slot) == Some(me)).collect::<Vec<_>>();
-            cluster.view.slots.arrive_atomic(mine, source);
+            let Some(source) = view.nodes.find(*source).filter(|source| *source != me) else { continue };
+            let mine = slots.iter().filter(|slot| view.slots.owner(*slot) == Some(me)).collect::<Vec<_>>();
+            view.slots.arrive_atomic(mine, source);
         }
+        let mut cluster = Cluster::assemble(view, random)?;
         if let Some((target, slots)) = conf.handover {
-            cluster.resume_handover(target, slots, now);
+            cluster.migration.resume_handover(&mut cluster.view, target, slots, now);
         }
         Ok(cluster)
     }
 
     /// Serializes nodes.conf, omitting nodes in handshake.
     pub fn nodes_conf(&self) -> String {
-        let lines = Describer::new(&self.view).for_file().all(NodeFlags::HANDSHAKE);
-        let Epochs { current, last_vote } = self.view.epochs;
-        let handover = self
-            .migration
-            .handover
-            .offered(&self.view)
-            .map(|(target, slots)| peer_slots(HANDOVER, target, slots))
-            .unwrap_or_default();
-        let arrived = self.view.slots.atomic_arrivals();
-        let arrived: String =
-            arrived.map(|(source, slots)| peer_slots(ARRIVED, self.view.nodes[source].id, slots)).collect();
-        let disclaimed = Some(self.view.slots.disclaimed()).filter(|slots| !slots.is_empty());
-        let disclaimed = disclaimed.map(|slots| format!(" {DISCLAIMED} {}", ranges(&slots))).unwrap_or_default();
-        let shard = Some(self.myself().shard_id()).filter(|shard| *shard != self.implied_shard());
-        let shard = shard.map(|shard| format!(" {SHARD} {shard}")).unwrap_or_default();
-        format!("{lines}vars currentEpoch {current} lastVoteEpoch {last_vote}{handover}{arrived}{disclaimed}{shard}\n")
+        self.view.nodes_conf(&self.migration)
+    }
+}
+
+impl View {
+    fn nodes_conf(&self, migration: &Migration) -> String {
+        let Epochs { current, last_vote } = self.epochs;
+        let mut text = Describer::new(self, None).all();
+        text += &format!("vars currentEpoch {current} lastVoteEpoch {last_vote}");
+        let ranges = |slots: &SlotSet| slots.to_string().replace(' ', ",");
+        if let Some((target, slots)) = migration.handover.offered(self) {
+            text += &format!(" {HANDOVER} {target}:{}", ranges(slots));
+        }
+        for (source, slots) in self.slots.atomic_arrivals() {
+            text += &format!(" {ARRIVED} {}:{}", self.nodes[source].id, ranges(slots));
+        }
+        let disclaimed: SlotSet = slots_in(self.slots.disclaimed_bits()).collect();
+        if !disclaimed.is_empty() {
+            text += &format!(" {DISCLAIMED} {}", ranges(&disclaimed));
+        }
+        if self.myself().shard_id() != self.implied_shard() {
+            text += &format!(" {SHARD} {}", self.myself().shard_id());
+        }
+        text + "\n"
     }
 
     /// Returns the shard ID of a file that names none.
     fn implied_shard(&self) -> NodeId {
-        self.view.nodes[self.myself().replicaof.unwrap_or(self.view.me)].id
+        self.nodes[self.myself().replicaof.unwrap_or(self.me)].id
     }
-}
 
-fn peer_slots(name: &str, other: NodeId, slots: &SlotSet) -> String {
-    format!(" {name} {other}:{}", ranges(slots))
-}
-
-fn ranges(slots: &SlotSet) -> String {
-    slots.to_string().replace(' ', ",")
+    pub fn adopt_loaded(&mut self, populated: impl IntoIterator<Item = Slot>) {
+        for slot in populated {
+            let number = slot.number();
+            match self.slots.phase(slot, self.me) {
+                Phase::Remote(owner) => {
+                    log::warn!(
+                        "I have keys for slot {number}, but the slot is assigned to another node. \
+                         Setting it to importing state."
+                    );
+                    self.slots.open(slot, Direction::Importing, owner);
+                }
+                Phase::Unassigned => {
+                    log::warn!("I have keys for unassigned slot {number}. Taking responsibility for it.");
+                    self.assign(slot, self.me);
+                }
+                _ => continue,
+            }
+            self.pending.config_changed();
+        }
+    }
 }
 
 /// Loads all listed or referenced nodes. Forward references are allowed.

@@ -1,14 +1,16 @@
 //! The control plane: cluster membership, failover, slot migration and the CLUSTER command.
 //!
 //! The bus core, or the simulator, passes events and the time to [`Cluster`] and executes the [`Action`]s that it returns.
-//! Data cores see only [`Topology`] snapshots. `Cluster` routes each event to the subsystems in [`gossip`], [`lease`],
-//! [`failover`] and [`migration`]. They share the `View`, record side effects in `Pending`, and never send packets themselves.
+//! Data cores see only [`Topology`] snapshots. `Cluster` routes packets (`receive`) and other events (`route`) to the
+//! subsystems in [`gossip`], [`lease`], [`failover`], [`migration`] and `claims`. They share the `View`, which collects their
+//! side effects, and send packets through the `Bus`. Changes that involve several of them are returned to `Cluster`.
 //!
 //! Invariants, in addition to [`Cluster::check_invariants`]:
 //! - There is no I/O and no clock. The same seed and calls produce the same actions.
 //! - A configuration change is persisted before it is published or sent. `pending.rs` lists the exceptions.
 
 pub mod attributes;
+mod claims;
 pub mod command;
 mod describe;
 mod epochs;
@@ -22,27 +24,28 @@ pub mod nodes_conf;
 pub mod now;
 pub mod options;
 mod pending;
+mod receive;
+mod route;
 mod slots;
-pub mod snapshot;
+mod snapshot;
 mod state;
 pub mod stats;
 mod view;
 pub mod wire;
 
 use crate::contract::publications::Publications;
-use crate::contract::topology::{Direction, DownReason, NodeFlags, NodeId, Topology};
+use crate::contract::topology::{DownReason, NodeFlags, NodeId, Topology};
 use crate::slot::Slot;
+use gossip::Bus;
 use lease::Lease;
-use migration::arrivals::forget_arrivals;
+use migration::arrivals::defend_arrivals;
 use migration::handover::Event;
-use nodes::{Confirmed, Node, NodeIx, NodeTable};
 pub use nodes::{LinkStats, random_id};
+use nodes::{Node, NodeIx, NodeTable};
 use now::Now;
 use options::{Options, OptionsError};
-use pending::Pending;
 use rand_xoshiro::Xoshiro256PlusPlus;
-use slots::Phase;
-use stats::BusStats;
+use stats::MessageKind;
 use std::sync::Arc;
 use view::View;
 use wire::{GossipKind, Packet};
@@ -145,17 +148,12 @@ impl Replication {
 /// The control plane of one node.
 pub struct Cluster {
     view: View,
-    pending: Pending,
-    random: Xoshiro256PlusPlus,
-    stats: BusStats,
-    bus: gossip::Bus,
+    bus: Bus,
     lease: Lease,
     failover: failover::Failover,
     migration: migration::Migration,
-    /// The address in the last [`Action::Replicate`].
-    following: Option<(String, u16)>,
-    /// Whether the last attempt to save failed.
-    saves_fail: bool,
+    /// The kind of packets that is dropped unread, for tests.
+    dropped_kind: Option<MessageKind>,
 }
 
 impl Cluster {
@@ -167,23 +165,12 @@ impl Cluster {
         Cluster::assemble(View::new(options, nodes, me), random)
     }
 
-    fn assemble(view: View, random: Xoshiro256PlusPlus) -> Result<Cluster, OptionsError> {
+    fn assemble(mut view: View, random: Xoshiro256PlusPlus) -> Result<Cluster, OptionsError> {
         view.options.check()?;
-        let mut cluster = Cluster {
-            bus: gossip::Bus::new(&view),
-            view,
-            pending: Pending::default(),
-            random,
-            stats: BusStats::default(),
-            lease: Lease::default(),
-            failover: failover::Failover::default(),
-            migration: migration::Migration::default(),
-            following: None,
-            saves_fail: false,
-        };
-        cluster.view.announce();
-        cluster.pending.config_changed();
-        Ok(cluster)
+        view.announce();
+        view.pending.config_changed();
+        let (lease, failover, migration) = Default::default();
+        Ok(Cluster { bus: Bus::new(&view, random), view, lease, failover, migration, dropped_kind: None })
     }
 
     /// Panics if the state is inconsistent. Valid between any two calls; debug builds run it on every tick.
@@ -192,7 +179,7 @@ impl Cluster {
         self.bus.links.check_invariants(&self.view);
         self.failover.check_invariants(&self.view);
         self.migration.check_invariants(&self.view);
-        assert!(!(self.hands_over() && self.is_in_manual_failover()), "slots are granted during a manual failover");
+        assert!(!(self.hands_over() && self.view.own.in_manual_failover), "slots are granted during a manual failover");
     }
 
     /// Validates options for [`reconfigure`](Cluster::reconfigure), keeping the current bus port.
@@ -203,19 +190,7 @@ impl Cluster {
 
     /// Applies changed options (CONFIG SET).
     pub fn reconfigure(&mut self, options: Options, now: Now) -> Result<Vec<Action>, OptionsError> {
-        let options = self.check(options)?;
-        let announced_before = self.view.options.announce_ip.is_some();
-        self.view.options = options;
-        if announced_before && self.view.options.announce_ip.is_none() {
-            // Rediscover the address from inbound links.
-            self.view.nodes[self.view.me].ip.clear();
-        }
-        let before = self.view.announcement();
-        self.view.announce();
-        if self.view.announcement() != before {
-            self.pending.announce_change();
-        }
-        self.pending.config_changed();
+        self.view.reconfigure(self.check(options)?);
         Ok(self.settle(now))
     }
 
@@ -227,10 +202,10 @@ impl Cluster {
         self.gossip_tick(now);
         self.lease_tick(now);
         self.failover_tick(now);
-        self.handover_tick(now);
-        self.pending.evaluate |= self.view.state.down().is_some();
-        self.pending.write |= self.pending.write_later;
-        self.pending.publish |= self.pending.publish_later;
+        self.migration.handover_tick(&mut self.view, &mut self.bus, now);
+        self.view.pending.evaluate |= self.view.state.down().is_some();
+        self.view.pending.write |= self.view.pending.write_later;
+        self.view.pending.publish |= self.view.pending.publish_later;
         self.settle(now)
     }
 
@@ -242,47 +217,27 @@ impl Cluster {
 
     /// Records a failed save and schedules a retry. Commands cannot change the configuration until it succeeds.
     pub fn save_failed(&mut self) {
-        self.saves_fail = true;
-        // The dropped actions may have included `Replicate`.
-        self.following.iter_mut().for_each(|(ip, _)| ip.clear());
-        self.pending.config_changed();
+        self.view.save_failed();
     }
 
     /// Records a successful save.
     pub fn saved(&mut self) {
-        self.saves_fail = false;
+        self.view.saves_fail = false;
     }
 
     /// Reconciles the slot map with the slots `populated` from disk. Claims unassigned ones, and marks those of other nodes as
     /// importing so that `redis-cli --cluster fix` finds their keys.
     pub fn adopt_loaded(&mut self, populated: impl IntoIterator<Item = Slot>, now: Now) -> Vec<Action> {
-        if self.view.nodes[self.view.me].is_replica() {
+        if self.view.myself().is_replica() {
             return Vec::new(); // Only primaries claim slots.
         }
-        for slot in populated {
-            let number = slot.number();
-            match self.view.slots.phase(slot, self.view.me) {
-                Phase::Remote(owner) => {
-                    log::warn!(
-                        "I have keys for slot {number}, but the slot is assigned to another node. \
-                         Setting it to importing state."
-                    );
-                    self.view.slots.open(slot, Direction::Importing, owner);
-                }
-                Phase::Unassigned => {
-                    log::warn!("I have keys for unassigned slot {number}. Taking responsibility for it.");
-                    self.assign(slot, self.view.me);
-                }
-                _ => continue,
-            }
-            self.pending.config_changed();
-        }
+        self.view.adopt_loaded(populated);
         self.settle(now)
     }
 
     /// Returns this node's ID.
     pub fn my_id(&self) -> NodeId {
-        self.myself().id
+        self.view.myself().id
     }
 
     /// Returns whether the node is marked FAIL.
@@ -292,7 +247,12 @@ impl Cluster {
 
     /// Returns whether this node replicates a known primary.
     pub fn is_replica(&self) -> bool {
-        self.myself().replicaof.is_some()
+        self.view.myself().replicaof.is_some()
+    }
+
+    /// Returns whether this node is a primary that owns slots.
+    pub fn is_voting_primary(&self) -> bool {
+        self.view.is_voter(self.view.me)
     }
 
     /// Returns whether `cluster_state` is `fail`.
@@ -307,168 +267,101 @@ impl Cluster {
 
     /// Returns the replication address of this node's primary, if known.
     pub fn primary_address(&self) -> Option<(String, u16)> {
-        let primary = &self.view.nodes[self.myself().replicaof?];
-        // Another node may have taken over its IP address.
-        let host = if primary.ip.is_empty() && primary.port != 0 { &primary.hostname } else { &primary.ip };
-        self.view.replication_address(host, primary)
+        self.view.primary_address()
     }
 
-    fn myself(&self) -> &Node {
-        &self.view.nodes[self.view.me]
+    /// Returns a snapshot. Its node indices are dense, unlike those of the node table.
+    pub fn topology(&self) -> Topology {
+        self.view.topology(&self.migration)
     }
 
-    /// Assigns `slot`. In a cluster with replicas, a primary's first slot makes it a target for replica migration.
-    fn assign(&mut self, slot: Slot, owner: NodeIx) {
-        self.view.slots.assign(slot, owner);
-        if owner != self.view.me {
-            self.view.slots.close(slot, Direction::Migrating);
-        } else {
-            self.failover.successor = None;
-        }
-        if self.view.slots.count(owner) == 1 && self.view.nodes.iter().any(|(_, node)| node.replicaof.is_some()) {
-            let owner = &mut self.view.nodes[owner];
-            owner.flags = owner.flags.with(NodeFlags::MIGRATE_TO);
+    /// Detects a long process suspension, and then discards votes and links, which may be stale.
+    fn check_suspension(&mut self, now: Now) {
+        self.lease.check_clocks(&mut self.view, now);
+        self.lease.check_expiry(&mut self.view, now);
+        if self.view.state.was_suspended(&self.view.options, self.failover.manual.is_overdue(now), now) {
+            self.failover.election.cancel(&mut self.view);
+            self.bus.reset_links(&mut self.view, now);
+            self.view.pending.health_changed();
         }
     }
 
     fn forget(&mut self, node: NodeIx) {
         assert!(node != self.view.me, "a node does not forget itself");
-        self.bus.links.disconnect(&mut self.view, &mut self.pending, node);
-        self.bus.links.disconnect_inbound(&mut self.view, &mut self.pending, node);
-        self.leave_primary(node);
-        self.handover_event(Event::Forgotten(node));
-        self.migration.sync.drop_intents(|other, _| other == node);
+        self.bus.links.disconnect(&mut self.view, node);
+        self.bus.links.disconnect_inbound(&mut self.view, node);
+        self.view.leave_primary(node);
+        self.migration.node_forgotten(&mut self.view, node);
         self.view.slots.forget(node);
-        let was_known = self.view.nodes.remove(node).is_some_and(|node| !node.is_in_handshake());
-        if was_known {
-            self.pending.config_changed();
+        if self.view.nodes.remove(node).is_some_and(|node| !node.is_in_handshake()) {
+            self.view.pending.config_changed();
+        }
+    }
+
+    /// Replicates `primary`, if given, unless this node still owns slots.
+    fn follow(&mut self, primary: Option<NodeIx>) {
+        if let Some(primary) = primary.filter(|_| !self.is_voting_primary()) {
+            let node = &self.view.nodes[primary];
+            log::warn!("Configuration change detected. Reconfiguring myself as a replica of {node}");
+            self.become_replica_of(primary);
         }
     }
 
     fn become_replica_of(&mut self, primary: NodeIx) {
-        assert!(primary != self.view.me, "a node does not replicate itself");
-        assert!(!self.view.is_voter(self.view.me), "a primary gives up its slots before it is demoted");
-        // As in Redis, a replica accepts ADDSLOTS, but it never advertises those slots.
-        self.view.slots.unassign_all_of(self.view.me);
-        self.failover.manual.reset(&mut self.view, &mut self.pending);
-        self.handover_event(Event::Demoted);
-        if self.myself().is_primary() {
-            self.view.slots.close_all(); // Only primaries have open slots.
-        }
-        if self.myself().replicaof != Some(primary) {
+        self.failover.manual.reset(&mut self.view);
+        self.migration.handover_event(&mut self.view, Event::Demoted);
+        if self.view.myself().replicaof != Some(primary) {
             self.migration.inherited = Default::default();
-            self.failover.successor = None;
-            self.view.replication = self.view.replication.without_link();
-            // Voters and siblings must learn the new role before the next failure. Redis, however, leaves the slots unassigned
-            // if it learns of the demotion before the promotion.
-            self.pending.announce |= self.view.foreign_nodes == 0;
         }
-        self.set_replica_of(self.view.me, primary);
+        self.view.replicate(primary);
+    }
+
+    /// Promotes this replica. Its new config epoch must already be set.
+    fn replace_primary(&mut self, now: Now) {
+        let Some(old) = self.view.myself().replicaof else { return };
+        self.view.set_primary(self.view.me);
+        self.migration.inherit_slots(&mut self.view, old, now);
+        self.failover.abort(&mut self.view);
+        self.view.pending.config_changed();
+        self.view.pending.announce_change();
     }
 
     /// Makes this node a primary in a new shard. A replica deletes its copy of the data.
     fn leave_shard(&mut self) {
-        if self.myself().is_replica() {
+        if self.view.myself().is_replica() {
             self.view.slots.unassign_all_of(self.view.me);
-            self.set_primary(self.view.me);
-            self.pending.actions.push(Action::FlushAll);
+            self.view.set_primary(self.view.me);
+            self.view.pending.actions.push(Action::FlushAll);
         }
         self.migration.inherited = Default::default();
-        self.failover.successor = None;
-        self.failover.manual.reset(&mut self.view, &mut self.pending);
-        let shard = random_id(&mut self.random);
-        self.set_shard(shard);
-    }
-
-    fn set_primary(&mut self, node: NodeIx) {
-        if self.view.nodes[node].is_primary() {
-            return;
-        }
-        let was_replica = self.leave_primary(node);
-        let entry = &mut self.view.nodes[node];
-        entry.flags = entry.flags.without(NodeFlags::REPLICA).with(NodeFlags::PRIMARY);
-        if was_replica && node != self.view.me {
-            // The shard had replicas, so it qualifies for replica migration.
-            entry.flags = entry.flags.with(NodeFlags::MIGRATE_TO);
-        }
-        self.pending.config_changed();
-    }
-
-    fn set_replica_of(&mut self, node: NodeIx, primary: NodeIx) {
-        assert!(node != primary, "a node does not replicate itself");
-        self.leave_primary(node);
-        let entry = &mut self.view.nodes[node];
-        entry.flags = entry.flags.without(NodeFlags::PRIMARY.with(NodeFlags::MIGRATE_TO)).with(NodeFlags::REPLICA);
-        (entry.replicaof, entry.confirmed) = (Some(primary), Confirmed::default());
-        if let Some(link) = &mut entry.link {
-            link.synced_version = None;
-        }
-        let primary = &mut self.view.nodes[primary];
-        primary.flags = primary.flags.with(NodeFlags::MIGRATE_TO);
-        self.pending.config_changed();
-    }
-
-    /// Detaches `node` from its primary. Returns whether it had one.
-    fn leave_primary(&mut self, node: NodeIx) -> bool {
-        let Some(primary) = self.view.nodes[node].replicaof.take() else { return false };
-        if primary == self.view.me {
-            forget_arrivals(&mut self.view, &mut self.pending);
-        }
-        if self.view.nodes.replicas_of(primary).next().is_none() {
-            let primary = &mut self.view.nodes[primary];
-            primary.flags = primary.flags.without(NodeFlags::MIGRATE_TO);
-        }
-        true
+        self.view.successor = None;
+        self.failover.manual.reset(&mut self.view);
+        self.view.set_shard(random_id(&mut self.bus.random));
     }
 
     /// Completes the current call: runs deferred work and returns the actions.
     fn settle(&mut self, now: Now) -> Vec<Action> {
-        self.follow_primary();
-        self.follow_shard();
-        self.lease.check_expiry(&mut self.view, &mut self.pending, now);
-        self.migration.handover.supersede_old_target(&mut self.view, &mut self.pending, now);
-        for owner in self.migration.strays.owners_to_query(&self.view, now) {
-            self.ping_again(owner, now);
-        }
-        if std::mem::take(&mut self.pending.replaced) && self.view.is_voter(self.view.me) {
+        self.view.follow_primary();
+        self.view.follow_shard();
+        self.lease.check_expiry(&mut self.view, now);
+        self.migration.poll(&mut self.view, &mut self.bus, now);
+        if std::mem::take(&mut self.view.pending.replaced) && self.view.is_voter(self.view.me) {
             // Its remaining slots may have been reassigned too.
-            self.pending.publish |= self.view.state.rejoin(now);
-            self.pending.announce_change();
+            self.view.pending.publish |= self.view.state.rejoin(now);
+            self.view.pending.announce_change();
         }
-        if std::mem::take(&mut self.pending.contested) {
-            self.defend_arrivals(now);
+        if std::mem::take(&mut self.view.pending.contested) {
+            defend_arrivals(&mut self.view, now);
         }
-        if std::mem::take(&mut self.pending.evaluate) {
-            let am_primary = self.myself().is_primary();
-            let has_changed =
-                self.view.state.evaluate(&self.view.nodes, &self.view.slots, &self.view.options, am_primary, now);
-            self.pending.publish |= has_changed;
-            if has_changed {
-                self.report_state_to_replicas();
-            }
+        if std::mem::take(&mut self.view.pending.evaluate) && self.view.evaluate(now) {
+            self.bus.report_state_to_replicas(&mut self.view);
         }
-        if std::mem::take(&mut self.pending.announce) {
-            self.gossip_with(GossipKind::Pong, |_| true);
+        if std::mem::take(&mut self.view.pending.announce) {
+            self.bus.gossip_with(&mut self.view, GossipKind::Pong, |_| true);
         }
-        if self.pending.publish || self.migration.sync.has_unsent_changes(&self.view) {
-            self.sync_replicas();
-        }
-        let topology = self.pending.publish.then(|| self.topology());
-        self.pending.drain(topology)
-    }
-
-    /// Reconciles replication with the node table, unless the primary's address is unknown.
-    fn follow_primary(&mut self) {
-        let wanted = self.primary_address();
-        if self.following == wanted || wanted.is_none() && self.myself().is_replica() {
-            return;
-        }
-        // Order these around the topology change so that clients get MOVED, never READONLY.
-        match wanted.clone() {
-            Some((ip, port)) => self.pending.outgoing.insert(0, Action::Replicate { ip, port }),
-            None => self.pending.actions.insert(0, Action::StopReplication),
-        }
-        self.following = wanted;
+        self.migration.sync_if_changed(&mut self.view, &mut self.bus);
+        let topology = self.view.pending.publish.then(|| self.view.topology(&self.migration));
+        self.view.pending.drain(topology)
     }
 }
 

@@ -22,7 +22,7 @@ pub const MAX_NODES: usize = NO_NODE as usize;
 /// The validity of a failure report, in node timeouts. Source: Redis 7.0 `CLUSTER_FAIL_REPORT_VALIDITY_MULT`.
 const FAILURE_REPORT_TIMEOUTS: u64 = 2;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NodeIx(pub(super) u16);
 
 impl NodeIx {

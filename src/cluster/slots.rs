@@ -166,10 +166,6 @@ impl SlotMap {
         bytes.for_each(|((disclaimed, owned), claimed)| *disclaimed |= owned & !claimed);
     }
 
-    pub fn disclaimed(&self) -> SlotSet {
-        slots_in(&self.disclaimed).collect()
-    }
-
     /// Returns the owner of `slot`, unless it is disclaimed.
     pub fn claimed_owner(&self, slot: Slot) -> Option<NodeIx> {
         self.owner(slot).filter(|_| !has_slot(&self.disclaimed, slot))

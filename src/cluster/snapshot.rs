@@ -1,50 +1,45 @@
 //! Builds the topology snapshot that data cores route by.
 
-use super::Cluster;
+use super::migration::Migration;
 use super::nodes::{Node, NodeIx};
+use super::view::View;
 use super::wire::Dialect;
 use crate::base::limits::SLOTS;
 use crate::contract::topology::{Direction, NO_NODE, NodeView, Topology};
 use crate::slot::Slot;
 
-impl Cluster {
-    /// Returns a snapshot. Its node indices are dense, unlike those of the node table.
-    pub fn topology(&self) -> Topology {
-        let mut dense = vec![NO_NODE; self.view.nodes.index_bound()];
-        self.view.nodes.iter().zip(0..).for_each(|((ix, _), number)| dense[ix.index()] = number);
+impl View {
+    pub fn topology(&self, migration: &Migration) -> Topology {
+        let mut dense = vec![NO_NODE; self.nodes.index_bound()];
+        self.nodes.iter().zip(0..).for_each(|((ix, _), number)| dense[ix.index()] = number);
         let index = |ix: Option<NodeIx>| ix.map_or(NO_NODE, |ix| dense[ix.index()]);
-        let open =
-            |direction| self.view.slots.all_open(direction).map(|(slot, ix)| (slot, dense[ix.index()])).collect();
+        let open = |direction| self.slots.all_open(direction).map(|(slot, ix)| (slot, dense[ix.index()])).collect();
         let mut migrating: Vec<(Slot, u16)> = open(Direction::Migrating);
-        migrating.extend(self.migration.handover.held_slots());
+        migrating.extend(migration.handover.held_slots());
         migrating.sort_unstable();
-        let primary = self.myself().replicaof.map(|primary| &self.view.nodes[primary]);
+        let primary = self.myself().replicaof.map(|primary| &self.nodes[primary]);
         let may_import_atomically =
             primary.is_some_and(|node| node.data_received.is_none() || node.dialect > Dialect::Redis70);
-        Topology {
-            me: dense[self.view.me.index()],
-            nodes: self.view.nodes.iter().map(|(_, node)| self.node_view(node, index(node.replicaof))).collect(),
-            owners: self.owners(index),
-            migrating,
-            importing: open(Direction::Importing),
-            down: self.view.state.down(),
-            foreign_nodes: self.view.foreign_nodes,
-            visible_imports: may_import_atomically.then(|| self.migration.inherited.per_key_imports()),
-        }
-    }
-
-    fn owners(&self, index: impl Fn(Option<NodeIx>) -> u16) -> Box<[u16; SLOTS]> {
         let mut owners = Box::new([NO_NODE; SLOTS]);
-        for run in self.view.slots.runs() {
+        for run in self.slots.runs() {
             owners[run.start.index()..=run.end.index()].fill(index(Some(run.owner)));
         }
-        owners
+        Topology {
+            me: dense[self.me.index()],
+            nodes: self.nodes.iter().map(|(_, node)| self.node_view(node, index(node.replicaof))).collect(),
+            owners,
+            migrating,
+            importing: open(Direction::Importing),
+            down: self.state.down(),
+            foreign_nodes: self.foreign_nodes,
+            visible_imports: may_import_atomically.then(|| migration.inherited.per_key_imports()),
+        }
     }
 
     fn node_view(&self, node: &Node, replicaof: u16) -> NodeView {
-        let [host, ipv6_host] = [false, true].map(|ipv6| node.endpoint(self.view.options.endpoint, ipv6));
+        let [host, ipv6_host] = [false, true].map(|ipv6| node.endpoint(self.options.endpoint, ipv6));
         let endpoint = |port| format!("{host}:{port}").into();
-        let [plain, tls] = [false, true].map(|tls| node.client_port(tls, &self.view.options));
+        let [plain, tls] = [false, true].map(|tls| node.client_port(tls, &self.options));
         NodeView {
             id: node.id,
             ip: node.ip.as_str().into(),
@@ -56,7 +51,7 @@ impl Cluster {
             zone: node.zone,
             is_foreign: node.is_foreign(),
             replicaof,
-            config_epoch: self.view.nodes.effective_epoch(node),
+            config_epoch: self.nodes.effective_epoch(node),
             endpoint: endpoint(tls),
             plain_endpoint: (plain != tls).then(|| endpoint(plain)),
             ipv6_host: (ipv6_host != host).then(|| ipv6_host.into()),

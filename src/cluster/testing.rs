@@ -182,7 +182,7 @@ impl Network {
             own.into_iter().for_each(|(_, link)| self.close(member, link));
             let id = self.id(member);
             for Member { cluster, .. } in &mut self.members {
-                cluster.view.replication.link_up &= cluster.myself().replicaof != cluster.view.nodes.find(id);
+                cluster.view.replication.link_up &= cluster.view.myself().replicaof != cluster.view.nodes.find(id);
             }
             // Drop in-flight events.
             self.events.retain(

@@ -378,9 +378,9 @@ fn replies_have_the_shapes_of_redis() {
 #[test]
 fn info_tells_all_that_redis_tells() {
     let mut node = Node::with_peer();
-    node.cluster.stats.sent.count(stats::MessageKind::Ping);
-    node.cluster.stats.sent.count(stats::MessageKind::FailoverAuthRequest);
-    node.cluster.stats.received.count(stats::MessageKind::Pong);
+    node.cluster.bus.stats.sent.count(MessageKind::Ping);
+    node.cluster.bus.stats.sent.count(MessageKind::FailoverAuthRequest);
+    node.cluster.bus.stats.received.count(MessageKind::Pong);
     let peer = node.cluster.view.nodes.find(NodeId::parse(PEER.as_bytes()).unwrap()).unwrap();
     node.cluster.view.nodes[peer].flags = NodeFlags::PRIMARY.with(NodeFlags::PFAIL);
     assert_eq!(

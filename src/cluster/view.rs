@@ -1,18 +1,21 @@
-//! This node's view of the cluster: the state that all subsystems share.
+//! This node's view of the cluster: the state that all subsystems share, and the side effects of changing it.
 
-use super::Replication;
 use super::attributes::Attributes;
 use super::epochs::Epochs;
-use super::nodes::{Node, NodeIx, NodeTable};
+use super::nodes::{Confirmed, Node, NodeIx, NodeTable, ShardId};
 use super::now::Now;
 use super::options::Options;
+use super::pending::Pending;
 use super::slots::{SlotMap, slots_in};
 use super::state::State;
 use super::wire::Header;
-use crate::contract::topology::NodeFlags;
+use super::{Action, Replication};
+use crate::contract::topology::{Direction, NodeFlags, NodeId};
+use crate::slot::Slot;
 use crate::slot::owner::CorePorts;
 use std::collections::BTreeSet;
 
+#[derive(Default)]
 pub struct View {
     pub options: Options,
     pub nodes: NodeTable,
@@ -23,16 +26,52 @@ pub struct View {
     pub replication: Replication,
     /// The number of peers without lease support, as of the last tick.
     pub foreign_nodes: usize,
+    pub own: OwnStatus,
+    /// The node that replaced this shard's primary, while the old primary still owns migrating slots.
+    pub successor: Option<NodeId>,
+    pub pending: Pending,
+    /// Whether the last attempt to save failed.
+    pub saves_fail: bool,
+    /// The address in the last [`Action::Replicate`].
+    following: Option<(String, u16)>,
+}
+
+/// The lease and failover status that every outgoing header reflects. Each field is written by one module.
+#[derive(Debug, Default)]
+pub struct OwnStatus {
+    /// From `lease`: see [`Terms`](super::wire::Terms).
+    pub is_strict: bool,
+    pub lapses: bool,
+    /// From `lease`: the time of the last tick or packet.
+    pub clock: Option<Now>,
+    /// From `election`: the number of the last ping before the current attempt, and whether that has requested votes.
+    pub election_ping: Option<u64>,
+    pub is_candidate: bool,
+    /// From `manual`: whether a manual failover is in progress, and whether its election may start.
+    pub in_manual_failover: bool,
+    pub force_ack: bool,
 }
 
 impl View {
     pub fn new(options: Options, nodes: NodeTable, me: NodeIx) -> View {
-        let (slots, epochs, replication) = Default::default();
-        View { options, nodes, me, slots, epochs, state: State::starting(), replication, foreign_nodes: 0 }
+        View { options, nodes, me, state: State::starting(), ..View::default() }
     }
 
     pub fn myself(&self) -> &Node {
         &self.nodes[self.me]
+    }
+
+    pub fn peers(&self) -> Vec<NodeIx> {
+        self.nodes.iter().map(|(ix, _)| ix).filter(|ix| *ix != self.me).collect()
+    }
+
+    /// Finds another node that has completed its handshake.
+    pub fn find_peer(&self, id: NodeId) -> Option<NodeIx> {
+        self.nodes.find(id).filter(|node| *node != self.me && !self.nodes[*node].is_in_handshake())
+    }
+
+    pub fn owns(&self, slot: Slot) -> bool {
+        self.slots.owner(slot) == Some(self.me)
     }
 
     pub fn is_voter(&self, node: NodeIx) -> bool {
@@ -90,7 +129,7 @@ impl View {
         }
     }
 
-    pub fn announcement(&self) -> (String, String, [u16; 3], CorePorts, NodeFlags, Attributes) {
+    fn announcement(&self) -> (String, String, [u16; 3], CorePorts, NodeFlags, Attributes) {
         let Node { ip, hostname, port, secondary_port, bus_port, core_ports, flags, attributes, .. } = self.myself();
         (ip.clone(), hostname.clone(), [*port, *secondary_port, *bus_port], *core_ports, *flags, attributes.clone())
     }
@@ -109,5 +148,156 @@ impl View {
             assert!(node.failure_reports.is_sorted_by(|a, b| a.reporter < b.reporter), "unsorted failure reports");
             assert!(node.failure_reports.iter().all(|report| exists(report.reporter)), "report from a removed node");
         }
+    }
+
+    pub fn reconfigure(&mut self, options: Options) {
+        let announced_before = self.options.announce_ip.is_some();
+        self.options = options;
+        if announced_before && self.options.announce_ip.is_none() {
+            // Rediscover the address from inbound links.
+            self.nodes[self.me].ip.clear();
+        }
+        let before = self.announcement();
+        self.announce();
+        if self.announcement() != before {
+            self.pending.announce_change();
+        }
+        self.pending.config_changed();
+    }
+
+    /// Assigns `slot`. In a cluster with replicas, a primary's first slot makes it a target for replica migration.
+    pub fn assign(&mut self, slot: Slot, owner: NodeIx) {
+        self.slots.assign(slot, owner);
+        if owner != self.me {
+            self.slots.close(slot, Direction::Migrating);
+        } else {
+            self.successor = None;
+        }
+        if self.slots.count(owner) == 1 && self.nodes.iter().any(|(_, node)| node.replicaof.is_some()) {
+            let owner = &mut self.nodes[owner];
+            owner.flags = owner.flags.with(NodeFlags::MIGRATE_TO);
+        }
+    }
+
+    /// Makes this node, which is not a voter, a replica of `primary`.
+    pub fn replicate(&mut self, primary: NodeIx) {
+        assert!(!self.is_voter(self.me), "a primary gives up its slots before it is demoted");
+        // As in Redis, a replica accepts ADDSLOTS, but it never advertises those slots.
+        self.slots.unassign_all_of(self.me);
+        if self.myself().is_primary() {
+            self.slots.close_all(); // Only primaries have open slots.
+        }
+        if self.myself().replicaof != Some(primary) {
+            self.successor = None;
+            self.replication = self.replication.without_link();
+            // Voters and siblings must learn the new role before the next failure. Redis, however, leaves the slots unassigned
+            // if it learns of the demotion before the promotion.
+            self.pending.announce |= self.foreign_nodes == 0;
+        }
+        self.set_replica_of(self.me, primary);
+    }
+
+    pub fn set_primary(&mut self, node: NodeIx) {
+        if self.nodes[node].is_primary() {
+            return;
+        }
+        let was_replica = self.leave_primary(node);
+        let entry = &mut self.nodes[node];
+        entry.flags = entry.flags.without(NodeFlags::REPLICA).with(NodeFlags::PRIMARY);
+        if was_replica && node != self.me {
+            // The shard had replicas, so it qualifies for replica migration.
+            entry.flags = entry.flags.with(NodeFlags::MIGRATE_TO);
+        }
+        self.pending.config_changed();
+    }
+
+    pub fn set_replica_of(&mut self, node: NodeIx, primary: NodeIx) {
+        assert!(node != primary, "a node does not replicate itself");
+        self.leave_primary(node);
+        let entry = &mut self.nodes[node];
+        entry.flags = entry.flags.without(NodeFlags::PRIMARY.with(NodeFlags::MIGRATE_TO)).with(NodeFlags::REPLICA);
+        (entry.replicaof, entry.confirmed) = (Some(primary), Confirmed::default());
+        if let Some(link) = &mut entry.link {
+            link.synced_version = None;
+        }
+        let primary = &mut self.nodes[primary];
+        primary.flags = primary.flags.with(NodeFlags::MIGRATE_TO);
+        self.pending.config_changed();
+    }
+
+    /// Detaches `node` from its primary. Returns whether it had one.
+    pub fn leave_primary(&mut self, node: NodeIx) -> bool {
+        let Some(primary) = self.nodes[node].replicaof.take() else { return false };
+        if primary == self.me {
+            self.forget_arrivals();
+        }
+        if self.nodes.replicas_of(primary).next().is_none() {
+            let primary = &mut self.nodes[primary];
+            primary.flags = primary.flags.without(NodeFlags::MIGRATE_TO);
+        }
+        true
+    }
+
+    /// Returns the actual primary if this node is a sub-replica, and logs that.
+    pub fn grand_primary(&self) -> Option<NodeIx> {
+        let grand = self.nodes[self.myself().replicaof?].replicaof.filter(|grand| *grand != self.me)?;
+        log::warn!("I'm a sub-replica! Reconfiguring myself as a replica of grandmaster {}", self.nodes[grand]);
+        Some(grand)
+    }
+
+    /// Stops defending all arrivals, because this node may have been replaced.
+    pub fn forget_arrivals(&mut self) {
+        let all: Vec<Slot> = self.slots.arrivals().map(|(slot, _)| slot).collect();
+        self.pending.write_later |= !all.is_empty();
+        all.into_iter().for_each(|slot| self.slots.settle(slot));
+    }
+
+    /// Keeps a replica's shard ID equal to its primary's. It retains the ID when it is promoted.
+    pub fn follow_shard(&mut self) {
+        let primary = self.myself().replicaof.map(|primary| &self.nodes[primary]);
+        if let Some(primary) = primary.filter(|primary| primary.shard != ShardId::Unknown) {
+            self.set_shard(primary.shard_id());
+        }
+    }
+
+    pub fn set_shard(&mut self, shard: NodeId) {
+        self.pending.write |= self.myself().shard_id() != shard;
+        self.nodes[self.me].shard = ShardId::Known(shard);
+    }
+
+    pub fn primary_address(&self) -> Option<(String, u16)> {
+        let primary = &self.nodes[self.myself().replicaof?];
+        // Another node may have taken over its IP address.
+        let host = if primary.ip.is_empty() && primary.port != 0 { &primary.hostname } else { &primary.ip };
+        self.replication_address(host, primary)
+    }
+
+    /// Reconciles replication with the node table, unless the primary's address is unknown.
+    pub fn follow_primary(&mut self) {
+        let wanted = self.primary_address();
+        if self.following == wanted || wanted.is_none() && self.myself().is_replica() {
+            return;
+        }
+        // Order these around the topology change so that clients get MOVED, never READONLY.
+        match wanted.clone() {
+            Some((ip, port)) => self.pending.outgoing.insert(0, Action::Replicate { ip, port }),
+            None => self.pending.actions.insert(0, Action::StopReplication),
+        }
+        self.following = wanted;
+    }
+
+    pub fn save_failed(&mut self) {
+        self.saves_fail = true;
+        // The dropped actions may have included `Replicate`.
+        self.following.iter_mut().for_each(|(ip, _)| ip.clear());
+        self.pending.config_changed();
+    }
+
+    /// Recomputes `cluster_state`. Returns whether it changed.
+    pub fn evaluate(&mut self, now: Now) -> bool {
+        let am_primary = self.myself().is_primary();
+        let has_changed = self.state.evaluate(&self.nodes, &self.slots, &self.options, am_primary, now);
+        self.pending.publish |= has_changed;
+        has_changed
     }
 }

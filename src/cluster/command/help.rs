@@ -1,7 +1,7 @@
 //! CLUSTER HELP.
 
 use super::Call;
-use crate::cluster::Cluster;
+use crate::cluster::view::View;
 use crate::resp::{Error, Reply};
 
 /// Redis 7.0's lines.
@@ -75,7 +75,7 @@ const LINES: &[&str] = &[
 ];
 
 /// CLUSTER HELP
-pub(super) fn help(_: &Cluster, _: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
+pub(super) fn help(_: &View, _: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
     reply.array(LINES.len());
     LINES.iter().for_each(|line| reply.simple(line));
     Ok(())

@@ -1,7 +1,9 @@
 //! Subcommands that change membership and replication roles.
 
-use super::{Call, Refusal, arity, find_node, parse_integer, shown, shown_short};
+use super::{Call, Refusal, arity, find_node, shown, shown_short};
+use crate::base::number::parse_i64;
 use crate::cluster::Cluster;
+use crate::cluster::failover::manual::Mode;
 use crate::cluster::options::BUS_PORT_OFFSET;
 use crate::contract::topology::NodeId;
 use crate::resp::Error;
@@ -14,23 +16,23 @@ pub(super) fn meet(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error> 
         [ip, port, bus_port] => (ip, port, Some(bus_port)),
         _ => return Err(Refusal::Grammar(shown_short(call.args[1])).into()),
     };
-    let base = parse_integer(port).ok_or_else(|| Refusal::InvalidBasePort(shown(port)))?;
+    let base = parse_i64(port).ok_or_else(|| Refusal::InvalidBasePort(shown(port)))?;
     let bus = match bus_port {
-        Some(text) => parse_integer(text).ok_or_else(|| Refusal::InvalidBusPort(shown(text)))?,
+        Some(text) => parse_i64(text).ok_or_else(|| Refusal::InvalidBusPort(shown(text)))?,
         None => base.saturating_add(i64::from(BUS_PORT_OFFSET)),
     };
     let address: Option<IpAddr> = std::str::from_utf8(ip).ok().and_then(|ip| ip.parse().ok());
     let (Some(address), Some(base), Some(bus)) = (address, port_number(base), port_number(bus)) else {
         return Err(Refusal::InvalidAddress(shown(ip), shown(port)).into());
     };
-    cluster.start_handshake(&address.to_string(), base, bus, true, call.now);
+    cluster.bus.start_handshake(&mut cluster.view, &address.to_string(), base, bus, true, call.now);
     Ok(())
 }
 
 /// CLUSTER FORGET id
 pub(super) fn forget(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error> {
     let id = call.parameters()[0];
-    let node = match find_node(cluster, id) {
+    let node = match find_node(&cluster.view, id) {
         // Tools send the command to every node, and gossip may arrive first.
         Err(_) if NodeId::parse(id).is_some_and(|id| cluster.bus.bans.holds(id, call.now)) => return Ok(()),
         found => found?,
@@ -38,25 +40,25 @@ pub(super) fn forget(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error
     if node == cluster.view.me {
         return Err(Refusal::ForgetMyself.into());
     }
-    if cluster.myself().replicaof == Some(node) {
+    if cluster.view.myself().replicaof == Some(node) {
         return Err(Refusal::ForgetMyPrimary.into());
     }
     cluster.bus.bans.restart(cluster.view.nodes[node].id, cluster.view.options.ban_seconds, call.now);
     cluster.forget(node);
     cluster.bus.bans.refresh(&cluster.view.nodes, call.now);
-    cluster.pending.announce_change();
+    cluster.view.pending.announce_change();
     Ok(())
 }
 
 /// CLUSTER REPLICATE id | NO ONE
 pub(super) fn replicate(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error> {
     let primary = match call.parameters() {
-        [id] => find_node(cluster, id)?,
+        [id] => find_node(&cluster.view, id)?,
         [_, _] if call.is(0, "no") && call.is(1, "one") => {
-            if cluster.myself().is_replica() {
+            if cluster.view.myself().is_replica() {
                 log::info!("CLUSTER REPLICATE NO ONE: becoming an empty primary");
                 cluster.leave_shard();
-                cluster.pending.announce_change();
+                cluster.view.pending.announce_change();
             }
             return Ok(());
         }
@@ -69,16 +71,37 @@ pub(super) fn replicate(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Er
         return Err(Refusal::ReplicateReplica.into());
     }
     let is_in_use = cluster.view.slots.count(cluster.view.me) != 0 || call.facts.keys != 0;
-    if cluster.myself().is_primary() && is_in_use {
+    if cluster.view.myself().is_primary() && is_in_use {
         return Err(Refusal::ReplicateWithData.into());
     }
     cluster.become_replica_of(primary);
-    cluster.set_shard(cluster.view.nodes[primary].shard_id());
+    cluster.view.set_shard(cluster.view.nodes[primary].shard_id());
     // Voters deny a candidate that they still consider a primary.
-    cluster.pending.announce_change();
+    cluster.view.pending.announce_change();
     Ok(())
 }
 
 fn port_number(number: i64) -> Option<u16> {
     u16::try_from(number).ok().filter(|port| *port != 0)
+}
+
+/// CLUSTER FAILOVER [FORCE|TAKEOVER]
+pub(super) fn failover(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error> {
+    let mode = match call.parameters().len() {
+        0 => Mode::Coordinated,
+        1 if call.is(0, "force") => Mode::Forced,
+        1 if call.is(0, "takeover") => Mode::Takeover,
+        1 => return Err(Error::Syntax),
+        _ => return Err(Refusal::Grammar(shown_short(call.args[1])).into()),
+    };
+    if cluster.view.myself().is_primary() {
+        return Err(Refusal::FailoverOfPrimary.into());
+    }
+    let primary = cluster.view.myself().replicaof.ok_or(Refusal::PrimaryUnknown)?;
+    let node = &cluster.view.nodes[primary];
+    if mode == Mode::Coordinated && (node.has_failed() || node.is_unreachable()) {
+        return Err(Refusal::PrimaryIsDown.into());
+    }
+    cluster.begin_manual_failover(primary, mode, call.now);
+    Ok(())
 }

@@ -1,7 +1,6 @@
 //! Dispatch of the CLUSTER command. The data cores handle COUNTKEYSINSLOT and GETKEYSINSLOT.
 
 mod admin;
-mod failover;
 mod help;
 mod membership;
 mod refusal;
@@ -10,15 +9,19 @@ mod shards;
 mod slots;
 mod views;
 
+use super::migration::Migration;
 use super::nodes::NodeIx;
 use super::now::Now;
+use super::view::View;
 use super::{Action, Cluster};
+use crate::base::number::parse_i64;
 use crate::contract::topology::{NodeId, Transport};
 use crate::resp::{Error, Reply};
 use crate::slot::Slot;
 use refusal::Refusal;
 pub use refusal::awaits_confirmation;
 pub use setslot::confirmation_timeout_ms;
+use slots::Change;
 use std::borrow::Cow;
 
 /// Inputs from the data plane. The caller collects those that [`Query::of`] requires.
@@ -88,25 +91,28 @@ impl<'a> Call<'a> {
 /// A subcommand's implementation. It validates its input before it changes any state.
 #[derive(Clone, Copy)]
 enum Handler {
-    Read(fn(&Cluster, &Call<'_>, &mut Reply<'_>) -> Result<(), Error>),
+    Read(fn(&View, &Call<'_>, &mut Reply<'_>) -> Result<(), Error>),
     /// Replies OK on success.
     Write(fn(&mut Cluster, &Call<'_>) -> Result<(), Error>),
+    /// Assigns or unassigns slots, and replies OK on success.
+    Slots(fn(&mut View, &Migration, &Call<'_>, Change) -> Result<(), Error>, Change),
+    Info,
     BumpEpoch,
 }
 
 /// Name, arity and handler. The arity includes CLUSTER and the name; a negative arity is a minimum.
 const SUBCOMMANDS: &[(&str, i32, Handler)] = &[
-    ("addslots", -3, Handler::Write(slots::add)),
-    ("addslotsrange", -4, Handler::Write(slots::add_ranges)),
+    ("addslots", -3, Handler::Slots(slots::list, Change::Add)),
+    ("addslotsrange", -4, Handler::Slots(slots::ranges, Change::Add)),
     ("bumpepoch", 2, Handler::BumpEpoch),
     ("count-failure-reports", 3, Handler::Read(views::count_failure_reports)),
-    ("delslots", -3, Handler::Write(slots::delete)),
-    ("delslotsrange", -4, Handler::Write(slots::delete_ranges)),
-    ("failover", -2, Handler::Write(failover::failover)),
-    ("flushslots", 2, Handler::Write(slots::flush)),
+    ("delslots", -3, Handler::Slots(slots::list, Change::Delete)),
+    ("delslotsrange", -4, Handler::Slots(slots::ranges, Change::Delete)),
+    ("failover", -2, Handler::Write(membership::failover)),
+    ("flushslots", 2, Handler::Write(|cluster, call| slots::flush(&mut cluster.view, &cluster.migration, call))),
     ("forget", 3, Handler::Write(membership::forget)),
     ("help", 2, Handler::Read(help::help)),
-    ("info", 2, Handler::Read(views::info)),
+    ("info", 2, Handler::Info),
     ("keyslot", 3, Handler::Read(views::key_slot)),
     ("links", 2, Handler::Read(views::links)),
     ("meet", -4, Handler::Write(membership::meet)),
@@ -116,8 +122,8 @@ const SUBCOMMANDS: &[(&str, i32, Handler)] = &[
     ("replicas", 3, Handler::Read(views::replicas)),
     ("replicate", -3, Handler::Write(membership::replicate)),
     ("reset", -2, Handler::Write(admin::reset)),
-    ("saveconfig", 2, Handler::Write(admin::save_config)),
-    ("set-config-epoch", 3, Handler::Write(admin::set_config_epoch)),
+    ("saveconfig", 2, Handler::Write(|cluster, call| admin::save_config(&mut cluster.view, call))),
+    ("set-config-epoch", 3, Handler::Write(|cluster, call| admin::set_config_epoch(&mut cluster.view, call))),
     ("setslot", -4, Handler::Write(setslot::set_slot)),
     ("shards", 2, Handler::Read(shards::shards)),
     ("slaves", 3, Handler::Read(views::replicas)),
@@ -161,16 +167,18 @@ impl Cluster {
 
     fn execute(&mut self, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
         match find(call.args)? {
-            Handler::Read(read) => read(self, call, reply),
-            _ if self.saves_fail => Err(Refusal::NotSaved.into()),
+            Handler::Read(read) => read(&self.view, call, reply),
+            Handler::Info => views::info(&self.view, &self.bus.stats, reply),
+            _ if self.view.saves_fail => Err(Refusal::NotSaved.into()),
             Handler::Write(write) => write(self, call).map(|()| reply.ok()),
-            Handler::BumpEpoch => admin::bump_epoch(self, call, reply),
+            Handler::Slots(run, change) => run(&mut self.view, &self.migration, call, change).map(|()| reply.ok()),
+            Handler::BumpEpoch => admin::bump_epoch(&mut self.view, call, reply),
         }
     }
 
     fn conclude(&mut self, now: Now) -> Vec<Action> {
         // The next tick retries a failed save, so that read-only commands do not wait for it.
-        if self.saves_fail { Vec::new() } else { self.settle(now) }
+        if self.view.saves_fail { Vec::new() } else { self.settle(now) }
     }
 }
 
@@ -187,24 +195,13 @@ fn arity(subcommand: &str) -> Error {
     Error::Arity(Cow::Owned(format!("cluster|{subcommand}")))
 }
 
-fn find_node(cluster: &Cluster, id: &[u8]) -> Result<NodeIx, Refusal> {
-    NodeId::parse(id).and_then(|id| cluster.view.nodes.find(id)).ok_or_else(|| Refusal::UnknownNode(shown(id)))
+fn find_node(view: &View, id: &[u8]) -> Result<NodeIx, Refusal> {
+    NodeId::parse(id).and_then(|id| view.nodes.find(id)).ok_or_else(|| Refusal::UnknownNode(shown(id)))
 }
 
 fn parse_slot(arg: &[u8]) -> Result<Slot, Refusal> {
-    let number = parse_integer(arg).and_then(|number| u16::try_from(number).ok());
+    let number = parse_i64(arg).and_then(|number| u16::try_from(number).ok());
     number.and_then(Slot::new).ok_or(Refusal::InvalidSlot)
-}
-
-/// Parses an integer as Redis does: no `+`, no leading zero, no `-0`.
-fn parse_integer(arg: &[u8]) -> Option<i64> {
-    let digits = arg.strip_prefix(b"-").unwrap_or(arg);
-    let canonical = match digits {
-        b"0" => digits.len() == arg.len(),
-        [b'1'..=b'9', rest @ ..] => rest.iter().all(u8::is_ascii_digit),
-        _ => false,
-    };
-    if canonical { std::str::from_utf8(arg).ok()?.parse().ok() } else { None }
 }
 
 /// Formats an argument for an error message, stopping at NUL as Redis does.
@@ -236,7 +233,7 @@ mod tests {
             ("", None),
         ];
         for (text, number) in cases {
-            assert_eq!(parse_integer(text.as_bytes()), number, "{text:?}");
+            assert_eq!(parse_i64(text.as_bytes()), number, "{text:?}");
         }
     }
 

@@ -8,14 +8,15 @@
 //! | NODE on the source | write(2) | reclaim a released slot |
 //! | NODE elsewhere, STABLE | nothing | be repaired by gossip or `redis-cli --cluster fix` |
 
-use super::{Call, Refusal, parse_integer, parse_slot, shown};
+use super::{Call, Refusal, find_node, parse_slot, shown};
+use crate::base::number::parse_i64;
 use crate::cluster::Cluster;
 use crate::cluster::migration::arrivals::slot_arrived;
 use crate::cluster::migration::replica_sync::CONFIRMED_WITHIN_MS;
 use crate::cluster::nodes::NodeIx;
-use crate::cluster::now::Now;
 use crate::cluster::slots::Phase;
-use crate::contract::topology::{Direction, NodeId};
+use crate::cluster::view::View;
+use crate::contract::topology::Direction;
 use crate::resp::Error;
 use crate::slot::Slot;
 
@@ -34,7 +35,7 @@ fn split_timeout<'a>(args: &'a [&'a [u8]]) -> Result<(&'a [&'a [u8]], u64), Erro
     let length = if args.first().is_some_and(|action| action.eq_ignore_ascii_case(b"stable")) { 1 } else { 2 };
     match args.split_at_checked(length) {
         Some((_, [option])) if option.eq_ignore_ascii_case(b"timeout") => Err(Error::new("ERR Missing timeout value")),
-        Some((action, [option, value])) if option.eq_ignore_ascii_case(b"timeout") => match parse_integer(value) {
+        Some((action, [option, value])) if option.eq_ignore_ascii_case(b"timeout") => match parse_i64(value) {
             None => Err(Error::new("ERR timeout is not an integer or out of range")),
             Some(..0) => Err(Error::new("ERR timeout is negative")),
             Some(0) => Ok((action, MAX_TIMEOUT_MS)),
@@ -46,61 +47,59 @@ fn split_timeout<'a>(args: &'a [&'a [u8]]) -> Result<(&'a [&'a [u8]], u64), Erro
 
 /// CLUSTER SETSLOT slot IMPORTING id | MIGRATING id | STABLE | NODE id [TIMEOUT milliseconds]
 pub(super) fn set_slot(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error> {
-    if cluster.myself().is_replica() {
+    let Cluster { view, migration, .. } = cluster;
+    if view.myself().is_replica() {
         return Err(Refusal::SetSlotOnReplica.into());
     }
     let slot = parse_slot(call.parameters()[0])?;
-    if cluster.migration.handover.is_handed_over(slot) {
+    if migration.handover.is_handed_over(slot) {
         return Err(Refusal::SlotHandedOver(slot.number()).into());
     }
     match *split_timeout(&call.parameters()[1..])?.0 {
-        [_, id] if call.is(1, "migrating") => migrating(cluster, slot, id, call.now)?,
-        [_, id] if call.is(1, "importing") => importing(cluster, slot, id, call.now)?,
+        [_, id] if call.is(1, "migrating") => {
+            migration.open_slot(view, slot, Direction::Migrating, target(view, slot, id)?, call.now)?
+        }
+        [_, _] if call.is(1, "importing") && view.owns(slot) => return Err(Refusal::AlreadyOwner(slot.number()).into()),
+        [_, id] if call.is(1, "importing") => {
+            let source = find_primary(view, id, Refusal::NodeNotKnown)?;
+            migration.open_slot(view, slot, Direction::Importing, source, call.now)?;
+        }
         [_, id] if call.is(1, "node") => node(cluster, slot, id, call)?,
-        [_] if call.is(1, "stable") => stable(cluster, slot),
+        [_] if call.is(1, "stable") => stable(view, slot),
         _ => return Err(Refusal::SetSlotGrammar.into()),
     }
     Ok(())
 }
 
-fn migrating(cluster: &mut Cluster, slot: Slot, id: &[u8], now: Now) -> Result<(), Error> {
-    if cluster.view.slots.owner(slot) != Some(cluster.view.me) {
+/// Checks that `slot` can migrate to the node `id`.
+fn target(view: &View, slot: Slot, id: &[u8]) -> Result<NodeIx, Error> {
+    if !view.owns(slot) {
         return Err(Refusal::NotOwner(slot.number()).into());
     }
-    let target = find_primary(cluster, id, Refusal::NodeNotKnown)?;
-    if let Phase::Arrived(source) = cluster.view.slots.phase(slot, cluster.view.me) {
-        return Err(Error::SlotUnreleased(slot.number(), cluster.view.nodes[source].id.as_str().into()));
-    }
-    cluster.open_slot(slot, Direction::Migrating, target, now)
+    let target = find_primary(view, id, Refusal::NodeNotKnown)?;
+    let Phase::Arrived(source) = view.slots.phase(slot, view.me) else { return Ok(target) };
+    Err(Error::SlotUnreleased(slot.number(), view.nodes[source].id.as_str().into()))
 }
 
-fn importing(cluster: &mut Cluster, slot: Slot, id: &[u8], now: Now) -> Result<(), Error> {
-    if cluster.view.slots.owner(slot) == Some(cluster.view.me) {
-        return Err(Refusal::AlreadyOwner(slot.number()).into());
+fn stable(view: &mut View, slot: Slot) {
+    view.slots.close(slot, Direction::Importing);
+    view.slots.close(slot, Direction::Migrating);
+    if view.slots.arrived_from(slot).is_some_and(|source| view.nodes[source].link.is_none()) {
+        view.slots.settle(slot); // The source is unreachable.
     }
-    let source = find_primary(cluster, id, Refusal::NodeNotKnown)?;
-    cluster.open_slot(slot, Direction::Importing, source, now)
-}
-
-fn stable(cluster: &mut Cluster, slot: Slot) {
-    cluster.view.slots.close(slot, Direction::Importing);
-    cluster.view.slots.close(slot, Direction::Migrating);
-    if cluster.view.slots.arrived_from(slot).is_some_and(|source| cluster.view.nodes[source].link.is_none()) {
-        cluster.view.slots.settle(slot); // The source is unreachable.
-    }
-    cluster.pending.slots_observed();
+    view.pending.slots_observed();
 }
 
 fn node(cluster: &mut Cluster, slot: Slot, id: &[u8], call: &Call<'_>) -> Result<(), Error> {
     let keys = call.facts.keys_in_slot;
-    let owner = find_primary(cluster, id, Refusal::UnknownNode)?;
-    let was_mine = cluster.view.slots.owner(slot) == Some(cluster.view.me);
+    let owner = find_primary(&cluster.view, id, Refusal::UnknownNode)?;
+    let was_mine = cluster.view.owns(slot);
     let is_mine = owner == cluster.view.me;
     if was_mine && !is_mine && keys != 0 {
         return Err(Refusal::SlotHasKeys(slot.number()).into());
     }
     let source = cluster.view.slots.opened(slot, Direction::Importing).filter(|_| is_mine);
-    let is_bumped = source.is_some() && cluster.prepare_arrival(slot, call.now)?;
+    let is_bumped = source.is_some() && cluster.migration.prepare_arrival(&mut cluster.view, slot, call.now)?;
     if is_bumped {
         log::warn!("configEpoch updated after importing slot {}", slot.number());
     }
@@ -108,36 +107,30 @@ fn node(cluster: &mut Cluster, slot: Slot, id: &[u8], call: &Call<'_>) -> Result
         cluster.view.slots.close(slot, Direction::Migrating);
     }
     if !(was_mine && is_mine) {
-        cluster.assign(slot, owner);
+        cluster.view.assign(slot, owner);
     }
-    if was_mine && !is_mine {
-        follow_if_left_empty(cluster, owner);
+    if was_mine && !is_mine && !cluster.migration.inherited.imports_slots(&cluster.view) {
+        // A primary that is left without slots replicates the new owner.
+        cluster.follow(cluster.view.options.allow_replica_migration.then_some(owner));
     }
     if let Some(source) = source {
         cluster.view.slots.close(slot, Direction::Importing);
         if source != cluster.view.me {
             slot_arrived(&mut cluster.view, slot, source);
         }
-        cluster.announce_arrival(is_bumped, call.now);
+        cluster.migration.announce_arrival(&mut cluster.view, &mut cluster.bus, is_bumped, call.now);
     }
     if was_mine || is_mine {
-        cluster.pending.slots_moved();
+        cluster.view.pending.slots_moved();
     } else {
-        cluster.pending.slots_observed();
+        cluster.view.pending.slots_observed();
     }
     Ok(())
 }
 
-/// Replicates the new owner if this primary neither owns nor imports any slots.
-fn follow_if_left_empty(cluster: &mut Cluster, new_owner: NodeIx) {
-    if !cluster.migration.inherited.imports_slots(&cluster.view) && cluster.view.options.allow_replica_migration {
-        cluster.follow(new_owner);
-    }
-}
-
-fn find_primary(cluster: &Cluster, id: &[u8], unknown: fn(String) -> Refusal) -> Result<NodeIx, Refusal> {
-    let found = NodeId::parse(id).and_then(|id| cluster.view.nodes.find(id)).ok_or_else(|| unknown(shown(id)))?;
-    if cluster.view.nodes[found].is_replica() {
+fn find_primary(view: &View, id: &[u8], unknown: fn(String) -> Refusal) -> Result<NodeIx, Refusal> {
+    let found = find_node(view, id).map_err(|_| unknown(shown(id)))?;
+    if view.nodes[found].is_replica() {
         return Err(Refusal::TargetNotPrimary);
     }
     Ok(found)

@@ -4,7 +4,6 @@
 //! which redis-cli uses, reports canonical ports. So do all replica entries, because some clients look them up there.
 
 use super::{Call, Facts};
-use crate::cluster::Cluster;
 use crate::cluster::nodes::{Node, NodeIx};
 use crate::cluster::options::EndpointType;
 use crate::cluster::slots::Run;
@@ -15,12 +14,12 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 /// CLUSTER SLOTS
-pub(super) fn slots(cluster: &Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
-    let writer = NodeWriter { view: &cluster.view, facts: &call.facts };
-    let runs = cluster.view.slots.runs().iter();
+pub(super) fn slots(view: &View, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
+    let writer = NodeWriter { view, facts: &call.facts };
+    let runs = view.slots.runs().iter();
     let pieces: Vec<(Piece, NodeIx)> =
         runs.flat_map(|run| writer.pieces(run).into_iter().map(move |piece| (piece, run.owner))).collect();
-    let replicas = replicas_by_primary(cluster);
+    let replicas = replicas_by_primary(view);
     reply.array(pieces.len());
     for (piece, owner) in pieces {
         let replicas = replicas.get(&owner).into_iter().flatten().filter(|replica| writer.is_available(**replica));
@@ -36,18 +35,18 @@ pub(super) fn slots(cluster: &Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -
 }
 
 /// CLUSTER SHARDS
-pub(super) fn shards(cluster: &Cluster, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
-    let writer = NodeWriter { view: &cluster.view, facts: &call.facts };
+pub(super) fn shards(view: &View, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
+    let writer = NodeWriter { view, facts: &call.facts };
     let mut shards = Vec::new();
     let mut runs: BTreeMap<NodeIx, Vec<Piece>> = BTreeMap::new();
-    for run in cluster.view.slots.runs() {
+    for run in view.slots.runs() {
         runs.entry(run.owner).or_default().extend(writer.pieces(run));
     }
-    for (primary, _) in cluster.view.nodes.iter().filter(|(_, node)| node.is_primary()) {
+    for (primary, _) in view.nodes.iter().filter(|(_, node)| node.is_primary()) {
         let by_port = group_by_port(runs.remove(&primary).unwrap_or_default());
         shards.extend(by_port.into_iter().map(|(port, pieces)| (primary, port, pieces)));
     }
-    let replicas = replicas_by_primary(cluster);
+    let replicas = replicas_by_primary(view);
     reply.array(shards.len());
     for (primary, port, pieces) in shards {
         reply.map(2);
@@ -87,9 +86,9 @@ fn group_by_port(pieces: Vec<Piece>) -> BTreeMap<Option<u16>, Vec<Piece>> {
     groups
 }
 
-fn replicas_by_primary(cluster: &Cluster) -> BTreeMap<NodeIx, Vec<NodeIx>> {
+fn replicas_by_primary(view: &View) -> BTreeMap<NodeIx, Vec<NodeIx>> {
     let mut replicas: BTreeMap<NodeIx, Vec<NodeIx>> = BTreeMap::new();
-    for (ix, node) in cluster.view.nodes.iter() {
+    for (ix, node) in view.nodes.iter() {
         if let Some(primary) = node.replicaof {
             replicas.entry(primary).or_default().push(ix);
         }

@@ -31,7 +31,6 @@ pub struct Election {
 struct Attempt {
     primary: NodeId,
     began: Now,
-    last_ping: u64,
     jitter: u64,
     retries: u32,
     rank: u64,
@@ -70,15 +69,9 @@ pub enum Blocker {
 }
 
 impl Election {
-    /// Advances the election to replace `primary`. `must_yield` is set while a sibling may have a higher offset.
-    pub fn poll(
-        &mut self,
-        view: &View,
-        primary: NodeIx,
-        manual: bool,
-        must_yield: bool,
-        now: Now,
-    ) -> Result<Step, Blocker> {
+    /// Advances the election to replace `primary`.
+    pub fn poll(&mut self, view: &mut View, primary: NodeIx, now: Now) -> Result<Step, Blocker> {
+        let manual = view.own.force_ack;
         if !manual {
             Evidence::own(view).check()?;
         }
@@ -97,7 +90,7 @@ impl Election {
                 if now.mono_ms < *until {
                     return Err(Blocker::Delay);
                 }
-                if must_yield {
+                if view.must_yield() {
                     *until = u64::MAX;
                     return Err(Blocker::Sibling);
                 }
@@ -111,20 +104,13 @@ impl Election {
         }
         let epoch = view.epochs.current.saturating_add(1);
         attempt.stage = Stage::Requesting { epoch, at: now, voters: BTreeSet::new() };
+        view.own.is_candidate = true;
         Ok(Step::RequestVotes(epoch))
     }
 
     /// Starts the delay of a new attempt. Returns whether it is a retry.
-    pub fn schedule(
-        &mut self,
-        view: &View,
-        primary: NodeIx,
-        manual: bool,
-        jitter: u64,
-        last_ping: u64,
-        now: Now,
-    ) -> bool {
-        let id = view.nodes[primary].id;
+    pub fn schedule(&mut self, view: &mut View, primary: NodeIx, jitter: u64, last_ping: u64, now: Now) -> bool {
+        let (id, manual) = (view.nodes[primary].id, view.own.force_ack);
         let previous = self.attempt.take().filter(|attempt| attempt.primary == id);
         let retries = previous.map_or(0, |attempt| attempt.retries.saturating_add(1));
         let ranking = Ranking { view, last_request: self.last_request };
@@ -136,7 +122,8 @@ impl Election {
             view.replication.offset
         );
         let stage = Stage::Waiting { until };
-        self.attempt = Some(Attempt { primary: id, began: now, last_ping, jitter, retries, rank, stage });
+        self.attempt = Some(Attempt { primary: id, began: now, jitter, retries, rank, stage });
+        (view.own.election_ping, view.own.is_candidate) = (Some(last_ping), false);
         retries > 0
     }
 
@@ -160,13 +147,8 @@ impl Election {
         self.last_request.is_some_and(|request| request.primary == primary)
     }
 
-    pub fn is_requesting(&self) -> bool {
+    fn is_requesting(&self) -> bool {
         matches!(self.attempt, Some(Attempt { stage: Stage::Requesting { .. }, .. }))
-    }
-
-    /// Returns the number of the last ping sent before the current attempt, if there is an attempt.
-    pub fn last_ping(&self) -> Option<u64> {
-        self.attempt.as_ref().map(|attempt| attempt.last_ping)
     }
 
     pub fn wake_at(&self) -> Option<u64> {
@@ -178,12 +160,16 @@ impl Election {
         self.attempt.iter_mut().for_each(|attempt| attempt.retries = 0);
     }
 
-    pub fn cancel(&mut self) {
-        self.attempt = None;
+    pub fn cancel(&mut self, view: &mut View) {
+        (self.attempt, view.own.election_ping, view.own.is_candidate) = (None, None, false);
     }
 
-    pub fn reset(&mut self) {
-        (self.attempt, self.last_logged) = (None, None);
+    /// Ends the election because there is no primary to replace.
+    pub fn withdraw(&mut self, view: &mut View) {
+        // Voters grant the primary no lease until they learn that their votes are void.
+        view.pending.announce |= self.is_requesting();
+        self.cancel(view);
+        self.last_logged = None;
     }
 
     pub fn log_blocker(&mut self, view: &View, blocker: Blocker, primary: NodeIx, now: Now) {
@@ -219,16 +205,19 @@ mod tests {
 
     #[test]
     fn promotion_needs_distinct_voters_in_the_requested_epoch() {
-        let (view, mut election) = (view_of(3), Election::default());
-        let poll = |election: &mut Election| election.poll(&view, NodeIx(0), true, false, at(0));
-        assert_eq!(poll(&mut election), Ok(Step::Schedule));
-        election.schedule(&view, NodeIx(0), true, 0, 0, at(0));
-        assert_eq!(poll(&mut election), Ok(Step::RequestVotes(1)));
+        let (view, mut election) = (&mut view_of(3), Election::default());
+        view.own.force_ack = true;
+        assert_eq!(election.poll(view, NodeIx(0), at(0)), Ok(Step::Schedule));
+        election.schedule(view, NodeIx(0), 0, 0, at(0));
+        assert_eq!(election.poll(view, NodeIx(0), at(0)), Ok(Step::RequestVotes(1)));
         for (sender, epoch) in [(1, 1), (1, 1), (2, 2), (4, 1)] {
-            election.record_vote(&view, NodeIx(sender), epoch);
+            election.record_vote(view, NodeIx(sender), epoch);
         }
-        assert_eq!(poll(&mut election), Err(Blocker::Votes));
-        election.record_vote(&view, NodeIx(2), 1);
-        assert_eq!(poll(&mut election), Ok(Step::Promote(1)));
+        assert_eq!(election.poll(view, NodeIx(0), at(0)), Err(Blocker::Votes));
+        election.record_vote(view, NodeIx(2), 1);
+        assert_eq!(election.poll(view, NodeIx(0), at(0)), Ok(Step::Promote(1)));
+        assert!(view.own.is_candidate);
+        election.withdraw(view);
+        assert!(view.pending.announce && !view.own.is_candidate && view.own.election_ping.is_none());
     }
 }

@@ -80,9 +80,9 @@ pub fn max_data_age_ms(view: &View) -> Option<u64> {
     (factor > 0).then_some(oldest.saturating_add(timeout))
 }
 
-pub fn primary_to_replace(view: &View, manual: bool) -> Option<NodeIx> {
+pub fn primary_to_replace(view: &View) -> Option<NodeIx> {
     let primary = view.myself().replicaof?;
-    let wanted = manual || view.is_fenced() && Evidence::own(view).is_enabled;
+    let wanted = view.own.force_ack || view.is_fenced() && Evidence::own(view).is_enabled;
     (view.myself().is_replica() && wanted && view.slots.count(primary) > 0).then_some(primary)
 }
 
@@ -96,6 +96,21 @@ impl View {
     /// Returns whether `node` could be elected without further contact with its primary.
     pub fn may_be_elected(&self, node: NodeIx, now: Now) -> bool {
         Evidence::of_peer(self, node, now).check().is_ok()
+    }
+
+    /// Checks rule 2, using only replies to pings sent during the current election attempt.
+    pub fn is_freshest(&self) -> bool {
+        let Some((primary, last_ping)) = self.myself().replicaof.zip(self.own.election_ping) else { return false };
+        !awaits_lost_siblings(self, primary, self.own.clock.unwrap_or_default())
+            && self.siblings(self.me, primary).all(|Node { reply, .. }| {
+                let is_ahead = is_ahead((reply.terms, reply.offset), self.is_eligible(), self.replication.offset);
+                reply.ping > last_ping && reply.terms.is_fenced && !is_ahead
+            })
+    }
+
+    /// Returns whether the election must wait because a sibling may have a higher offset.
+    pub fn must_yield(&self) -> bool {
+        self.own.is_strict && !self.is_freshest()
     }
 
     pub fn is_fenced(&self) -> bool {
@@ -135,16 +150,6 @@ impl Fence {
             self.0 = None;
         }
     }
-}
-
-/// Checks rule 2, using only replies to pings sent after `last_ping`.
-pub fn is_freshest(view: &View, last_ping: u64, now: Now) -> bool {
-    let Some(primary) = view.myself().replicaof else { return false };
-    !awaits_lost_siblings(view, primary, now)
-        && view.siblings(view.me, primary).all(|Node { reply, .. }| {
-            let is_ahead = is_ahead((reply.terms, reply.offset), view.is_eligible(), view.replication.offset);
-            reply.ping > last_ping && reply.terms.is_fenced && !is_ahead
-        })
 }
 
 /// Returns whether enough siblings to confirm a write fell silent with the primary, and the partition may still heal.

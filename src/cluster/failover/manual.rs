@@ -13,7 +13,6 @@
 use crate::cluster::Action;
 use crate::cluster::nodes::NodeIx;
 use crate::cluster::now::Now;
-use crate::cluster::pending::Pending;
 use crate::cluster::view::View;
 use crate::contract::topology::NodeId;
 
@@ -46,43 +45,49 @@ pub enum Mode {
 }
 
 impl ManualFailover {
-    pub fn start(&mut self, mode: Mode, timeout_ms: u64, now: Now) {
+    fn set(&mut self, view: &mut View, state: Option<(Side, u64)>) {
+        view.own.in_manual_failover = state.is_some();
+        view.own.force_ack = matches!(state, Some((Side::MayStart, _)));
+        self.0 = state;
+    }
+
+    pub fn start(&mut self, view: &mut View, mode: Mode, now: Now) {
         let side = if mode == Mode::Coordinated { Side::Replica { primary_offset: None } } else { Side::MayStart };
-        self.0 = Some((side, now.mono_ms + timeout_ms));
+        self.set(view, Some((side, now.mono_ms + view.options.manual_failover_timeout_ms)));
     }
 
     /// Pauses writes at the request of `replica`.
-    pub fn accept(&mut self, view: &mut View, pending: &mut Pending, replica: NodeIx, now: Now) {
+    pub fn accept(&mut self, view: &mut View, replica: NodeIx, now: Now) {
         // The pause of an earlier attempt may have expired.
         view.replication.writes_paused = false;
         let timeout_ms = view.options.manual_failover_timeout_ms;
-        self.0 = Some((Side::Primary(view.nodes[replica].id), now.mono_ms + timeout_ms));
-        pending.actions.push(Action::PauseWrites(Some(now.unix_ms.saturating_add(PAUSE_TIMEOUTS * timeout_ms))));
+        self.set(view, Some((Side::Primary(view.nodes[replica].id), now.mono_ms + timeout_ms)));
+        view.pending.actions.push(Action::PauseWrites(Some(now.unix_ms.saturating_add(PAUSE_TIMEOUTS * timeout_ms))));
         log::warn!("Manual failover requested by replica {}.", view.nodes[replica]);
     }
 
     /// Records the first offset that the paused primary reports. Returns whether to start the election.
-    pub fn primary_paused(&mut self, offset: u64, own_offset: u64) -> bool {
+    pub fn primary_paused(&mut self, view: &mut View, offset: u64) -> bool {
         let Some((Side::Replica { primary_offset: target @ None }, _)) = &mut self.0 else { return false };
         *target = Some(offset);
         log::warn!("Received replication offset for paused master manual failover: {offset}");
-        self.catch_up(own_offset)
+        self.catch_up(view)
     }
 
     /// Returns true once, when this replica reaches the offset of its paused primary.
-    pub fn catch_up(&mut self, own_offset: u64) -> bool {
+    pub fn catch_up(&mut self, view: &mut View) -> bool {
         let Some((Side::Replica { primary_offset: Some(offset) }, deadline)) = self.0 else { return false };
-        if own_offset >= offset {
-            self.0 = Some((Side::MayStart, deadline));
+        if view.replication.offset >= offset {
+            self.set(view, Some((Side::MayStart, deadline)));
             log::warn!("All master replication stream processed, manual failover can start.");
         }
-        self.may_start()
+        view.own.force_ack
     }
 
-    pub fn expire(&mut self, view: &mut View, pending: &mut Pending, now: Now) {
+    pub fn expire(&mut self, view: &mut View, now: Now) {
         if self.0.as_ref().is_some_and(|(_, deadline)| now.mono_ms > *deadline) {
             log::warn!("Manual failover timed out.");
-            self.reset(view, pending);
+            self.reset(view);
         }
     }
 
@@ -100,20 +105,13 @@ impl ManualFailover {
         matches!(self.0, Some((Side::Replica { primary_offset: None }, _)))
     }
 
-    pub fn may_start(&self) -> bool {
-        matches!(self.0, Some((Side::MayStart, _)))
-    }
-
-    pub fn is_active(&self) -> bool {
-        self.0.is_some()
-    }
-
     /// Ends the manual failover. Writes resume after the new topology is published, or they would be lost.
-    pub fn reset(&mut self, view: &mut View, pending: &mut Pending) {
-        if let Some((Side::Primary(_), _)) = self.0.take() {
+    pub fn reset(&mut self, view: &mut View) {
+        if self.requester().is_some() {
             view.replication.writes_paused = false;
-            pending.outgoing.push(Action::PauseWrites(None));
+            view.pending.outgoing.push(Action::PauseWrites(None));
         }
+        self.set(view, None);
     }
 }
 
@@ -124,11 +122,16 @@ mod tests {
     #[test]
     fn the_election_starts_once_at_the_first_paused_offset() {
         let mut manual = ManualFailover::default();
-        manual.start(Mode::Coordinated, 5000, Now::default());
-        assert!(!manual.catch_up(9));
-        assert!(!manual.primary_paused(10, 9));
-        assert!(!manual.primary_paused(20, 9));
-        assert!(manual.catch_up(10));
-        assert!(manual.may_start() && !manual.catch_up(10));
+        let view = &mut crate::cluster::testing::view_of(3);
+        view.replication.offset = 9;
+        manual.start(view, Mode::Coordinated, Now::default());
+        assert!(!manual.catch_up(view));
+        assert!(!manual.primary_paused(view, 10));
+        assert!(!manual.primary_paused(view, 20));
+        view.replication.offset = 10;
+        assert!(manual.catch_up(view));
+        assert!(view.own.force_ack && !manual.catch_up(view));
+        manual.reset(view);
+        assert!(!view.own.force_ack && !view.own.in_manual_failover);
     }
 }

@@ -2,8 +2,6 @@
 //!
 //! The primary keeps serving until one does. Replicas that run Redis, Valkey or an older release ignore the request.
 
-use super::manual::Mode;
-use crate::cluster::nodes::NodeIx;
 use crate::cluster::now::Now;
 use crate::cluster::wire::Body;
 use crate::cluster::{Action, Cluster};
@@ -45,22 +43,7 @@ impl StepDown {
         };
         log::info!("Perform auto failover to replica {} on shutdown.", node);
         self.asked.push((node.id, now));
-        cluster.send_to(replica, Body::StepDown);
+        cluster.bus.send_to(&mut cluster.view, replica, Body::StepDown);
         Some(cluster.settle(now))
-    }
-}
-
-impl Cluster {
-    /// Returns whether this node is a primary that owns slots.
-    pub fn is_voting_primary(&self) -> bool {
-        self.view.is_voter(self.view.me)
-    }
-
-    pub(in crate::cluster) fn primary_steps_down(&mut self, primary: NodeIx, now: Now) {
-        let can_take_over = self.view.replication.link_up && !self.view.replication.data_missing;
-        if can_take_over && !self.view.nodes[primary].is_unreachable() && !self.is_in_manual_failover() {
-            log::warn!("The primary is shutting down and requests a failover.");
-            self.begin_manual_failover(primary, Mode::Coordinated, now);
-        }
     }
 }

@@ -40,7 +40,7 @@ pub fn all_agree(network: &Network, owner: usize) -> bool {
 }
 
 pub fn is_primary(network: &Network, member: usize) -> bool {
-    network.members[member].cluster.myself().is_primary()
+    network.members[member].cluster.view.myself().is_primary()
 }
 
 fn elections(network: &Network, member: usize) -> u32 {
@@ -81,7 +81,7 @@ fn a_primary_that_is_replaced_tells_all_at_once_unless_redis_is_among_them() {
         cluster.view.foreign_nodes = foreign_nodes;
         cluster.view.slots.unassign_all_of(cluster.view.me);
         let successor = cluster.view.nodes.find(successor).unwrap();
-        cluster.set_primary(successor);
+        cluster.view.set_primary(successor);
         cluster.become_replica_of(successor);
         assert_eq!(cluster.settle(now).iter().any(|action| matches!(action, Action::Send(..))), foreign_nodes == 0);
     }
@@ -130,7 +130,7 @@ fn the_winner_holds_the_greatest_epoch_and_saved_it_before_anyone_heard() {
     let mut network = three_shards(Options::default());
     network.set(0, Machine::Dead);
     network.run_until(1000, |network| all_agree(network, 3));
-    let epoch = network.members[3].cluster.myself().config_epoch;
+    let epoch = network.members[3].cluster.view.myself().config_epoch;
     assert_eq!(epoch, network.members[3].cluster.view.epochs.current);
     assert!((0..3).all(|member| {
         network.members[member].cluster.view.nodes[network.members[member].cluster.view.me].config_epoch < epoch
@@ -220,7 +220,7 @@ fn the_replica_with_most_data_goes_first_and_others_follow_it() {
     network.run_until(1000, |network| all_agree(network, 6));
     network.run(1000);
     let cluster = &network.members[3].cluster;
-    assert_eq!(cluster.myself().replicaof.map(|ix| cluster.view.nodes[ix].id), Some(network.id(6)));
+    assert_eq!(cluster.view.myself().replicaof.map(|ix| cluster.view.nodes[ix].id), Some(network.id(6)));
 }
 
 #[test]
@@ -295,7 +295,7 @@ fn many_primaries_that_fail_at_once_are_all_replaced() {
     (0..4).for_each(|member| network.set(member, Machine::Dead));
     network.run_until(3000, |network| (9..13).all(|member| is_primary(network, member)));
     network.run(500);
-    let mut epochs: Vec<_> = (9..13).map(|member| network.members[member].cluster.myself().config_epoch).collect();
+    let mut epochs: Vec<_> = (9..13).map(|member| network.members[member].cluster.view.myself().config_epoch).collect();
     epochs.sort();
     epochs.dedup();
     assert_eq!(epochs.len(), 4, "each has an epoch of its own");
@@ -432,7 +432,7 @@ fn a_forced_failover_needs_votes_and_a_takeover_none() {
     [0, 1, 2].into_iter().for_each(|member| network.set(member, Machine::Dead));
     assert_eq!(network.says(3, "CLUSTER FAILOVER TAKEOVER"), "+OK|");
     network.run_until(300, |network| all_agree(network, 3));
-    assert!(network.members[3].cluster.myself().config_epoch > 3);
+    assert!(network.members[3].cluster.view.myself().config_epoch > 3);
 }
 
 #[test]
@@ -482,14 +482,14 @@ fn votes(network: &Network, member: usize) -> usize {
 
 /// Returns a vote request from `candidate` for the next epoch.
 fn request_of(network: &Network, candidate: usize, change: impl Fn(&mut Packet)) -> Packet {
-    let mut packet = network.members[candidate].cluster.packet(Body::AuthRequest);
+    let mut packet = network.members[candidate].cluster.view.packet(Body::AuthRequest);
     packet.header.current_epoch += 1;
     change(&mut packet);
     packet
 }
 
 fn vote_of(network: &Network, voter: usize, candidate: usize) -> Packet {
-    let mut packet = network.members[voter].cluster.packet(Body::AuthAck);
+    let mut packet = network.members[voter].cluster.view.packet(Body::AuthAck);
     packet.header.current_epoch = network.members[candidate].cluster.view.epochs.current;
     packet
 }

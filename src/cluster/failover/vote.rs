@@ -110,7 +110,7 @@ impl Voter {
     }
 
     /// Returns whether an outstanding vote could still replace `primary`.
-    pub fn has_voted_against(&self, view: &View, primary: NodeIx, now: Now) -> bool {
+    fn has_voted_against(&self, view: &View, primary: NodeIx, now: Now) -> bool {
         let node = &view.nodes[primary];
         let counts =
             |ballot: &Ballot| ballot.epoch > node.config_epoch && now.since(ballot.at) < view.vote_timeout_ms();
@@ -139,6 +139,19 @@ impl Voter {
     pub fn check_invariants(&self) {
         let primaries: BTreeSet<NodeId> = self.ballots.iter().map(|ballot| ballot.primary).collect();
         assert_eq!(primaries.len(), self.ballots.len(), "two outstanding votes to replace one primary");
+    }
+
+    /// Grants or denies a lease request. Returns the stamp to echo, which is 0 for a denial.
+    pub fn grant_lease(&self, view: &mut View, primary: NodeIx, header: &Header, now: Now) -> u64 {
+        let extras = header.extras.unwrap_or_default();
+        // A partitioned primary may have lost only some of its slots.
+        let is_current = view.is_voter(primary) && (!header.down || view.newer_owners(primary, header).is_empty());
+        let is_granted = is_current && !view.nodes[primary].has_failed() && !self.has_voted_against(view, primary, now);
+        if is_granted && (extras.terms.lapses || view.myself().replicaof.is_none()) {
+            let promised = &mut view.nodes[primary].lease.promised_until;
+            *promised = (now.mono_ms + u64::from(extras.terms.lease_ms)).max(*promised);
+        }
+        if is_granted { extras.stamp } else { 0 }
     }
 }
 

@@ -8,14 +8,14 @@
 //!
 //! A witness that does not reply is not waited for. When evidence is missing, the node timeout or the lease still applies.
 
+use super::Bus;
 use super::send::choose;
+use crate::cluster::LinkId;
 use crate::cluster::nodes::NodeIx;
 use crate::cluster::now::Now;
 use crate::cluster::view::View;
 use crate::cluster::wire::{Body, Contact};
-use crate::cluster::{Cluster, LinkId};
 use crate::contract::topology::NodeId;
-use std::sync::Arc;
 
 /// The minimum count and duration of consecutive refusals. Witnesses reply in the meantime.
 const REFUSALS: u32 = 3;
@@ -61,56 +61,52 @@ impl View {
     }
 }
 
-impl Cluster {
+impl Bus {
     /// Asks all witnesses after the first refusal, and later those that were still connected.
-    pub(super) fn connection_refused(&mut self, node: NodeIx, now: Now) {
-        let entry = &self.view.nodes[node];
+    pub fn connection_refused(&mut self, view: &mut View, node: NodeIx, now: Now) {
+        let entry = &view.nodes[node];
         let witnesses: Vec<NodeIx> = match entry.dialing.refused {
             _ if entry.is_in_handshake() => return,
             Some((1, _)) => {
                 let primary = entry.replicaof.unwrap_or(node);
-                let voters = self
-                    .view
-                    .slots
-                    .owners()
-                    .filter(|ix| *ix != primary && self.view.nodes[*ix].link.is_some())
-                    .collect();
+                let voters =
+                    view.slots.owners().filter(|ix| *ix != primary && view.nodes[*ix].link.is_some()).collect();
                 let voters = choose(&mut self.random, voters, RANDOM_WITNESSES);
-                self.view.nodes.replicas_of(primary).map(|(ix, _)| ix).chain([primary]).chain(voters).collect()
+                view.nodes.replicas_of(primary).map(|(ix, _)| ix).chain([primary]).chain(voters).collect()
             }
-            _ => self.view.connected_witnesses(node).collect(),
+            _ => view.connected_witnesses(node).collect(),
         };
         for witness in witnesses {
-            if !self.view.nodes[witness].is_foreign() {
-                self.send_to(witness, Body::ContactRequest(self.view.nodes[node].id));
+            if !view.nodes[witness].is_foreign() {
+                self.send_to(view, witness, Body::ContactRequest(view.nodes[node].id));
             }
         }
-        self.suspect_if_crashed(node, now);
+        self.suspect_if_crashed(view, node, now);
     }
 
     /// Replies as a witness.
-    pub(super) fn contact_requested(&mut self, link: LinkId, id: NodeId) {
-        let contact = self.view.nodes.find(id).map_or(Contact::Lost, |node| self.view.contact(node));
-        self.send(link, Arc::new(self.packet(Body::ContactReply(id, contact))));
+    pub fn contact_requested(&mut self, view: &mut View, link: LinkId, id: NodeId) {
+        let contact = view.nodes.find(id).map_or(Contact::Lost, |node| view.contact(node));
+        self.send(view, &[link], view.packet(Body::ContactReply(id, contact)));
     }
 
-    pub(super) fn contact_replied(&mut self, witness: NodeIx, node: NodeIx, contact: Contact, now: Now) {
-        let (witness, evidence) = (self.view.nodes[witness].id, &mut self.view.nodes[node].crash);
+    pub fn contact_replied(&mut self, view: &mut View, witness: NodeIx, node: NodeIx, contact: Contact, now: Now) {
+        let (witness, evidence) = (view.nodes[witness].id, &mut view.nodes[node].crash);
         evidence.connected.retain(|other| *other != witness);
         evidence.connected.extend((contact == Contact::Connected).then_some(witness));
         evidence.has_closed |= contact == Contact::Closed;
-        self.suspect_if_crashed(node, now);
+        self.suspect_if_crashed(view, node, now);
     }
 
-    fn suspect_if_crashed(&mut self, node: NodeIx, now: Now) {
-        let entry = &self.view.nodes[node];
+    fn suspect_if_crashed(&mut self, view: &mut View, node: NodeIx, now: Now) {
+        let entry = &view.nodes[node];
         let persists =
             entry.dialing.refused.is_some_and(|(times, first)| times >= REFUSALS && now.since(first) >= REFUSED_MS);
         let was_up = entry.pong_received.is_some() && !entry.is_suspected() && !entry.has_failed();
-        if self.view.options.fast_failure_detection && persists && was_up && self.view.looks_crashed(node) {
+        if view.options.fast_failure_detection && persists && was_up && view.looks_crashed(node) {
             log::info!("Node {} closed its connections and refuses new ones: assuming that it crashed.", entry);
-            self.bus.detector.suspect(&mut self.view, &mut self.pending, node);
-            self.fail_if_agreed(node, now);
+            self.detector.suspect(view, node);
+            self.fail_if_agreed(view, node, now);
         }
     }
 }

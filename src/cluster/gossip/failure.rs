@@ -12,7 +12,6 @@
 use crate::cluster::lease::Lease;
 use crate::cluster::nodes::{FailureReport, Link, Node, NodeIx, Reply};
 use crate::cluster::now::Now;
-use crate::cluster::pending::Pending;
 use crate::cluster::view::View;
 use crate::cluster::wire::{Contact, Header};
 use crate::contract::topology::{NodeFlags, NodeId};
@@ -66,7 +65,7 @@ impl FailureDetector {
     }
 
     /// Marks `node` PFAIL, unless it is already down.
-    pub fn suspect(&mut self, view: &mut View, pending: &mut Pending, node: NodeIx) {
+    pub fn suspect(&mut self, view: &mut View, node: NodeIx) {
         let entry = &mut view.nodes[node];
         if entry.flags.any(DOWN) {
             return;
@@ -77,7 +76,7 @@ impl FailureDetector {
             self.suspects.push(node);
         }
         self.new_suspects.push(node);
-        pending.health_changed();
+        view.pending.health_changed();
     }
 
     pub fn suspects(&mut self, view: &View) -> Vec<NodeIx> {
@@ -108,7 +107,7 @@ impl FailureDetector {
     }
 
     /// Applies a FAIL message if this node's own observations agree with it.
-    pub fn fail_if_verified(&mut self, view: &mut View, pending: &mut Pending, node: NodeIx, now: Now) {
+    pub fn fail_if_verified(&mut self, view: &mut View, node: NodeIx, now: Now) {
         let entry = &view.nodes[node];
         if entry.fail_received.is_none_or(|at| now.since(at) > VERIFY_MS) || entry.has_failed() {
             return;
@@ -117,20 +116,20 @@ impl FailureDetector {
         if view.contact(node) == Contact::Closed
             || (is_silent || is_down_primary(view, node)) && !self.awaits_reconnects(view)
         {
-            mark_failed(view, pending, node, now);
+            mark_failed(view, node, now);
         }
     }
 }
 
 /// Updates whether `node` has timed out. Returns whether it has been silent for the node timeout or its lease time.
-pub fn check_silence(view: &mut View, pending: &mut Pending, lease: &Lease, node: NodeIx, now: Now) -> bool {
+pub fn check_silence(view: &mut View, lease: &Lease, node: NodeIx, now: Now) -> bool {
     let entry = &mut view.nodes[node];
     let silence = entry.silence_ms(now);
     let is_late = silence > view.options.node_timeout_ms;
     // Flags from nodes.conf or from gossip about a new node are of unknown age.
     let had_timed_out = entry.has_timed_out();
     entry.is_within_timeout = !is_late && (entry.data_received.is_some() || !had_timed_out);
-    pending.evaluate |= entry.has_timed_out() != had_timed_out;
+    view.pending.evaluate |= entry.has_timed_out() != had_timed_out;
     is_late || lease.has_outlasted_lease(view, node, silence, now)
 }
 
@@ -176,15 +175,15 @@ pub fn record_report(view: &mut View, reporter: NodeIx, node: NodeIx, is_up: boo
     }
 }
 
-pub fn mark_failed(view: &mut View, pending: &mut Pending, node: NodeIx, now: Now) {
+pub fn mark_failed(view: &mut View, node: NodeIx, now: Now) {
     let entry = &mut view.nodes[node];
     entry.flags = entry.flags.without(NodeFlags::PFAIL).with(NodeFlags::FAIL);
     entry.failed_at = Some(now);
-    pending.failure_changed();
+    view.pending.failure_changed();
 }
 
 /// Handles a pong on the outbound link. Returns whether it is fresh (see [`Link::stale_pings`]).
-pub fn record_pong(view: &mut View, pending: &mut Pending, node: NodeIx, header: &Header, now: Now) -> bool {
+pub fn record_pong(view: &mut View, node: NodeIx, header: &Header, now: Now) -> bool {
     let is_my_primary = view.myself().replicaof == Some(node);
     let entry = &mut view.nodes[node];
     entry.pong_received = Some(now);
@@ -199,9 +198,9 @@ pub fn record_pong(view: &mut View, pending: &mut Pending, node: NodeIx, header:
     entry.fail_received.take_if(|_| !is_my_primary);
     if entry.is_suspected() {
         entry.flags = entry.flags.without(NodeFlags::PFAIL);
-        pending.health_changed();
+        view.pending.health_changed();
     } else if entry.has_failed() && !holds_failure(view, node, now) && !is_down_primary(view, node) {
-        clear_failure(view, pending, node);
+        clear_failure(view, node);
     }
     is_fresh
 }
@@ -215,7 +214,7 @@ pub fn holds_failure(view: &View, node: NodeIx, now: Now) -> bool {
         && (!view.options.fast_failure_detection || view.nodes.replicas_of(node).any(|(_, node)| node.is_electable()))
 }
 
-fn clear_failure(view: &mut View, pending: &mut Pending, node: NodeIx) {
+fn clear_failure(view: &mut View, node: NodeIx) {
     let role = match view.nodes[node].is_replica() {
         true => "replica ",
         false if view.is_voter(node) => "",
@@ -225,7 +224,7 @@ fn clear_failure(view: &mut View, pending: &mut Pending, node: NodeIx) {
     let entry = &mut view.nodes[node];
     entry.flags = entry.flags.without(NodeFlags::FAIL);
     (entry.failed_at, entry.fail_received) = (None, None);
-    pending.failure_changed();
+    view.pending.failure_changed();
 }
 
 #[cfg(test)]
@@ -236,7 +235,7 @@ mod tests {
     #[test]
     fn only_voters_reports_since_the_last_packet_count() {
         let (mut view, mut detector, node) = (view_of(0), FailureDetector::default(), NodeIx(2));
-        detector.suspect(&mut view, &mut Pending::default(), node);
+        detector.suspect(&mut view, node);
         for (reporter, has_quorum) in [(3, false), (1, true)] {
             assert!(record_report(&mut view, NodeIx(reporter), node, false, at(10)));
             assert_eq!(detector.has_quorum(&view, node, at(10)), has_quorum);

@@ -1,22 +1,23 @@
 //! The CLUSTER MEET handshake. Each side adds the other under a random ID, and learns the real ID from the first PONG.
 
-use super::links::Peer;
+use super::links::{Links, Peer};
+use super::{Bus, Incoming};
 use crate::base::limits::MAX_HANDSHAKES;
+use crate::cluster::LinkId;
 use crate::cluster::nodes::{Node, NodeIx, random_id};
 use crate::cluster::now::Now;
 use crate::cluster::options::is_ip_text;
-use crate::cluster::wire::Header;
-use crate::cluster::{Cluster, LinkId};
+use crate::cluster::view::View;
 use crate::contract::topology::NodeFlags;
 
 /// The minimum handshake timeout. Source: Redis 7.0 `clusterCron`.
 const MIN_HANDSHAKE_MS: u64 = 1000;
 
-impl Cluster {
+impl Bus {
     /// Starts a handshake unless it is a duplicate or over the limit. With `meet`, the peer also adds this node.
-    pub(in crate::cluster) fn start_handshake(&mut self, ip: &str, port: u16, bus_port: u16, meet: bool, now: Now) {
+    pub fn start_handshake(&mut self, view: &mut View, ip: &str, port: u16, bus_port: u16, meet: bool, now: Now) {
         let handshakes: Vec<&Node> =
-            self.view.nodes.iter().map(|(_, node)| node).filter(|node| node.is_in_handshake()).collect();
+            view.nodes.iter().map(|(_, node)| node).filter(|node| node.is_in_handshake()).collect();
         let same = |node: &&Node| node.ip == ip && node.port == port && node.bus_port == bus_port;
         if handshakes.iter().any(same) || handshakes.len() >= MAX_HANDSHAKES {
             return;
@@ -25,59 +26,60 @@ impl Cluster {
         let mut node = Node::new(random_id(&mut self.random), flags);
         node.ip = ip.into();
         (node.port, node.bus_port, node.created) = (port, bus_port, Some(now));
-        if let Ok(ix) = self.view.nodes.insert(node) {
-            self.bus.links.connect_if_due(&mut self.view, &mut self.pending, ix, now);
+        if let Ok(ix) = view.nodes.insert(node) {
+            self.links.connect_if_due(view, ix, now);
         }
     }
 
-    pub(super) fn met(&mut self, header: &Header, ip: &str, now: Now) {
-        let ip = if header.ip.is_empty() { ip } else { &header.ip };
-        if is_ip_text(ip) && header.bus_port != 0 {
-            self.start_handshake(ip, header.port, header.bus_port, false, now);
+    /// Learns this node's address from a PING or MEET, and answers a new node's MEET with a handshake.
+    pub fn ping_received(&mut self, view: &mut View, is_known: bool, is_meet: bool, incoming: &Incoming<'_>) {
+        // The address in nodes.conf may be that of a previous container.
+        let is_first_peer = is_known && !std::mem::replace(&mut self.has_confirmed_address, true);
+        self.links.learn_own_address(view, incoming.link, is_meet || is_first_peer);
+        let Incoming { header, ip, now, .. } = *incoming;
+        if is_meet && !is_known && header.sender != view.myself().id && is_ip_text(ip) && header.bus_port != 0 {
+            self.start_handshake(view, ip, header.port, header.bus_port, false, now);
         }
     }
+}
 
-    /// Handles the first reply of a handshake. Returns the node if it is new.
-    pub(super) fn finish_handshake(
-        &mut self,
-        node: NodeIx,
-        link: LinkId,
-        header: &Header,
-        ip: &str,
-        now: Now,
-    ) -> Option<NodeIx> {
-        if let Some(known) = self.view.nodes.find(header.sender) {
-            if known != self.view.me && !self.view.nodes[known].is_in_handshake() {
-                self.update_address(known, link, header, ip, now);
-            }
-            self.forget(node);
-            return None;
+impl Links {
+    /// Handles the first reply of a handshake. Returns false if the sender is already known, and `node` must be forgotten.
+    pub fn finish_handshake(&mut self, view: &mut View, node: NodeIx, incoming: &Incoming<'_>) -> bool {
+        let header = incoming.header;
+        if let Some(known) = view.find_peer(header.sender) {
+            self.update_address(view, known, incoming);
         }
-        self.view.nodes.rename(node, header.sender);
-        log::info!("Handshake with node {} completed.", self.view.nodes[node]);
-        let entry = &mut self.view.nodes[node];
+        if view.nodes.find(header.sender).is_some() {
+            return false;
+        }
+        view.nodes.rename(node, header.sender);
+        log::info!("Handshake with node {} completed.", view.nodes[node]);
+        let entry = &mut view.nodes[node];
         entry.flags = entry.flags.without(NodeFlags::HANDSHAKE).with(role_of(header.flags));
-        self.pending.config_changed();
-        Some(node)
-    }
-
-    pub(super) fn handshake_is_stale(&self, node: NodeIx, now: Now) -> bool {
-        let longest = self.view.options.node_timeout_ms.max(MIN_HANDSHAKE_MS);
-        let node = &self.view.nodes[node];
-        node.is_in_handshake() && node.created.is_none_or(|at| now.since(at) > longest)
+        view.pending.config_changed();
+        true
     }
 
     /// Adopts the local address of an inbound link, unless an address is announced. A known one is replaced only if the link
     /// `overrides` it.
-    pub(super) fn learn_own_address(&mut self, link: LinkId, overrides: bool) {
-        let Some(Peer::Inbound { local_ip: Some(ip), .. }) = self.bus.links.peer(link) else { return };
-        let myself = &self.view.nodes[self.view.me];
-        let wanted = self.view.options.announce_ip.is_none() && (overrides || myself.ip.is_empty());
+    fn learn_own_address(&self, view: &mut View, link: LinkId, overrides: bool) {
+        let Some(Peer::Inbound { local_ip: Some(ip), .. }) = self.peer(link) else { return };
+        let myself = &view.nodes[view.me];
+        let wanted = view.options.announce_ip.is_none() && (overrides || myself.ip.is_empty());
         if wanted && *ip != myself.ip && is_ip_text(ip) {
             log::warn!("IP address for this node updated to {ip}");
-            self.view.nodes[self.view.me].ip = ip.clone();
-            self.pending.config_changed();
+            view.nodes[view.me].ip = ip.clone();
+            view.pending.config_changed();
         }
+    }
+}
+
+impl View {
+    pub fn handshake_is_stale(&self, node: NodeIx, now: Now) -> bool {
+        let longest = self.options.node_timeout_ms.max(MIN_HANDSHAKE_MS);
+        let node = &self.nodes[node];
+        node.is_in_handshake() && node.created.is_none_or(|at| now.since(at) > longest)
     }
 }
 

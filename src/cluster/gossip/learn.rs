@@ -1,111 +1,120 @@
-//! Updates addresses, flags and membership from gossip.
+//! Updates addresses, flags and membership from packet headers and gossip.
 
 use super::failure::{DOWN, record_report};
 use super::handshake::role_of;
-use crate::cluster::nodes::{Node, NodeIx};
+use super::links::{Links, Peer};
+use super::{Bus, Incoming};
+use crate::cluster::lease::adopt_strictness;
+use crate::cluster::nodes::{CrashEvidence, Node, NodeIx};
 use crate::cluster::now::Now;
-use crate::cluster::options::{is_hostname, is_ip_text};
-use crate::cluster::wire::{GossipEntry, Header};
-use crate::cluster::{Cluster, LinkId};
+use crate::cluster::options::is_ip_text;
+use crate::cluster::view::View;
+use crate::cluster::wire::{Extras, GossipEntry, GossipKind, Header};
 use crate::contract::topology::NodeFlags;
 
 /// The tolerated clock skew in gossiped pong times. Source: Redis 7.0 `clusterProcessGossipSection`.
 const CLOCK_TOLERANCE_MS: u64 = 500;
 
-impl Cluster {
-    pub(super) fn update_address(&mut self, sender: NodeIx, link: LinkId, header: &Header, ip: &str, now: Now) {
-        let ip = if header.ip.is_empty() { ip } else { &header.ip };
-        let node = &mut self.view.nodes[sender];
-        let is_own_link = node.link.is_some_and(|own| own.id == link);
-        let is_same = node.ip == ip && (node.port, node.bus_port) == (header.port, header.bus_port);
-        if is_own_link || is_same || !is_ip_text(ip) || ip.is_empty() || header.bus_port == 0 {
-            return;
-        }
-        log::warn!("Address updated for node {}, now {ip}:{}", node, header.port);
-        self.move_node(sender, ip, (header.port, header.bus_port, header.announced_secondary_port()), now);
-    }
-
-    fn move_node(&mut self, node: NodeIx, ip: &str, ports: (u16, u16, u16), now: Now) {
-        self.bus.links.disconnect(&mut self.view, &mut self.pending, node);
-        let node_entry = &mut self.view.nodes[node];
-        node_entry.ip = ip.into();
-        (node_entry.port, node_entry.bus_port, node_entry.secondary_port) = ports;
-        node_entry.flags = node_entry.flags.without(NodeFlags::NO_ADDRESS);
-        self.bus.links.connect_if_due(&mut self.view, &mut self.pending, node, now);
-        self.pending.config_changed();
-    }
-
-    pub(super) fn apply_flags(&mut self, sender: NodeIx, header: &Header) {
-        let reported = NodeFlags(header.flags.0 & NodeFlags::NO_FAILOVER.0);
-        let node = &mut self.view.nodes[sender];
-        let flags = node.flags.without(NodeFlags::NO_FAILOVER).with(reported);
-        if flags != node.flags {
-            node.flags = flags;
-            self.pending.config_changed();
+impl Bus {
+    /// Identifies the sender. Returns `Some(None)` if it is unknown, and `None` to drop the packet.
+    pub fn sender(&mut self, view: &mut View, incoming: &Incoming<'_>) -> Option<Option<NodeIx>> {
+        match self.links.peer(incoming.link)? {
+            Peer::Outbound(node) if view.nodes[*node].is_in_handshake() => Some(None),
+            Peer::Outbound(node) if view.nodes[*node].id == incoming.header.sender => Some(Some(*node)),
+            Peer::Outbound(node) => {
+                self.links.lose_address(view, *node);
+                None
+            }
+            Peer::Probe => None,
+            Peer::Inbound { .. } => {
+                let known = view.find_peer(incoming.header.sender);
+                if let Some(node) = known
+                    && self.links.identify(view, incoming.link, node, incoming.now)
+                {
+                    self.ping_again(view, node, incoming.now);
+                }
+                Some(known)
+            }
         }
     }
 
-    /// Updates the hostname. A missing extension clears it.
-    pub(super) fn apply_hostname(&mut self, sender: NodeIx, hostname: Option<String>) {
-        let hostname = hostname.filter(|name| is_hostname(name)).unwrap_or_default();
-        if self.view.nodes[sender].hostname != hostname {
-            self.view.nodes[sender].hostname = hostname;
-            self.pending.config_changed();
+    /// Applies the header fields common to all packets.
+    pub fn header_received(&mut self, view: &mut View, sender: NodeIx, incoming: &Incoming<'_>) {
+        let header = incoming.header;
+        self.inquiry.packet_received(incoming.now);
+        let node = &mut view.nodes[sender];
+        let was_foreign = node.is_foreign();
+        node.data_received = Some(incoming.now);
+        (node.crash, node.reports_down) = (CrashEvidence::default(), header.down);
+        node.replication_offset = header.offset;
+        let is_newer = node.learn_epoch(header.config_epoch);
+        // nodes.conf omits this port, so a change does not mean that the node moved.
+        let secondary_port = header.announced_secondary_port();
+        let has_new_port = std::mem::replace(&mut node.secondary_port, secondary_port) != secondary_port;
+        let Extras { core_ports, zone, .. } = header.extras.unwrap_or_default();
+        view.pending.publish |= (node.core_ports, node.zone) != (core_ports, zone);
+        (node.core_ports, node.zone) = (core_ports, zone);
+        if header.current_epoch > view.epochs.current {
+            view.epochs.current = header.current_epoch;
+            // No fsync is needed: votes and candidacies are persisted separately.
+            view.pending.write_later = true;
+        }
+        if is_newer && header.replicaof.is_none() {
+            // Slots that it has released must not be advertised under its new epoch.
+            view.slots.disclaim_others(sender, &header.slots);
+        }
+        if is_newer || has_new_port {
+            view.pending.config_changed();
+        }
+        view.nodes[sender].lease.terms = header.extras.map(|extras| extras.terms);
+        adopt_strictness(view, sender);
+        // Redis and Valkey learn the TLS port only from a PING; see `ports.rs`.
+        let has_tls_port = !view.options.tls_cluster && view.myself().secondary_port != 0;
+        let node = &view.nodes[sender];
+        if let Some(link) = node.link.filter(|_| has_tls_port && !was_foreign && node.is_foreign()) {
+            self.send_gossip(view, &[link.id], GossipKind::Ping, Some(sender));
         }
     }
 
-    pub(super) fn apply_gossip(&mut self, sender: NodeIx, entries: &[GossipEntry], now: Now) {
+    pub fn apply_gossip(&mut self, view: &mut View, sender: NodeIx, entries: &[GossipEntry], now: Now) {
         for entry in entries {
-            match self.view.nodes.find(entry.id) {
-                Some(node) if node == self.view.me => {}
-                Some(node) => self.compare(sender, node, entry, now),
-                None => self.learn(entry, now),
+            match view.nodes.find(entry.id) {
+                Some(node) if node == view.me => {}
+                Some(node) => self.compare(view, sender, node, entry, now),
+                None => self.learn(view, entry, now),
             }
         }
     }
 
-    fn compare(&mut self, sender: NodeIx, node: NodeIx, entry: &GossipEntry, now: Now) {
+    fn compare(&mut self, view: &mut View, sender: NodeIx, node: NodeIx, entry: &GossipEntry, now: Now) {
         let is_up = !entry.flags.any(DOWN);
-        if self.view.nodes[sender].is_primary() && sender != node {
-            if record_report(&mut self.view, sender, node, is_up, now) {
-                self.fail_if_agreed(node, now);
+        if view.nodes[sender].is_primary() && sender != node {
+            if record_report(view, sender, node, is_up, now) {
+                self.fail_if_agreed(view, node, now);
             }
-            if entry.flags.any(NodeFlags::FAIL) && self.myself().replicaof == Some(node) {
+            if entry.flags.any(NodeFlags::FAIL) && view.myself().replicaof == Some(node) {
                 // This replica may have missed the FAIL message, or still reached its primary then.
-                self.view.nodes[node].fail_received = Some(now);
+                view.nodes[node].fail_received = Some(now);
             }
         }
-        if entry.ping_sent != 0 && self.bus.inquiry.reported(&self.view, node, now) {
-            self.ping(node, now);
+        if entry.ping_sent != 0 && self.inquiry.reported(view, node, now) {
+            self.ping(view, node, now);
         }
-        let known = &self.view.nodes[node];
-        if is_up
-            && known.ping_sent.is_none()
-            && known.count_failure_reports(now, self.view.options.node_timeout_ms) == 0
-        {
-            self.record_indirect_pong(node, entry, now);
+        let known = &view.nodes[node];
+        if is_up && known.ping_sent.is_none() && known.count_failure_reports(now, view.options.node_timeout_ms) == 0 {
+            view.record_indirect_pong(node, entry, now);
         }
         // Hot path: compare addresses only for nodes that are down.
-        let known = &self.view.nodes[node];
+        let known = &view.nodes[node];
         let moved = || known.ip != entry.ip.as_str() || (known.port, known.bus_port) != (entry.port, entry.bus_port);
         if is_up && known.flags.any(DOWN) && moved() && has_address(entry) {
-            self.move_node(node, &entry.ip, (entry.port, entry.bus_port, entry.secondary_port), now);
-        }
-    }
-
-    /// Postpones the next ping to a node that replies to others.
-    fn record_indirect_pong(&mut self, node: NodeIx, entry: &GossipEntry, now: Now) {
-        let unix_ms = u64::from(entry.pong_received) * 1000;
-        let is_later = self.view.nodes[node].pong_received.is_none_or(|known| known.unix_ms < unix_ms);
-        if is_later && unix_ms <= now.unix_ms + CLOCK_TOLERANCE_MS {
-            let age = now.unix_ms.saturating_sub(unix_ms);
-            self.view.nodes[node].pong_received = Some(Now { unix_ms, mono_ms: now.mono_ms.saturating_sub(age) });
+            self.links.move_node(view, node, &entry.ip, (entry.port, entry.bus_port, entry.secondary_port), now);
         }
     }
 
     /// Adds a node by ID, without a handshake: its address may now belong to a node of another cluster.
-    fn learn(&mut self, entry: &GossipEntry, now: Now) {
-        if !has_address(entry) || self.bus.bans.holds(entry.id, now) {
+    fn learn(&mut self, view: &mut View, entry: &GossipEntry, now: Now) {
+        if !has_address(entry) || self.bans.holds(entry.id, now) {
             return;
         }
         let kept = NodeFlags(entry.flags.0 & (NodeFlags::FAIL.0 | NodeFlags::NO_FAILOVER.0));
@@ -114,11 +123,70 @@ impl Cluster {
         (node.port, node.bus_port, node.secondary_port) = (entry.port, entry.bus_port, entry.secondary_port);
         node.created = Some(now);
         node.failed_at = node.has_failed().then_some(now);
-        match self.view.nodes.insert(node) {
-            Ok(ix) => self.bus.links.connect_if_due(&mut self.view, &mut self.pending, ix, now),
+        match view.nodes.insert(node) {
+            Ok(ix) => self.links.connect_if_due(view, ix, now),
             Err(full) => return log::warn!("Ignoring a node learned from gossip: {full}"),
         }
-        self.pending.config_changed();
+        view.pending.config_changed();
+    }
+}
+
+impl Links {
+    pub fn update_address(&mut self, view: &mut View, sender: NodeIx, incoming: &Incoming<'_>) {
+        let Incoming { link, header, ip, now } = *incoming;
+        let node = &mut view.nodes[sender];
+        let is_own_link = node.link.is_some_and(|own| own.id == link);
+        let is_same = node.ip == ip && (node.port, node.bus_port) == (header.port, header.bus_port);
+        if is_own_link || is_same || !is_ip_text(ip) || ip.is_empty() || header.bus_port == 0 {
+            return;
+        }
+        log::warn!("Address updated for node {}, now {ip}:{}", node, header.port);
+        self.move_node(view, sender, ip, (header.port, header.bus_port, header.announced_secondary_port()), now);
+    }
+
+    fn move_node(&mut self, view: &mut View, node: NodeIx, ip: &str, ports: (u16, u16, u16), now: Now) {
+        self.disconnect(view, node);
+        let node_entry = &mut view.nodes[node];
+        node_entry.ip = ip.into();
+        (node_entry.port, node_entry.bus_port, node_entry.secondary_port) = ports;
+        node_entry.flags = node_entry.flags.without(NodeFlags::NO_ADDRESS);
+        self.connect_if_due(view, node, now);
+        view.pending.config_changed();
+    }
+
+    /// Clears an address at which a different node replies.
+    fn lose_address(&mut self, view: &mut View, node: NodeIx) {
+        log::info!("Node {} is no longer at its address: another node answers there.", view.nodes[node]);
+        self.disconnect(view, node);
+        let entry = &mut view.nodes[node];
+        entry.flags = entry.flags.with(NodeFlags::NO_ADDRESS);
+        entry.ip.clear();
+        if entry.hostname.is_empty() {
+            (entry.port, entry.bus_port, entry.secondary_port) = (0, 0, 0);
+        }
+        view.pending.config_changed();
+    }
+}
+
+impl View {
+    pub fn apply_flags(&mut self, sender: NodeIx, header: &Header) {
+        let reported = NodeFlags(header.flags.0 & NodeFlags::NO_FAILOVER.0);
+        let node = &mut self.nodes[sender];
+        let flags = node.flags.without(NodeFlags::NO_FAILOVER).with(reported);
+        if flags != node.flags {
+            node.flags = flags;
+            self.pending.config_changed();
+        }
+    }
+
+    /// Postpones the next ping to a node that replies to others.
+    fn record_indirect_pong(&mut self, node: NodeIx, entry: &GossipEntry, now: Now) {
+        let unix_ms = u64::from(entry.pong_received) * 1000;
+        let is_later = self.nodes[node].pong_received.is_none_or(|known| known.unix_ms < unix_ms);
+        if is_later && unix_ms <= now.unix_ms + CLOCK_TOLERANCE_MS {
+            let age = now.unix_ms.saturating_sub(unix_ms);
+            self.nodes[node].pong_received = Some(Now { unix_ms, mono_ms: now.mono_ms.saturating_sub(age) });
+        }
     }
 }
 

@@ -9,7 +9,6 @@
 use crate::base::limits::{MAX_STRANGER_LINKS, STALL_TIMEOUT_MS};
 use crate::cluster::nodes::{Dialing, Link, Node, NodeIx};
 use crate::cluster::now::Now;
-use crate::cluster::pending::Pending;
 use crate::cluster::view::View;
 use crate::cluster::wire::GossipKind;
 use crate::cluster::{Action, LinkEnd, LinkId};
@@ -62,6 +61,12 @@ impl Links {
         self.peers.get(&link)
     }
 
+    /// Returns the node at the other end of `link`, if it is identified.
+    pub fn node(&self, link: LinkId) -> Option<NodeIx> {
+        let (Peer::Outbound(node) | Peer::Inbound { node: Some(node), .. }) = self.peer(link)? else { return None };
+        Some(*node)
+    }
+
     fn add_outbound(&mut self, peer: Peer) -> LinkId {
         self.last += 1;
         let link = LinkId(self.last);
@@ -75,18 +80,10 @@ impl Links {
         Some(peer)
     }
 
-    /// Sets the node of an inbound link, and returns the previous one.
-    fn set_owner(&mut self, link: LinkId, owner: Option<NodeIx>) -> Option<NodeIx> {
-        let Some(Peer::Inbound { node, .. }) = self.peers.get_mut(&link) else { return None };
-        let before = std::mem::replace(node, owner);
-        self.unidentified = self.unidentified + usize::from(owner.is_none()) - usize::from(before.is_none());
-        before
-    }
-
-    pub fn accept(&mut self, pending: &mut Pending, link: LinkId) {
+    pub fn accept(&mut self, view: &mut View, link: LinkId) {
         if self.unidentified >= MAX_STRANGER_LINKS {
             log::warn!("Too many cluster bus links of unknown nodes: closing one");
-            return pending.outgoing.push(Action::Close(link));
+            return view.pending.outgoing.push(Action::Close(link));
         }
         self.unidentified += 1;
         self.peers.insert(link, Peer::Inbound { node: None, local_ip: None });
@@ -99,14 +96,7 @@ impl Links {
     }
 
     /// Removes a closed link. Returns its node if that refused a connection attempt.
-    pub fn closed(
-        &mut self,
-        view: &mut View,
-        pending: &mut Pending,
-        link: LinkId,
-        end: LinkEnd,
-        now: Now,
-    ) -> Option<NodeIx> {
+    pub fn closed(&mut self, view: &mut View, link: LinkId, end: LinkEnd, now: Now) -> Option<NodeIx> {
         let peer = self.remove(link)?;
         let (Peer::Outbound(node) | Peer::Inbound { node: Some(node), .. }) = peer else { return None };
         let entry = &mut view.nodes[node];
@@ -120,13 +110,13 @@ impl Links {
             return (end == LinkEnd::Refused).then_some(node);
         };
         if now.since(link.created) >= SHORT_LIVED_MS {
-            self.connect_if_due(view, pending, node, now);
+            self.connect_if_due(view, node, now);
         }
         None
     }
 
     /// Connects to a disconnected node with a known address, subject to backoff.
-    pub fn connect_if_due(&mut self, view: &mut View, pending: &mut Pending, node: NodeIx, now: Now) {
+    pub fn connect_if_due(&mut self, view: &mut View, node: NodeIx, now: Now) {
         let entry = &view.nodes[node];
         let is_linked = entry.link.is_some() || entry.dialing.attempt.is_some();
         if is_linked || entry.is_myself() || entry.has_no_address() || entry.ip.is_empty() || entry.bus_port == 0 {
@@ -140,7 +130,7 @@ impl Links {
             entry.dialing.attempt = Some((link, now));
             entry.dialing.last = Some(now);
             entry.dialing.since.get_or_insert(now);
-            pending.outgoing.push(Action::Connect { link, ip: entry.ip.clone(), port: entry.bus_port });
+            view.pending.outgoing.push(Action::Connect { link, ip: entry.ip.clone(), port: entry.bus_port });
         }
     }
 
@@ -148,7 +138,7 @@ impl Links {
     /// connecting back. This re-forms a cluster in which every IP address has changed.
     ///
     /// A hostname may lead to a load balancer or be out of date, so the outcome of a probe is ignored.
-    pub fn probe_hostname(&mut self, view: &View, pending: &mut Pending, node: NodeIx, now: Now) {
+    pub fn probe_hostname(&mut self, view: &mut View, node: NodeIx, now: Now) {
         let entry = &view.nodes[node];
         let is_unreachable = entry.link.is_none()
             && (entry.has_no_address() || entry.dialing.since.is_some_and(|since| now.since(since) > PROBE_AFTER_MS));
@@ -158,62 +148,64 @@ impl Links {
         if self.probes.iter().all(|(id, ..)| *id != entry.id) {
             let link = self.add_outbound(Peer::Probe);
             self.probes.push_back((entry.id, link, now));
-            pending.outgoing.push(Action::Connect { link, ip: entry.hostname.clone(), port: entry.bus_port });
+            view.pending.outgoing.push(Action::Connect { link, ip: entry.hostname.clone(), port: entry.bus_port });
         }
     }
 
-    pub fn expire_probes(&mut self, pending: &mut Pending, now: Now) {
+    pub fn expire_probes(&mut self, view: &mut View, now: Now) {
         while let Some((_, link, _)) = self.probes.pop_front_if(|(.., at)| now.since(*at) > PROBE_MS) {
-            self.cut(pending, link);
+            self.cut(view, link);
         }
     }
 
     /// Applies the connect timeout. With TLS the socket layer does so instead: aborting slow handshakes under load could prevent
     /// any from completing.
-    pub fn expire_attempt(&mut self, view: &mut View, pending: &mut Pending, node: NodeIx, now: Now) {
+    pub fn expire_attempt(&mut self, view: &mut View, node: NodeIx, now: Now) {
         if view.options.tls_cluster {
             return;
         }
         let longest = MIN_DIALING_MS.max(view.options.node_timeout_ms / DIALING_DIVISOR);
         let Some((link, started)) = view.nodes[node].dialing.attempt else { return };
         if now.since(started) > longest {
-            self.cut(pending, link);
+            self.cut(view, link);
             record_failure(&mut view.nodes[node].dialing, LinkEnd::Lost, now);
         }
     }
 
-    pub fn disconnect(&mut self, view: &mut View, pending: &mut Pending, node: NodeIx) {
-        let entry = &mut view.nodes[node];
-        outbound(entry).for_each(|link| self.cut(pending, link));
-        (entry.link, entry.dialing.attempt) = (None, None);
+    pub fn disconnect(&mut self, view: &mut View, node: NodeIx) {
+        outbound(&view.nodes[node]).for_each(|link| self.cut(view, link));
+        (view.nodes[node].link, view.nodes[node].dialing.attempt) = (None, None);
     }
 
-    pub fn disconnect_inbound(&mut self, view: &mut View, pending: &mut Pending, node: NodeIx) {
+    pub fn disconnect_inbound(&mut self, view: &mut View, node: NodeIx) {
         if let Some(link) = view.nodes[node].inbound_link.take() {
-            self.cut(pending, link.id);
+            self.cut(view, link.id);
         }
     }
 
     /// Attributes an inbound link to `node` and closes its previous one. Returns whether to ping the node again.
-    pub fn identify(&mut self, view: &mut View, pending: &mut Pending, link: LinkId, node: NodeIx, now: Now) -> bool {
+    pub fn identify(&mut self, view: &mut View, link: LinkId, node: NodeIx, now: Now) -> bool {
         if view.nodes[node].inbound_link.is_some_and(|known| known.id == link) {
             return false;
         }
-        self.disconnect_inbound(view, pending, node);
-        if let Some(before) = self.set_owner(link, Some(node)) {
-            view.nodes[before].inbound_link = None;
+        self.disconnect_inbound(view, node);
+        if let Some(Peer::Inbound { node: owner, .. }) = self.peers.get_mut(&link) {
+            match owner.replace(node) {
+                Some(before) => view.nodes[before].inbound_link = None,
+                None => self.unidentified -= 1,
+            }
         }
         view.nodes[node].inbound_link = Some(Link::new(link, now));
         // The node is up, so reset the backoff.
         view.nodes[node].dialing.failures = 0;
-        self.connect_if_due(view, pending, node, now);
+        self.connect_if_due(view, node, now);
         // It may have dropped the other connection too, which only sending reveals.
         view.nodes[node].ping_sent.is_some_and(|sent| now.since(sent) >= STALL_TIMEOUT_MS)
     }
 
-    fn cut(&mut self, pending: &mut Pending, link: LinkId) {
+    fn cut(&mut self, view: &mut View, link: LinkId) {
         if self.remove(link).is_some() {
-            pending.outgoing.push(Action::Close(link));
+            view.pending.outgoing.push(Action::Close(link));
         }
     }
 
@@ -282,10 +274,10 @@ mod tests {
     #[test]
     #[should_panic(expected = "a node records a closed link")]
     fn the_invariant_check_detects_a_dangling_link() {
-        let (mut view, mut links, mut pending) = (view_of(0), Links::default(), Pending::default());
+        let (mut view, mut links) = (view_of(0), Links::default());
         let link = LinkId(LinkId::INBOUND);
-        links.accept(&mut pending, link);
-        links.identify(&mut view, &mut pending, link, NodeIx(1), at(0));
+        links.accept(&mut view, link);
+        links.identify(&mut view, link, NodeIx(1), at(0));
         links.remove(link);
         links.check_invariants(&view);
     }

@@ -11,8 +11,6 @@
 //!
 //! Therefore a TLS port goes in `pport` only to Redis and Valkey. coreslot nodes read it from the header's extras.
 
-use super::links::{Links, Peer};
-use crate::cluster::LinkId;
 use crate::cluster::nodes::Node;
 use crate::cluster::view::View;
 use crate::cluster::wire::{Body, GossipKind, Packet};
@@ -25,31 +23,17 @@ impl View {
     }
 }
 
-impl Links {
-    /// Adds the TLS ports to a gossip packet if the peer of `link` may need them.
-    pub fn with_tls_ports(&self, view: &View, link: LinkId, mut packet: Arc<Packet>) -> Arc<Packet> {
-        let Body::Gossip { kind, .. } = packet.body else { return packet };
-        if view.options.tls_cluster || !self.accepts_tls_ports(view, link, kind) {
-            return packet;
-        }
-        let Packet { header, body } = Arc::make_mut(&mut packet);
+/// Adds the TLS ports to a gossip packet if `peer` may need them.
+pub fn add_tls_ports(view: &View, peer: Option<&Node>, kind: GossipKind, packet: &mut Arc<Packet>) {
+    let Some(peer) = peer.filter(|_| !view.options.tls_cluster) else { return };
+    // Redis takes a new node's ports from its MEET. coreslot ignores `pport` there unless it already knows the sender.
+    let is_peer = |node: &Node| !node.is_in_handshake() && node.ip == peer.ip && node.bus_port == peer.bus_port;
+    let is_known_coreslot = || view.nodes.iter().any(|(_, node)| is_peer(node) && !node.is_foreign());
+    let needs_ports = peer.is_foreign() || kind == GossipKind::Meet && !is_known_coreslot();
+    if needs_ports && let Packet { header, body: Body::Gossip { entries, .. } } = Arc::make_mut(packet) {
         header.secondary_port = view.myself().secondary_port;
-        if let Body::Gossip { entries, .. } = body {
-            for entry in entries {
-                entry.secondary_port = view.nodes.find(entry.id).map_or(0, |ix| view.nodes[ix].secondary_port);
-            }
+        for entry in entries {
+            entry.secondary_port = view.nodes.find(entry.id).map_or(0, |ix| view.nodes[ix].secondary_port);
         }
-        packet
-    }
-
-    fn accepts_tls_ports(&self, view: &View, link: LinkId, kind: GossipKind) -> bool {
-        let Some(Peer::Outbound(peer) | Peer::Inbound { node: Some(peer), .. }) = self.peer(link) else {
-            return false;
-        };
-        let peer = &view.nodes[*peer];
-        // Redis takes a new node's ports from its MEET. coreslot ignores `pport` there unless it already knows the sender.
-        let is_peer = |node: &Node| !node.is_in_handshake() && node.ip == peer.ip && node.bus_port == peer.bus_port;
-        peer.is_foreign()
-            || kind == GossipKind::Meet && !view.nodes.iter().any(|(_, node)| is_peer(node) && !node.is_foreign())
     }
 }

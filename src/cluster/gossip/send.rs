@@ -1,11 +1,17 @@
 //! Builds and sends packets.
 
+use super::Bus;
+use super::extensions::restrict_extensions;
+use super::ports::add_tls_ports;
 use crate::base::limits::MAX_SUSPECTS_TOLD;
 use crate::cluster::nodes::{Node, NodeIx};
 use crate::cluster::now::Now;
 use crate::cluster::view::View;
-use crate::cluster::wire::{Body, Extras, GossipEntry, GossipKind, Header, Ip, MessageFlags, Packet};
-use crate::cluster::{Action, Cluster, LinkId};
+use crate::cluster::wire::{
+    Body, Extensions, Extras, GossipEntry, GossipKind, Header, Ip, MessageFlags, Packet, Terms,
+};
+use crate::cluster::{Action, LinkId};
+use crate::contract::publications::{Publications, Published};
 use crate::contract::topology::NodeFlags;
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::Rng;
@@ -15,34 +21,28 @@ use std::sync::Arc;
 const GOSSIP_DIVISOR: usize = 10;
 const MIN_GOSSIP_ENTRIES: usize = 3;
 
-impl Cluster {
-    pub(in crate::cluster) fn packet(&self, body: Body) -> Packet {
-        let mut header = self.header();
-        if let (Body::AuthRequest, Some(primary)) = (&body, self.myself().replicaof) {
-            // Voters must check every slot that the winner would take, including released ones.
-            *header.slots = *self.view.slots.bits(primary);
-        }
-        Packet { header, body }
-    }
-
-    /// Builds the header. A replica advertises its primary's epoch and claimed slots.
-    fn header(&self) -> Header {
-        let (myself, options) = (self.myself(), &self.view.options);
-        let owner = myself.replicaof.unwrap_or(self.view.me);
-        Header {
+impl View {
+    /// Builds a packet. A replica advertises its primary's epoch and claimed slots.
+    pub fn packet(&self, body: Body) -> Packet {
+        let (myself, options) = (self.myself(), &self.options);
+        let owner = myself.replicaof.unwrap_or(self.me);
+        // Voters must check every slot that the winner would take, including released ones.
+        let asks_for_votes = matches!(body, Body::AuthRequest) && owner != self.me;
+        let paused = myself.is_primary() && self.own.in_manual_failover && self.replication.writes_paused;
+        let header = Header {
             sender: myself.id,
             flags: myself.flags,
             port: myself.port,
-            secondary_port: self.view.portable_secondary_port(myself),
+            secondary_port: self.portable_secondary_port(myself),
             bus_port: myself.bus_port,
             ip: options.announce_ip.clone().unwrap_or_default(),
-            current_epoch: self.view.epochs.current,
-            config_epoch: self.view.nodes[owner].config_epoch,
-            offset: self.view.replication.offset,
-            slots: self.view.slots.claimed_bits(owner),
-            replicaof: myself.replicaof.map(|primary| self.view.nodes[primary].id),
-            down: self.view.state.down().is_some(),
-            message_flags: MessageFlags { extensions: true, batches: true, ..self.failover_flags() },
+            current_epoch: self.epochs.current,
+            config_epoch: self.nodes[owner].config_epoch,
+            offset: self.replication.offset,
+            slots: if asks_for_votes { Box::new(*self.slots.bits(owner)) } else { self.slots.claimed_bits(owner) },
+            replicaof: myself.replicaof.map(|primary| self.nodes[primary].id),
+            down: self.state.down().is_some(),
+            message_flags: MessageFlags { extensions: true, batches: true, paused, force_ack: self.own.force_ack },
             extras: Some(Extras {
                 secondary_port: myself.secondary_port,
                 core_ports: myself.core_ports,
@@ -50,120 +50,150 @@ impl Cluster {
                 terms: self.terms(),
                 stamp: 0,
             }),
+        };
+        Packet { header, body }
+    }
+
+    fn terms(&self) -> Terms {
+        Terms {
+            lease_ms: self.options.lease_ms() as u32,
+            is_strict: self.own.is_strict,
+            lapses: self.own.lapses,
+            is_eligible: self.is_eligible(),
+            is_fenced: self.is_fenced(),
+            is_freshest: self.is_freshest(),
+            is_candidate: self.own.is_candidate,
+            has_arrivals: self.slots.arrivals().next().is_some(),
+            confirms: true,
         }
     }
 
-    pub(in crate::cluster) fn send(&mut self, link: LinkId, packet: Arc<Packet>) {
-        packet.body.count(|kind| self.stats.sent.count(kind));
-        let packet = self.bus.links.with_tls_ports(&self.view, link, packet);
-        let packet = self.bus.links.in_dialect(&self.view, link, packet);
-        self.pending.outgoing.push(Action::Send(link, packet));
+    fn links_to(&self, wanted: impl Fn(&Node) -> bool) -> Vec<LinkId> {
+        let nodes = self.nodes.iter().filter(|(_, node)| wanted(node) && !node.is_in_handshake());
+        nodes.filter_map(|(_, node)| Some(node.link?.id)).collect()
     }
+}
 
-    pub(in crate::cluster) fn send_to(&mut self, node: NodeIx, body: Body) {
-        if let Some(link) = self.view.nodes[node].link {
-            let packet = Arc::new(self.packet(body));
-            self.send(link.id, packet);
+impl Bus {
+    /// Sends one shared packet over `links`. Gossip is adapted to each peer.
+    pub fn send(&mut self, view: &mut View, links: &[LinkId], packet: Packet) {
+        let shared = Arc::new(packet);
+        for &link in links {
+            let mut packet = shared.clone();
+            shared.body.count(|kind| self.stats.sent.count(kind));
+            if let Body::Gossip { kind, .. } = shared.body {
+                self.links.count_ping(view, link, kind);
+                let peer = self.links.node(link).map(|peer| &view.nodes[peer]);
+                add_tls_ports(view, peer, kind, &mut packet);
+                restrict_extensions(view, peer, &mut packet);
+            }
+            view.pending.outgoing.push(Action::Send(link, packet));
         }
     }
 
-    pub(in crate::cluster) fn broadcast(&mut self, packet: Packet) {
-        let packet = Arc::new(packet);
-        for link in self.links_to(|node| !node.is_in_handshake()) {
-            self.send(link, packet.clone());
+    pub fn send_to(&mut self, view: &mut View, node: NodeIx, body: Body) {
+        if let Some(link) = view.nodes[node].link {
+            self.send(view, &[link.id], view.packet(body));
         }
+    }
+
+    pub fn broadcast(&mut self, view: &mut View, packet: Packet) {
+        self.send(view, &view.links_to(|_| true), packet);
     }
 
     /// Pings a connected node and starts its timeout.
-    pub(in crate::cluster) fn ping(&mut self, node: NodeIx, now: Now) {
-        if let Some(link) = self.view.nodes[node].link {
-            self.view.nodes[node].ping_sent = Some(now);
-            self.send_gossip(link.id, GossipKind::Ping, Some(node));
+    pub fn ping(&mut self, view: &mut View, node: NodeIx, now: Now) {
+        if let Some(link) = view.nodes[node].link {
+            view.nodes[node].ping_sent = Some(now);
+            self.send_gossip(view, &[link.id], GossipKind::Ping, Some(node));
         }
     }
 
     /// Pings a node without restarting a running timeout.
-    pub(in crate::cluster) fn ping_again(&mut self, node: NodeIx, now: Now) {
-        self.ping(node, self.view.nodes[node].ping_sent.unwrap_or(now));
+    pub fn ping_again(&mut self, view: &mut View, node: NodeIx, now: Now) {
+        self.ping(view, node, view.nodes[node].ping_sent.unwrap_or(now));
     }
 
-    pub(super) fn ping_if_idle(&mut self, node: NodeIx, now: Now) {
-        if self.view.is_idle(node) {
-            self.ping(node, now);
+    pub fn ping_if_idle(&mut self, view: &mut View, node: NodeIx, now: Now) {
+        if view.is_idle(node) {
+            self.ping(view, node, now);
         }
     }
 
     /// Sends one shared gossip packet to all nodes that match `wanted`, without starting timeouts.
-    pub(in crate::cluster) fn gossip_with(&mut self, kind: GossipKind, wanted: impl Fn(&Node) -> bool) {
-        let links = self.links_to(|node| wanted(node) && !node.is_in_handshake());
-        if links.is_empty() {
-            return;
+    pub fn gossip_with(&mut self, view: &mut View, kind: GossipKind, wanted: impl Fn(&Node) -> bool) {
+        let links = view.links_to(wanted);
+        if !links.is_empty() {
+            self.send_gossip(view, &links, kind, None);
         }
-        let entries = self.gossip_section(None);
-        self.send_over(&links, kind, entries);
     }
 
     /// Sends gossip about `suspects` only.
-    pub(super) fn send_reports(&mut self, suspects: &[NodeIx], to: &[NodeIx]) {
-        let entries =
-            suspects.iter().take(MAX_SUSPECTS_TOLD).map(|ix| entry_of(&self.view, &self.view.nodes[*ix])).collect();
-        let links: Vec<LinkId> = to.iter().filter_map(|ix| Some(self.view.nodes[*ix].link?.id)).collect();
-        self.send_over(&links, GossipKind::Pong, entries);
+    pub(super) fn send_reports(&mut self, view: &mut View, suspects: &[NodeIx], to: &[NodeIx]) {
+        let entries = suspects.iter().take(MAX_SUSPECTS_TOLD).map(|ix| entry_of(view, &view.nodes[*ix])).collect();
+        let links: Vec<LinkId> = to.iter().filter_map(|ix| Some(view.nodes[*ix].link?.id)).collect();
+        self.send(view, &links, self.gossip(view, GossipKind::Pong, entries));
     }
 
-    pub(in crate::cluster) fn send_lease(&mut self, links: &[LinkId], kind: GossipKind, stamp: u64) {
-        self.send_shared(links, kind, self.gossip(kind, Vec::new()).stamped(stamp));
+    pub fn send_lease(&mut self, view: &mut View, links: &[LinkId], kind: GossipKind, stamp: u64) {
+        self.send(view, links, self.gossip(view, kind, Vec::new()).stamped(stamp));
     }
 
-    fn send_over(&mut self, links: &[LinkId], kind: GossipKind, entries: Vec<GossipEntry>) {
-        if !links.is_empty() {
-            self.send_shared(links, kind, self.gossip(kind, entries));
-        }
+    fn gossip(&self, view: &View, kind: GossipKind, entries: Vec<GossipEntry>) -> Packet {
+        let myself = view.myself();
+        let extensions = Box::new(Extensions {
+            hostname: Some(myself.hostname.clone()).filter(|name| !name.is_empty()),
+            shard: Some(myself.shard_id()),
+            attributes: myself.attributes.clone(),
+            forgotten: self.bans.announced().to_vec(),
+        });
+        view.packet(Body::Gossip { kind, entries, extensions })
     }
 
-    fn send_shared(&mut self, links: &[LinkId], kind: GossipKind, packet: Packet) {
-        let packet = Arc::new(packet);
-        for link in links {
-            self.bus.links.count_ping(&mut self.view, *link, kind);
-            self.send(*link, packet.clone());
-        }
-    }
-
-    fn gossip(&self, kind: GossipKind, entries: Vec<GossipEntry>) -> Packet {
-        self.packet(Body::Gossip { kind, entries, extensions: self.extensions() })
-    }
-
-    pub(super) fn send_gossip(&mut self, link: LinkId, kind: GossipKind, to: Option<NodeIx>) {
-        let entries = self.gossip_section(to);
-        self.send_over(&[link], kind, entries);
-    }
-
-    /// Selects all suspected and overdue nodes, plus a sample. A shuffled deck makes sampling cheap and fair.
-    fn gossip_section(&mut self, to: Option<NodeIx>) -> Vec<GossipEntry> {
-        let known = self.view.nodes.len();
+    /// Gossips about all suspected and overdue nodes, plus a sample. A shuffled deck makes sampling cheap and fair.
+    pub fn send_gossip(&mut self, view: &mut View, links: &[LinkId], kind: GossipKind, to: Option<NodeIx>) {
+        let known = view.nodes.len();
         let wanted = (known / GOSSIP_DIVISOR).max(MIN_GOSSIP_ENTRIES).min(known.saturating_sub(2));
-        let mut suspects = self.bus.detector.suspects(&self.view);
-        suspects.extend(self.bus.inquiry.overdue(&self.view));
+        let mut suspects = self.detector.suspects(view);
+        suspects.extend(self.inquiry.overdue(view));
         let mut entries = Vec::with_capacity(wanted + suspects.len());
-        if self.bus.deck.len() < wanted {
-            let all = self.view.nodes.iter().map(|(ix, _)| ix).collect();
-            self.bus.deck = choose(&mut self.random, all, known);
+        if self.deck.len() < wanted {
+            let all = view.nodes.iter().map(|(ix, _)| ix).collect();
+            self.deck = choose(&mut self.random, all, known);
         }
         while entries.len() < wanted
-            && let Some(ix) = self.bus.deck.pop()
+            && let Some(ix) = self.deck.pop()
         {
-            if Some(ix) != to && should_gossip(&self.view, ix) {
+            if Some(ix) != to && should_gossip(view, ix) {
                 // Only overdue pings are reported.
-                entries.push(GossipEntry { ping_sent: 0, ..entry_of(&self.view, &self.view.nodes[ix]) });
+                entries.push(GossipEntry { ping_sent: 0, ..entry_of(view, &view.nodes[ix]) });
             }
         }
         let suspects = choose(&mut self.random, suspects, MAX_SUSPECTS_TOLD).into_iter().filter(|ix| Some(*ix) != to);
-        entries.extend(suspects.map(|ix| entry_of(&self.view, &self.view.nodes[ix])));
-        entries
+        entries.extend(suspects.map(|ix| entry_of(view, &view.nodes[ix])));
+        self.send(view, links, self.gossip(view, kind, entries));
     }
 
-    fn links_to(&self, wanted: impl Fn(&Node) -> bool) -> Vec<LinkId> {
-        self.view.nodes.iter().filter(|(_, node)| wanted(node)).filter_map(|(_, node)| Some(node.link?.id)).collect()
+    /// Forwards PUBLISH and SPUBLISH. Each packet has a 2256-byte header, so peers that support it get one per batch.
+    pub fn publish(&mut self, view: &mut View, batch: &Publications) {
+        let primary = view.myself().replicaof.unwrap_or(view.me);
+        let messages: Vec<Published<'_>> = batch.iter().collect();
+        for run in messages.chunk_by(|one, next| one.sharded == next.sharded) {
+            let mut links = [Vec::new(), Vec::new()];
+            for (ix, node) in view.nodes.iter().filter(|(_, node)| !node.is_in_handshake()) {
+                if let Some(link) = node.link.filter(|_| !run[0].sharded || node.replicaof.unwrap_or(ix) == primary) {
+                    links[usize::from(link.takes_batches && run.len() > 1)].push(link.id);
+                }
+            }
+            let [singly, batched] = links;
+            if !batched.is_empty() {
+                self.send(view, &batched, view.packet(Body::PublishBatch(run.iter().copied().collect())));
+            }
+            for &Published { sharded, channel, message } in run.iter().take_while(|_| !singly.is_empty()) {
+                let body = Body::Publish { sharded, channel: channel.into(), message: message.into() };
+                self.send(view, &singly, view.packet(body));
+            }
+        }
     }
 }
 

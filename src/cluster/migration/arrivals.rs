@@ -12,10 +12,13 @@
 //! A replaced node must not defend slots. It takes no epoch during the rejoin delay, and drops its arrivals when it loses a
 //! replica or slots that were not migrating.
 
+use crate::cluster::Action;
+use crate::cluster::gossip::Bus;
 use crate::cluster::nodes::NodeIx;
 use crate::cluster::now::Now;
-use crate::cluster::pending::Pending;
+use crate::cluster::slots::has_slot;
 use crate::cluster::view::View;
+use crate::cluster::wire::Header;
 use crate::slot::Slot;
 
 /// The minimum interval between broadcasts within one epoch. Resharding can move 1,000 slots per second.
@@ -52,8 +55,8 @@ pub fn slot_arrived(view: &mut View, slot: Slot, source: NodeIx) {
     view.nodes[source].mark_pings_stale();
 }
 
-/// Records that `source` released slots. Returns the next replica of its shard to query, or `None` if they are now Owned.
-pub fn release(view: &mut View, source: NodeIx, is_released: impl Fn(Slot) -> bool, now: Now) -> Option<NodeIx> {
+/// Records that `source` released slots. Queries the next replica of its shard, or else makes them Owned.
+fn release(view: &mut View, bus: &mut Bus, source: NodeIx, is_released: impl Fn(Slot) -> bool, now: Now) {
     let primary = view.nodes[source].replicaof.filter(|primary| *primary != view.me).unwrap_or(source);
     let is_next = |ix: NodeIx| ix != view.me && (primary == source || ix > source);
     let next = view.nodes.replicas_of(primary).find(|(ix, _)| is_next(*ix) && view.may_be_elected(*ix, now));
@@ -65,7 +68,10 @@ pub fn release(view: &mut View, source: NodeIx, is_released: impl Fn(Slot) -> bo
             None => view.slots.settle(slot),
         }
     }
-    next.inspect(|replica| view.nodes[*replica].mark_pings_stale())
+    view.pending.write_later = true;
+    let Some(replica) = next else { return view.pending.outgoing.push(Action::Confirmed) };
+    view.nodes[replica].mark_pings_stale();
+    query_source(view, bus, replica, now);
 }
 
 /// Restarts the release sequence at `successor` after a failover in the source shard.
@@ -76,9 +82,44 @@ pub fn redirect_arrivals(view: &mut View, old: NodeIx, successor: NodeIx) {
     }
 }
 
-/// Stops defending all arrivals, because this node may have been replaced.
-pub fn forget_arrivals(view: &mut View, pending: &mut Pending) {
-    let all: Vec<Slot> = view.slots.arrivals().map(|(slot, _)| slot).collect();
-    pending.write_later |= !all.is_empty();
-    all.into_iter().for_each(|slot| view.slots.settle(slot));
+/// Queries the nodes that have not released Arrived slots yet.
+pub fn query_sources(view: &mut View, bus: &mut Bus, now: Now) {
+    for source in view.slots.sources() {
+        if view.nodes[source].is_replica() && !view.may_be_elected(source, now) {
+            release(view, bus, source, |_| true, now);
+        } else {
+            query_source(view, bus, source, now);
+        }
+    }
+}
+
+fn query_source(view: &mut View, bus: &mut Bus, source: NodeIx, now: Now) {
+    if view.is_idle(source) {
+        // Redis replies before it applies a ping, so only the second pong reflects the claim.
+        bus.ping(view, source, now);
+        bus.ping(view, source, now);
+    }
+}
+
+/// Releases the Arrived slots that a fresh reply from `source` no longer claims.
+pub fn settle_arrivals(view: &mut View, bus: &mut Bus, source: NodeIx, header: &Header, now: Now) {
+    let follows_me = header.replicaof == Some(view.myself().id);
+    let is_released = |slot: Slot| follows_me || !has_slot(&header.slots, slot);
+    if !view.slots.arrivals().any(|(slot, its)| its == source && is_released(slot)) {
+        return;
+    }
+    if header.config_epoch >= view.myself().config_epoch && !follows_me {
+        view.pending.contested = true;
+        return;
+    }
+    release(view, bus, source, is_released, now);
+}
+
+/// Takes the highest epoch to defend Arrived slots.
+pub fn defend_arrivals(view: &mut View, now: Now) {
+    let may_claim = view.myself().is_primary() && view.state.may_bump_epoch(&view.options, now);
+    if may_claim && view.bump_epoch(now) == Ok(true) {
+        log::warn!("Bumped configEpoch to supersede a stale claim to an imported slot.");
+        view.pending.announce_change();
+    }
 }

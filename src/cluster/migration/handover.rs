@@ -26,7 +26,6 @@
 use crate::cluster::Action;
 use crate::cluster::nodes::NodeIx;
 use crate::cluster::now::Now;
-use crate::cluster::pending::Pending;
 use crate::cluster::slots::slots_in;
 use crate::cluster::view::View;
 use crate::cluster::wire::Header;
@@ -105,9 +104,9 @@ impl Handover {
     }
 
     /// Applies `event`. Returns whether the offer ended or changed its target.
-    pub fn handle(&mut self, view: &View, pending: &mut Pending, event: Event) -> bool {
+    pub fn handle(&mut self, view: &mut View, event: Event) -> bool {
         let Some(Transfer { target, slots, stage, .. }) = &mut self.transfer else { return false };
-        let has_left = |slot: Slot| view.slots.owner(slot) != Some(view.me);
+        let has_left = |slot: Slot| !view.owns(slot);
         let moved = match (event, &mut *stage) {
             // A slot that has left may return with different keys, so it voids the whole offer.
             (Event::OwnersChanged, Stage::Offered) if slots.iter().any(has_left) => true,
@@ -122,7 +121,7 @@ impl Handover {
             }
             (Event::Replied(sender), Stage::Granted { query: Query::SentAt(_), .. }) if sender == *target => {
                 if let Some(successor) = view.nodes[sender].replicaof.filter(|primary| *primary != view.me) {
-                    return self.handle(view, pending, Event::Replaced { old: sender, successor });
+                    return self.handle(view, Event::Replaced { old: sender, successor });
                 }
                 log::warn!("Node {} did not claim the granted slots", view.nodes[sender]);
                 false
@@ -132,31 +131,31 @@ impl Handover {
         if *stage != Stage::Offered {
             self.ended += 1;
             self.outcome = Some((moved, None));
-            pending.routing_changed();
+            view.pending.routing_changed();
             let action = Action::HandedOver(self.ended, moved);
-            if moved { pending.urgent = Some(action) } else { pending.outgoing.push(action) }
+            if moved { view.pending.urgent = Some(action) } else { view.pending.outgoing.push(action) }
         }
         self.transfer = None;
-        pending.write_later = true;
+        view.pending.write_later = true;
         true
     }
 
     /// Applies the timeouts. Returns the target if it must be queried now.
-    pub fn tick(&mut self, view: &mut View, pending: &mut Pending, now: Now) -> Option<NodeIx> {
+    pub fn tick(&mut self, view: &mut View, now: Now) -> Option<NodeIx> {
         if let Some((moved, reported)) = &mut self.outcome
             && now.mono_ms >= *reported.get_or_insert(now.mono_ms) + ACK_TIMEOUT_MS
         {
             *reported = Some(now.mono_ms);
-            pending.slots_moved();
-            pending.outgoing.push(Action::HandedOver(self.ended, *moved));
+            view.pending.slots_moved();
+            view.pending.outgoing.push(Action::HandedOver(self.ended, *moved));
         }
         let Transfer { target, slots, stage, .. } = self.transfer.as_mut()?;
         let Stage::Granted { since, rejects_writes, query } = stage else { return None };
         let (age, node) = (now.mono_ms.saturating_sub(*since), &mut view.nodes[*target]);
         if age >= HOLD_MS && !std::mem::replace(rejects_writes, true) {
             log::warn!("Node {} has not claimed the granted slots {slots}: rejecting writes to them", node);
-            pending.publish = true;
-            pending.outgoing.push(Action::HandoverIsLate);
+            view.pending.publish = true;
+            view.pending.outgoing.push(Action::HandoverIsLate);
         }
         match *query {
             Query::Unsent if age >= ASK_AFTER_MS => node.mark_pings_stale(),
@@ -168,7 +167,7 @@ impl Handover {
     }
 
     /// Supersedes any unannounced claim by a replaced target, unless this node may have been replaced itself.
-    pub fn supersede_old_target(&mut self, view: &mut View, pending: &mut Pending, now: Now) {
+    pub fn supersede_old_target(&mut self, view: &mut View, now: Now) {
         if let Some(Transfer { stage: Stage::Granted { query: query @ Query::NeedsEpoch, .. }, .. }) =
             &mut self.transfer
             && view.state.may_bump_epoch(&view.options, now)
@@ -176,7 +175,7 @@ impl Handover {
         {
             *query = Query::Unsent;
             view.epochs.bump(&mut view.nodes, view.me);
-            pending.config_changed();
+            view.pending.config_changed();
         }
     }
 

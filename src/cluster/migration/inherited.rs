@@ -33,11 +33,13 @@ impl OpenSlots {
 }
 
 impl Inherited {
-    pub fn update(&mut self, view: &View, open: OpenSlots, header: &Header) {
+    pub fn update(&mut self, view: &mut View, open: OpenSlots, header: &Header) {
+        let imports = self.per_key_imports();
         let may_have_left = self.open.leaving().map(|(slot, _)| slot).chain(self.departed.iter());
         let is_left_behind =
             |slot: &Slot| !has_slot(&header.slots, *slot) && view.slots.owner(*slot) == view.myself().replicaof;
         *self = Inherited { departed: may_have_left.filter(is_left_behind).collect(), open };
+        view.pending.publish |= imports != self.per_key_imports();
     }
 
     /// Returns the slots to take over from `old` on promotion, and the migrations to resume.

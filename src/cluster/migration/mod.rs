@@ -1,4 +1,4 @@
-//! Slot migration. This file routes events between its parts.
+//! Slot migration. `Migration` coordinates the parts of this module and sends their packets.
 //!
 //! Each slot is in one `slots::Phase` on each node. It moves key by key (CLUSTER SETSLOT) or atomically ([`handover`]):
 //!
@@ -19,24 +19,24 @@ mod inherited;
 pub mod replica_sync;
 mod strays;
 
-use super::nodes::{Confirmed, NodeIx};
+use super::LinkId;
+use super::gossip::Bus;
+use super::nodes::NodeIx;
 use super::now::Now;
-use super::slots::{Phase, bits_of, has_slot, slots_in};
+use super::slots::{Phase, bits_of, slots_in};
 use super::view::View;
 use super::wire::{Body, GossipKind, Header, OpenSlot, OpenSlots};
-use super::{Action, Cluster, LinkId};
 use crate::contract::topology::{Direction, NodeId};
 use crate::resp::Error;
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
-use arrivals::{redirect_arrivals, slot_arrived};
+use arrivals::{query_sources, redirect_arrivals, settle_arrivals, slot_arrived};
 use handover::Event;
-use std::sync::Arc;
 
 #[derive(Debug, Default)]
 pub(super) struct Migration {
     pub handover: handover::Handover,
-    pub sync: replica_sync::ReplicaSync,
+    sync: replica_sync::ReplicaSync,
     pub inherited: inherited::Inherited,
     pub announcements: arrivals::Announcements,
     pub strays: strays::Strays,
@@ -69,318 +69,237 @@ impl Migration {
             offer: self.handover.offered(view).map(|(target, slots)| (target, Box::new(bits_of(slots.iter())))),
         }
     }
-}
 
-impl Cluster {
-    /// Checks that `slots` can migrate to `target`, and returns its address.
-    pub fn target_of(&self, slots: &SlotSet, target: NodeId) -> Result<(String, u16), String> {
-        let found = self.view.nodes.find(target).filter(|node| !self.view.nodes[*node].is_in_handshake());
-        let node = found.ok_or_else(|| format!("Unknown node {target}"))?;
-        if node == self.view.me {
-            return Err("Target node can not be this node itself".to_owned());
-        }
-        if !self.myself().is_primary() || self.view.nodes[node].is_replica() {
-            return Err("Slots can only move from one master to another".to_owned());
-        }
-        if let Some(slot) = slots.iter().find(|slot| self.view.slots.phase(*slot, self.view.me) != Phase::Owned) {
-            return Err(match self.view.slots.owner(slot) == Some(self.view.me) {
-                true => format!("Slot {} is already migrating", slot.number()),
-                false => "Slots are not served by this node.".to_owned(),
-            });
-        }
-        self.address_of(target).ok_or_else(|| format!("The address of node {target} is not known"))
-    }
-
-    /// Returns a node's address for migration traffic.
-    pub fn address_of(&self, id: NodeId) -> Option<(String, u16)> {
-        let node = &self.view.nodes[self.view.nodes.find(id)?];
-        self.view.replication_address(&node.ip, node)
-    }
-
-    /// Returns the owner of `slot`, unless it is this node.
-    pub fn other_owner(&self, slot: Slot) -> Option<NodeId> {
-        let owner = self.view.slots.owner(slot).filter(|owner| *owner != self.view.me)?;
-        Some(self.view.nodes[owner].id)
-    }
-
-    /// Checks that this node can import `slots` from `source`.
-    pub fn may_come_from(&self, slots: &SlotSet, source: NodeId) -> Result<(), &'static str> {
-        let source = self.view.nodes.find(source).ok_or("Unknown source node")?;
-        if !self.myself().is_primary() {
-            return Err("Target node is not a master");
-        }
-        let is_open = |slot: Slot| self.view.slots.opened(slot, Direction::Importing).is_some();
-        if slots.iter().any(|slot| self.view.slots.owner(slot) != Some(source) || is_open(slot)) {
-            return Err("Slots are not served by the source node");
-        }
-        Ok(())
-    }
-
-    /// Offers `slots` to `target`. The offer must be persisted and confirmed by replicas before the grant.
-    pub fn offer(&mut self, slots: &SlotSet, target: NodeId, now: Now) -> Result<Vec<Action>, String> {
-        self.target_of(slots, target)?;
-        if !self.migration.handover.is_idle() || self.is_in_manual_failover() {
+    pub fn offer(&mut self, view: &mut View, slots: &SlotSet, target: NodeId) -> Result<(), String> {
+        view.target_of(slots, target)?;
+        if !self.handover.is_idle() || view.own.in_manual_failover {
             return Err("Another handover or a manual failover is in progress".to_owned());
         }
-        let Some(target) = self.view.nodes.find(target) else { return Err("Unknown node".to_owned()) };
-        self.migration.handover.offer(target, slots.clone(), self.migration.sync.changed(&self.view));
-        self.pending.save = true;
-        Ok(self.settle(now))
-    }
-
-    /// Checks that all eligible replicas have confirmed the offer.
-    pub fn check_offer(&self, now: Now) -> Result<(), Error> {
-        self.view.check_confirmed(self.migration.handover.sync_version(), now)
-    }
-
-    /// Grants the offered slots. On success, writes to them must stay paused until [`Action::HandedOver`].
-    pub fn grant(&mut self, target: NodeId, now: Now) -> Result<(), String> {
-        if self.saves_fail || self.is_in_manual_failover() {
-            return Err("This node can't hand over slots now".to_owned());
-        }
-        let offered = self.migration.handover.offered(&self.view).filter(|(id, _)| *id == target && !self.hands_over());
-        let (_, slots) = offered.ok_or("The slot offer is no longer valid")?;
-        self.target_of(slots, target)?;
-        self.check_offer(now).map_err(|error| error.to_string())?;
-        self.migration.handover.grant(&mut self.view, false, now);
+        let Some(target) = view.nodes.find(target) else { return Err("Unknown node".to_owned()) };
+        self.handover.offer(target, slots.clone(), self.sync.changed(view));
+        view.pending.save = true;
         Ok(())
     }
 
-    /// Forgets an offer that was not granted.
-    pub fn withdraw(&mut self) {
-        self.handover_event(Event::Withdrawn);
+    pub fn grant(&mut self, view: &mut View, target: NodeId, now: Now) -> Result<(), String> {
+        if view.saves_fail || view.own.in_manual_failover {
+            return Err("This node can't hand over slots now".to_owned());
+        }
+        let is_granted = self.handover.granted_at().is_some();
+        let offered = self.handover.offered(view).filter(|(id, _)| *id == target && !is_granted);
+        let (_, slots) = offered.ok_or("The slot offer is no longer valid")?;
+        view.target_of(slots, target)?;
+        view.check_confirmed(self.handover.sync_version(), now).map_err(|error| error.to_string())?;
+        self.handover.grant(view, false, now);
+        Ok(())
     }
 
     /// Resumes an offer after a restart or promotion, assuming that it was granted.
-    pub(super) fn resume_handover(&mut self, target: NodeId, slots: SlotSet, now: Now) {
-        let is_due = self.myself().is_primary() && !slots.is_empty();
-        let Some(target) = self.view.nodes.find(target).filter(|target| is_due && *target != self.view.me) else {
+    pub fn resume_handover(&mut self, view: &mut View, target: NodeId, slots: SlotSet, now: Now) {
+        let is_due = view.myself().is_primary() && !slots.is_empty();
+        let Some(target) = view.nodes.find(target).filter(|target| is_due && *target != view.me) else {
             return;
         };
-        log::warn!("Slots {slots} may be granted to {}: rejecting writes until it replies", self.view.nodes[target]);
-        self.migration.handover.offer(target, slots, self.migration.sync.changed(&self.view));
-        self.migration.handover.grant(&mut self.view, true, now);
+        log::warn!("Slots {slots} may be granted to {}: rejecting writes until it replies", view.nodes[target]);
+        self.handover.offer(target, slots, self.sync.changed(view));
+        self.handover.grant(view, true, now);
     }
 
-    /// Claims the `slots` that `source` has granted. An error changes nothing.
-    pub fn take(&mut self, slots: &SlotSet, source: NodeId, now: Now) -> Result<Vec<Action>, Error> {
-        self.may_come_from(slots, source).map_err(Error::new)?;
-        if self.has_failed(source) {
+    pub fn take(
+        &mut self,
+        view: &mut View,
+        bus: &mut Bus,
+        slots: &SlotSet,
+        source: NodeId,
+        now: Now,
+    ) -> Result<(), Error> {
+        let source = view.may_come_from(slots, source).map_err(Error::new)?;
+        if view.nodes[source].has_failed() {
             return Err(Error::new("The source node is marked as failed: a failover may be in progress"));
         }
-        if self.view.may_be_replaced(now) {
+        if view.may_be_replaced(now) {
             return Err(Error::new("The target node has just started or rejoined. Try again in a few seconds"));
         }
-        self.view.check_next_epoch(now)?;
-        let source = self.view.nodes.find(source).ok_or(Error::new("Unknown source node"))?;
-        slots.iter().for_each(|slot| self.assign(slot, self.view.me));
-        self.view.slots.arrive_atomic(slots.iter(), source);
-        self.view.nodes[source].mark_pings_stale();
+        view.check_next_epoch(now)?;
+        slots.iter().for_each(|slot| view.assign(slot, view.me));
+        view.slots.arrive_atomic(slots.iter(), source);
+        view.nodes[source].mark_pings_stale();
         // Always take a new epoch, so that voters deny a replica that missed this claim.
-        self.view.epochs.bump(&mut self.view.nodes, self.view.me);
-        self.pending.config_changed();
-        self.pending.announce_change();
-        self.query_sources(now);
-        Ok(self.settle(now))
+        view.epochs.bump(&mut view.nodes, view.me);
+        view.pending.config_changed();
+        view.pending.announce_change();
+        query_sources(view, bus, now);
+        Ok(())
     }
 
-    /// Returns whether slots are granted and not claimed.
-    pub fn hands_over(&self) -> bool {
-        self.migration.handover.granted_at().is_some()
-    }
-
-    /// Acknowledges [`Action::HandedOver`]. Returns false for a duplicate.
-    pub fn handover_noted(&mut self, number: u64) -> bool {
-        self.migration.handover.acknowledge(number)
-    }
-
-    /// Cancels a grant. Returns `None` if there is none or the target may still claim it.
-    pub fn take_back(&mut self, now: Now) -> Option<Vec<Action>> {
-        self.migration.handover.granted_at().filter(|since| now.mono_ms >= since + handover::ASK_AFTER_MS)?;
-        self.handover_event(Event::Cancelled);
-        Some(self.settle(now))
-    }
-
-    pub(super) fn handover_event(&mut self, event: Event) {
-        if self.migration.handover.handle(&self.view, &mut self.pending, event) {
-            self.migration.sync.changed(&self.view);
+    pub fn handover_event(&mut self, view: &mut View, event: Event) {
+        if self.handover.handle(view, event) {
+            self.sync.changed(view);
         }
     }
 
-    pub(super) fn handover_tick(&mut self, now: Now) {
-        self.handover_event(Event::OwnersChanged);
-        if let Some(target) = self.migration.handover.tick(&mut self.view, &mut self.pending, now) {
-            self.ping_again(target, now);
+    pub fn handover_tick(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
+        self.handover_event(view, Event::OwnersChanged);
+        if let Some(target) = self.handover.tick(view, now) {
+            bus.ping_again(view, target, now);
         }
     }
 
-    /// Takes the greatest epoch, unless this node has it. Returns whether it did.
-    pub(super) fn bump_epoch(&mut self, now: Now) -> Result<bool, Error> {
-        if self.view.epochs.is_greatest(&self.view.nodes, self.view.me) {
-            return Ok(false);
+    pub fn node_forgotten(&mut self, view: &mut View, node: NodeIx) {
+        self.handover_event(view, Event::Forgotten(node));
+        self.sync.drop_intents(|other, _| other == node);
+    }
+
+    /// Handles a fresh reply whose claims have been applied.
+    pub fn replied(&mut self, view: &mut View, bus: &mut Bus, sender: NodeIx, header: &Header, now: Now) {
+        settle_arrivals(view, bus, sender, header, now);
+        self.handover_event(view, Event::Replied(sender));
+        self.strays.owner_replied(view, sender);
+    }
+
+    /// Runs the work that any event can unblock.
+    pub fn poll(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
+        self.handover.supersede_old_target(view, now);
+        for owner in self.strays.owners_to_query(view, now) {
+            bus.ping_again(view, owner, now);
         }
-        self.view.check_next_epoch(now)?;
-        self.view.epochs.bump(&mut self.view.nodes, self.view.me);
-        self.pending.config_changed();
-        Ok(true)
     }
 
     /// Opens a slot once all eligible replicas have confirmed the intent.
-    pub(super) fn open_slot(&mut self, slot: Slot, direction: Direction, other: NodeIx, now: Now) -> Result<(), Error> {
-        self.migration.sync.check_intent(&self.view, slot, direction, other, now)?;
-        self.migration.sync.complete(slot, direction);
-        self.view.slots.open(slot, direction, other);
-        self.pending.slots_moved();
+    pub fn open_slot(
+        &mut self,
+        view: &mut View,
+        slot: Slot,
+        direction: Direction,
+        other: NodeIx,
+        now: Now,
+    ) -> Result<(), Error> {
+        self.sync.check_intent(view, slot, direction, other, now)?;
+        self.sync.complete(slot, direction);
+        view.slots.open(slot, direction, other);
+        view.pending.slots_moved();
         Ok(())
     }
 
     /// Prepares to claim an imported slot once replicas have confirmed. Returns whether the epoch was bumped.
-    pub(super) fn prepare_arrival(&mut self, slot: Slot, now: Now) -> Result<bool, Error> {
-        self.migration.sync.check_intent(&self.view, slot, Direction::Importing, self.view.me, now)?;
-        let is_bumped = self.bump_epoch(now)?;
-        self.migration.sync.complete(slot, Direction::Importing);
+    pub fn prepare_arrival(&mut self, view: &mut View, slot: Slot, now: Now) -> Result<bool, Error> {
+        self.sync.check_intent(view, slot, Direction::Importing, view.me, now)?;
+        let is_bumped = view.bump_epoch(now)?;
+        self.sync.complete(slot, Direction::Importing);
         Ok(is_bumped)
     }
 
-    pub(super) fn sync_replicas(&mut self) {
-        let links = self.migration.sync.take_unsent(&mut self.view);
+    pub fn sync_tick(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
+        if self.sync.tick(view, now) {
+            self.sync_replicas(view, bus);
+        }
+    }
+
+    pub fn sync_if_changed(&mut self, view: &mut View, bus: &mut Bus) {
+        if view.pending.publish || self.sync.has_unsent_changes(view) {
+            self.sync_replicas(view, bus);
+        }
+    }
+
+    pub fn sync_replicas(&mut self, view: &mut View, bus: &mut Bus) {
+        let links = self.sync.take_unsent(view);
         if !links.is_empty() {
-            let packet = self.packet(Body::OpenSlots(self.migration.open_slots(&self.view)));
-            let packet = Arc::new(packet.stamped(self.migration.sync.version(&self.view)));
-            links.into_iter().for_each(|link| self.send(link, packet.clone()));
+            let packet = view.packet(Body::OpenSlots(self.open_slots(view)));
+            bus.send(view, &links, packet.stamped(self.sync.version(view)));
         }
     }
 
-    pub(super) fn confirm_sync(&mut self, link: LinkId, header: &Header) {
-        if let Some(extras) = header.extras.filter(|_| !self.failover.election.is_requesting()) {
-            let packet = self.packet(Body::OpenSlotsKnown).stamped(extras.stamp);
-            self.send(link, Arc::new(packet));
-        }
-    }
-
-    pub(super) fn sync_confirmed(&mut self, replica: NodeIx, header: &Header) {
-        let number = header.extras.map_or(0, |extras| extras.stamp);
-        let confirmed = &mut self.view.nodes[replica].confirmed;
-        if number > confirmed.version {
-            *confirmed = Confirmed { version: number, epoch: header.current_epoch };
-            self.pending.outgoing.push(Action::Confirmed);
+    /// Confirms the primary's migration state, unless this replica is requesting votes.
+    pub fn confirm_sync(&self, view: &mut View, bus: &mut Bus, link: LinkId, header: &Header) {
+        if let Some(extras) = header.extras.filter(|_| !view.own.is_candidate) {
+            bus.send(view, &[link], view.packet(Body::OpenSlotsKnown).stamped(extras.stamp));
         }
     }
 
     /// Takes over the slots of the former primary `old`, and resumes its unfinished migrations.
-    pub(super) fn inherit_slots(&mut self, old: NodeIx, now: Now) {
-        let (slots, inherited) = self.migration.inherited.take(&self.view, old);
-        slots.into_iter().for_each(|slot| self.assign(slot, self.view.me));
+    pub fn inherit_slots(&mut self, view: &mut View, old: NodeIx, now: Now) {
+        let (slots, inherited) = self.inherited.take(view, old);
+        slots.into_iter().for_each(|slot| view.assign(slot, view.me));
         let (arriving, open): (Vec<_>, Vec<_>) =
-            inherited.per_key.into_iter().partition(|open| open.other == self.view.nodes[old].id);
+            inherited.per_key.into_iter().partition(|open| open.other == view.nodes[old].id);
         for OpenSlot { slot, direction, other } in open {
-            let Some(other) = self.view.nodes.find(other) else { continue };
-            let other = self.view.nodes[other].replicaof.unwrap_or(other);
+            let Some(other) = view.nodes.find(other) else { continue };
+            let other = view.nodes[other].replicaof.unwrap_or(other);
             let arrives = direction == Direction::Importing && arriving.iter().any(|open| open.slot == slot);
-            if arrives && self.view.slots.claimed_owner(slot).is_none_or(|owner| owner == other) {
-                self.assign(slot, self.view.me);
+            if arrives && view.slots.claimed_owner(slot).is_none_or(|owner| owner == other) {
+                view.assign(slot, view.me);
             }
-            let is_mine = self.view.slots.owner(slot) == Some(self.view.me);
-            if other != self.view.me && is_mine && direction == Direction::Importing {
-                slot_arrived(&mut self.view, slot, other);
-            } else if other != self.view.me && is_mine == (direction == Direction::Migrating) {
+            let is_mine = view.owns(slot);
+            if other != view.me && is_mine && direction == Direction::Importing {
+                slot_arrived(view, slot, other);
+            } else if other != view.me && is_mine == (direction == Direction::Migrating) {
                 log::warn!("Resuming the former primary's migration of slot {}.", slot.number());
-                self.view.slots.open(slot, direction, other);
+                view.slots.open(slot, direction, other);
             }
         }
         if let Some((target, slots)) = inherited.offer {
-            let slots = slots_in(&slots).filter(|slot| self.view.slots.owner(*slot) == Some(self.view.me));
-            self.resume_handover(target, slots.collect(), now);
+            let slots = slots_in(&slots).filter(|slot| view.owns(*slot));
+            self.resume_handover(view, target, slots.collect(), now);
         }
     }
 
     /// Redirects all migrations from `old` to the node that replaced it.
-    pub(super) fn redirect_open_slots(&mut self, old: NodeIx, successor: NodeIx) {
-        self.handover_event(Event::Replaced { old, successor });
-        self.migration.inherited.redirect(self.view.nodes[old].id, self.view.nodes[successor].id);
-        redirect_arrivals(&mut self.view, old, successor);
-        if self.view.slots.redirect(old, successor) {
-            log::warn!("Migration peer {} was replaced by {}.", self.view.nodes[old], self.view.nodes[successor]);
-            self.pending.config_changed();
+    pub fn redirect_open_slots(&mut self, view: &mut View, old: NodeIx, successor: NodeIx) {
+        self.handover_event(view, Event::Replaced { old, successor });
+        self.inherited.redirect(view.nodes[old].id, view.nodes[successor].id);
+        redirect_arrivals(view, old, successor);
+        if view.slots.redirect(old, successor) {
+            log::warn!("Migration peer {} was replaced by {}.", view.nodes[old], view.nodes[successor]);
+            view.pending.config_changed();
         }
     }
 
     /// Announces an arrival and queries its source. Rate-limited unless `is_urgent`.
-    pub(super) fn announce_arrival(&mut self, is_urgent: bool, now: Now) {
+    pub fn announce_arrival(&mut self, view: &mut View, bus: &mut Bus, is_urgent: bool, now: Now) {
         // Replicas without sync support come first: if promoted, they claim only the slots that they know of.
-        let me = Some(self.view.me);
-        self.gossip_with(GossipKind::Pong, |node| node.replicaof == me && !replica_sync::may_confirm(node));
-        self.migration.announcements.request(is_urgent);
-        self.announce_if_due(now);
+        let me = Some(view.me);
+        bus.gossip_with(view, GossipKind::Pong, |node| node.replicaof == me && !replica_sync::may_confirm(node));
+        self.announcements.request(is_urgent);
+        self.announce_if_due(view, bus, now);
     }
 
-    pub(super) fn announce_if_due(&mut self, now: Now) {
-        if self.migration.announcements.take_due(now) {
-            self.pending.announce_change();
-            self.query_sources(now);
+    pub fn announce_if_due(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
+        if self.announcements.take_due(now) {
+            view.pending.announce_change();
+            query_sources(view, bus, now);
         }
     }
+}
 
-    /// Queries the nodes that have not released Arrived slots yet.
-    pub(super) fn query_sources(&mut self, now: Now) {
-        for source in self.view.slots.sources() {
-            if self.view.nodes[source].is_replica() && !self.view.may_be_elected(source, now) {
-                self.release_arrivals(source, |_| true, now);
-            } else {
-                self.query_source(source, now);
-            }
+impl View {
+    pub fn target_of(&self, slots: &SlotSet, target: NodeId) -> Result<(String, u16), String> {
+        let found = self.nodes.find(target).filter(|node| !self.nodes[*node].is_in_handshake());
+        let node = found.ok_or_else(|| format!("Unknown node {target}"))?;
+        if node == self.me {
+            return Err("Target node can not be this node itself".to_owned());
         }
+        if !self.myself().is_primary() || self.nodes[node].is_replica() {
+            return Err("Slots can only move from one master to another".to_owned());
+        }
+        if let Some(slot) = slots.iter().find(|slot| self.slots.phase(*slot, self.me) != Phase::Owned) {
+            return Err(match self.owns(slot) {
+                true => format!("Slot {} is already migrating", slot.number()),
+                false => "Slots are not served by this node.".to_owned(),
+            });
+        }
+        let address = self.replication_address(&self.nodes[node].ip, &self.nodes[node]);
+        address.ok_or_else(|| format!("The address of node {target} is not known"))
     }
 
-    fn query_source(&mut self, source: NodeIx, now: Now) {
-        if self.view.is_idle(source) {
-            // Redis replies before it applies a ping, so only the second pong reflects the claim.
-            self.ping(source, now);
-            self.ping(source, now);
+    pub fn may_come_from(&self, slots: &SlotSet, source: NodeId) -> Result<NodeIx, &'static str> {
+        let source = self.nodes.find(source).ok_or("Unknown source node")?;
+        if !self.myself().is_primary() {
+            return Err("Target node is not a master");
         }
-    }
-
-    /// Releases the Arrived slots that a fresh reply from `source` no longer claims.
-    pub(super) fn settle_arrivals(&mut self, source: NodeIx, header: &Header, now: Now) {
-        let follows_me = header.replicaof == Some(self.my_id());
-        let is_released = |slot: Slot| follows_me || !has_slot(&header.slots, slot);
-        if !self.view.slots.arrivals().any(|(slot, its)| its == source && is_released(slot)) {
-            return;
+        let is_open = |slot: Slot| self.slots.opened(slot, Direction::Importing).is_some();
+        if slots.iter().any(|slot| self.slots.owner(slot) != Some(source) || is_open(slot)) {
+            return Err("Slots are not served by the source node");
         }
-        if header.config_epoch >= self.myself().config_epoch && !follows_me {
-            self.pending.contested = true;
-            return;
-        }
-        self.release_arrivals(source, is_released, now);
-    }
-
-    fn release_arrivals(&mut self, source: NodeIx, is_released: impl Fn(Slot) -> bool, now: Now) {
-        match arrivals::release(&mut self.view, source, is_released, now) {
-            Some(replica) => self.query_source(replica, now),
-            None => self.pending.outgoing.push(Action::Confirmed),
-        }
-        self.pending.write_later = true;
-    }
-
-    /// Takes the highest epoch to defend Arrived slots.
-    pub(super) fn defend_arrivals(&mut self, now: Now) {
-        let may_claim = self.myself().is_primary() && self.view.state.may_bump_epoch(&self.view.options, now);
-        if may_claim && self.bump_epoch(now) == Ok(true) {
-            log::warn!("Bumped configEpoch to supersede a stale claim to an imported slot.");
-            self.pending.announce_change();
-        }
-    }
-
-    /// Schedules cleanup of the `populated` slots that other nodes own.
-    pub fn find_strays(&mut self, populated: impl IntoIterator<Item = Slot>, now: Now) -> Vec<Action> {
-        let is_stray = |slot: &Slot| matches!(self.view.slots.phase(*slot, self.view.me), Phase::Remote(_));
-        let strays = populated.into_iter().filter(is_stray).collect();
-        self.migration.strays.add(&mut self.view, strays);
-        self.settle(now)
-    }
-
-    /// Cancels cleanup of `slots`, which are being imported again.
-    pub fn expect_slots(&mut self, slots: &SlotSet) {
-        self.migration.strays.remove(slots);
+        Ok(source)
     }
 }

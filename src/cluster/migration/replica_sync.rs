@@ -15,10 +15,11 @@
 //! If a confirmation is lost, a promoted replica may complete an import that was rejected. Finish such a migration with
 //! `redis-cli --cluster fix`; do not revert it manually.
 
-use crate::cluster::LinkId;
 use crate::cluster::nodes::{Confirmed, Node, NodeIx};
 use crate::cluster::now::Now;
 use crate::cluster::view::View;
+use crate::cluster::wire::Header;
+use crate::cluster::{Action, LinkId};
 use crate::contract::topology::Direction;
 use crate::resp::Error;
 use crate::slot::Slot;
@@ -147,6 +148,25 @@ impl View {
     pub fn check_next_epoch(&self, now: Now) -> Result<(), Error> {
         let is_enough = |confirmed: Confirmed| confirmed.epoch >= self.epochs.current;
         self.unconfirmed(is_enough, now).map_or(Ok(()), |node| Err(refusal(node)))
+    }
+
+    pub fn sync_confirmed(&mut self, replica: NodeIx, header: &Header) {
+        let confirmed = &mut self.nodes[replica].confirmed;
+        if header.stamp() > confirmed.version {
+            *confirmed = Confirmed { version: header.stamp(), epoch: header.current_epoch };
+            self.pending.outgoing.push(Action::Confirmed);
+        }
+    }
+
+    /// Takes the greatest epoch, unless this node has it. Returns whether it did.
+    pub fn bump_epoch(&mut self, now: Now) -> Result<bool, Error> {
+        if self.epochs.is_greatest(&self.nodes, self.me) {
+            return Ok(false);
+        }
+        self.check_next_epoch(now)?;
+        self.epochs.bump(&mut self.nodes, self.me);
+        self.pending.config_changed();
+        Ok(true)
     }
 }
 

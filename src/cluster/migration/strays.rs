@@ -6,7 +6,6 @@
 use crate::cluster::Action;
 use crate::cluster::nodes::NodeIx;
 use crate::cluster::now::Now;
-use crate::cluster::pending::Pending;
 use crate::cluster::view::View;
 use crate::contract::topology::Direction;
 use crate::slot::Slot;
@@ -39,16 +38,16 @@ impl Strays {
             return BTreeSet::new();
         }
         self.asked = Some(now.mono_ms);
-        self.slots.retain(|slot| view.myself().is_primary() && view.slots.owner(*slot) != Some(view.me));
+        self.slots.retain(|slot| view.myself().is_primary() && !view.owns(*slot));
         self.slots.iter().filter_map(|slot| view.slots.owner(*slot)).collect()
     }
 
     /// Deletes the keys of the slots that `sender` claimed in a fresh reply.
-    pub fn owner_replied(&mut self, view: &View, pending: &mut Pending, sender: NodeIx) {
+    pub fn owner_replied(&mut self, view: &mut View, sender: NodeIx) {
         let claimed = self.slots.extract_if(.., |slot| view.slots.claimed_owner(*slot) == Some(sender));
         let dropped: Vec<_> = claimed.filter(|slot| view.slots.opened(*slot, Direction::Importing).is_none()).collect();
         if !dropped.is_empty() {
-            pending.outgoing.push(Action::DropSlots(dropped));
+            view.pending.outgoing.push(Action::DropSlots(dropped));
         }
     }
 }

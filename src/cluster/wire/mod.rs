@@ -63,6 +63,11 @@ pub struct Header {
 }
 
 impl Header {
+    /// Returns [`Extras::stamp`], or 0.
+    pub fn stamp(&self) -> u64 {
+        self.extras.map_or(0, |extras| extras.stamp)
+    }
+
     /// Returns the sender's secondary client port from whichever field carries it, or 0.
     pub fn announced_secondary_port(&self) -> u16 {
         self.extras.map(|extras| extras.secondary_port).filter(|port| *port != 0).unwrap_or(self.secondary_port)

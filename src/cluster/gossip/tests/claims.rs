@@ -22,11 +22,11 @@ fn take_over(network: &mut Network, member: usize, from: usize) {
     let cluster: &mut Cluster = &mut network.members[member].cluster;
     let old = cluster.view.nodes.find(id).unwrap();
     let owned: Vec<Slot> = Slot::all().filter(|slot| cluster.view.slots.owner(*slot) == Some(old)).collect();
-    cluster.set_primary(cluster.view.me);
-    owned.into_iter().for_each(|slot| cluster.assign(slot, cluster.view.me));
+    cluster.view.set_primary(cluster.view.me);
+    owned.into_iter().for_each(|slot| cluster.view.assign(slot, cluster.view.me));
     cluster.view.epochs.bump(&mut cluster.view.nodes, cluster.view.me);
-    cluster.pending.config_changed();
-    cluster.pending.announce_change();
+    cluster.view.pending.config_changed();
+    cluster.view.pending.announce_change();
     let actions = cluster.settle(now);
     network.act(member, actions);
 }
@@ -89,7 +89,7 @@ fn replicas_follow_the_winner_of_their_primarys_slots() {
 fn a_primary_that_keeps_some_slots_drops_the_keys_of_those_it_lost() {
     let mut network = Network::cluster(2, 0, quick());
     let cluster = &mut network.members[1].cluster;
-    cluster.assign(slot(7), cluster.view.me);
+    cluster.view.assign(slot(7), cluster.view.me);
     cluster.view.epochs.bump(&mut cluster.view.nodes, cluster.view.me);
     network.run(3000);
     assert_eq!(owner(&network, 0, 7), Some(network.id(1).to_string()));
@@ -120,7 +120,7 @@ fn a_primary_without_the_slots_it_left_stays_alone_if_replicas_do_not_migrate() 
     let mut network = Network::cluster(2, 0, Options { allow_replica_migration: false, ..quick() });
     let cluster = &mut network.members[1].cluster;
     let all: Vec<Slot> = Slot::all().collect();
-    all.into_iter().for_each(|slot| cluster.assign(slot, cluster.view.me));
+    all.into_iter().for_each(|slot| cluster.view.assign(slot, cluster.view.me));
     cluster.view.epochs.bump(&mut cluster.view.nodes, cluster.view.me);
     network.run(3000);
     assert!(line(&mut network, 0, 0).contains(" myself,master - "));
@@ -134,10 +134,10 @@ fn a_slot_on_its_way_here_is_left_to_the_administrator() {
     network.says(0, &format!("CLUSTER SETSLOT 6000 IMPORTING {source}"));
     network.set(1, Machine::Stopped);
     let cluster = &mut network.members[2].cluster;
-    cluster.assign(slot(6000), cluster.view.me);
+    cluster.view.assign(slot(6000), cluster.view.me);
     cluster.view.epochs.bump(&mut cluster.view.nodes, cluster.view.me);
-    cluster.pending.config_changed();
-    cluster.pending.announce_change();
+    cluster.view.pending.config_changed();
+    cluster.view.pending.announce_change();
     network.run(200);
     assert_eq!(network.view(0, 2).unwrap().config_epoch, network.view(2, 2).unwrap().config_epoch);
     assert_eq!(owner(&network, 0, 6000), Some(source.to_string()));
@@ -149,9 +149,9 @@ fn who_imports_a_slot_learns_its_owner_when_the_source_has_let_go_of_it() {
     let source = network.id(1);
     network.says(0, &format!("CLUSTER SETSLOT 6000 IMPORTING {source}"));
     let cluster = &mut network.members[2].cluster;
-    cluster.assign(slot(6000), cluster.view.me);
+    cluster.view.assign(slot(6000), cluster.view.me);
     cluster.view.epochs.bump(&mut cluster.view.nodes, cluster.view.me);
-    cluster.pending.config_changed();
+    cluster.view.pending.config_changed();
     network.run(5000);
     for member in 0..3 {
         assert_eq!(owner(&network, member, 6000), Some(network.id(2).to_string()), "member {member}");
@@ -181,8 +181,8 @@ fn a_slot_its_owner_disclaims_stays_until_another_claims_it() {
     network.says(0, "CLUSTER BUMPEPOCH");
     network.run(3000);
     let cluster = &mut network.members[2].cluster;
-    cluster.assign(slot(3), cluster.view.me);
-    cluster.pending.config_changed();
+    cluster.view.assign(slot(3), cluster.view.me);
+    cluster.view.pending.config_changed();
     network.run(3000);
     assert!((0..3).all(|member| owner(&network, member, 3) == Some(network.id(2).to_string())));
 }
@@ -206,7 +206,7 @@ fn a_primary_that_gives_its_slots_away_and_replicates_one_of_an_older_epoch_is_b
     let top = network.id(0);
     network.says(2, "CLUSTER FLUSHSLOTS");
     assert_eq!(network.says(2, &format!("CLUSTER REPLICATE {top}")), "+OK|");
-    network.members[2].cluster.pending.announce_change();
+    network.members[2].cluster.view.pending.announce_change();
     network.run(100 + 10);
     assert!(line(&mut network, 1, 2).contains(&format!(" slave {top} ")));
 }
@@ -219,7 +219,7 @@ fn it_is_believed_too_if_answers_were_lost() {
     let asker = &mut network.members[1].cluster;
     asker.drop_kind(Some(MessageKind::Pong));
     let node = asker.view.nodes.find(id).unwrap();
-    (0..3).for_each(|_| asker.ping(node, now));
+    (0..3).for_each(|_| asker.bus.ping(&mut asker.view, node, now));
     let actions = asker.settle(now);
     network.act(1, actions);
     network.run(10);
@@ -345,7 +345,7 @@ fn a_primary_whose_last_slot_leaves_stays_one_while_others_are_on_their_way_to_i
 fn a_slot_does_not_go_by_an_epoch_of_its_former_owner_that_a_new_replica_tells() {
     let mut network = Network::cluster(3, 0, Options::default());
     let ping = Body::Gossip { kind: GossipKind::Ping, entries: Vec::new(), extensions: Box::default() };
-    let mut packet = network.members[1].cluster.packet(ping);
+    let mut packet = network.members[1].cluster.view.packet(ping);
     let (former, told) = (network.id(0), slots_in(&packet.header.slots).collect::<Vec<_>>());
     // Node 0 has given slot 0 away, and then taken all of node 1's.
     *packet.header.slots = bits_of((1..told[0].number()).map(slot).chain(told));
@@ -362,7 +362,7 @@ fn a_slot_does_not_go_by_an_epoch_of_its_former_owner_that_a_new_replica_tells()
 #[test]
 fn a_late_packet_does_not_make_a_replica_the_primary_that_it_was() {
     let mut network = Network::cluster(3, 1, quick());
-    let late = network.members[0].cluster.packet(Body::Gossip {
+    let late = network.members[0].cluster.view.packet(Body::Gossip {
         kind: GossipKind::Pong,
         entries: Vec::new(),
         extensions: Box::default(),

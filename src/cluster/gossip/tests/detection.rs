@@ -103,7 +103,7 @@ fn who_does_not_answer_one_node_is_asked_by_the_others_and_fails_no_sooner_for_i
 fn a_suspicion_is_told_to_a_few_who_tell_all() {
     let mut network = Network::cluster(12, 1, Options { node_timeout_ms: 15_000, ..Options::default() });
     let pongs = |network: &Network| -> u64 {
-        let sent = network.members.iter().map(|member| member.cluster.stats.sent);
+        let sent = network.members.iter().map(|member| member.cluster.bus.stats.sent);
         sent.flat_map(|sent| sent.by_kind().collect::<Vec<_>>())
             .filter(|(kind, _)| *kind == MessageKind::Pong)
             .map(|(_, count)| count)
@@ -120,7 +120,8 @@ fn a_suspicion_is_told_to_a_few_who_tell_all() {
 fn of_several_failures_at_once_each_is_told_to_all_by_a_few() {
     let mut network = Network::cluster(16, 1, Options { node_timeout_ms: 15_000, ..Options::default() });
     let told = |network: &Network| -> u64 {
-        let sent = network.members.iter().flat_map(|member| member.cluster.stats.sent.by_kind().collect::<Vec<_>>());
+        let sent =
+            network.members.iter().flat_map(|member| member.cluster.bus.stats.sent.by_kind().collect::<Vec<_>>());
         sent.filter(|(kind, _)| *kind == MessageKind::Fail).map(|(_, count)| count).sum()
     };
     let before = told(&network);
@@ -154,7 +155,8 @@ fn a_node_that_refuses_connections_but_still_sends_is_not_suspected() {
 #[test]
 fn a_fail_message_about_a_node_that_answers_is_ignored() {
     let mut network = with_data(Network::cluster(3, 1, Options::default()));
-    let (packet, ip) = (network.members[1].cluster.packet(Body::Fail(network.id(0))), network.members[1].ip.clone());
+    let (packet, ip) =
+        (network.members[1].cluster.view.packet(Body::Fail(network.id(0))), network.members[1].ip.clone());
     (2..6).for_each(|member| _ = network.inject(member, packet.clone(), &ip));
     for _ in 0..6000 {
         assert!((1..6).all(|member| !has(&network, member, 0, NodeFlags::FAIL)));

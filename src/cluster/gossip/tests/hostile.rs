@@ -266,7 +266,7 @@ proptest! {
                 Now::default(),
             );
             prop_assert!(again.is_ok(), "{:?}\n{}", again.err(), text);
-            prop_assert!(cluster.myself().is_primary() || cluster.view.slots.count(cluster.view.me) == 0);
+            prop_assert!(cluster.view.myself().is_primary() || cluster.view.slots.count(cluster.view.me) == 0);
         }
     }
 }

@@ -63,10 +63,10 @@ fn coreslot_peers_learn_tls_ports_while_pport_stays_zero() {
     let mut network = Network::cluster(3, 0, options.clone());
     assert_eq!([false, true].map(|tls| network.view(0, 1).unwrap().port_for(tls, &options)), [7000, 8000]);
     let cluster = &mut network.members[0].cluster;
-    cluster.gossip_with(GossipKind::Ping, |_| true);
-    cluster.gossip_with(GossipKind::Meet, |_| true);
-    assert_eq!(cluster.pending.outgoing.len(), 4);
-    for action in &cluster.pending.outgoing {
+    cluster.bus.gossip_with(&mut cluster.view, GossipKind::Ping, |_| true);
+    cluster.bus.gossip_with(&mut cluster.view, GossipKind::Meet, |_| true);
+    assert_eq!(cluster.view.pending.outgoing.len(), 4);
+    for action in &cluster.view.pending.outgoing {
         let Action::Send(_, packet) = action else { panic!("{action:?}") };
         let Body::Gossip { entries, .. } = &packet.body else { panic!("{packet:?}") };
         assert!(packet.header.secondary_port == 0 && entries.iter().all(|entry| entry.secondary_port == 0));
@@ -133,7 +133,7 @@ fn gossip_about_a_ban_does_not_undo_a_later_meet() {
     let id = network.id(3);
     network.says(0, &format!("CLUSTER FORGET {id}"));
     network.run(2000);
-    let port = network.members[3].cluster.myself().port;
+    let port = network.members[3].cluster.view.myself().port;
     network.says(1, &format!("CLUSTER MEET 10.0.0.4 {port}"));
     network.run(50_000);
     assert!(network.view(1, 3).is_some() && network.view(0, 3).is_none());
@@ -306,7 +306,7 @@ fn the_ping_interval_is_configurable() {
     let sent = |ping_interval_ms| {
         let mut network = Network::cluster(2, 0, Options { ping_interval_ms, ..Options::default() });
         network.run(20_000);
-        network.members[0].cluster.stats.sent.total()
+        network.members[0].cluster.bus.stats.sent.total()
     };
     assert!(sent(100) > sent(0) + 100);
 }

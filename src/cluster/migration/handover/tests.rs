@@ -147,16 +147,16 @@ fn a_grant_without_a_claim_ends_when_the_target_has_answered() {
 
 #[test]
 fn a_reply_ends_a_grant_only_after_the_lease_has_expired() {
-    let (mut view, mut handover, mut pending) = (view_of(0), Handover::default(), Pending::default());
+    let (mut view, mut handover) = (view_of(0), Handover::default());
     let target = NodeIx(1);
     handover.offer(target, Slot::new(0).into_iter().collect(), 1);
     handover.grant(&mut view, false, at(0));
-    assert_eq!(handover.tick(&mut view, &mut pending, at(ASK_AFTER_MS - 1)), None);
+    assert_eq!(handover.tick(&mut view, at(ASK_AFTER_MS - 1)), None);
     for event in [Event::Withdrawn, Event::Replied(target), Event::OwnersChanged] {
-        assert!(!handover.handle(&view, &mut pending, event));
+        assert!(!handover.handle(&mut view, event));
     }
-    assert_eq!(handover.tick(&mut view, &mut pending, at(ASK_AFTER_MS)), Some(target));
-    assert!(handover.handle(&view, &mut pending, Event::Replied(target)));
-    assert!(matches!(pending.outgoing[..], [Action::HandoverIsLate, Action::HandedOver(1, false)]));
+    assert_eq!(handover.tick(&mut view, at(ASK_AFTER_MS)), Some(target));
+    assert!(handover.handle(&mut view, Event::Replied(target)));
+    assert!(matches!(view.pending.outgoing[..], [Action::HandoverIsLate, Action::HandedOver(1, false)]));
     assert!(!handover.is_idle() && handover.acknowledge(1) && handover.is_idle());
 }

@@ -126,9 +126,10 @@ fn a_target_guards_a_slot_until_the_replicas_of_its_source_have_let_go_of_it() {
 #[test]
 fn keys_are_not_deleted_on_hearsay() {
     let mut network = five_shards();
-    let mut slots = network.members[TARGET].cluster.packet(Body::AuthAck).header.slots;
+    let mut slots = network.members[TARGET].cluster.view.packet(Body::AuthAck).header.slots;
     slots[0] = 1;
-    let update = network.members[2].cluster.packet(Body::Update { config_epoch: 99, node: network.id(TARGET), slots });
+    let update =
+        network.members[2].cluster.view.packet(Body::Update { config_epoch: 99, node: network.id(TARGET), slots });
     network.inject(SOURCE, update, "10.0.0.3");
     assert_eq!(owner_of_slot_0(&network, SOURCE), Some(TARGET));
     network.run(2000);
@@ -142,11 +143,11 @@ fn keys_are_not_deleted_on_hearsay() {
 #[test]
 fn what_a_node_says_of_its_slots_counts_for_more_than_hearsay_of_the_same_epoch() {
     let mut network = five_shards();
-    let mut told = network.members[TARGET].cluster.packet(Body::AuthAck).header;
-    assert!(told.config_epoch > network.members[SOURCE].cluster.myself().config_epoch);
+    let mut told = network.members[TARGET].cluster.view.packet(Body::AuthAck).header;
+    assert!(told.config_epoch > network.members[SOURCE].cluster.view.myself().config_epoch);
     told.slots[0] = 1;
     let update = Body::Update { config_epoch: told.config_epoch, node: network.id(TARGET), slots: told.slots };
-    network.inject(SOURCE, network.members[2].cluster.packet(update), "10.0.0.3");
+    network.inject(SOURCE, network.members[2].cluster.view.packet(update), "10.0.0.3");
     assert_eq!(owner_of_slot_0(&network, SOURCE), Some(SOURCE));
 }
 

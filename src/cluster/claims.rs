@@ -1,0 +1,237 @@
+//! Applies role changes and slot claims, and resolves conflicts by config epoch.
+
+use super::Action;
+use super::gossip::Bus;
+use super::lease::Lease;
+use super::migration::Migration;
+use super::migration::handover::Event;
+use super::nodes::NodeIx;
+use super::now::Now;
+use super::slots::{bits_of, has_slot, overlap, slots_in};
+use super::view::View;
+use super::wire::{Body, Header, SlotBits};
+use crate::contract::topology::{Direction, NodeFlags};
+use crate::slot::Slot;
+
+/// A primary's claim to slots.
+pub struct Claim {
+    claimer: NodeIx,
+    epoch: u64,
+    slots: Box<SlotBits>,
+    /// The primary that the claimer has replaced.
+    succeeds: Option<NodeIx>,
+}
+
+impl Claim {
+    pub fn new(claimer: NodeIx, epoch: u64, slots: &SlotBits) -> Claim {
+        Claim { claimer, epoch, slots: Box::new(*slots), succeeds: None }
+    }
+
+    /// Returns the claim in an UPDATE whose epoch is already known. It matters only for slots that this node retained as arrivals.
+    pub fn from_repeated_update(view: &View, node: NodeIx, epoch: u64, slots: &SlotBits) -> Option<Claim> {
+        // Ignore it if Redis may have sent it (Redis forgets released slots on restart), if its epoch may predate the arrival, or if
+        // the owner itself has contradicted it.
+        let is_denied = view.nodes[node].disjoint_in == Some(epoch);
+        let is_new = epoch > view.myself().config_epoch && view.foreign_nodes == 0 && !is_denied;
+        (view.nodes[node].config_epoch == epoch && view.is_voter(node) && is_new).then(|| {
+            let mine = slots_in(slots).filter(|slot| view.owns(*slot));
+            Claim::new(node, epoch, &bits_of(mine.chain(slots_in(&view.slots.claimed_bits(node)))))
+        })
+    }
+
+    /// Returns whether a header agrees with the slot map, and its claim if that may change anything.
+    pub fn from_header(view: &View, sender: NodeIx, header: &Header) -> (bool, Option<Claim>) {
+        let owner = if view.nodes[sender].is_primary() { Some(sender) } else { view.nodes[sender].replicaof };
+        let agrees = owner.is_none_or(|owner| *view.slots.bits(owner) == *header.slots);
+        let is_new = owner == Some(sender) && (!agrees || overlap(view.slots.disclaimed_bits(), &header.slots));
+        (agrees, is_new.then(|| Claim::new(sender, header.config_epoch, &accepted_slots(view, sender, header))))
+    }
+
+    /// Demotes `sender` and claims its slots for its new primary. If left unassigned, a stale claim could take them.
+    pub fn demote(view: &mut View, migration: &mut Migration, sender: NodeIx, header: &Header) -> Option<Claim> {
+        if view.nodes[sender].is_replica() {
+            return None;
+        }
+        let lost = *view.slots.bits(sender);
+        view.slots.unassign_all_of(sender);
+        let node = &mut view.nodes[sender];
+        node.flags = node.flags.without(NodeFlags::PRIMARY.with(NodeFlags::MIGRATE_TO)).with(NodeFlags::REPLICA);
+        node.demoted_in = header.current_epoch;
+        node.mark_pings_stale();
+        view.pending.config_changed();
+        let primary =
+            view.find_peer(header.replicaof?).filter(|primary| *primary != sender && overlap(&lost, &header.slots))?;
+        view.set_primary(primary);
+        migration.redirect_open_slots(view, sender, primary);
+        if view.nodes[primary].learn_epoch(header.config_epoch) {
+            // Slots that it has released must not be advertised under its new epoch.
+            view.slots.disclaim_others(primary, &header.slots);
+        }
+        let mut slots = view.slots.claimed_bits(primary);
+        slots.iter_mut().zip(header.slots.iter()).for_each(|(own, claimed)| *own |= claimed);
+        Some(Claim::new(primary, header.config_epoch, &slots))
+    }
+
+    /// Records that `node` is a primary, and returns its claim if it replaced its former primary.
+    pub fn promote(
+        view: &mut View,
+        migration: &mut Migration,
+        node: NodeIx,
+        epoch: u64,
+        claimed: &SlotBits,
+    ) -> Option<Claim> {
+        let before = view.nodes[node].replicaof;
+        view.set_primary(node);
+        let is_succeeded = |before: &NodeIx| {
+            let had = view.slots.bits(*before);
+            let is_of_shard = |source: NodeIx| source == *before || view.nodes[source].replicaof == Some(*before);
+            let has_arrived =
+                view.slots.arrivals().any(|(slot, source)| is_of_shard(source) && has_slot(claimed, slot));
+            has_arrived || view.nodes[*before].config_epoch < epoch && overlap(had, claimed)
+        };
+        let succeeded = before.filter(is_succeeded);
+        if let Some(before) = succeeded {
+            migration.redirect_open_slots(view, before, node);
+        }
+        // The old primary may have bumped to the election's epoch just before failing, so the elected node wins a tie. A delayed
+        // packet from before the sender's demotion does not count as an election.
+        let is_elected = epoch > view.nodes[node].demoted_in;
+        let tied = before.filter(|before| view.nodes[*before].config_epoch == epoch);
+        let before = tied.or(succeeded).filter(|_| is_elected)?;
+        Some(Claim { succeeds: Some(before), ..Claim::new(node, epoch, claimed) })
+    }
+
+    /// Assigns the claimed slots that are unclaimed or held under a lower epoch. Returns the primary that this node must follow.
+    pub fn apply(&self, view: &mut View, migration: &mut Migration, lease: &mut Lease) -> Option<NodeIx> {
+        let (claimer, claimed) = (self.claimer, &*self.slots);
+        let mine = if view.myself().is_primary() { Some(view.me) } else { view.myself().replicaof };
+        let (mut taken_from_mine, mut lost, mut have_moved) = (0, Vec::new(), true);
+        let mut changes = view.slots.claimed_bits(claimer);
+        changes.iter_mut().zip(claimed).for_each(|(known, claimed)| *known ^= claimed);
+        for slot in slots_in(&changes) {
+            let owner = view.slots.owner(slot);
+            let is_claimed = has_slot(claimed, slot);
+            if owner == Some(claimer) {
+                view.slots.set_claimed(slot, is_claimed);
+                continue;
+            }
+            if is_imported_from_other(view, slot, claimer) || !self.wins(view, migration, slot) {
+                continue;
+            }
+            if view.slots.arrived_from(slot).is_some() {
+                view.pending.contested = true;
+                continue;
+            }
+            if owner.is_some() && owner == mine {
+                taken_from_mine += 1;
+                have_moved &= migration.inherited.is_migrating_to(view, slot, claimer)
+                    || migration.handover.is_granted(slot, claimer);
+            }
+            if owner == Some(view.me) {
+                lost.push(slot);
+            }
+            view.assign(slot, claimer);
+            view.pending.slots_moved();
+        }
+        if !lost.is_empty() && !have_moved {
+            view.forget_arrivals();
+            lease.depose(view);
+        }
+        migration.handover_event(view, Event::OwnersChanged);
+        let is_defended =
+            |primary: NodeIx| view.nodes[primary].terms().has_arrivals && !view.nodes[primary].has_failed();
+        let stays =
+            have_moved && migration.inherited.imports_slots(view) || view.myself().replicaof.is_some_and(is_defended);
+        let left_empty = taken_from_mine > 0 && !stays && mine.is_some_and(|mine| view.slots.count(mine) == 0);
+        if taken_from_mine > 0 && self.succeeds == mine {
+            view.successor = Some(view.nodes[claimer].id);
+            view.pending.replaced = true;
+        }
+        let next = left_empty.then(|| self.next_primary(view, taken_from_mine)).flatten();
+        let next = next.or_else(|| view.grand_primary());
+        if next.is_none() && !lost.is_empty() {
+            match have_moved {
+                true => view.pending.outgoing.push(Action::DropSlots(lost)),
+                false => migration.strays.add(view, lost),
+            }
+        }
+        next
+    }
+
+    /// Compares epochs. The claimer wins ties for slots that are migrating to it, and against the primary that it succeeds.
+    fn wins(&self, view: &View, migration: &Migration, slot: Slot) -> bool {
+        let Claim { claimer, epoch, succeeds, .. } = *self;
+        let Some(owner) = view.slots.claimed_owner(slot) else { return true };
+        let known = view.nodes[owner].config_epoch;
+        let is_moving = view.slots.opened(slot, Direction::Migrating) == Some(claimer);
+        let is_granted = owner == view.me && migration.handover.is_granted(slot, claimer);
+        is_granted || known < epoch || known == epoch && (is_moving || succeeds == Some(owner))
+    }
+
+    /// Returns the node to replicate after the claimer has taken this shard's last slots.
+    fn next_primary(&self, view: &View, taken: usize) -> Option<NodeIx> {
+        let successor = view.successor.and_then(|id| view.nodes.find(id)).filter(|node| view.is_voter(*node));
+        let may_follow = view.options.allow_replica_migration || slots_in(&self.slots).count() == taken;
+        successor.or(may_follow.then_some(self.claimer))
+    }
+}
+
+/// Takes a new epoch if this node has the lower ID in a collision. A node that just started or rejoined does not: it may have
+/// been replaced, and would win back its old slots.
+pub fn resolve_epoch_collision(view: &mut View, sender: NodeIx, header: &Header, now: Now) {
+    let (other, myself) = (&view.nodes[sender], view.myself());
+    let collide = other.is_primary() && myself.is_primary() && header.config_epoch == myself.config_epoch;
+    let may_take_epoch = || view.state.may_bump_epoch(&view.options, now) && view.check_next_epoch(now).is_ok();
+    // A peer that is denied a lease because of this conflict can never resolve it.
+    let is_stuck = || header.down && other.terms().lapses && overlap(view.slots.bits(view.me), &header.slots);
+    if !collide || other.id <= myself.id && !is_stuck() || !may_take_epoch() {
+        return;
+    }
+    view.epochs.current = view.epochs.current.saturating_add(1);
+    log::info!("configEpoch collision with node {other}. configEpoch set to {}", view.epochs.current);
+    view.nodes[view.me].config_epoch = view.epochs.current;
+    view.pending.config_changed();
+}
+
+/// Records whether an applied header conflicts with this node's slots, and corrects its sender if it is stale.
+pub fn check_conflicts(view: &mut View, bus: &mut Bus, sender: NodeIx, header: &Header, agrees: bool) {
+    let is_disjoint = agrees || !overlap(view.slots.bits(view.me), &header.slots);
+    view.nodes[sender].disjoint_in = (view.nodes[sender].is_primary() && is_disjoint).then_some(header.config_epoch);
+    if agrees {
+        return;
+    }
+    for owner in view.newer_owners(sender, header) {
+        let (node, slots) = (&view.nodes[owner], view.slots.claimed_bits(owner));
+        log::info!("Node {} has old slots configuration, sending an UPDATE message about {node}", view.nodes[sender]);
+        bus.send_to(view, sender, Body::Update { config_epoch: node.config_epoch, node: node.id, slots });
+    }
+}
+
+/// Returns whether a packet may predate its sender's promotion, because two links can reorder packets. Only a fresh reply
+/// distinguishes this from CLUSTER RESET followed by REPLICATE.
+pub fn may_predate_promotion(view: &View, sender: NodeIx, header: &Header) -> bool {
+    header.replicaof.is_some() && view.is_voter(sender) && header.config_epoch < view.nodes[sender].config_epoch
+}
+
+/// Returns whether a packet may predate its sender's demotion. Applying it would hide a sibling from elections.
+pub fn may_predate_demotion(view: &View, sender: NodeIx, header: &Header) -> bool {
+    let node = &view.nodes[sender];
+    header.replicaof.is_none() && node.is_replica() && header.config_epoch <= node.demoted_in
+}
+
+/// Filters a delayed claim so that it takes no slots, which would otherwise be advertised under the newer epoch.
+fn accepted_slots(view: &View, sender: NodeIx, header: &Header) -> SlotBits {
+    if header.config_epoch >= view.nodes[sender].config_epoch {
+        return *header.slots;
+    }
+    let is_harmless =
+        |slot: &Slot| view.slots.owner(*slot).is_none() || view.slots.claimed_owner(*slot) == Some(sender);
+    bits_of(slots_in(&header.slots).filter(is_harmless))
+}
+
+/// Returns whether to ignore a third party's claim to an importing slot. Unclaimed slots are exempt, or this node would never
+/// learn their owner.
+fn is_imported_from_other(view: &View, slot: Slot, claimer: NodeIx) -> bool {
+    let source = view.slots.opened(slot, Direction::Importing);
+    source.is_some_and(|source| source != claimer) && view.slots.claimed_owner(slot).is_some()
+}

@@ -1,0 +1,228 @@
+//! Routes received packets to the subsystems.
+
+use super::claims::{Claim, check_conflicts, may_predate_demotion, may_predate_promotion, resolve_epoch_collision};
+use super::failover::manual::Mode;
+use super::gossip::Incoming;
+use super::nodes::NodeIx;
+use super::now::Now;
+use super::stats::MessageKind;
+use super::wire::{Body, Extensions, GossipEntry, GossipKind, Header, Packet, SlotBits};
+use super::{Action, Cluster, LinkId};
+use crate::contract::publications::Published;
+
+impl Cluster {
+    /// Handles a packet from the remote address `ip`.
+    pub fn received(&mut self, link: LinkId, packet: Packet, ip: &str, now: Now) -> Vec<Action> {
+        self.check_suspension(now);
+        let kind = packet.body.kind();
+        packet.body.count(|kind| self.bus.stats.received.count(kind));
+        let Packet { header, body } = packet;
+        let ip = if header.ip.is_empty() { ip } else { &header.ip };
+        let is_dropped = self.dropped_kind == Some(kind);
+        if is_dropped || self.dispatch(&Incoming { link, ip, header: &header, now }, body).is_none() {
+            self.bus.stats.ignored += 1;
+        }
+        self.failover_step(now);
+        self.settle(now)
+    }
+
+    /// Counts a malformed packet.
+    pub fn malformed(&mut self, kind: Option<MessageKind>) {
+        if let Some(kind) = kind {
+            self.bus.stats.received.count(kind);
+        }
+        self.bus.stats.ignored += 1;
+    }
+
+    /// Drops all packets of this kind from now on (DEBUG DROP-CLUSTER-PACKET-FILTER).
+    pub fn drop_kind(&mut self, kind: Option<MessageKind>) {
+        self.dropped_kind = kind;
+    }
+
+    /// Returns `None` if the packet is ignored.
+    fn dispatch(&mut self, incoming: &Incoming<'_>, body: Body) -> Option<()> {
+        let Incoming { link, header, now, .. } = *incoming;
+        let sender = self.bus.sender(&mut self.view, incoming)?;
+        if let Some(sender) = sender {
+            self.apply_header(sender, incoming);
+        }
+        if let Body::Gossip { kind, entries, extensions } = body {
+            return self.handle_gossip(sender, incoming, kind, &entries, *extensions);
+        }
+        // All other packets need a known sender.
+        let sender = sender?;
+        let Cluster { view, bus, lease, failover, migration, .. } = self;
+        let from_primary = view.myself().replicaof == Some(sender);
+        let from_replica = view.nodes[sender].replicaof == Some(view.me);
+        match body {
+            Body::Fail(failed) => bus.fail_received(view, sender, failed, now),
+            Body::Publish { sharded, channel, message } => {
+                let published = Published { sharded, channel: &channel, message: &message };
+                view.pending.outgoing.push(Action::Deliver([published].into_iter().collect()));
+            }
+            Body::PublishBatch(batch) => view.pending.outgoing.push(Action::Deliver(batch)),
+            Body::AuthRequest => failover.auth_requested(view, bus, lease, sender, header, now),
+            Body::AuthAck => {
+                failover.election.record_vote(view, sender, header.current_epoch);
+                if view.own.is_candidate {
+                    self.run_election(now);
+                }
+            }
+            Body::Update { config_epoch, node, slots } => {
+                self.handle_update(self.view.find_peer(node)?, config_epoch, &slots)?
+            }
+            Body::ManualFailoverStart if from_replica => {
+                if view.myself().is_primary() && migration.handover.granted_at().is_none() {
+                    failover.manual.accept(view, sender, now);
+                }
+            }
+            Body::OpenSlots(open) if from_primary => {
+                migration.inherited.update(view, open, header);
+                if header.replicaof.is_none() {
+                    self.apply_slots(sender, header);
+                }
+                self.migration.confirm_sync(&mut self.view, &mut self.bus, link, header);
+            }
+            Body::OpenSlotsKnown if from_replica => view.sync_confirmed(sender, header),
+            Body::TakeOver if from_primary => {
+                if view.accept_take_over(sender) {
+                    self.begin_manual_failover(sender, Mode::Forced, now);
+                }
+            }
+            Body::StepDown if from_primary => {
+                if view.accept_step_down(sender) {
+                    self.begin_manual_failover(sender, Mode::Coordinated, now);
+                }
+            }
+            Body::ContactRequest(node) => bus.contact_requested(view, link, node),
+            Body::ContactReply(node, contact) => {
+                bus.contact_replied(view, sender, view.nodes.find(node)?, contact, now)
+            }
+            // The sender has the wrong role.
+            Body::ManualFailoverStart | Body::OpenSlots(_) | Body::OpenSlotsKnown | Body::TakeOver | Body::StepDown => {
+                return None;
+            }
+            Body::Gossip { .. } => unreachable!("handled above"),
+        }
+        Some(())
+    }
+
+    /// Applies the header fields common to all packets.
+    fn apply_header(&mut self, sender: NodeIx, incoming: &Incoming<'_>) {
+        self.bus.header_received(&mut self.view, sender, incoming);
+        if self.failover.header_received(&mut self.view, sender, incoming.header) {
+            self.run_election(incoming.now);
+        }
+    }
+
+    fn handle_gossip(
+        &mut self,
+        mut sender: Option<NodeIx>,
+        incoming: &Incoming<'_>,
+        kind: GossipKind,
+        entries: &[GossipEntry],
+        extensions: Extensions,
+    ) -> Option<()> {
+        let Incoming { link, header, now, .. } = *incoming;
+        if let Some(sender) = sender {
+            self.bus.learn_dialect(&mut self.view, sender, header, &extensions);
+        }
+        if kind != GossipKind::Pong {
+            self.bus.ping_received(&mut self.view, sender.is_some(), kind == GossipKind::Meet, incoming);
+            // Reply to unknown senders too: gossip about them may not have arrived yet.
+            match sender.filter(|_| header.stamp() != 0) {
+                Some(primary) => {
+                    let stamp = self.failover.voter.grant_lease(&mut self.view, primary, header, now);
+                    self.bus.send_lease(&mut self.view, &[link], GossipKind::Pong, stamp);
+                }
+                None => self.bus.send_gossip(&mut self.view, &[link], GossipKind::Pong, sender),
+            }
+        }
+        let mut is_fresh = false;
+        if !link.is_inbound()
+            && let Some(node) = self.bus.links.node(link)
+        {
+            if self.view.nodes[node].is_in_handshake() {
+                if !self.bus.links.finish_handshake(&mut self.view, node, incoming) {
+                    self.forget(node);
+                    return None;
+                }
+                sender = Some(node);
+                self.apply_header(node, incoming);
+                self.bus.learn_dialect(&mut self.view, node, header, &extensions);
+            }
+            if kind == GossipKind::Pong {
+                let was_fenced = self.view.is_fenced();
+                is_fresh = self.bus.pong_received(&mut self.view, node, header, now);
+                if was_fenced && !self.view.is_fenced() {
+                    self.failover.fence.begin_unfencing(self.view.nodes[node].id, self.bus.links.last_ping(), now);
+                }
+                self.lease.record_grant(&mut self.view, node, header.stamp(), now);
+            }
+        }
+        let Some(sender) = sender else { return (kind == GossipKind::Meet).then_some(()) };
+        if kind == GossipKind::Ping {
+            self.bus.links.update_address(&mut self.view, sender, incoming);
+        }
+        self.view.apply_flags(sender, header);
+        let may_be_old = may_predate_promotion(&self.view, sender, header)
+            || may_predate_demotion(&self.view, sender, header)
+            || self.migration.handover.may_predate_grant(&self.view, sender, header);
+        if is_fresh || !may_be_old {
+            self.apply_role(sender, header);
+            self.apply_slots(sender, header);
+            resolve_epoch_collision(&mut self.view, sender, header, now);
+            if is_fresh {
+                self.migration.replied(&mut self.view, &mut self.bus, sender, header, now);
+            }
+        } else {
+            // Request a fresh reply now.
+            self.bus.ping_if_idle(&mut self.view, sender, now);
+        }
+        self.bus.apply_gossip(&mut self.view, sender, entries, now);
+        for (id, seconds) in self.view.apply_extensions(sender, link, extensions) {
+            if let Some(node) = self.bus.apply_ban(&self.view, sender, id, seconds, now) {
+                self.forget(node);
+            }
+        }
+        Some(())
+    }
+
+    fn apply_role(&mut self, sender: NodeIx, header: &Header) {
+        let (view, migration) = (&mut self.view, &mut self.migration);
+        let claim = match header.replicaof {
+            None => Claim::promote(view, migration, sender, header.config_epoch, &header.slots),
+            Some(_) => Claim::demote(view, migration, sender, header),
+        };
+        self.apply_claim(claim);
+        let primary = header.replicaof.and_then(|id| self.view.nodes.find(id)).filter(|primary| *primary != sender);
+        if let Some(primary) = primary.filter(|primary| self.view.nodes[sender].replicaof != Some(*primary)) {
+            self.view.set_replica_of(sender, primary);
+        }
+    }
+
+    fn apply_slots(&mut self, sender: NodeIx, header: &Header) {
+        let (agrees, claim) = Claim::from_header(&self.view, sender, header);
+        self.apply_claim(claim);
+        check_conflicts(&mut self.view, &mut self.bus, sender, header, agrees);
+    }
+
+    /// Handles UPDATE: a third party's report of a node's slots.
+    fn handle_update(&mut self, node: NodeIx, epoch: u64, slots: &SlotBits) -> Option<()> {
+        self.apply_claim(Claim::from_repeated_update(&self.view, node, epoch, slots));
+        if self.view.nodes[node].config_epoch >= epoch {
+            return None;
+        }
+        let promotion = Claim::promote(&mut self.view, &mut self.migration, node, epoch, slots);
+        self.apply_claim(promotion);
+        self.view.nodes[node].learn_epoch(epoch);
+        self.view.pending.config_changed();
+        self.apply_claim(Some(Claim::new(node, epoch, slots)));
+        Some(())
+    }
+
+    fn apply_claim(&mut self, claim: Option<Claim>) {
+        let primary = claim.and_then(|claim| claim.apply(&mut self.view, &mut self.migration, &mut self.lease));
+        self.follow(primary);
+    }
+}

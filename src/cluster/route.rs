@@ -1,0 +1,318 @@
+//! Routes timers, connection events and the driver's requests to the bus, the lease, failover and migration, in that order.
+
+use super::failover::comparison::OffsetComparison;
+use super::failover::manual::Mode;
+use super::lease::{Tenure, count_foreign_nodes};
+use super::migration::arrivals::query_sources;
+use super::migration::handover::{ASK_AFTER_MS, Event};
+use super::nodes::{LinkStats, NodeIx};
+use super::now::Now;
+use super::slots::Phase;
+use super::wire::GossipKind;
+use super::{Action, Cluster, LinkEnd, LinkId, Replication};
+use crate::contract::publications::Publications;
+use crate::contract::topology::NodeId;
+use crate::resp::Error;
+use crate::slot::Slot;
+use crate::slot::set::SlotSet;
+
+impl Cluster {
+    pub(super) fn gossip_tick(&mut self, now: Now) {
+        let peers = self.view.peers();
+        if self.bus.begin_tick(&mut self.view, &peers, now) {
+            self.failover.election.reset_backoff();
+        }
+        // Visit each node once, because a large table exceeds the L1 cache.
+        for node in peers {
+            match self.view.handshake_is_stale(node, now) {
+                true => self.forget(node),
+                false => self.bus.node_tick(&mut self.view, &self.lease, node, now),
+            }
+        }
+        self.bus.probe_primary(&mut self.view, now);
+        self.migration.announce_if_due(&mut self.view, &mut self.bus, now);
+        query_sources(&mut self.view, &mut self.bus, now);
+        self.bus.report_failures(&mut self.view, now);
+    }
+
+    /// Updates the replication state. Call before [`tick`](Cluster::tick).
+    pub fn replication(&mut self, replication: Replication) {
+        self.view.replication = replication;
+        self.view.nodes[self.view.me].replication_offset = replication.offset;
+    }
+
+    /// Takes the latest monotonic time up to which this replica is known to have all writes.
+    pub fn take_level_time(&mut self) -> Option<u64> {
+        self.bus.lag.take_result()
+    }
+
+    /// Handles an established connection, inbound or from [`Action::Connect`].
+    pub fn opened(&mut self, link: LinkId, _ip: &str, now: Now) -> Vec<Action> {
+        if let Some(node) = self.bus.opened(&mut self.view, link, now) {
+            self.failover.request_pause(&mut self.view, &mut self.bus, node);
+            self.migration.sync_replicas(&mut self.view, &mut self.bus);
+        }
+        self.settle(now)
+    }
+
+    /// Records the local address of an inbound link. Call after [`opened`](Cluster::opened).
+    pub fn local_address(&mut self, link: LinkId, ip: &str) {
+        self.bus.links.set_local_ip(link, ip);
+    }
+
+    /// Handles a closed connection or a failed connection attempt.
+    pub fn closed(&mut self, link: LinkId, end: LinkEnd, now: Now) -> Vec<Action> {
+        if let Some(node) = self.bus.links.closed(&mut self.view, link, end, now) {
+            self.bus.connection_refused(&mut self.view, node, now);
+        }
+        self.settle(now)
+    }
+
+    /// Updates the statistics for CLUSTER LINKS.
+    pub fn link_stats(&mut self, link: LinkId, stats: LinkStats) {
+        let Some(node) = self.bus.links.node(link).map(|node| &mut self.view.nodes[node]) else { return };
+        let entry = if link.is_inbound() { &mut node.inbound_link } else { &mut node.link };
+        entry.iter_mut().for_each(|entry| entry.stats = stats);
+    }
+
+    /// Returns the total capacity of all send buffers, in bytes.
+    pub fn link_bytes(&self) -> u64 {
+        let links = self.view.nodes.iter().flat_map(|(_, node)| node.link.into_iter().chain(node.inbound_link));
+        links.map(|link| link.stats.send_buffer_allocated).sum()
+    }
+
+    /// Counts a link that was closed for exceeding the send buffer limit.
+    pub fn link_over_buffer_limit(&mut self) {
+        self.bus.stats.links_over_buffer_limit += 1;
+    }
+
+    /// Closes the links to a node, from it, or both (DEBUG CLUSTERLINK).
+    pub fn kill_links(&mut self, id: &[u8], direction: &[u8], now: Now) -> Result<Vec<Action>, Error> {
+        let node = NodeId::parse(id).and_then(|id| self.view.nodes.find(id));
+        let node = node.ok_or_else(|| Error::new(format!("ERR Unknown node {}", String::from_utf8_lossy(id))))?;
+        let (to, from) = match direction.to_ascii_lowercase().as_slice() {
+            b"to" => (true, false),
+            b"from" => (false, true),
+            b"all" => (true, true),
+            _ => return Err(Error::new(format!("ERR Unknown direction {}", String::from_utf8_lossy(direction)))),
+        };
+        if to {
+            self.bus.links.disconnect(&mut self.view, node);
+        }
+        if from {
+            self.bus.links.disconnect_inbound(&mut self.view, node);
+        }
+        Ok(self.settle(now))
+    }
+
+    /// Sends what clients of this node published to all nodes; sharded messages only to this node's shard.
+    pub fn publish(&mut self, batch: &Publications, now: Now) -> Vec<Action> {
+        self.bus.publish(&mut self.view, batch);
+        self.settle(now)
+    }
+
+    pub(super) fn lease_tick(&mut self, now: Now) {
+        count_foreign_nodes(&mut self.view);
+        if let Some(primary) = self.lease.primary_to_notify(&self.view) {
+            self.bus.gossip_with(&mut self.view, GossipKind::Pong, |node| node.id == primary && !node.is_foreign());
+        }
+        if self.lease.tick(&mut self.view, now) {
+            self.renew_lease(now);
+        }
+    }
+
+    /// Records that a reply needs a lease. Returns whether to call [`renew_lease_now`](Self::renew_lease_now).
+    pub fn want_lease(&mut self, now: Now) -> bool {
+        self.lease.want(&mut self.view, now)
+    }
+
+    /// Requests a lease without waiting for the next tick.
+    pub fn renew_lease_now(&mut self, now: Now) -> Vec<Action> {
+        self.check_suspension(now);
+        self.renew_lease(now);
+        self.settle(now)
+    }
+
+    fn renew_lease(&mut self, now: Now) {
+        let Some(links) = self.lease.renew(&mut self.view, now) else { return };
+        self.bus.send_lease(&mut self.view, &links, GossipKind::Ping, now.mono_ms);
+        let me = self.view.me;
+        self.lease.record_grant(&mut self.view, me, now.mono_ms, now);
+    }
+
+    /// Returns the status of this node's lease.
+    pub fn tenure(&mut self, now: Now) -> Tenure {
+        self.lease.check_clocks(&mut self.view, now);
+        self.lease.status(&self.view, now)
+    }
+
+    /// Returns whether a node has confirmed replies under a policy.
+    pub fn is_strict(&self, id: NodeId) -> bool {
+        self.view.nodes.find(id).is_some_and(|node| self.view.nodes[node].terms().is_strict)
+    }
+
+    /// Runs the timers. Must follow failure detection.
+    pub(super) fn failover_tick(&mut self, now: Now) {
+        if self.failover.manual_tick(&mut self.view, &mut self.bus, now) {
+            self.run_election(now);
+        }
+        self.migration.sync_tick(&mut self.view, &mut self.bus, now);
+        self.failover.advance(&mut self.view, &mut self.bus, now);
+        if self.view.myself().is_replica() {
+            // The primary may have been demoted without a visible change of slot ownership.
+            self.follow(self.view.grand_primary());
+            self.run_election(now);
+            self.failover.poll_siblings(&mut self.view, &mut self.bus, now);
+            if let Some(target) = self.failover.orphans.poll(&mut self.view, now) {
+                log::warn!("Migrating to orphaned master {}", self.view.nodes[target]);
+                self.become_replica_of(target);
+                self.view.pending.announce_change();
+            }
+        }
+    }
+
+    /// Advances the failover after a packet or a wakeup.
+    pub(super) fn failover_step(&mut self, now: Now) {
+        self.failover.advance(&mut self.view, &mut self.bus, now);
+        if self.view.myself().is_replica() {
+            self.run_election(now);
+        }
+    }
+
+    /// Returns the monotonic time at which to call [`wake`](Cluster::wake).
+    pub fn wake_at(&self) -> Option<u64> {
+        self.failover.election.wake_at().into_iter().chain(self.migration.announcements.due_at()).min()
+    }
+
+    /// Runs timers that cannot wait for the next tick. Spurious calls are harmless.
+    pub fn wake(&mut self, now: Now) -> Vec<Action> {
+        self.failover_step(now);
+        self.migration.announce_if_due(&mut self.view, &mut self.bus, now);
+        self.settle(now)
+    }
+
+    pub(super) fn run_election(&mut self, now: Now) {
+        if self.failover.elect(&mut self.view, &mut self.bus, now) {
+            self.replace_primary(now);
+        }
+    }
+
+    pub(super) fn begin_manual_failover(&mut self, primary: NodeIx, mode: Mode, now: Now) {
+        self.failover.abort(&mut self.view);
+        self.failover.manual.start(&mut self.view, mode, now);
+        match mode {
+            Mode::Coordinated => {
+                log::warn!("Manual failover user request accepted.");
+                self.failover.request_pause(&mut self.view, &mut self.bus, primary);
+            }
+            Mode::Forced => {
+                log::warn!("Forced failover user request accepted.");
+                self.run_election(now);
+            }
+            Mode::Takeover => {
+                log::warn!("Taking over the master (user request).");
+                self.view.epochs.bump(&mut self.view.nodes, self.view.me);
+                self.replace_primary(now);
+            }
+        }
+    }
+
+    /// Returns whether a manual failover is in progress.
+    pub fn is_in_manual_failover(&self) -> bool {
+        self.view.own.in_manual_failover
+    }
+
+    /// Returns whether this replica's acknowledgements count for `ack-policy`.
+    pub fn acknowledges_as_heir(&self) -> bool {
+        self.failover.acknowledgements_count(&self.view)
+    }
+
+    /// Starts comparing the loaded `offset` with the replicas'. Do not serve while [`Self::compares_data`] is true.
+    pub fn compare_data(&mut self, offset: u64, now: Now) -> Vec<Action> {
+        self.failover.comparison = OffsetComparison::Collecting { offset, began: now };
+        self.failover.poll_comparison(&mut self.view, &mut self.bus, now);
+        self.settle(now)
+    }
+
+    /// Returns whether the startup offset comparison is in progress.
+    pub fn compares_data(&self) -> bool {
+        !matches!(self.failover.comparison, OffsetComparison::Done)
+    }
+
+    /// Checks that `slots` can migrate to `target`, and returns its address.
+    pub fn target_of(&self, slots: &SlotSet, target: NodeId) -> Result<(String, u16), String> {
+        self.view.target_of(slots, target)
+    }
+
+    /// Returns a node's address for migration traffic.
+    pub fn address_of(&self, id: NodeId) -> Option<(String, u16)> {
+        let node = &self.view.nodes[self.view.nodes.find(id)?];
+        self.view.replication_address(&node.ip, node)
+    }
+
+    /// Returns the owner of `slot`, unless it is this node.
+    pub fn other_owner(&self, slot: Slot) -> Option<NodeId> {
+        let owner = self.view.slots.owner(slot).filter(|owner| *owner != self.view.me)?;
+        Some(self.view.nodes[owner].id)
+    }
+
+    /// Checks that this node can import `slots` from `source`.
+    pub fn may_come_from(&self, slots: &SlotSet, source: NodeId) -> Result<(), &'static str> {
+        self.view.may_come_from(slots, source).map(drop)
+    }
+
+    /// Offers `slots` to `target`. The offer must be persisted and confirmed by replicas before the grant.
+    pub fn offer(&mut self, slots: &SlotSet, target: NodeId, now: Now) -> Result<Vec<Action>, String> {
+        self.migration.offer(&mut self.view, slots, target).map(|()| self.settle(now))
+    }
+
+    /// Checks that all eligible replicas have confirmed the offer.
+    pub fn check_offer(&self, now: Now) -> Result<(), Error> {
+        self.view.check_confirmed(self.migration.handover.sync_version(), now)
+    }
+
+    /// Grants the offered slots. On success, writes to them must stay paused until [`Action::HandedOver`].
+    pub fn grant(&mut self, target: NodeId, now: Now) -> Result<(), String> {
+        self.migration.grant(&mut self.view, target, now)
+    }
+
+    /// Forgets an offer that was not granted.
+    pub fn withdraw(&mut self) {
+        self.migration.handover_event(&mut self.view, Event::Withdrawn);
+    }
+
+    /// Claims the `slots` that `source` has granted. An error changes nothing.
+    pub fn take(&mut self, slots: &SlotSet, source: NodeId, now: Now) -> Result<Vec<Action>, Error> {
+        self.migration.take(&mut self.view, &mut self.bus, slots, source, now).map(|()| self.settle(now))
+    }
+
+    /// Returns whether slots are granted and not claimed.
+    pub fn hands_over(&self) -> bool {
+        self.migration.handover.granted_at().is_some()
+    }
+
+    /// Acknowledges [`Action::HandedOver`]. Returns false for a duplicate.
+    pub fn handover_noted(&mut self, number: u64) -> bool {
+        self.migration.handover.acknowledge(number)
+    }
+
+    /// Cancels a grant. Returns `None` if there is none or the target may still claim it.
+    pub fn take_back(&mut self, now: Now) -> Option<Vec<Action>> {
+        self.migration.handover.granted_at().filter(|since| now.mono_ms >= since + ASK_AFTER_MS)?;
+        self.migration.handover_event(&mut self.view, Event::Cancelled);
+        Some(self.settle(now))
+    }
+
+    /// Schedules cleanup of the `populated` slots that other nodes own.
+    pub fn find_strays(&mut self, populated: impl IntoIterator<Item = Slot>, now: Now) -> Vec<Action> {
+        let is_stray = |slot: &Slot| matches!(self.view.slots.phase(*slot, self.view.me), Phase::Remote(_));
+        let strays = populated.into_iter().filter(is_stray).collect();
+        self.migration.strays.add(&mut self.view, strays);
+        self.settle(now)
+    }
+
+    /// Cancels cleanup of `slots`, which are being imported again.
+    pub fn expect_slots(&mut self, slots: &SlotSet) {
+        self.migration.strays.remove(slots);
+    }
+}
