@@ -156,7 +156,7 @@ struct Bus {
     port: Endpoint<Message>,
     wakers: Vec<Waker>,
     /// Wakes this thread's own mesh task.
-    own_waker: Rc<Waker>,
+    own_waker: Waker,
     outgoing: Outgoing,
     backlog: VecDeque<(ThreadId, Message)>,
     links: Links,
@@ -177,14 +177,13 @@ pub fn run(resources: BusResources, started: impl FnOnce()) -> io::Result<()> {
     let runtime = create_runtime(&resources)?;
     started();
     runtime.run(async move {
-        let waker = Rc::new(resources.waker);
         let bus = Rc::new_cyclic(|me| {
             RefCell::new(Bus {
                 controller: resources.controller,
                 group_commit: resources.group_commit,
                 port: resources.port,
                 wakers: resources.wakers,
-                own_waker: waker.clone(),
+                own_waker: resources.waker,
                 outgoing: Outgoing::default(),
                 backlog: VecDeque::new(),
                 links: Links::new(resources.links),
@@ -206,12 +205,12 @@ pub fn run(resources: BusResources, started: impl FnOnce()) -> io::Result<()> {
             }
         });
         for (signal, stream) in resources.signals {
-            let (mut stream, handle, waker) = (Connection::new(stream)?, bus.borrow().me.clone(), Rc::clone(&waker));
+            let (mut stream, handle) = (Connection::new(stream)?, bus.borrow().me.clone());
             runtime::spawn(async move {
                 let mut byte = [0; 1];
                 while stream.read_exact(&mut byte).await.is_ok() {
                     handle.dispatch(|bus| bus.controller.signalled(signal, &mut bus.outgoing));
-                    waker.ring();
+                    handle.0.upgrade().inspect(|bus| bus.borrow().own_waker.ring());
                 }
             });
         }
@@ -299,7 +298,7 @@ impl replica_links::Listener for Handle {
 
     fn stream_ended(&self, link: replication::LinkId, reason: &str) {
         self.dispatch(|bus| {
-            if bus.streams.ended(link) {
+            if bus.streams.close(link) {
                 bus.controller.stream_ended(link, reason, &mut bus.outgoing);
             }
         });
@@ -313,7 +312,7 @@ impl links::Listener for Handle {
 
     fn ended(&self, link: LinkId, end: LinkEnd) {
         self.dispatch(|bus| {
-            if bus.links.ended(link) {
+            if bus.links.close(link) {
                 bus.controller.closed(link, end, &mut bus.outgoing);
             }
         });
@@ -410,14 +409,14 @@ impl Bus {
     ///
     /// This never blocks: output to a full socket or mesh queue is sent later, as are pub/sub messages.
     fn send_in_order(&mut self) {
-        let (me, mut messages) = (self.me.clone(), std::mem::take(&mut self.outgoing.messages));
+        let mut messages = std::mem::take(&mut self.outgoing.messages);
         let (mut rest, mut sent) = (messages.drain(..), 0);
         for (before, command) in std::mem::take(&mut self.outgoing.links) {
             if before > sent {
                 self.send_messages(rest.by_ref().take(before - sent));
                 sent = before;
             }
-            self.links.execute(command, &me);
+            self.links.execute(command, &self.me);
         }
         self.links.clear_cache();
         self.send_messages(rest);
@@ -427,9 +426,8 @@ impl Bus {
     fn send_messages(&mut self, messages: impl Iterator<Item = (ThreadId, Message)>) {
         self.backlog.extend(messages);
         self.port.push_all(&mut self.backlog);
-        let wakers = &self.wakers;
         self.port.flush(|peer| {
-            if let Some(waker) = wakers.get(usize::from(ThreadId::at(peer).0)) {
+            if let Some(waker) = self.wakers.get(usize::from(ThreadId::at(peer).0)) {
                 waker.ring();
             }
         });
@@ -437,10 +435,9 @@ impl Bus {
 
     /// Executes the stream commands, including those that immediate writes give rise to.
     fn send_streams(&mut self) {
-        let me = self.me.clone();
         while !self.outgoing.streams.is_empty() {
             for command in std::mem::take(&mut self.outgoing.streams) {
-                if let Some((link, sent)) = self.streams.execute(command, &me) {
+                if let Some((link, sent)) = self.streams.execute(command, &self.me) {
                     self.controller.stream_sent(link, sent, &mut self.outgoing);
                 }
             }

@@ -11,18 +11,17 @@ use crate::base::limits;
 use crate::cluster::wire::{Body, Packet, codec};
 use crate::cluster::{LinkEnd, LinkId};
 use crate::cores::acceptor::ended_before_accepted;
+use crate::cores::bus::channel::Channel;
 use crate::cores::bus::runtime::{self, Connection, ListenSocket, sleep, timeout};
-use crate::cores::bus::send_queue::SendQueue;
 use crate::cores::bus::socket::{SharedStream, dial, ip_of};
 use crate::cores::bus::tls::Tls;
 use crate::tls::{Error, Identity, Session};
 use futures_lite::future::{or, yield_now};
 use socket2::SockRef;
-use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -69,14 +68,7 @@ pub(crate) trait Listener: Clone + 'static {
     fn accepted(&self) -> Option<(LinkId, Rc<Link>)>;
 }
 
-#[derive(Default)]
-pub(crate) struct Link {
-    send_queue: SendQueue,
-    tls: Tls,
-    /// The connection, while the link's task has it open.
-    stream: RefCell<Weak<SharedStream>>,
-    stall_timeout_ms: Cell<Option<u64>>,
-}
+pub(crate) type Link = Channel<Rc<[u8]>>;
 
 pub(crate) struct Links {
     links: BTreeMap<LinkId, Rc<Link>>,
@@ -93,20 +85,14 @@ impl Links {
 
     pub fn execute(&mut self, command: LinkCommand, listener: &impl Listener) {
         match command {
-            LinkCommand::Configure(settings) => self.configure(settings),
+            LinkCommand::Configure(settings) => {
+                self.links.values().for_each(|link| link.set_stall_timeout(settings.stall_timeout_ms));
+                self.settings = settings;
+            }
             LinkCommand::Connect { link, ip, port } => self.connect(link, ip, port, listener.clone()),
             LinkCommand::Send(link, packet) => self.send(link, packet),
-            LinkCommand::Close(link) => self.close(link),
+            LinkCommand::Close(link) => _ = self.close(link),
         }
-    }
-
-    fn configure(&mut self, settings: LinkSettings) {
-        let timeout = settings.stall_timeout_ms;
-        for link in self.links.values().filter(|link| link.stall_timeout_ms.get() != timeout) {
-            link.stall_timeout_ms.set(timeout);
-            link.stream.borrow().upgrade().inspect(|stream| stream.set_stall_timeout(timeout));
-        }
-        self.settings = settings;
     }
 
     /// Closes the links that exceed the output limit.
@@ -115,16 +101,13 @@ impl Links {
             0 => limits::MAX_LINK_OUTPUT,
             limit => limit.min(limits::MAX_LINK_OUTPUT),
         };
-        let overfull: Vec<LinkId> = self.loads().filter(|(_, bytes)| *bytes > limit).map(|(link, _)| link).collect();
-        for link in &overfull {
-            self.close(*link);
-        }
-        overfull
+        let overfull = self.links.extract_if(.., |_, link| link.queue.bytes() > limit);
+        overfull.inspect(|(_, link)| link.queue.close()).map(|(id, _)| id).collect()
     }
 
     /// Returns the queued output bytes of each link.
     pub fn loads(&self) -> impl Iterator<Item = (LinkId, usize)> {
-        self.links.iter().map(|(id, link)| (*id, link.send_queue.bytes()))
+        self.links.iter().map(|(id, link)| (*id, link.queue.bytes()))
     }
 
     /// Registers an inbound link, unless there are too many.
@@ -139,38 +122,31 @@ impl Links {
 
     /// Registers a link. `begin` creates its session if TLS is on.
     fn add(&mut self, id: LinkId, begin: impl FnOnce(&Identity) -> Result<Session, Error>) -> Rc<Link> {
-        let link = Rc::new(Link { tls: Tls::new(self.settings.tls.as_ref().map(begin)), ..Link::default() });
-        link.stall_timeout_ms.set(self.settings.stall_timeout_ms);
+        let link = Rc::new(Link::new(Tls::new(self.settings.tls.as_ref().map(begin))));
+        link.set_stall_timeout(self.settings.stall_timeout_ms);
         self.links.insert(id, link.clone());
         link
     }
 
-    /// Removes a link whose task has exited. Returns whether it was still registered.
-    pub fn ended(&mut self, link: LinkId) -> bool {
-        self.links.remove(&link).is_some()
-    }
-
     pub fn close_all(&mut self) {
-        std::mem::take(&mut self.links).values().for_each(|link| link.send_queue.close());
+        std::mem::take(&mut self.links).values().for_each(|link| link.queue.close());
     }
 
-    fn close(&mut self, link: LinkId) {
-        if let Some(link) = self.links.remove(&link) {
-            link.send_queue.close();
-        }
+    /// Returns whether the link was still registered.
+    pub fn close(&mut self, link: LinkId) -> bool {
+        self.links.remove(&link).inspect(|link| link.queue.close()).is_some()
     }
 
     fn connect(&mut self, id: LinkId, ip: String, port: u16, listener: impl Listener) {
         let (link, source) = (self.add(id, Identity::connect), self.settings.source);
         spawn(link.clone(), id, listener.clone(), async move {
-            let stream = match timeout(limits::DIALING, dial(ip.clone(), port, source)).await {
-                Ok(stream) => stream,
+            match timeout(limits::DIALING, dial(ip.clone(), port, source)).await {
+                Ok(stream) => serve(stream, id, &ip, &link, &listener).await,
                 Err(error) => {
                     log::debug!("Unable to connect to cluster node [{ip}]:{port} -> {error}");
-                    return end_of(&error);
+                    if error.raw_os_error() == Some(libc::ECONNREFUSED) { LinkEnd::Refused } else { LinkEnd::Lost }
                 }
-            };
-            serve(stream, id, &ip, &link, &listener).await
+            }
         });
     }
 
@@ -179,11 +155,11 @@ impl Links {
         let Some(link) = self.links.get(&link).cloned() else { return };
         // Batching per link doubles pub/sub throughput, and those messages need not survive a crash.
         let may_wait = matches!(packet.body, Body::Publish { .. });
-        if link.send_queue.bytes() <= limits::MAX_LINK_OUTPUT {
-            link.send_queue.push(link.tls.seal(self.encode(packet)));
+        if link.queue.bytes() <= limits::MAX_LINK_OUTPUT {
+            link.queue.push(link.tls.seal(self.encode(packet)));
         }
-        if !may_wait && let Some(stream) = link.stream.borrow().upgrade() {
-            link.send_queue.flush(|frame| stream.send_at_once(frame));
+        if !may_wait && let Some(stream) = link.stream() {
+            link.queue.flush(|frame| stream.send_at_once(frame));
         }
     }
 
@@ -208,27 +184,19 @@ impl Links {
 
 /// Runs a link's task until it finishes or the link is closed.
 fn spawn(link: Rc<Link>, id: LinkId, listener: impl Listener, task: impl Future<Output = LinkEnd> + 'static) {
-    let task = async move {
-        let end = or(async { Some(task.await) }, async {
-            link.send_queue.closed().await;
-            None
-        });
-        if let Some(end) = end.await {
+    runtime::spawn(async move {
+        if let Some(end) = link.queue.unless_closed(task).await {
             listener.ended(id, end);
         }
-    };
-    runtime::spawn(task);
+    });
 }
 
 pub(crate) async fn accept(listening: ListenSocket, listener: impl Listener) {
     loop {
         match listening.accept().await {
             Ok(stream) => serve_inbound(stream, listener.clone()),
+            Err(error) if ended_before_accepted(&error) => yield_now().await,
             Err(error) => {
-                if ended_before_accepted(&error) {
-                    yield_now().await;
-                    continue;
-                }
                 // File descriptors are probably exhausted. Peers stay in the listen backlog.
                 log::warn!("Error accepting cluster node: {error}");
                 sleep(Duration::from_millis(100)).await;
@@ -245,35 +213,20 @@ fn serve_inbound(stream: Connection, listener: impl Listener) {
     });
 }
 
-fn end_of(error: &io::Error) -> LinkEnd {
-    if error.raw_os_error() == Some(libc::ECONNREFUSED) { LinkEnd::Refused } else { LinkEnd::Lost }
-}
-
-async fn serve(mut stream: Connection, id: LinkId, ip: &str, link: &Link, listener: &impl Listener) -> LinkEnd {
-    let said = match link.tls.handshake(&mut stream).await {
-        Ok(said) => said,
-        Err(error) => {
-            report(ip, &error);
-            return LinkEnd::Lost;
-        }
-    };
+async fn serve(stream: Connection, id: LinkId, ip: &str, link: &Link, listener: &impl Listener) -> LinkEnd {
     let local = ip_of(SockRef::from(&stream).local_addr()).unwrap_or_default();
-    let stream = Rc::new(SharedStream::new(stream));
-    stream.set_stall_timeout(link.stall_timeout_ms.get());
-    link.stream.replace(Rc::downgrade(&stream));
+    let Ok((stream, input)) = link.open(stream).await.inspect_err(|error| report(ip, error)) else {
+        return LinkEnd::Lost;
+    };
     listener.opened(id, ip, &local);
     let read = async {
-        let result = read(&stream, said, id, ip, link, listener).await.inspect_err(|error| report(ip, error));
+        let result = read(&stream, input, id, ip, link, listener).await.inspect_err(|error| report(ip, error));
         // That is how a TLS close_notify is reported.
         result.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionAborted)
     };
     let write = async {
-        while let Some(frame) = link.send_queue.next().await {
-            if stream.write_all(&frame).await.is_err() {
-                break;
-            }
-            link.send_queue.sent(frame.len());
-        }
+        // The stream records a write error.
+        let _ = link.write(&stream, drop).await;
         false
     };
     if or(read, write).await || stream.was_closed_by_peer() { LinkEnd::Closed } else { LinkEnd::Lost }
@@ -297,14 +250,14 @@ async fn read(
     let mut chunk = vec![0; limits::LINK_READ];
     loop {
         let mut used = 0;
-        while !link.send_queue.is_closed() {
+        while !link.queue.is_closed() {
             let rest = &input[used..];
             let need = codec::need(rest).map_err(io::Error::other)?;
             let Some(frame) = rest.get(..need) else { break };
             listener.received(id, ip, frame);
             used += need;
         }
-        if link.send_queue.is_closed() {
+        if link.queue.is_closed() {
             return Ok(());
         }
         input.drain(..used);

@@ -9,24 +9,21 @@
 //! of the same event.
 
 use crate::base::limits;
+use crate::cores::bus::channel::Channel;
 use crate::cores::bus::runtime::{self, Connection, sleep};
-use crate::cores::bus::send_queue::SendQueue;
-use crate::cores::bus::socket::{dial, send_at_once, set_stall_timeout};
+use crate::cores::bus::socket::{dial, send_at_once};
 use crate::cores::bus::tls::Tls;
 use crate::replication::LinkId;
 use crate::tls::{Identity, Session};
 use futures_lite::future::or;
-use futures_lite::{AsyncReadExt, AsyncWriteExt};
 use socket2::Socket;
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::future::poll_fn;
 use std::io;
 use std::net::IpAddr;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
 /// A dead peer's buffered data arrives without gaps of this length.
@@ -75,8 +72,7 @@ pub(crate) struct Streams(BTreeMap<LinkId, Rc<Stream>>);
 
 #[derive(Default)]
 struct Stream {
-    send_queue: SendQueue<Frame>,
-    tls: Tls,
+    channel: Channel<Frame>,
     paused: Cell<bool>,
     /// Set by [`StreamCommand::HoldAll`].
     held: Cell<bool>,
@@ -84,18 +80,15 @@ struct Stream {
     delay: Cell<Option<Duration>>,
     /// The remaining read budget in bytes, while draining.
     left: Cell<Option<usize>>,
-    /// Wakes the reader when a flag changes.
-    waker: RefCell<Option<Waker>>,
     /// The socket, if immediate writes are allowed.
     socket: Option<Arc<Socket>>,
-    /// The socket of an outgoing connection, for setting options.
-    dialed: OnceCell<OwnedFd>,
 }
 
 /// Wire bytes, and their length without TLS overhead.
+#[derive(Default)]
 struct Frame {
     bytes: Vec<u8>,
-    says: usize,
+    payload_len: usize,
 }
 
 impl AsRef<[u8]> for Frame {
@@ -107,45 +100,33 @@ impl AsRef<[u8]> for Frame {
 impl Stream {
     /// Writes what the socket accepts and queues the rest. Returns the bytes written.
     fn send(&self, bytes: Vec<u8>) -> usize {
-        let says = bytes.len();
-        let mut bytes = self.tls.seal(bytes);
-        let socket = self.socket.as_ref().filter(|_| self.send_queue.bytes() == 0);
+        let payload_len = bytes.len();
+        let mut bytes = self.channel.tls.seal(bytes);
+        let socket = self.socket.as_ref().filter(|_| self.channel.queue.bytes() == 0);
         let taken = socket.map_or(0, |socket| send_at_once(socket, &bytes));
-        let said = taken.min(says);
+        let sent = taken.min(payload_len);
         if taken < bytes.len() {
             bytes.drain(..taken);
-            self.send_queue.push(Frame { bytes, says: says - said });
+            self.channel.queue.push(Frame { bytes, payload_len: payload_len - sent });
         }
-        said
+        sent
     }
 
     fn set<T>(&self, flag: &Cell<T>, value: T) {
         flag.set(value);
-        if let Some(waker) = self.waker.take() {
-            waker.wake();
-        }
+        self.channel.queue.wake();
     }
 
     /// Waits until reading is allowed.
     async fn readable(&self) {
-        self.until(|| !self.paused.get() && !self.held.get()).await;
+        self.channel.queue.until(|| !self.paused.get() && !self.held.get()).await;
     }
 
-    /// Waits until the stream is draining and has gone idle.
-    async fn drained(&self) {
-        self.until(|| self.left.get().is_some()).await;
+    /// Fails once the stream is draining and has gone idle.
+    async fn drained(&self) -> io::Result<usize> {
+        self.channel.queue.until(|| self.left.get().is_some()).await;
         sleep(DRAIN_IDLE).await;
-    }
-
-    async fn until(&self, condition: impl Fn() -> bool) {
-        poll_fn(|context| {
-            if condition() {
-                return Poll::Ready(());
-            }
-            self.waker.replace(Some(context.waker().clone()));
-            Poll::Pending
-        })
-        .await;
+        Err(io::Error::other(DRAINED))
     }
 }
 
@@ -154,50 +135,29 @@ impl Streams {
     pub fn execute(&mut self, command: StreamCommand, listener: &impl Listener) -> Option<(LinkId, usize)> {
         match command {
             StreamCommand::Connect(link, host, port, source, tls) => {
-                let stream = Stream { tls: Tls::new(tls.map(|identity| identity.connect())), ..Stream::default() };
-                self.begin(link, stream, listener, async move { dial(host, port, source).await });
+                let channel = Channel::new(Tls::new(tls.map(|identity| identity.connect())));
+                self.begin(link, Stream { channel, ..Stream::default() }, listener, dial(host, port, source));
             }
             StreamCommand::Adopt(link, fd, nodelay, session) => {
                 let connection = Socket::from(fd);
                 let _ = connection.set_tcp_nodelay(nodelay);
-                let tls = Tls::new(session.map(|session| Ok(*session)));
-                let stream = Stream { socket: connection.try_clone().ok().map(Arc::new), tls, ..Stream::default() };
+                let channel = Channel::new(Tls::new(session.map(|session| Ok(*session))));
+                let stream = Stream { socket: connection.try_clone().ok().map(Arc::new), channel, ..Stream::default() };
                 self.begin(link, stream, listener, async move { Connection::new(connection) });
             }
             StreamCommand::Send(link, bytes) => {
-                if let Some(stream) = self.0.get(&link) {
-                    let sent = stream.send(bytes);
-                    return (sent > 0).then_some((link, sent));
-                }
+                let sent = self.0.get(&link)?.send(bytes);
+                return (sent > 0).then_some((link, sent));
             }
-            StreamCommand::Pause(link, paused) => {
-                if let Some(stream) = self.0.get(&link) {
-                    stream.set(&stream.paused, paused);
-                }
-            }
-            StreamCommand::DelayRead(link, delay) => {
-                if let Some(stream) = self.0.get(&link) {
-                    stream.delay.set(Some(delay));
-                }
-            }
-            StreamCommand::SetStallTimeout(link, ms) => {
-                if let Some(socket) = self.0.get(&link).and_then(|stream| stream.dialed.get()) {
-                    set_stall_timeout(socket, ms);
-                }
-            }
-            StreamCommand::HoldAll(paused) => {
-                self.0.values().for_each(|stream| stream.set(&stream.held, paused));
-            }
-            StreamCommand::Close(link) => {
-                if let Some(stream) = self.0.remove(&link) {
-                    stream.send_queue.close();
-                }
-            }
+            StreamCommand::Pause(link, paused) => self.0.get(&link).map(|stream| stream.set(&stream.paused, paused))?,
+            StreamCommand::DelayRead(link, delay) => self.0.get(&link)?.delay.set(Some(delay)),
+            StreamCommand::SetStallTimeout(link, ms) => self.0.get(&link)?.channel.set_stall_timeout(ms),
+            StreamCommand::HoldAll(paused) => self.0.values().for_each(|stream| stream.set(&stream.held, paused)),
+            StreamCommand::Close(link) => _ = self.close(link),
             StreamCommand::Drain(link) => {
-                if let Some(stream) = self.0.get(&link) {
-                    // Bound the drain: the peer may never stop sending.
-                    stream.set(&stream.left, Some(limits::LAST_WORDS));
-                }
+                let stream = self.0.get(&link)?;
+                // Bound the drain: the peer may never stop sending.
+                stream.set(&stream.left, Some(limits::LAST_WORDS));
             }
         }
         None
@@ -205,16 +165,17 @@ impl Streams {
 
     /// Returns the socket of a replica, if it has no TLS and nothing waits to be sent.
     pub fn idle_socket(&self, link: LinkId) -> Option<Arc<Socket>> {
-        self.0.get(&link).filter(|stream| !stream.tls.is_on() && stream.send_queue.bytes() == 0)?.socket.clone()
+        let Stream { channel, socket, .. } = &**self.0.get(&link)?;
+        socket.as_ref().filter(|_| !channel.tls.is_on() && channel.queue.bytes() == 0).cloned()
     }
 
-    /// Removes a stream whose task has exited. Returns whether it was still registered.
-    pub fn ended(&mut self, link: LinkId) -> bool {
-        self.0.remove(&link).is_some()
+    /// Returns whether the stream was still registered.
+    pub fn close(&mut self, link: LinkId) -> bool {
+        self.0.remove(&link).inspect(|stream| stream.channel.queue.close()).is_some()
     }
 
     pub fn close_all(&mut self) {
-        std::mem::take(&mut self.0).values().for_each(|stream| stream.send_queue.close());
+        std::mem::take(&mut self.0).values().for_each(|stream| stream.channel.queue.close());
     }
 
     /// Spawns the task of a stream, whose connection comes from `connect`.
@@ -225,78 +186,44 @@ impl Streams {
         listener: &impl Listener,
         connect: impl Future<Output = io::Result<Connection>> + 'static,
     ) {
-        let stream = Rc::new(stream);
+        let (stream, listener) = (Rc::new(stream), listener.clone());
         self.0.insert(link, stream.clone());
-        let listener = listener.clone();
-        let task = async move {
-            let task = async {
-                let connected = async {
-                    let mut connection = connect.await?;
-                    if stream.socket.is_none() {
-                        let _ = connection.as_fd().try_clone_to_owned().map(|fd| stream.dialed.set(fd));
-                    }
-                    let said = stream.tls.handshake(&mut connection).await?;
-                    io::Result::Ok((connection, said))
-                };
-                match connected.await {
-                    Ok((connection, said)) => {
-                        listener.stream_opened(link);
-                        if !said.is_empty() {
-                            listener.stream_received(link, &said);
-                        }
-                        Some(serve(connection, link, &stream, &listener).await)
-                    }
-                    Err(error) => Some(error.to_string()),
-                }
-            };
-            let end = or(task, async {
-                stream.send_queue.closed().await;
-                None
-            });
-            let end = end.await;
+        runtime::spawn(async move {
+            let task = async { serve(connect.await?, link, &stream, &listener).await };
+            let end = stream.channel.queue.unless_closed(task).await;
             if stream.delay.take().is_some() {
                 listener.read_delayed(false);
             }
-            if let Some(reason) = end {
-                listener.stream_ended(link, &reason);
+            if let Some(Err(error)) = end {
+                listener.stream_ended(link, &error.to_string());
             }
-        };
-        runtime::spawn(task);
+        });
     }
 }
 
-/// Reads and writes until either fails, and returns the reason.
-async fn serve(connection: Connection, link: LinkId, stream: &Stream, listener: &impl Listener) -> String {
-    let (mut reading, mut writing) = futures_lite::io::split(connection);
+/// Reads and writes until either fails. Returns `Ok` if the stream was closed by command.
+async fn serve(connection: Connection, link: LinkId, stream: &Stream, listener: &impl Listener) -> io::Result<()> {
+    let (socket, input) = stream.channel.open(connection).await?;
+    listener.stream_opened(link);
+    if !input.is_empty() {
+        listener.stream_received(link, &input);
+    }
     let has_delayed = Cell::new(false);
     let read = async {
         let (mut chunk, mut waited) = (vec![0; limits::STREAM_READ], Duration::ZERO);
         loop {
             stream.readable().await;
             if stream.left.get() == Some(0) || waited > DRAIN_TIMEOUT {
-                return DRAINED.to_owned();
+                return Err(io::Error::other(DRAINED));
             }
-            let drained = async {
-                stream.drained().await;
-                Err(io::Error::other(DRAINED))
-            };
             let began = stream.left.get().map(|_| Instant::now());
-            let read = or(reading.read(&mut chunk), drained).await;
+            let count = or(socket.read(&mut chunk), stream.drained()).await?;
             waited += began.map_or(Duration::ZERO, |began| began.elapsed().min(DRAIN_IDLE));
-            match read {
-                Ok(0) => return "closed by the peer".to_owned(),
-                Ok(count) => {
-                    stream.readable().await;
-                    match stream.tls.open(&chunk[..count]) {
-                        Ok(bytes) => listener.stream_received(link, &bytes),
-                        Err(error) => return error.to_string(),
-                    }
-                    stream.left.set(stream.left.get().map(|left| left.saturating_sub(count)));
-                }
-                Err(error) => return error.to_string(),
-            }
-            if stream.send_queue.is_closed() {
-                return String::new();
+            stream.readable().await;
+            listener.stream_received(link, &stream.channel.tls.open(&chunk[..count])?);
+            stream.left.set(stream.left.get().map(|left| left.saturating_sub(count)));
+            if stream.channel.queue.is_closed() {
+                return Ok(());
             }
             if let Some(delay) = stream.delay.get() {
                 has_delayed.set(true);
@@ -309,18 +236,9 @@ async fn serve(connection: Connection, link: LinkId, stream: &Stream, listener: 
         }
     };
     let write = async {
-        while let Some(frame) = stream.send_queue.next().await {
-            if let Err(error) = writing.write_all(&frame.bytes).await {
-                if has_delayed.get() {
-                    // The socket may hold the primary's last writes. The reader fails after them.
-                    break;
-                }
-                return error.to_string();
-            }
-            stream.send_queue.sent(frame.bytes.len());
-            listener.stream_sent(link, frame.says);
-        }
-        std::future::pending().await
+        let result = stream.channel.write(&socket, |frame| listener.stream_sent(link, frame.payload_len)).await;
+        // After a delay, the socket may hold the primary's last writes. The reader fails after them.
+        if has_delayed.get() { std::future::pending().await } else { result }
     };
     or(read, write).await
 }
@@ -330,8 +248,11 @@ mod tests {
     use super::*;
     use crate::tls::testing::Certificates;
     use crate::tls::{Options, Pair};
+    use std::cell::RefCell;
+    use std::future::poll_fn;
     use std::io::{Read, Write};
     use std::net::{TcpListener, TcpStream};
+    use std::task::{Poll, Waker};
 
     /// Ignores all events.
     #[derive(Clone)]
@@ -382,33 +303,32 @@ mod tests {
     }
 
     #[test]
-    fn over_tls_everything_arrives_in_order_and_counts_as_it_was_said() {
+    fn over_tls_everything_arrives_in_order_and_counts_as_plaintext() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let mut replica = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let ours = listener.accept().unwrap().0;
         let (session, mut theirs) = sessions();
         // This exceeds the socket buffers, so only a prefix is written immediately.
-        let said: Vec<u8> = (0..20_000_000_u32).map(|number| (number ^ number >> 9) as u8).collect();
-        let wanted = said.clone();
+        let sent: Vec<u8> = (0..20_000_000_u32).map(|number| (number ^ number >> 9) as u8).collect();
+        let wanted = sent.clone();
         let reader = std::thread::spawn(move || {
-            let (mut heard, mut chunk) = (Vec::new(), vec![0; 100_000]);
-            while heard.len() < wanted.len() {
+            let (mut received, mut chunk) = (Vec::new(), vec![0; 100_000]);
+            while received.len() < wanted.len() {
                 let count = replica.read(&mut chunk).unwrap();
-                theirs.receive(&chunk[..count], &mut heard).unwrap();
+                theirs.receive(&chunk[..count], &mut received).unwrap();
             }
-            heard == wanted
+            received == wanted
         });
-        let wake_socket = Recorder::default();
+        let recorder = Recorder::default();
         runtime::Runtime::on_uring().unwrap().run(async move {
             let (mut streams, link) = (Streams::default(), LinkId(1));
-            streams
-                .execute(StreamCommand::Adopt(link, OwnedFd::from(ours), true, Some(Box::new(session))), &wake_socket);
-            for piece in said.chunks(30_000) {
-                if let Some((_, sent)) = streams.execute(StreamCommand::Send(link, piece.to_vec()), &wake_socket) {
-                    wake_socket.stream_sent(link, sent);
+            streams.execute(StreamCommand::Adopt(link, OwnedFd::from(ours), true, Some(Box::new(session))), &recorder);
+            for piece in sent.chunks(30_000) {
+                if let Some((_, sent)) = streams.execute(StreamCommand::Send(link, piece.to_vec()), &recorder) {
+                    recorder.stream_sent(link, sent);
                 }
             }
-            wake_socket.0.until(|heard| heard.sent.get() == said.len()).await;
+            recorder.0.until(|received| received.sent.get() == sent.len()).await;
             streams.close_all();
         });
         assert!(reader.join().unwrap(), "something else arrived");
@@ -459,49 +379,49 @@ mod tests {
     }
 
     #[test]
-    fn a_primary_that_goes_on_talking_is_not_heard_out() {
+    fn a_drain_ends_even_if_the_primary_keeps_sending() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let ours = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let mut primary = listener.accept().unwrap().0;
         primary.set_nodelay(true).unwrap();
-        let talker = std::thread::spawn(move || {
+        let writer = std::thread::spawn(move || {
             (0..10_000).all(|_| {
                 std::thread::sleep(Duration::from_millis(1));
                 primary.write_all(b"more").is_ok()
             })
         });
         runtime::Runtime::on_uring().unwrap().run(async move {
-            let (mut streams, link, wake_socket) = (Streams::default(), LinkId(1), Recorder::default());
-            streams.execute(StreamCommand::Adopt(link, OwnedFd::from(ours), true, None), &wake_socket);
-            streams.execute(StreamCommand::Drain(link), &wake_socket);
-            wake_socket.0.until(|heard| !heard.ends.borrow().is_empty()).await;
+            let (mut streams, link, recorder) = (Streams::default(), LinkId(1), Recorder::default());
+            streams.execute(StreamCommand::Adopt(link, OwnedFd::from(ours), true, None), &recorder);
+            streams.execute(StreamCommand::Drain(link), &recorder);
+            recorder.0.until(|received| !received.ends.borrow().is_empty()).await;
         });
-        assert!(!talker.join().unwrap(), "it had the last word");
+        assert!(!writer.join().unwrap(), "the drain outlasted the writer");
     }
 
     #[test]
-    fn a_link_that_is_heard_out_tells_all_that_was_sent_and_ends_though_the_other_side_does_not() {
+    fn a_drain_delivers_all_input_and_ends_while_the_peer_stays_open() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let ours = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let mut primary = listener.accept().unwrap().0;
-        let spoken: Vec<u8> = (0..100_000_u32).map(|number| number as u8).collect();
+        let written: Vec<u8> = (0..100_000_u32).map(|number| number as u8).collect();
         runtime::Runtime::on_uring().unwrap().run(async move {
-            let (mut streams, link, wake_socket) = (Streams::default(), LinkId(1), Recorder::default());
-            streams.execute(StreamCommand::Adopt(link, OwnedFd::from(ours), true, None), &wake_socket);
-            primary.write_all(&spoken[..10]).unwrap();
-            wake_socket.0.until(|heard| heard.bytes.borrow().len() == 10).await;
-            streams.execute(StreamCommand::Pause(link, true), &wake_socket);
-            primary.write_all(&spoken[10..]).unwrap();
-            streams.execute(StreamCommand::Drain(link), &wake_socket);
-            streams.execute(StreamCommand::Pause(link, false), &wake_socket);
-            wake_socket.0.until(|heard| !heard.ends.borrow().is_empty()).await;
+            let (mut streams, link, recorder) = (Streams::default(), LinkId(1), Recorder::default());
+            streams.execute(StreamCommand::Adopt(link, OwnedFd::from(ours), true, None), &recorder);
+            primary.write_all(&written[..10]).unwrap();
+            recorder.0.until(|received| received.bytes.borrow().len() == 10).await;
+            streams.execute(StreamCommand::Pause(link, true), &recorder);
+            primary.write_all(&written[10..]).unwrap();
+            streams.execute(StreamCommand::Drain(link), &recorder);
+            streams.execute(StreamCommand::Pause(link, false), &recorder);
+            recorder.0.until(|received| !received.ends.borrow().is_empty()).await;
             assert!(
-                *wake_socket.0.bytes.borrow() == spoken,
+                *recorder.0.bytes.borrow() == written,
                 "{} of {} bytes",
-                wake_socket.0.bytes.borrow().len(),
-                spoken.len()
+                recorder.0.bytes.borrow().len(),
+                written.len()
             );
-            assert_eq!(*wake_socket.0.ends.borrow(), [DRAINED]);
+            assert_eq!(*recorder.0.ends.borrow(), [DRAINED]);
         });
     }
 

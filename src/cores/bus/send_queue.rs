@@ -2,113 +2,94 @@
 //!
 //! Invariant: `bytes` counts the queued frames, plus the task's frame until it is completely written.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Poll, Waker};
 
-pub(crate) struct SendQueue<F = Rc<[u8]>>(RefCell<Inner<F>>);
-
-struct Inner<F> {
-    frames: VecDeque<F>,
-    bytes: usize,
-    closed: bool,
+#[derive(Default)]
+pub(crate) struct SendQueue<F = Rc<[u8]>> {
+    frames: RefCell<VecDeque<F>>,
+    bytes: Cell<usize>,
+    closed: Cell<bool>,
     /// Whether the task holds a partly written frame.
-    is_writing: bool,
-    waker: Option<Waker>,
-}
-
-impl<F> Default for SendQueue<F> {
-    fn default() -> Self {
-        SendQueue(RefCell::new(Inner {
-            frames: VecDeque::new(),
-            bytes: 0,
-            closed: false,
-            is_writing: false,
-            waker: None,
-        }))
-    }
+    is_writing: Cell<bool>,
+    /// One waker suffices, because a connection's reader and writer run in the same task.
+    waker: Cell<Option<Waker>>,
 }
 
 impl<F: AsRef<[u8]>> SendQueue<F> {
     pub fn push(&self, frame: F) {
-        let mut inner = self.0.borrow_mut();
-        inner.bytes += frame.as_ref().len();
-        inner.frames.push_back(frame);
-        inner.wake();
+        self.bytes.set(self.bytes() + frame.as_ref().len());
+        self.frames.borrow_mut().push_back(frame);
+        self.wake();
     }
 
     pub fn close(&self) {
-        let mut inner = self.0.borrow_mut();
-        inner.closed = true;
-        inner.frames.clear();
-        inner.wake();
+        self.closed.set(true);
+        self.frames.borrow_mut().clear();
+        self.wake();
     }
 
     pub fn is_closed(&self) -> bool {
-        self.0.borrow().closed
+        self.closed.get()
     }
 
     pub fn bytes(&self) -> usize {
-        self.0.borrow().bytes
+        self.bytes.get()
     }
 
-    /// Records that the task has written its frame.
+    /// Records that `bytes` were written, and that the task holds no frame.
     pub fn sent(&self, bytes: usize) {
-        let mut inner = self.0.borrow_mut();
-        inner.bytes -= bytes;
-        inner.is_writing = false;
+        self.bytes.set(self.bytes() - bytes);
+        self.is_writing.set(false);
     }
 
     /// Waits for the next frame. Returns `None` once the queue is closed.
     pub async fn next(&self) -> Option<F> {
-        poll_fn(|context| {
-            let mut inner = self.0.borrow_mut();
-            if inner.closed {
-                return Poll::Ready(None);
-            }
-            let frame = inner.frames.pop_front();
-            inner.is_writing = frame.is_some();
-            frame.map_or_else(|| inner.wait(context), |frame| Poll::Ready(Some(frame)))
-        })
-        .await
+        self.until(|| self.is_closed() || !self.frames.borrow().is_empty()).await;
+        self.is_writing.set(true);
+        self.frames.borrow_mut().pop_front().filter(|_| !self.is_closed())
     }
 
-    pub async fn closed(&self) {
-        poll_fn(|context| {
-            let mut inner = self.0.borrow_mut();
-            if inner.closed { Poll::Ready(()) } else { inner.wait(context) }
+    /// Runs `task` unless the queue is closed first.
+    pub async fn unless_closed<T>(&self, task: impl Future<Output = T>) -> Option<T> {
+        let closed = async {
+            self.until(|| self.is_closed()).await;
+            None
+        };
+        futures_lite::future::or(async { Some(task.await) }, closed).await
+    }
+
+    /// Suspends the connection's task until `condition` holds. It is checked after each [`wake`](Self::wake).
+    pub fn until(&self, condition: impl Fn() -> bool) -> impl Future<Output = ()> {
+        poll_fn(move |context| {
+            if condition() {
+                return Poll::Ready(());
+            }
+            self.waker.set(Some(context.waker().clone()));
+            Poll::Pending
         })
-        .await;
+    }
+
+    pub fn wake(&self) {
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
     }
 }
 
 impl SendQueue {
     /// Passes frames to `send` until a short write. Never overtakes the task's frame.
     pub fn flush(&self, mut send: impl FnMut(&[u8]) -> usize) {
-        let mut inner = self.0.borrow_mut();
-        while !inner.is_writing
-            && let Some(frame) = inner.frames.pop_front()
-        {
+        let mut frames = self.frames.borrow_mut();
+        while let Some(frame) = frames.pop_front_if(|_| !self.is_writing.get()) {
             let taken = send(&frame);
-            inner.bytes -= taken;
+            self.sent(taken);
             if taken < frame.len() {
-                return inner.frames.push_front(if taken == 0 { frame } else { frame[taken..].into() });
+                return frames.push_front(if taken == 0 { frame } else { frame[taken..].into() });
             }
-        }
-    }
-}
-
-impl<F> Inner<F> {
-    fn wait<T>(&mut self, context: &Context<'_>) -> Poll<T> {
-        self.waker = Some(context.waker().clone());
-        Poll::Pending
-    }
-
-    fn wake(&mut self) {
-        if let Some(waker) = self.waker.take() {
-            waker.wake();
         }
     }
 }
@@ -156,6 +137,6 @@ mod tests {
         send_queue.push(b"frame".as_slice().into());
         send_queue.close();
         assert!(block_on(send_queue.next()).is_none() && send_queue.is_closed());
-        block_on(send_queue.closed());
+        assert_eq!(block_on(send_queue.unless_closed(std::future::pending::<()>())), None);
     }
 }

@@ -26,13 +26,6 @@ fn try_send(socket: impl AsFd, bytes: &[u8]) -> io::Result<usize> {
     SockRef::from(&socket).send_with_flags(bytes, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL)
 }
 
-/// Makes a connection fail when sent data stays unacknowledged for this long.
-pub(super) fn set_stall_timeout(socket: impl AsFd, ms: Option<u64>) {
-    if let Err(error) = SockRef::from(&socket).set_tcp_user_timeout(ms.map(Duration::from_millis)) {
-        log::debug!("Setting TCP_USER_TIMEOUT failed: {error}");
-    }
-}
-
 /// A connection that one task owns, and that other code on this thread may write to directly. Duplicating the descriptor
 /// instead would cost two thousand of them in a large cluster.
 pub(super) struct SharedStream {
@@ -63,14 +56,18 @@ impl SharedStream {
         })
     }
 
+    /// Makes a connection fail when sent data stays unacknowledged for this long.
     pub fn set_stall_timeout(&self, ms: Option<u64>) {
-        set_stall_timeout(&*self.stream.borrow(), ms);
+        if let Err(error) = SockRef::from(&*self.stream.borrow()).set_tcp_user_timeout(ms.map(Duration::from_millis)) {
+            log::debug!("Setting TCP_USER_TIMEOUT failed: {error}");
+        }
     }
 
     /// Waits for input and reads it. End of file is an error.
     pub async fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         let result = poll_fn(|context| Pin::new(&mut *self.stream.borrow_mut()).poll_read(context, buffer)).await;
-        self.record_error(if let Ok(0) = result { Err(io::ErrorKind::UnexpectedEof.into()) } else { result })
+        let end_of_file = || io::Error::new(io::ErrorKind::UnexpectedEof, "closed by the peer");
+        self.record_error(if let Ok(0) = result { Err(end_of_file()) } else { result })
     }
 
     pub async fn write_all(&self, mut bytes: &[u8]) -> io::Result<()> {

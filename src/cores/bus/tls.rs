@@ -61,10 +61,10 @@ async fn negotiate(session: &RefCell<Session>, stream: &mut Connection) -> io::R
     let mut outcome = Ok(());
     loop {
         session.borrow_mut().take_output(&mut wire);
-        let told = stream.write_all(&wire).await;
+        let written = stream.write_all(&wire).await;
         // The handshake error is more useful than a failure to send the alert.
         outcome.map_err(io::Error::other)?;
-        told?;
+        written?;
         wire.clear();
         if !session.borrow().is_handshaking() {
             return Ok(plain);
