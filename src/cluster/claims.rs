@@ -207,16 +207,16 @@ pub fn check_conflicts(view: &mut View, bus: &mut Bus, sender: NodeIx, header: &
     }
 }
 
-/// Returns whether a packet may predate its sender's promotion, because two links can reorder packets. Only a fresh reply
-/// distinguishes this from CLUSTER RESET followed by REPLICATE.
-pub fn may_predate_promotion(view: &View, sender: NodeIx, header: &Header) -> bool {
-    header.replicaof.is_some() && view.is_voter(sender) && header.config_epoch < view.nodes[sender].config_epoch
-}
-
-/// Returns whether a packet may predate its sender's demotion. Applying it would hide a sibling from elections.
-pub fn may_predate_demotion(view: &View, sender: NodeIx, header: &Header) -> bool {
+/// Returns whether a header may be out of date, because two links can reorder packets.
+pub fn may_be_reordered(view: &View, migration: &Migration, sender: NodeIx, header: &Header) -> bool {
     let node = &view.nodes[sender];
-    header.replicaof.is_none() && node.is_replica() && header.config_epoch <= node.demoted_in
+    let predates_role = match header.replicaof {
+        // Only a fresh reply distinguishes a packet from before the promotion from CLUSTER RESET followed by REPLICATE.
+        Some(_) => view.is_voter(sender) && header.config_epoch < node.config_epoch,
+        // A packet from before the demotion would hide a sibling from elections.
+        None => node.is_replica() && header.config_epoch <= node.demoted_in,
+    };
+    predates_role || migration.handover.may_predate_grant(view, sender, header)
 }
 
 /// Filters a delayed claim so that it takes no slots, which would otherwise be advertised under the newer epoch.
@@ -234,4 +234,33 @@ fn accepted_slots(view: &View, sender: NodeIx, header: &Header) -> SlotBits {
 fn is_imported_from_other(view: &View, slot: Slot, claimer: NodeIx) -> bool {
     let source = view.slots.opened(slot, Direction::Importing);
     source.is_some_and(|source| source != claimer) && view.slots.claimed_owner(slot).is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::testing::view_of;
+
+    /// Applies node 3's claim to slot 0, the only slot of node 0.
+    fn apply(view: &mut View, epoch: u64, succeeds: Option<NodeIx>) -> Option<NodeIx> {
+        let claim = Claim { succeeds, ..Claim::new(NodeIx(3), epoch, &bits_of(Slot::all().take(1))) };
+        claim.apply(view, &mut Migration::default(), &mut Lease::default())
+    }
+
+    #[test]
+    fn a_claim_needs_a_higher_epoch_unless_it_is_from_the_successor() {
+        for (epoch, succeeds, wins) in [(0, None, false), (1, None, true), (0, Some(NodeIx(0)), true)] {
+            let mut view = view_of(0);
+            assert_eq!(apply(&mut view, epoch, succeeds), wins.then_some(NodeIx(3)));
+            assert_eq!(view.slots.count(NodeIx(3)), usize::from(wins));
+        }
+    }
+
+    #[test]
+    fn an_arrived_slot_is_contested_instead_of_lost() {
+        let (mut view, slot) = (view_of(0), Slot::new(0).unwrap());
+        view.slots.arrive(slot, NodeIx(1));
+        assert_eq!(apply(&mut view, 9, None), None);
+        assert!(view.owns(slot) && view.pending.contested);
+    }
 }

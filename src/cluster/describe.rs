@@ -49,13 +49,7 @@ impl<'c> Describer<'c> {
     }
 
     /// Formats one node, without a newline.
-    pub fn line(&self, ix: NodeIx) -> String {
-        let mut line = String::new();
-        self.write_line(&mut line, ix);
-        line
-    }
-
-    fn write_line(&self, line: &mut String, ix: NodeIx) {
+    pub fn write_line(&self, line: &mut String, ix: NodeIx) {
         let node = &self.view.nodes[ix];
         *line += node.id.as_str();
         let (ip, port) = match self.client {
@@ -73,19 +67,14 @@ impl<'c> Describer<'c> {
         *line += node.replicaof.map_or("-", |primary| self.view.nodes[primary].id.as_str());
         let unix_ms = |moment: Option<Now>| moment.map_or(0, |moment| moment.unix_ms);
         let (ping, pong) = (unix_ms(node.waiting_since()), unix_ms(node.pong_received));
-        let link = if node.is_connected() { "connected" } else { "disconnected" };
+        let link = if node.link.is_some() || node.is_myself() { "connected" } else { "disconnected" };
         write_to(line, format_args!(" {ping} {pong} {} {link}", self.view.nodes.effective_epoch(node)));
         self.write_slots(line, ix, node);
     }
 
-    fn runs_of(&self, owner: NodeIx) -> &[Run] {
-        let start = self.runs.partition_point(|run| run.owner < owner);
-        let end = self.runs.partition_point(|run| run.owner <= owner);
-        &self.runs[start..end]
-    }
-
     fn write_slots(&self, line: &mut String, ix: NodeIx, node: &Node) {
-        for run in self.runs_of(ix) {
+        let first = self.runs.partition_point(|run| run.owner < ix);
+        for run in self.runs[first..].iter().take_while(|run| run.owner == ix) {
             match (run.start.number(), run.end.number()) {
                 (start, end) if start == end => write_to(line, format_args!(" {start}")),
                 (start, end) => write_to(line, format_args!(" {start}-{end}")),

@@ -323,7 +323,7 @@ impl Cluster {
         self.migration.inherit_slots(&mut self.view, old, now);
         self.failover.abort(&mut self.view);
         self.view.pending.config_changed();
-        self.view.pending.announce_change();
+        self.view.pending.announce = true;
     }
 
     /// Makes this node a primary in a new shard. A replica deletes its copy of the data.
@@ -348,7 +348,7 @@ impl Cluster {
         if std::mem::take(&mut self.view.pending.replaced) && self.view.is_voter(self.view.me) {
             // Its remaining slots may have been reassigned too.
             self.view.pending.publish |= self.view.state.rejoin(now);
-            self.view.pending.announce_change();
+            self.view.pending.announce = true;
         }
         if std::mem::take(&mut self.view.pending.contested) {
             defend_arrivals(&mut self.view, now);

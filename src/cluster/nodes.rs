@@ -325,10 +325,6 @@ impl Node {
         self.flags.any(NodeFlags::MYSELF)
     }
 
-    pub fn is_connected(&self) -> bool {
-        self.link.is_some() || self.is_myself()
-    }
-
     /// Returns the start of the outstanding ping or of the failed connection attempts.
     pub fn waiting_since(&self) -> Option<Now> {
         self.ping_sent.or(self.dialing.since.filter(|_| self.dialing.failures > 0))
@@ -396,14 +392,11 @@ impl NodeTable {
     /// Adds `node`, whose ID must be unique.
     pub fn insert(&mut self, node: Node) -> Result<NodeIx, TableFull> {
         assert!(!self.by_id.contains_key(&node.id), "a node's id is in the table once");
-        let index = match self.entries.iter().position(Option::is_none) {
-            Some(free) => free,
-            None if self.entries.len() < MAX_NODES => {
-                self.entries.push(None);
-                self.entries.len() - 1
-            }
-            None => return Err(TableFull),
-        };
+        let index = self.entries.iter().position(Option::is_none).unwrap_or(self.entries.len());
+        if index == MAX_NODES {
+            return Err(TableFull);
+        }
+        self.entries.resize_with(self.entries.len().max(index + 1), || None);
         let ix = NodeIx(index as u16);
         self.by_id.insert(node.id, ix);
         self.entries[index] = Some(node);

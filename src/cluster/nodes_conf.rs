@@ -176,20 +176,14 @@ impl NodesConf {
             return Err(Problem::OddVars);
         }
         for [name, value] in pairs {
-            if name.eq_ignore_ascii_case("currentEpoch") {
-                self.current_epoch = number(value)?;
-            } else if name.eq_ignore_ascii_case("lastVoteEpoch") {
-                self.last_vote_epoch = number(value)?;
-            } else if name.eq_ignore_ascii_case(HANDOVER) {
-                self.handover = Some(parse_peer_slots(value)?);
-            } else if name.eq_ignore_ascii_case(ARRIVED) {
-                self.arrived.push(parse_peer_slots(value)?);
-            } else if name.eq_ignore_ascii_case(DISCLAIMED) {
-                self.disclaimed = parse_ranges(value)?;
-            } else if name.eq_ignore_ascii_case(SHARD) {
-                self.shard = Some(node_id(value)?);
-            } else {
-                log::warn!("Skipping unknown cluster config variable '{name}'");
+            match name.to_ascii_lowercase().as_str() {
+                "currentepoch" => self.current_epoch = number(value)?,
+                "lastvoteepoch" => self.last_vote_epoch = number(value)?,
+                HANDOVER => self.handover = Some(parse_peer_slots(value)?),
+                ARRIVED => self.arrived.push(parse_peer_slots(value)?),
+                DISCLAIMED => self.disclaimed = parse_ranges(value)?,
+                SHARD => self.shard = Some(node_id(value)?),
+                _ => log::warn!("Skipping unknown cluster config variable '{name}'"),
             }
         }
         Ok(())
@@ -202,7 +196,7 @@ fn parse_node(fields: &[&str]) -> Result<NodeLine, Problem> {
     };
     let mut line = NodeLine {
         id: node_id(id)?,
-        address: parse_address(address)?,
+        address: parse_address(address).ok_or(Problem::Address)?,
         flags: parse_flags(flags)?,
         replicaof: if *primary == "-" { None } else { Some(node_id(primary)?) },
         pinged: number::<i64>(pinged)? != 0,
@@ -223,29 +217,19 @@ fn parse_node(fields: &[&str]) -> Result<NodeLine, Problem> {
 
 /// `ip:port[@bus-port][,hostname]`. Redis before 4 wrote no bus port; Redis 7.2 and Valkey append `,name=value`
 /// fields, of which only the ports are used.
-fn parse_address(text: &str) -> Result<Address, Problem> {
+fn parse_address(text: &str) -> Option<Address> {
     let mut parts = text.split(',');
     let coordinates = parts.next().unwrap_or_default();
     let hostname = parts.next().unwrap_or_default();
-    let (ip, ports) = coordinates.rsplit_once(':').ok_or(Problem::Address)?;
+    let (ip, ports) = coordinates.rsplit_once(':')?;
     let (port, bus_port) = match ports.split_once('@') {
-        Some((port, bus_port)) => (port, Some(bus_port)),
-        None => (ports, None),
+        Some((port, bus_port)) => (port.parse().ok()?, bus_port.parse().ok()?),
+        None => (ports.parse().ok()?, BUS_PORT_OFFSET.checked_add(ports.parse().ok()?)?),
     };
-    let port: u16 = port.parse().map_err(|_| Problem::Address)?;
-    let bus_port = match bus_port {
-        Some(bus_port) => bus_port.parse().map_err(|_| Problem::Address)?,
-        None => port.checked_add(BUS_PORT_OFFSET).ok_or(Problem::Address)?,
-    };
-    if !is_ip_text(ip) || hostname.len() > MAX_HOSTNAME_LENGTH || !is_hostname(hostname) {
-        return Err(Problem::Address);
-    }
-    let field = |name: &str| {
-        let value = parts.clone().find_map(|part| part.strip_prefix(name));
-        value.map(str::parse::<u16>).transpose().map_err(|_| Problem::Address)
-    };
+    let field = |name: &str| parts.clone().find_map(|part| part.strip_prefix(name)).map(str::parse).transpose().ok();
     let (tcp_port, tls_port) = (field("tcp-port=")?, field("tls-port=")?);
-    Ok(Address { ip: ip.into(), port, bus_port, hostname: hostname.into(), tcp_port, tls_port })
+    let is_valid = is_ip_text(ip) && hostname.len() <= MAX_HOSTNAME_LENGTH && is_hostname(hostname);
+    is_valid.then(|| Address { ip: ip.into(), port, bus_port, hostname: hostname.into(), tcp_port, tls_port })
 }
 
 fn parse_flags(text: &str) -> Result<NodeFlags, Problem> {

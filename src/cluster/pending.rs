@@ -65,10 +65,6 @@ impl Pending {
         self.evaluate = true;
     }
 
-    pub fn announce_change(&mut self) {
-        self.announce = true;
-    }
-
     /// Returns the actions in execution order. Only deferred work remains.
     pub fn drain(&mut self, topology: Option<Topology>) -> Vec<Action> {
         let write_later = self.write_later && !self.save && !self.write;

@@ -1,6 +1,6 @@
 //! Routes received packets to the subsystems.
 
-use super::claims::{Claim, check_conflicts, may_predate_demotion, may_predate_promotion, resolve_epoch_collision};
+use super::claims::{Claim, check_conflicts, may_be_reordered, resolve_epoch_collision};
 use super::failover::manual::Mode;
 use super::gossip::Incoming;
 use super::nodes::NodeIx;
@@ -165,10 +165,7 @@ impl Cluster {
             self.bus.links.update_address(&mut self.view, sender, incoming);
         }
         self.view.apply_flags(sender, header);
-        let may_be_old = may_predate_promotion(&self.view, sender, header)
-            || may_predate_demotion(&self.view, sender, header)
-            || self.migration.handover.may_predate_grant(&self.view, sender, header);
-        if is_fresh || !may_be_old {
+        if is_fresh || !may_be_reordered(&self.view, &self.migration, sender, header) {
             self.apply_role(sender, header);
             self.apply_slots(sender, header);
             resolve_epoch_collision(&mut self.view, sender, header, now);

@@ -166,7 +166,7 @@ impl Cluster {
             if let Some(target) = self.failover.orphans.poll(&mut self.view, now) {
                 log::warn!("Migrating to orphaned master {}", self.view.nodes[target]);
                 self.become_replica_of(target);
-                self.view.pending.announce_change();
+                self.view.pending.announce = true;
             }
         }
     }

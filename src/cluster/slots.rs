@@ -27,13 +27,13 @@ pub struct SlotMap {
     disclaimed: Box<SlotBits>,
     /// A cache, cleared when ownership changes.
     runs: OnceCell<Vec<Run>>,
-    migrating: BTreeMap<Slot, NodeIx>,
-    importing: BTreeMap<Slot, NodeIx>,
+    /// The peers of open slots, indexed by `Direction`.
+    open: [BTreeMap<Slot, NodeIx>; 2],
     /// Arrived slots that were imported key by key, with the node that must release them next.
     arrived: BTreeMap<Slot, NodeIx>,
     /// Arrived slots that were imported atomically, as non-empty sets because thousands arrive at once.
     bulk: BTreeMap<NodeIx, SlotSet>,
-    /// Counts changes to `migrating`, `importing` and `arrived`.
+    /// Counts changes to `open` and `arrived`.
     version: u64,
 }
 
@@ -91,8 +91,7 @@ impl Default for SlotMap {
             owned: Vec::new(),
             disclaimed: Box::new([0; 2048]),
             runs: OnceCell::new(),
-            migrating: BTreeMap::new(),
-            importing: BTreeMap::new(),
+            open: Default::default(),
             arrived: BTreeMap::new(),
             bulk: BTreeMap::new(),
             version: 0,
@@ -107,13 +106,13 @@ impl SlotMap {
     }
 
     pub(super) fn phase(&self, slot: Slot, me: NodeIx) -> Phase {
-        let is_importing = self.importing.contains_key(&slot);
+        let is_importing = self.opened(slot, Direction::Importing).is_some();
         match (self.owner(slot), self.arrived_from(slot)) {
             (None, _) => Phase::Unassigned,
             (Some(owner), _) if owner != me && is_importing => Phase::Importing,
             (Some(owner), _) if owner != me => Phase::Remote(owner),
             (_, Some(source)) => Phase::Arrived(source),
-            _ if is_importing || self.migrating.contains_key(&slot) => Phase::Migrating,
+            _ if is_importing || self.opened(slot, Direction::Migrating).is_some() => Phase::Migrating,
             _ => Phase::Owned,
         }
     }
@@ -147,11 +146,8 @@ impl SlotMap {
     }
 
     pub fn unassign_all_of(&mut self, owner: NodeIx) {
-        for slot in Slot::all() {
-            if self.owner(slot) == Some(owner) {
-                self.unassign(slot);
-            }
-        }
+        let owned = *self.bits(owner);
+        slots_in(&owned).for_each(|slot| self.unassign(slot));
     }
 
     pub fn set_claimed(&mut self, slot: Slot, claimed: bool) {
@@ -224,12 +220,12 @@ impl SlotMap {
 
     /// Opens `slot` or changes its peer.
     pub fn open(&mut self, slot: Slot, direction: Direction, other: NodeIx) {
-        let changes = self.side_mut(direction).insert(slot, other) != Some(other);
+        let changes = self.open[direction as usize].insert(slot, other) != Some(other);
         self.version += u64::from(changes);
     }
 
     pub fn close(&mut self, slot: Slot, direction: Direction) {
-        let changes = self.side_mut(direction).remove(&slot).is_some();
+        let changes = self.open[direction as usize].remove(&slot).is_some();
         self.version += u64::from(changes);
     }
 
@@ -293,7 +289,7 @@ impl SlotMap {
 
     /// Replaces the migration peer `old`. Returns whether any slot changed.
     pub fn redirect(&mut self, old: NodeIx, new: NodeIx) -> bool {
-        let all = self.migrating.values_mut().chain(self.importing.values_mut()).chain(self.arrived.values_mut());
+        let all = self.open.iter_mut().chain([&mut self.arrived]).flat_map(BTreeMap::values_mut);
         let count = all.filter(|other| **other == old).map(|other| *other = new).count();
         self.version += count as u64;
         let bulk = self.bulk.remove(&old);
@@ -307,11 +303,11 @@ impl SlotMap {
 
     /// Returns the peer of `slot` if it is open in `direction`.
     pub fn opened(&self, slot: Slot, direction: Direction) -> Option<NodeIx> {
-        self.side(direction).get(&slot).copied()
+        self.open[direction as usize].get(&slot).copied()
     }
 
     pub fn all_open(&self, direction: Direction) -> impl Iterator<Item = (Slot, NodeIx)> {
-        self.side(direction).iter().map(|(slot, node)| (*slot, *node))
+        self.open[direction as usize].iter().map(|(slot, node)| (*slot, *node))
     }
 
     pub fn forget(&mut self, node: NodeIx) {
@@ -320,26 +316,12 @@ impl SlotMap {
     }
 
     fn retain_open(&mut self, wanted: impl Fn(NodeIx) -> bool) {
-        for open in [&mut self.migrating, &mut self.importing, &mut self.arrived] {
+        for open in self.open.iter_mut().chain([&mut self.arrived]) {
             let before = open.len();
             open.retain(|_, other| wanted(*other));
             self.version += (before - open.len()) as u64;
         }
         self.bulk.retain(|source, _| wanted(*source));
-    }
-
-    fn side(&self, direction: Direction) -> &BTreeMap<Slot, NodeIx> {
-        match direction {
-            Direction::Migrating => &self.migrating,
-            Direction::Importing => &self.importing,
-        }
-    }
-
-    fn side_mut(&mut self, direction: Direction) -> &mut BTreeMap<Slot, NodeIx> {
-        match direction {
-            Direction::Migrating => &mut self.migrating,
-            Direction::Importing => &mut self.importing,
-        }
     }
 }
 

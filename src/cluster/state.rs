@@ -105,10 +105,10 @@ impl State {
             return false;
         }
         let uncovered = options.require_full_coverage && !all_covered(nodes, slots);
-        let minority = !self.majority_reachable(nodes, slots);
-        if self.resumed.is_some_and(|resumed| majority_answered_since(nodes, slots, resumed)) {
-            self.resumed = None;
-        }
+        let voters = || slots.owners().map(|owner| &nodes[owner]).filter(|node| node.is_primary());
+        self.size = voters().count();
+        let minority = voters().filter(|node| !node.has_timed_out()).count() <= self.size / 2;
+        self.resumed.take_if(|at| voters().filter(|node| has_replied_since(node, *at)).count() > self.size / 2);
         if minority || self.resumed.is_some() {
             self.last_in_minority = Some(now);
         }
@@ -133,13 +133,6 @@ impl State {
         std::mem::replace(&mut self.down, down) != down
     }
 
-    fn majority_reachable(&mut self, nodes: &NodeTable, slots: &SlotMap) -> bool {
-        let voters = || slots.owners().map(|owner| &nodes[owner]).filter(|node| node.is_primary());
-        self.size = voters().count();
-        let reachable = voters().filter(|node| !node.has_timed_out()).count();
-        reachable > self.size / 2
-    }
-
     /// Returns whether this node was in the minority, and has neither waited long enough nor obtained a lease since.
     pub fn must_wait_to_rejoin(&self, options: &Options, now: Now) -> bool {
         self.was_recently_in_minority(options, now)
@@ -152,14 +145,10 @@ impl State {
     }
 }
 
-/// Returns whether a quorum has replied on links opened after `moment`, which cannot hold older packets.
-fn majority_answered_since(nodes: &NodeTable, slots: &SlotMap, moment: Now) -> bool {
-    let answered = |node: &Node| {
-        let link_is_new = node.link.is_some_and(|link| link.created.mono_ms >= moment.mono_ms);
-        link_is_new && node.pong_received.is_some_and(|pong| pong.mono_ms >= moment.mono_ms)
-    };
-    let voters = || slots.owners().map(|owner| &nodes[owner]).filter(|node| node.is_primary());
-    voters().filter(|node| node.is_myself() || answered(node)).count() > voters().count() / 2
+/// Returns whether `node` is this one, or has replied on a link opened after `moment`, which cannot hold older packets.
+fn has_replied_since(node: &Node, moment: Now) -> bool {
+    let link_is_new = node.link.is_some_and(|link| link.created.mono_ms >= moment.mono_ms);
+    node.is_myself() || link_is_new && node.pong_received.is_some_and(|pong| pong.mono_ms >= moment.mono_ms)
 }
 
 fn all_covered(nodes: &NodeTable, slots: &SlotMap) -> bool {

@@ -310,6 +310,10 @@ impl Network {
 
 const SLOTS: usize = crate::base::limits::SLOTS;
 
+pub fn bus_of(view: &View) -> Bus {
+    Bus::new(view, Xoshiro256PlusPlus::seed_from_u64(1))
+}
+
 pub fn at(mono_ms: u64) -> Now {
     Now { unix_ms: mono_ms, mono_ms }
 }

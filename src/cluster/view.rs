@@ -160,7 +160,7 @@ impl View {
         let before = self.announcement();
         self.announce();
         if self.announcement() != before {
-            self.pending.announce_change();
+            self.pending.announce = true;
         }
         self.pending.config_changed();
     }

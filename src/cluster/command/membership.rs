@@ -46,7 +46,7 @@ pub(super) fn forget(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error
     cluster.bus.bans.restart(cluster.view.nodes[node].id, cluster.view.options.ban_seconds, call.now);
     cluster.forget(node);
     cluster.bus.bans.refresh(&cluster.view.nodes, call.now);
-    cluster.view.pending.announce_change();
+    cluster.view.pending.announce = true;
     Ok(())
 }
 
@@ -58,7 +58,7 @@ pub(super) fn replicate(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Er
             if cluster.view.myself().is_replica() {
                 log::info!("CLUSTER REPLICATE NO ONE: becoming an empty primary");
                 cluster.leave_shard();
-                cluster.view.pending.announce_change();
+                cluster.view.pending.announce = true;
             }
             return Ok(());
         }
@@ -77,7 +77,7 @@ pub(super) fn replicate(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Er
     cluster.become_replica_of(primary);
     cluster.view.set_shard(cluster.view.nodes[primary].shard_id());
     // Voters deny a candidate that they still consider a primary.
-    cluster.view.pending.announce_change();
+    cluster.view.pending.announce = true;
     Ok(())
 }
 

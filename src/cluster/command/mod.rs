@@ -215,6 +215,16 @@ fn shown_short(arg: &[u8]) -> String {
     shown(&arg[..arg.len().min(128)])
 }
 
+fn text_field(reply: &mut Reply<'_>, name: &str, value: &str) {
+    reply.bulk(name.as_bytes());
+    reply.bulk(value.as_bytes());
+}
+
+fn int_field(reply: &mut Reply<'_>, name: &str, value: u64) {
+    reply.bulk(name.as_bytes());
+    reply.int(value as i64);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -3,7 +3,7 @@
 //! If a primary has core ports, its ranges are split by data core so that clients can connect to the owning core. CLUSTER NODES,
 //! which redis-cli uses, reports canonical ports. So do all replica entries, because some clients look them up there.
 
-use super::{Call, Facts};
+use super::{Call, Facts, int_field, text_field};
 use crate::cluster::nodes::{Node, NodeIx};
 use crate::cluster::options::EndpointType;
 use crate::cluster::slots::Run;
@@ -17,8 +17,7 @@ use std::collections::BTreeMap;
 pub(super) fn slots(view: &View, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
     let writer = NodeWriter { view, facts: &call.facts };
     let runs = view.slots.runs().iter();
-    let pieces: Vec<(Piece, NodeIx)> =
-        runs.flat_map(|run| writer.pieces(run).into_iter().map(move |piece| (piece, run.owner))).collect();
+    let pieces: Vec<_> = runs.flat_map(|run| writer.pieces(run).map(move |piece| (piece, run.owner))).collect();
     let replicas = replicas_by_primary(view);
     reply.array(pieces.len());
     for (piece, owner) in pieces {
@@ -37,18 +36,16 @@ pub(super) fn slots(view: &View, call: &Call<'_>, reply: &mut Reply<'_>) -> Resu
 /// CLUSTER SHARDS
 pub(super) fn shards(view: &View, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
     let writer = NodeWriter { view, facts: &call.facts };
-    let mut shards = Vec::new();
-    let mut runs: BTreeMap<NodeIx, Vec<Piece>> = BTreeMap::new();
-    for run in view.slots.runs() {
-        runs.entry(run.owner).or_default().extend(writer.pieces(run));
+    let mut shards: BTreeMap<(NodeIx, Option<u16>), Vec<Piece>> = BTreeMap::new();
+    for run in view.slots.runs().iter().filter(|run| view.nodes[run.owner].is_primary()) {
+        writer.pieces(run).for_each(|piece| shards.entry((run.owner, piece.port)).or_default().push(piece));
     }
-    for (primary, _) in view.nodes.iter().filter(|(_, node)| node.is_primary()) {
-        let by_port = group_by_port(runs.remove(&primary).unwrap_or_default());
-        shards.extend(by_port.into_iter().map(|(port, pieces)| (primary, port, pieces)));
-    }
+    // A shard without slots is still a shard.
+    let empty = view.nodes.iter().filter(|(ix, node)| node.is_primary() && view.slots.count(*ix) == 0);
+    shards.extend(empty.map(|(primary, _)| ((primary, None), Vec::new())));
     let replicas = replicas_by_primary(view);
     reply.array(shards.len());
-    for (primary, port, pieces) in shards {
+    for ((primary, port), pieces) in shards {
         reply.map(2);
         reply.bulk(b"slots");
         reply.array(2 * pieces.len());
@@ -74,18 +71,6 @@ struct Piece {
     port: Option<u16>,
 }
 
-/// A shard without slots is still a shard.
-fn group_by_port(pieces: Vec<Piece>) -> BTreeMap<Option<u16>, Vec<Piece>> {
-    if pieces.is_empty() {
-        return BTreeMap::from([(None, pieces)]);
-    }
-    let mut groups: BTreeMap<Option<u16>, Vec<Piece>> = BTreeMap::new();
-    for piece in pieces {
-        groups.entry(piece.port).or_default().push(piece);
-    }
-    groups
-}
-
 fn replicas_by_primary(view: &View) -> BTreeMap<NodeIx, Vec<NodeIx>> {
     let mut replicas: BTreeMap<NodeIx, Vec<NodeIx>> = BTreeMap::new();
     for (ix, node) in view.nodes.iter() {
@@ -96,11 +81,6 @@ fn replicas_by_primary(view: &View) -> BTreeMap<NodeIx, Vec<NodeIx>> {
     replicas
 }
 
-/// Only for CLUSTER SLOTS: go-redis rejects unknown fields in CLUSTER SHARDS.
-fn zone_field(node: &Node) -> Option<(&str, &str)> {
-    node.attributes.zone.as_ref().map(|zone| ("availability-zone", zone.as_str()))
-}
-
 struct NodeWriter<'c> {
     view: &'c View,
     facts: &'c Facts,
@@ -108,13 +88,13 @@ struct NodeWriter<'c> {
 
 impl NodeWriter<'_> {
     /// Cuts a run of slots where its owner's core port changes.
-    fn pieces(&self, run: &Run) -> Vec<Piece> {
+    fn pieces(&self, run: &Run) -> impl Iterator<Item = Piece> {
         let (ports, tls) = (self.view.nodes[run.owner].core_ports, self.facts.tls);
-        let from = |start: Slot| {
+        let from = move |start: Slot| {
             let end = Slot::new(ports.end_of_stripe(start, tls) as u16)?.min(run.end);
             (start <= end).then(|| Piece { start, end, port: ports.port_of(start, tls) })
         };
-        std::iter::successors(from(run.start), |last| from(Slot::new(last.end.number() + 1)?)).collect()
+        std::iter::successors(from(run.start), move |last| from(Slot::new(last.end.number() + 1)?))
     }
 
     fn ip<'n>(&'n self, node: &'n Node) -> Cow<'n, str> {
@@ -133,21 +113,14 @@ impl NodeWriter<'_> {
         if node.is_myself() { self.facts.replication_offset } else { node.replication_offset }
     }
 
-    fn port_of(&self, ix: NodeIx, core_port: Option<u16>) -> u16 {
-        core_port.unwrap_or_else(|| self.view.nodes[ix].client_port(self.facts.tls, &self.view.options))
-    }
-
     /// Returns the plaintext and TLS ports, or 0. `core_port` replaces the one for the client's transport.
     fn ports_of(&self, ix: NodeIx, core_port: Option<u16>) -> [(&'static str, u16); 2] {
         let node = &self.view.nodes[ix];
         let (main, secondary) = (node.port, node.secondary_port);
         let (plain, tls) = if self.view.options.tls_cluster { (secondary, main) } else { (main, secondary) };
-        let mut ports = [("port", plain), ("tls-port", tls)];
-        for ((_, port), announced) in
-            ports.iter_mut().zip(node.attributes.ports).filter(|(_, announced)| *announced != 0)
-        {
-            *port = announced;
-        }
+        let announced_or =
+            |index: usize, real| Some(node.attributes.ports[index]).filter(|port| *port != 0).unwrap_or(real);
+        let mut ports = [("port", announced_or(0, plain)), ("tls-port", announced_or(1, tls))];
         if let Some(port) = core_port {
             ports[usize::from(self.facts.tls)].1 = port;
         }
@@ -168,42 +141,33 @@ impl NodeWriter<'_> {
             EndpointType::Unknown => reply.null(),
             _ => reply.bulk(self.endpoint(node).as_bytes()),
         }
-        reply.int(i64::from(self.port_of(ix, core_port)));
+        reply.int(i64::from(core_port.unwrap_or_else(|| node.client_port(self.facts.tls, &self.view.options))));
         reply.bulk(node.id.as_bytes());
         let ip = self.ip(node);
         let ip = (preferred != EndpointType::Ip).then_some(("ip", &*ip));
         let has_other_name = preferred != EndpointType::Hostname && !node.hostname.is_empty();
         let hostname = has_other_name.then_some(("hostname", node.hostname.as_str()));
-        let rest = ip.into_iter().chain(hostname).chain(zone_field(node));
+        // Only in CLUSTER SLOTS: go-redis rejects unknown fields in CLUSTER SHARDS.
+        let zone = node.attributes.zone.as_ref().map(|zone| ("availability-zone", zone.as_str()));
+        let rest = ip.into_iter().chain(hostname).chain(zone);
         reply.map(rest.clone().count());
-        for (name, value) in rest {
-            reply.bulk(name.as_bytes());
-            reply.bulk(value.as_bytes());
-        }
+        rest.for_each(|(name, value)| text_field(reply, name, value));
     }
 
     fn write_details(&self, reply: &mut Reply<'_>, ix: NodeIx, core_port: Option<u16>) {
         let node = &self.view.nodes[ix];
         let ports = self.ports_of(ix, core_port).into_iter().filter(|(_, port)| *port != 0);
-        let text = |reply: &mut Reply<'_>, name: &str, value: &str| {
-            reply.bulk(name.as_bytes());
-            reply.bulk(value.as_bytes());
-        };
         reply.map(6 + ports.clone().count() + usize::from(!node.hostname.is_empty()));
-        text(reply, "id", node.id.as_str());
-        for (name, port) in ports {
-            reply.bulk(name.as_bytes());
-            reply.int(i64::from(port));
-        }
-        text(reply, "ip", &self.ip(node));
-        text(reply, "endpoint", &self.endpoint(node));
+        text_field(reply, "id", node.id.as_str());
+        ports.for_each(|(name, port)| int_field(reply, name, port.into()));
+        text_field(reply, "ip", &self.ip(node));
+        text_field(reply, "endpoint", &self.endpoint(node));
         if !node.hostname.is_empty() {
-            text(reply, "hostname", &node.hostname);
+            text_field(reply, "hostname", &node.hostname);
         }
-        text(reply, "role", if node.is_replica() { "replica" } else { "master" });
-        reply.bulk(b"replication-offset");
-        reply.int(self.offset_of(node) as i64);
-        text(reply, "health", self.health(node));
+        text_field(reply, "role", if node.is_replica() { "replica" } else { "master" });
+        int_field(reply, "replication-offset", self.offset_of(node));
+        text_field(reply, "health", self.health(node));
     }
 
     fn health(&self, node: &Node) -> &'static str {

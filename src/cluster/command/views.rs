@@ -1,11 +1,10 @@
 //! Read-only subcommands, except those in [`shards`](super::shards).
 
-use super::{Call, Refusal, find_node};
+use super::{Call, Refusal, find_node, int_field, text_field};
 use crate::cluster::describe::Describer;
-use crate::cluster::nodes::{Link, Node};
+use crate::cluster::nodes::Node;
 use crate::cluster::stats::{BusStats, MessageCounts};
 use crate::cluster::view::View;
-use crate::contract::topology::NodeId;
 use crate::resp::{Error, Reply};
 use crate::slot::Slot;
 
@@ -43,7 +42,9 @@ pub(super) fn replicas(view: &View, call: &Call<'_>, reply: &mut Reply<'_>) -> R
     let describer = Describer::new(view, Some(call.facts.transport()));
     reply.array(view.nodes.replicas_of(primary).count());
     for (replica, _) in view.nodes.replicas_of(primary) {
-        reply.bulk(describer.line(replica).as_bytes());
+        let mut line = String::new();
+        describer.write_line(&mut line, replica);
+        reply.bulk(line.as_bytes());
     }
     Ok(())
 }
@@ -65,25 +66,15 @@ pub(super) fn links(view: &View, _: &Call<'_>, reply: &mut Reply<'_>) -> Result<
     };
     reply.array(links().count());
     for (direction, id, link) in links() {
-        write_link(reply, direction, id, link);
+        reply.map(6);
+        text_field(reply, "direction", direction);
+        text_field(reply, "node", id.as_str());
+        int_field(reply, "create-time", link.created.unix_ms);
+        text_field(reply, "events", if link.stats.writing { "rw" } else { "r" });
+        int_field(reply, "send-buffer-allocated", link.stats.send_buffer_allocated);
+        int_field(reply, "send-buffer-used", link.stats.send_buffer_used);
     }
     Ok(())
-}
-
-fn write_link(reply: &mut Reply<'_>, direction: &str, id: NodeId, link: Link) {
-    reply.map(6);
-    reply.bulk(b"direction");
-    reply.bulk(direction.as_bytes());
-    reply.bulk(b"node");
-    reply.bulk(id.as_bytes());
-    reply.bulk(b"create-time");
-    reply.int(link.created.unix_ms as i64);
-    reply.bulk(b"events");
-    reply.bulk(if link.stats.writing { b"rw" } else { b"r" });
-    reply.bulk(b"send-buffer-allocated");
-    reply.int(link.stats.send_buffer_allocated as i64);
-    reply.bulk(b"send-buffer-used");
-    reply.int(link.stats.send_buffer_used as i64);
 }
 
 /// CLUSTER INFO

@@ -147,7 +147,7 @@ impl Election {
         self.last_request.is_some_and(|request| request.primary == primary)
     }
 
-    fn is_requesting(&self) -> bool {
+    pub fn is_requesting(&self) -> bool {
         matches!(self.attempt, Some(Attempt { stage: Stage::Requesting { .. }, .. }))
     }
 

@@ -45,6 +45,7 @@ pub(super) struct Failover {
 impl Failover {
     pub fn check_invariants(&self, view: &View) {
         self.voter.check_invariants();
+        assert_eq!(view.own.is_candidate, self.election.is_requesting(), "headers misreport the candidacy");
         assert!(self.manual.requester().is_none() || view.myself().is_primary(), "a replica pauses writes");
     }
 

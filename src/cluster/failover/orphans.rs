@@ -47,14 +47,11 @@ fn working_replicas(view: &View) -> Working {
 }
 
 fn mark_orphans(view: &mut View, working: &Working, now: Now) {
-    let is_orphan = |ix: NodeIx, node: &Node| {
+    for ix in view.peers().into_iter().chain([view.me]) {
+        let node = &mut view.nodes[ix];
         let had_replicas = node.flags.any(NodeFlags::MIGRATE_TO);
-        node.is_primary() && !node.has_failed() && had_replicas && !working.contains_key(&ix)
-    };
-    let orphans: Vec<_> = view.nodes.iter().map(|(ix, node)| (ix, is_orphan(ix, node))).collect();
-    for (ix, is_orphan) in orphans {
-        let since = &mut view.nodes[ix].orphaned_since;
-        *since = if is_orphan { Some(since.unwrap_or(now)) } else { None };
+        let is_orphan = node.is_primary() && !node.has_failed() && had_replicas && !working.contains_key(&ix);
+        node.orphaned_since = is_orphan.then(|| node.orphaned_since.unwrap_or(now));
     }
 }
 

@@ -80,8 +80,7 @@ impl FailureDetector {
     }
 
     pub fn suspects(&mut self, view: &View) -> Vec<NodeIx> {
-        let nodes = &view.nodes;
-        self.suspects.retain(|ix| nodes.get(*ix).is_some_and(Node::is_suspected));
+        self.suspects.retain(|ix| view.nodes.get(*ix).is_some_and(Node::is_suspected));
         self.suspects.clone()
     }
 
@@ -158,21 +157,14 @@ pub fn aggregators(view: &View) -> Vec<NodeIx> {
 pub fn record_report(view: &mut View, reporter: NodeIx, node: NodeIx, is_up: bool, now: Now) -> bool {
     let node_timeout_ms = view.options.node_timeout_ms;
     let reports = &mut view.nodes[node].failure_reports;
-    match (reports.binary_search_by_key(&reporter, |report| report.reporter), is_up) {
-        (Ok(index), true) => {
-            reports.remove(index);
-            false
-        }
-        (Err(_), true) => false,
-        (Ok(index), false) => {
-            let before = std::mem::replace(&mut reports[index].at, now);
-            !FailureReport { reporter, at: before }.counts(now, node_timeout_ms)
-        }
-        (Err(index), false) => {
-            reports.insert(index, FailureReport { reporter, at: now });
-            true
-        }
+    let report = FailureReport { reporter, at: now };
+    match reports.binary_search_by_key(&reporter, |report| report.reporter) {
+        Ok(index) if is_up => _ = reports.remove(index),
+        Ok(index) => return !std::mem::replace(&mut reports[index], report).counts(now, node_timeout_ms),
+        Err(_) if is_up => {}
+        Err(index) => reports.insert(index, report),
     }
+    !is_up
 }
 
 pub fn mark_failed(view: &mut View, node: NodeIx, now: Now) {

@@ -91,3 +91,29 @@ pub(super) fn role_of(flags: NodeFlags) -> NodeFlags {
         NodeFlags::PRIMARY
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::Action;
+    use crate::cluster::stats::MessageKind;
+    use crate::cluster::testing::{at, bus_of, view_of};
+    use crate::cluster::wire::Body;
+
+    #[test]
+    fn a_handshake_connects_once_and_completes_only_with_a_new_node() {
+        let view = &mut view_of(0);
+        let mut bus = bus_of(view);
+        (0..2).for_each(|_| bus.start_handshake(view, "10.0.0.9", 7000, 17000, true, at(0)));
+        let [Action::Connect { link, .. }] = view.pending.outgoing[..] else { panic!("{:?}", view.pending) };
+        let node = bus.opened(view, link, at(1)).unwrap();
+        assert!(bus.stats.sent.by_kind().eq([(MessageKind::Meet, 1)]));
+        let mut header = view_of(1).packet(Body::AuthAck).header;
+        for (sender, is_new) in [(header.sender, false), (random_id(&mut bus.random), true)] {
+            header.sender = sender;
+            let incoming = Incoming { link, ip: "10.0.0.9", header: &header, now: at(2) };
+            assert_eq!(bus.links.finish_handshake(view, node, &incoming), is_new);
+            assert_eq!(view.find_peer(sender) == Some(node), is_new);
+        }
+    }
+}

@@ -75,8 +75,7 @@ impl Inquiry {
 
     /// Returns the overdue nodes that are not suspected yet.
     pub fn overdue(&mut self, view: &View) -> Vec<NodeIx> {
-        let nodes = &view.nodes;
-        self.overdue.retain(|ix| nodes.get(*ix).is_some_and(is_overdue));
+        self.overdue.retain(|ix| view.nodes.get(*ix).is_some_and(is_overdue));
         self.overdue.clone()
     }
 

@@ -120,6 +120,6 @@ pub fn defend_arrivals(view: &mut View, now: Now) {
     let may_claim = view.myself().is_primary() && view.state.may_bump_epoch(&view.options, now);
     if may_claim && view.bump_epoch(now) == Ok(true) {
         log::warn!("Bumped configEpoch to supersede a stale claim to an imported slot.");
-        view.pending.announce_change();
+        view.pending.announce = true;
     }
 }

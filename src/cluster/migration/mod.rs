@@ -127,7 +127,7 @@ impl Migration {
         // Always take a new epoch, so that voters deny a replica that missed this claim.
         view.epochs.bump(&mut view.nodes, view.me);
         view.pending.config_changed();
-        view.pending.announce_change();
+        view.pending.announce = true;
         query_sources(view, bus, now);
         Ok(())
     }
@@ -265,7 +265,7 @@ impl Migration {
 
     pub fn announce_if_due(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
         if self.announcements.take_due(now) {
-            view.pending.announce_change();
+            view.pending.announce = true;
             query_sources(view, bus, now);
         }
     }

@@ -132,22 +132,22 @@ impl ReplicaSync {
 }
 
 impl View {
-    /// Returns an eligible replica whose confirmation does not satisfy `is_enough`.
-    fn unconfirmed(&self, is_enough: impl Fn(Confirmed) -> bool, now: Now) -> Option<&Node> {
+    /// Checks that the confirmation of each eligible replica `is_enough`.
+    fn check_replicas(&self, is_enough: impl Fn(Confirmed) -> bool, now: Now) -> Result<(), Error> {
         let replicas = self.nodes.replicas_of(self.me).filter(|_| self.is_voter(self.me));
         let successors = replicas.filter(|(ix, node)| may_confirm(node) && self.may_be_elected(*ix, now));
-        successors.map(|(_, node)| node).find(|node| !is_enough(node.confirmed))
+        let unconfirmed = successors.map(|(_, node)| node).find(|node| !is_enough(node.confirmed));
+        unconfirmed.map_or(Ok(()), |node| Err(Error::ReplicaUnconfirmed(node.to_string().into())))
     }
 
     /// Checks that all eligible replicas have confirmed at least this version.
     pub fn check_confirmed(&self, version: u64, now: Now) -> Result<(), Error> {
-        self.unconfirmed(|confirmed| confirmed.version >= version, now).map_or(Ok(()), |node| Err(refusal(node)))
+        self.check_replicas(|confirmed| confirmed.version >= version, now)
     }
 
     /// Checks that this node may take the next epoch without votes.
     pub fn check_next_epoch(&self, now: Now) -> Result<(), Error> {
-        let is_enough = |confirmed: Confirmed| confirmed.epoch >= self.epochs.current;
-        self.unconfirmed(is_enough, now).map_or(Ok(()), |node| Err(refusal(node)))
+        self.check_replicas(|confirmed| confirmed.epoch >= self.epochs.current, now)
     }
 
     pub fn sync_confirmed(&mut self, replica: NodeIx, header: &Header) {
@@ -173,10 +173,6 @@ impl View {
 /// Returns whether `node` supports confirmation, assuming so until its first packet.
 pub(super) fn may_confirm(node: &Node) -> bool {
     node.data_received.is_none() || node.terms().confirms
-}
-
-fn refusal(replica: &Node) -> Error {
-    Error::ReplicaUnconfirmed(replica.to_string().into())
 }
 
 #[cfg(test)]

@@ -47,7 +47,6 @@ const CONTACT_REQUEST: u8 = 4;
 const CONTACT_REPLY: u8 = 5;
 const PUBLISH_BATCH: u8 = 6;
 const STEP_DOWN: u8 = 7;
-const OFFER: usize = NodeId::LENGTH + size_of::<SlotBits>();
 
 /// The magic bytes of the header extras.
 const EXTRAS: &[u8; 2] = b"cs";
@@ -156,26 +155,23 @@ pub fn decode(frame: &[u8]) -> Result<Packet, Malformed> {
     }
     let extensions = if message_flags.extensions { extensions } else { 0 };
     let body = reader.body(kind, count, extensions, has_valkey_types(flags, extras))?;
-    let down = state != 0;
-    Ok(Packet {
-        header: Header {
-            sender,
-            flags,
-            port,
-            secondary_port,
-            bus_port,
-            ip,
-            current_epoch,
-            config_epoch,
-            offset,
-            slots,
-            replicaof,
-            down,
-            message_flags,
-            extras,
-        },
-        body,
-    })
+    let header = Header {
+        sender,
+        flags,
+        port,
+        secondary_port,
+        bus_port,
+        ip,
+        current_epoch,
+        config_epoch,
+        offset,
+        slots,
+        replicaof,
+        down: state != 0,
+        message_flags,
+        extras,
+    };
+    Ok(Packet { header, body })
 }
 
 /// A bounds-checked cursor over a packet.
@@ -211,11 +207,8 @@ impl<'p> Reader<'p> {
     }
 
     fn optional_name(&mut self) -> Result<Option<NodeId>, Malformed> {
-        if self.0.starts_with(&[0; NodeId::LENGTH]) {
-            self.take(NodeId::LENGTH)?;
-            return Ok(None);
-        }
-        self.name().map(Some)
+        let id = self.take(NodeId::LENGTH)?;
+        if id == [0; NodeId::LENGTH] { Ok(None) } else { NodeId::parse(id).map(Some).ok_or(Malformed::Name) }
     }
 
     fn slots(&mut self) -> Result<Box<SlotBits>, Malformed> {
@@ -230,26 +223,10 @@ impl<'p> Reader<'p> {
         let (secondary_port, mark, zone) = (self.u16()?, self.array::<2>()?, self.u32()?);
         let (bases, [cores]) = ([self.u16()?, self.u16()?], self.array()?);
         let ([bits], lease_ms, stamp) = (self.array()?, self.u32()?, self.u64()?);
-        let [is_strict, lapses, is_eligible, is_fenced, is_freshest, is_candidate, has_arrivals, confirms] =
-            std::array::from_fn(|bit| bits >> bit & 1 != 0);
-        let terms = Terms {
-            lease_ms,
-            is_strict,
-            lapses,
-            is_eligible,
-            is_fenced,
-            is_freshest,
-            is_candidate,
-            has_arrivals,
-            confirms,
-        };
-        Ok((&mark == EXTRAS).then_some(Extras {
-            secondary_port,
-            core_ports: CorePorts { bases, cores },
-            zone,
-            terms,
-            stamp,
-        }))
+        let mut terms = Terms { lease_ms, ..Terms::default() };
+        term_bits(&mut terms).into_iter().zip(0..).for_each(|(is_set, bit)| *is_set = bits >> bit & 1 != 0);
+        let core_ports = CorePorts { bases, cores };
+        Ok((&mark == EXTRAS).then_some(Extras { secondary_port, core_ports, zone, terms, stamp }))
     }
 
     /// Reads an IP address, or a hostname announced in its place.
@@ -385,47 +362,34 @@ pub fn encode(packet: &Packet, out: &mut Vec<u8>) {
     out.extend_from_slice(&[0; 4]);
     put_extras(out, header.extras);
     put_u16s(out, [header.secondary_port, header.bus_port, header.flags.0]);
-    out.extend_from_slice(&[
-        u8::from(header.down),
-        message_flags(header, extensions),
-        0,
-        header.message_flags.batches.into(),
-    ]);
+    let MessageFlags { paused, force_ack, extensions: understood, batches } = header.message_flags;
+    let bits = [(PAUSED, paused), (FORCE_ACK, force_ack), (EXTENSIONS, understood || extensions > 0)];
+    let message_flags = bits.into_iter().filter(|(_, set)| *set).map(|(bit, _)| bit).sum();
+    out.extend_from_slice(&[header.down.into(), message_flags, 0, batches.into()]);
     debug_assert_eq!(out.len() - start, HEADER);
     put_body(out, body);
     out.extend_from_slice(&trailer);
-    let length = u32::try_from(out.len() - start).expect("commands are shorter than 4 GiB");
-    out[start + 4..start + 8].copy_from_slice(&length.to_be_bytes());
+    let length = length_of(&[&out[start..]]);
+    out[start + 4..start + 8].copy_from_slice(&length);
+}
+
+/// Returns the flags of `terms` in wire order, lowest bit first.
+fn term_bits(terms: &mut Terms) -> [&mut bool; 8] {
+    let Terms { is_strict, lapses, is_eligible, is_fenced, is_freshest, is_candidate, has_arrivals, confirms, .. } =
+        terms;
+    [is_strict, lapses, is_eligible, is_fenced, is_freshest, is_candidate, has_arrivals, confirms]
 }
 
 fn put_extras(out: &mut Vec<u8>, extras: Option<Extras>) {
-    let Extras { secondary_port, core_ports, zone, terms, stamp } = extras.unwrap_or_default();
+    let Extras { secondary_port, core_ports, zone, mut terms, stamp } = extras.unwrap_or_default();
     put_u16s(out, [secondary_port]);
     out.extend_from_slice(if extras.is_some() { EXTRAS } else { &[0; 2] });
     out.extend_from_slice(&zone.to_be_bytes());
     put_u16s(out, core_ports.bases);
     out.push(core_ports.cores);
-    let Terms {
-        lease_ms,
-        is_strict,
-        lapses,
-        is_eligible,
-        is_fenced,
-        is_freshest,
-        is_candidate,
-        has_arrivals,
-        confirms,
-    } = terms;
-    let bits = [is_strict, lapses, is_eligible, is_fenced, is_freshest, is_candidate, has_arrivals, confirms];
-    out.push(bits.into_iter().zip(0..).map(|(is_set, bit)| u8::from(is_set) << bit).sum());
-    out.extend_from_slice(&lease_ms.to_be_bytes());
+    out.push(term_bits(&mut terms).into_iter().zip(0..).map(|(is_set, bit)| u8::from(*is_set) << bit).sum());
+    out.extend_from_slice(&terms.lease_ms.to_be_bytes());
     out.extend_from_slice(&stamp.to_be_bytes());
-}
-
-fn message_flags(header: &Header, extensions: u16) -> u8 {
-    let MessageFlags { paused, force_ack, extensions: understood, .. } = header.message_flags;
-    let bits = [(PAUSED, paused), (FORCE_ACK, force_ack), (EXTENSIONS, understood || extensions > 0)];
-    bits.into_iter().filter(|(_, set)| *set).map(|(bit, _)| bit).sum()
 }
 
 fn put_body(out: &mut Vec<u8>, body: &Body) {
@@ -433,35 +397,18 @@ fn put_body(out: &mut Vec<u8>, body: &Body) {
         Body::Gossip { entries, .. } => entries.iter().for_each(|entry| put_gossip_entry(out, entry)),
         Body::Fail(node) => out.extend_from_slice(node.as_bytes()),
         Body::Publish { channel, message, .. } => {
-            for part in [channel, message] {
-                let length = u32::try_from(part.len()).expect("commands are shorter than 4 GiB");
-                out.extend_from_slice(&length.to_be_bytes());
-            }
-            out.extend_from_slice(channel);
-            out.extend_from_slice(message);
+            put(out, &[&length_of(&[channel]), &length_of(&[message]), channel, message])
         }
         Body::Update { config_epoch, node, slots } => {
-            out.extend_from_slice(&config_epoch.to_be_bytes());
-            out.extend_from_slice(node.as_bytes());
-            out.extend_from_slice(&slots[..]);
+            put(out, &[&config_epoch.to_be_bytes(), node.as_bytes(), &slots[..]])
         }
         Body::OpenSlots(open) => put_open_slots(out, open),
-        Body::OpenSlotsKnown => put_module(out, OPEN_SLOTS_KNOWN, 0),
-        Body::StepDown => put_module(out, STEP_DOWN, 0),
-        Body::TakeOver => put_module(out, TAKE_OVER, 0),
-        Body::PublishBatch(batch) => {
-            put_module(out, PUBLISH_BATCH, batch.as_bytes().len());
-            out.extend_from_slice(batch.as_bytes());
-        }
-        Body::ContactRequest(node) => {
-            put_module(out, CONTACT_REQUEST, NodeId::LENGTH);
-            out.extend_from_slice(node.as_bytes());
-        }
-        Body::ContactReply(node, contact) => {
-            put_module(out, CONTACT_REPLY, NodeId::LENGTH + 1);
-            out.extend_from_slice(node.as_bytes());
-            out.push(*contact as u8);
-        }
+        Body::OpenSlotsKnown => put_module(out, OPEN_SLOTS_KNOWN, &[]),
+        Body::StepDown => put_module(out, STEP_DOWN, &[]),
+        Body::TakeOver => put_module(out, TAKE_OVER, &[]),
+        Body::PublishBatch(batch) => put_module(out, PUBLISH_BATCH, &[batch.as_bytes()]),
+        Body::ContactRequest(node) => put_module(out, CONTACT_REQUEST, &[node.as_bytes()]),
+        Body::ContactReply(node, contact) => put_module(out, CONTACT_REPLY, &[node.as_bytes(), &[*contact as u8]]),
         Body::AuthRequest | Body::AuthAck | Body::ManualFailoverStart => {}
     }
 }
@@ -474,25 +421,30 @@ fn put_gossip_entry(out: &mut Vec<u8>, entry: &GossipEntry) {
     put_u16s(out, [entry.port, entry.bus_port, entry.flags.0, entry.secondary_port, 0]);
 }
 
-/// Writes a module header for a payload of `length` bytes.
-fn put_module(out: &mut Vec<u8>, kind: u8, length: usize) {
-    let length = u32::try_from(length).expect("slots and batches are bounded");
-    out.extend_from_slice(MODULE);
-    out.extend_from_slice(&length.to_be_bytes());
-    out.push(kind);
+fn put_module(out: &mut Vec<u8>, kind: u8, payload: &[&[u8]]) {
+    put(out, &[MODULE, &length_of(payload), &[kind]]);
+    put(out, payload);
+}
+
+fn put(out: &mut Vec<u8>, parts: &[&[u8]]) {
+    parts.iter().for_each(|part| out.extend_from_slice(part));
+}
+
+/// Encodes the total length of `parts`.
+fn length_of(parts: &[&[u8]]) -> [u8; 4] {
+    let length: usize = parts.iter().map(|part| part.len()).sum();
+    u32::try_from(length).expect("commands are shorter than 4 GiB").to_be_bytes()
 }
 
 fn put_open_slots(out: &mut Vec<u8>, OpenSlots { per_key, offer }: &OpenSlots) {
-    let (kind, length) = if offer.is_some() { (OFFER_AND_OPEN_SLOTS, OFFER) } else { (OPEN_SLOTS, 0) };
-    put_module(out, kind, length + per_key.len() * OPEN_SLOT);
-    if let Some((target, slots)) = offer {
-        out.extend_from_slice(target.as_bytes());
-        out.extend_from_slice(&slots[..]);
-    }
+    let mut open = Vec::with_capacity(per_key.len() * OPEN_SLOT);
     for OpenSlot { slot, direction, other } in per_key {
-        put_u16s(out, [slot.number()]);
-        out.extend_from_slice(&[u8::from(*direction == Direction::Importing), 0]);
-        out.extend_from_slice(other.as_bytes());
+        let direction = u8::from(*direction == Direction::Importing);
+        put(&mut open, &[&slot.number().to_be_bytes(), &[direction, 0], other.as_bytes()]);
+    }
+    match offer {
+        Some((target, slots)) => put_module(out, OFFER_AND_OPEN_SLOTS, &[target.as_bytes(), &slots[..], &open]),
+        None => put_module(out, OPEN_SLOTS, &[&open]),
     }
 }
 

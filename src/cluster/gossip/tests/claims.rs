@@ -26,7 +26,7 @@ fn take_over(network: &mut Network, member: usize, from: usize) {
     owned.into_iter().for_each(|slot| cluster.view.assign(slot, cluster.view.me));
     cluster.view.epochs.bump(&mut cluster.view.nodes, cluster.view.me);
     cluster.view.pending.config_changed();
-    cluster.view.pending.announce_change();
+    cluster.view.pending.announce = true;
     let actions = cluster.settle(now);
     network.act(member, actions);
 }
@@ -137,7 +137,7 @@ fn a_slot_on_its_way_here_is_left_to_the_administrator() {
     cluster.view.assign(slot(6000), cluster.view.me);
     cluster.view.epochs.bump(&mut cluster.view.nodes, cluster.view.me);
     cluster.view.pending.config_changed();
-    cluster.view.pending.announce_change();
+    cluster.view.pending.announce = true;
     network.run(200);
     assert_eq!(network.view(0, 2).unwrap().config_epoch, network.view(2, 2).unwrap().config_epoch);
     assert_eq!(owner(&network, 0, 6000), Some(source.to_string()));
@@ -206,7 +206,7 @@ fn a_primary_that_gives_its_slots_away_and_replicates_one_of_an_older_epoch_is_b
     let top = network.id(0);
     network.says(2, "CLUSTER FLUSHSLOTS");
     assert_eq!(network.says(2, &format!("CLUSTER REPLICATE {top}")), "+OK|");
-    network.members[2].cluster.view.pending.announce_change();
+    network.members[2].cluster.view.pending.announce = true;
     network.run(100 + 10);
     assert!(line(&mut network, 1, 2).contains(&format!(" slave {top} ")));
 }

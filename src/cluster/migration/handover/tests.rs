@@ -160,3 +160,16 @@ fn a_reply_ends_a_grant_only_after_the_lease_has_expired() {
     assert!(matches!(view.pending.outgoing[..], [Action::HandoverIsLate, Action::HandedOver(1, false)]));
     assert!(!handover.is_idle() && handover.acknowledge(1) && handover.is_idle());
 }
+
+#[test]
+fn a_grant_waits_for_every_replica_to_confirm_the_offer() {
+    let (view, mut migration) = (&mut view_of(0), crate::cluster::migration::Migration::default());
+    view.nodes[NodeIx(1)].ip = "10.0.0.2".into();
+    let target = view.nodes[NodeIx(1)].id;
+    migration.offer(view, &slots(&[0]), target).unwrap();
+    for replica in [NodeIx(3), NodeIx(4)] {
+        assert!(migration.grant(view, target, at(0)).is_err());
+        view.nodes[replica].confirmed.version = migration.handover.sync_version();
+    }
+    assert_eq!(migration.grant(view, target, at(0)), Ok(()));
+}
