@@ -113,7 +113,7 @@ impl Plane {
         let job = self.scripts.job();
         let (db, now, undone, client) = (job.db, job.began_ms, job.is_undone(), job.caller.client());
         if undone {
-            self.remember_keys(db, request.args, command);
+            self.scripts.job_mut().save_keys(&mut self.stores, self.options.hasher, (command, request.args));
         }
         let mut reply = self.scripts.runtime.engine().buffer();
         let (key, bump, deletes_expired) = (request.key.as_ref(), request.bump, self.deletes_expired(command));
@@ -128,7 +128,7 @@ impl Plane {
             self.stats.count_error(&error);
         }
         if undone {
-            self.forget_effects();
+            (self.effects.changed, self.effects.events) = Default::default();
         }
         self.propagate_call(db, request.args, audience);
         if reads(command) {

@@ -11,12 +11,13 @@
 use crate::base::ids::{ClientRef, ClientSlot, Db};
 use crate::base::limits;
 use crate::data::command::spec::flag;
+use crate::data::key::KeyHasher;
 use crate::data::plane::Plane;
-use crate::data::plane::execute::Call;
-use crate::data::plane::request::{Command, Run, command_keys};
+use crate::data::plane::request::{CommandLine, command_keys};
 use crate::data::plane::scripts::Scripts;
-use crate::data::plane::scripts::job::{Before, Job};
+use crate::data::plane::scripts::job::Job;
 use crate::data::script::engine::debugger::Lines;
+use crate::data::store::Stores;
 use crate::resp::parse::{self, Limits, ParseState, Parsed};
 use bumpalo::Bump;
 
@@ -34,6 +35,22 @@ impl Job {
     /// Lets a script that the debugger has stopped continue in the next turn.
     pub(crate) fn leave_stop(&mut self) {
         self.session.iter_mut().for_each(|session| session.stopped = false);
+    }
+
+    /// Adds the keys that a command is about to change to the undo log, if there is one.
+    pub(super) fn save_keys(&mut self, stores: &mut Stores, hasher: KeyHasher, (command, args): CommandLine<'_>) {
+        let Some(before) = self.session.as_mut().and_then(|session| session.before.as_mut()) else { return };
+        for key in command_keys(command, args).into_iter().filter(|_| command.spec.is(flag::WRITE)) {
+            let key = hasher.key(key);
+            let store = stores.of(key.slot);
+            // MOVE and COPY also write to other databases.
+            for db in
+                Db::all(store.databases()).filter(|db| *db == self.db || matches!(command.spec.name(), "move" | "copy"))
+            {
+                let copy = || store.peek(db, &key, self.began_ms).map(|handle| store.copy_of(handle));
+                before.entry((db, key.bytes.into())).or_insert_with(copy);
+            }
+        }
     }
 }
 
@@ -93,74 +110,16 @@ impl Plane {
     /// Ends the session, rolling back if needed. Returns the remaining output as a reply.
     pub(crate) fn end_session(&mut self, job: &mut Job) -> Vec<u8> {
         let Some(session) = job.session.as_mut() else { return Vec::new() };
-        for before in session.before.take().into_iter().flatten().rev() {
-            self.undo(&before);
+        for ((db, key), value) in session.before.take().into_iter().flatten() {
+            let (key, now) = (self.options.hasher.key(&key), self.now.unix_ms);
+            let store = self.stores.of(key.slot);
+            store.remove(db, &key, now);
+            value.into_iter().for_each(|value| _ = store.put(db, &key, value, now));
         }
 
         log::warn!("Lua debugging session ended");
         lines_as_reply(&self.scripts.runtime.engine().end_debugging())
     }
-
-    /// Remembers the keys that a command of the script is about to change.
-    pub(crate) fn remember_keys(&mut self, db: Db, args: &[&[u8]], command: &Command) {
-        if !command.spec.is(flag::WRITE) {
-            return;
-        }
-        for key in command_keys(command, args) {
-            let before = self.scripts.job.as_ref().and_then(|job| job.session.as_ref()?.before.as_ref());
-            if before.is_none_or(|before| before.iter().any(|known| known.db == db && known.key == key)) {
-                continue;
-            }
-            let value = bulk(&self.run_quietly(db, &[b"DUMP", key]));
-            let deadline = self.run_quietly(db, &[b"PEXPIRETIME", key]);
-            let deadline = deadline.strip_prefix(b":").map(|deadline| deadline.trim_ascii_end().to_vec());
-            let dumped = value.zip(deadline);
-            let before = Before { db, key: key.to_vec(), dumped };
-            let session = self.scripts.job.as_mut().and_then(|job| job.session.as_mut());
-            if let Some(known) = session.and_then(|session| session.before.as_mut()) {
-                known.push(before);
-            }
-        }
-    }
-
-    /// Discards a command's effects without propagating them.
-    pub(crate) fn forget_effects(&mut self) {
-        self.effects.changed = 0;
-        self.effects.events.clear();
-        self.effects.rewritten.clear();
-    }
-
-    fn undo(&mut self, before: &Before) {
-        let Before { db, key, dumped } = before;
-        let reply = match dumped {
-            None => self.run_quietly(*db, &[b"DEL", key]),
-            Some((value, deadline)) => {
-                let deadline: &[u8] = if deadline.starts_with(b"-") { b"0" } else { deadline };
-                self.run_quietly(*db, &[b"RESTORE", key, deadline, value, b"REPLACE", b"ABSTTL"])
-            }
-        };
-        if reply.starts_with(b"-") {
-            log::error!("A debugged script's change can't be undone: {}", reply.escape_ascii());
-        }
-    }
-
-    /// Executes a keyed command without propagation, and returns its reply.
-    fn run_quietly(&mut self, db: Db, args: &[&[u8]]) -> Vec<u8> {
-        let bump = Bump::new();
-        let command = self.registry.find_original(args).expect("the undo log uses built-in commands");
-        let Run::Keyed(handler) = &command.run else { unreachable!("they have keys") };
-        let (call, mut reply) = (Call::new(Some(command), db, self.now.unix_ms, &bump), Vec::new());
-        // An error is a reply like any other.
-        let _ = self.run_handler(*handler, args, call, &mut reply);
-        self.forget_effects();
-        reply
-    }
-}
-
-/// Decodes a bulk string reply.
-fn bulk(reply: &[u8]) -> Option<Vec<u8>> {
-    let end = memchr::memchr(b'\n', reply).filter(|_| reply.starts_with(b"$") && reply != b"$-1\r\n")?;
-    Some(reply[end + 1..reply.len() - 2].to_vec())
 }
 
 /// Returns the reply for a session that never started.

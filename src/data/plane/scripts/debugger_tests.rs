@@ -58,3 +58,16 @@ fn a_script_that_can_not_begin_ends_its_session() {
     assert!(told.starts_with(b"*1\r\n+<endsession>\r\n-ERR Error compiling script"), "{}", told.escape_ascii());
     node.assert_at_rest();
 }
+
+#[test]
+fn a_key_that_was_moved_or_copied_to_another_database_is_undone_there() {
+    let mut node = Node::new(3, 7, Settings::default());
+    let (user, other) = (node.connect(0), node.connect(1));
+    node.call(other, "SET a old");
+    node.call(user, "SCRIPT DEBUG YES");
+    node.call(user, "EVAL redis.call('copy','a','b','db',1)\nreturn\tredis.call('move','a',1) 0");
+    assert_eq!(node.call(user, "continue"), "*1\r\n+<endsession>\r\n:1\r\n");
+    assert_eq!(node.call(other, "GET a"), "$3\r\nold\r\n");
+    node.call(other, "SELECT 1");
+    assert_eq!(node.call(other, "DBSIZE"), ":0\r\n");
+}

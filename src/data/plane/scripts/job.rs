@@ -13,10 +13,12 @@ use crate::data::plane::request::{Command, Run, command_keys};
 use crate::data::route::SlotAccess;
 use crate::data::script::known::Sha;
 use crate::data::script::registration::{Defined, Flags};
+use crate::data::store::DetachedValue;
 use crate::data::write_log::Unit;
 use crate::mesh::shared_stats::HeldPermit;
 use crate::resp::{Error, Proto};
 use crate::slot::Slot;
+use std::collections::HashMap;
 use std::rc::Rc;
 
 /// The shards locked for a script.
@@ -232,12 +234,12 @@ pub(crate) struct Session {
     /// Whether it is waiting for a debugger command.
     pub(crate) stopped: bool,
     /// The undo log, or `None` if changes are kept.
-    pub(crate) before: Option<Vec<Before>>,
+    pub(crate) before: Option<UndoLog>,
 }
 
 impl Session {
     pub(crate) fn new(debugging: Debugging) -> Session {
-        Session { stopped: false, before: (debugging == Debugging::Undone).then(Vec::new) }
+        Session { stopped: false, before: (debugging == Debugging::Undone).then(UndoLog::new) }
     }
 }
 
@@ -271,9 +273,5 @@ impl Name {
     }
 }
 
-/// An undo record: a key's DUMP payload, if it existed, and its expiry time.
-pub(crate) struct Before {
-    pub(crate) db: Db,
-    pub(crate) key: Vec<u8>,
-    pub(crate) dumped: Option<(Vec<u8>, Vec<u8>)>,
-}
+/// The values of keys before a debugged script first wrote them.
+type UndoLog = HashMap<(Db, Box<[u8]>), Option<DetachedValue>>;
