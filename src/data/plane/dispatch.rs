@@ -2,7 +2,6 @@
 
 use super::Plane;
 use super::client::session::ReplyMode;
-use super::commands::connection;
 use super::push::pubsub::admit_subscriber;
 use crate::base::ids::{ClientRef, ClientSlot, Db};
 use crate::data::command::spec::flag;
@@ -171,8 +170,8 @@ impl Plane {
             return Flow::Retry(StallReason::Pause);
         }
         let Some(command) = request.command else {
-            if connection::is_http(request.args) {
-                self.abort_http(at);
+            if request.args.first().is_some_and(|name| self.input.detect_http(name, self.now.unix_ms)) {
+                self.close(at);
                 return Flow::Gone;
             }
             return self.refuse(at, request, self.registry.refusal(request.args));
@@ -318,51 +317,42 @@ impl Plane {
         let (before, had) = (self.reply(at).position(), self.replied_to(at));
         request.outcome.set(Outcome::Done);
         self.clients[at].session.activity.executing = request.command;
-        match handler(self, at, request) {
-            Ok(flow) => {
-                if flow == Flow::Wait {
-                    self.clients[at].session.start_timer(request, self.now.mono_ns);
-                } else if let (Flow::Done, Some(command)) = (flow, request.command) {
-                    self.stats.log_if_large(
-                        self.clients.at(at),
-                        (command, request.args),
-                        self.replied_to(at).saturating_sub(had),
-                        self.now,
-                    );
-                }
-                self.serve_ready(request.bump);
-                flow
-            }
+        let flow = match handler(self, at, request) {
+            Ok(flow) => flow,
             Err(error) => {
                 request.outcome.set(Outcome::Failed);
-                self.reply(at).truncate(before);
-                self.reply_error(at, &error);
-                Flow::Done
+                return self.fail(at, before, &error);
             }
+        };
+        if flow == Flow::Wait {
+            self.clients[at].session.start_timer(request, self.now.mono_ns);
+        } else if flow == Flow::Done {
+            let bytes = self.replied_to(at).saturating_sub(had);
+            self.stats.log_if_large(self.clients.at(at), (request.admitted(), request.args), bytes, self.now);
         }
+        self.serve_ready(request.bump);
+        flow
+    }
+
+    /// Replaces what a command has written since `start` with an error.
+    fn fail(&mut self, at: ClientSlot, start: usize, error: &Error) -> Flow {
+        self.reply(at).truncate(start);
+        self.reply_error(at, error);
+        Flow::Done
     }
 
     /// Resumes a suspended session command. `next` writes its reply.
     pub(super) fn resume(&mut self, at: ClientSlot, next: impl FnOnce(&mut Plane) -> Done) -> Flow {
         let (before, had) = (self.reply(at).position(), self.replied_to(at));
-        match next(self) {
-            Ok(flow) => {
-                if flow != Flow::Wait {
-                    let bytes = self.replied_to(at).saturating_sub(had);
-                    self.stats.stop_timer(self.clients.at_mut(at), bytes, self.now);
-                }
-                flow
-            }
-            Err(error) => {
-                self.stats.stop_timer(self.clients.at_mut(at), 0, self.now);
-                if let Some(command) = self.clients[at].session.activity.executing {
-                    self.stats.commands.failed(command.id());
-                }
-                self.reply(at).truncate(before);
-                self.reply_error(at, &error);
-                Flow::Done
-            }
+        let result = next(self);
+        if !matches!(result, Ok(Flow::Wait)) {
+            let bytes = self.replied_to(at).saturating_sub(had);
+            self.stats.stop_timer(self.clients.at_mut(at), bytes, self.now);
         }
+        result.unwrap_or_else(|error| {
+            self.clients[at].session.activity.executing.inspect(|command| self.stats.commands.failed(command.id()));
+            self.fail(at, before, &error)
+        })
     }
 
     /// Writes and counts an error reply.

@@ -100,7 +100,23 @@ pub struct Input {
     /// The serial number of the last client.
     pub last_serial: u64,
     /// Unix time in milliseconds of the last warning about an HTTP request.
-    pub warned_of_http: u64,
+    warned_of_http: u64,
+}
+
+impl Input {
+    /// Detects an HTTP request, which indicates cross-protocol scripting. Warns at most once a minute.
+    pub(super) fn detect_http(&mut self, name: &[u8], now_ms: u64) -> bool {
+        let is_http = name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:");
+        if is_http && now_ms.saturating_sub(self.warned_of_http) > 60_000 {
+            self.warned_of_http = now_ms;
+            log::warn!(
+                "Possible SECURITY ATTACK detected. It looks like somebody is sending POST or Host: commands to Redis. \
+                 This is likely due to an attacker attempting to use Cross Protocol Scripting to compromise your Redis \
+                 instance. Connection aborted."
+            );
+        }
+        is_http
+    }
 }
 
 impl Plane {

@@ -133,17 +133,17 @@ pub struct Plane {
     /// This core's current settings.
     pub settings: Arc<Settings>,
     /// This core's current topology.
-    pub topology: Arc<Topology>,
+    topology: Arc<Topology>,
     /// For each slot, the core that serves it; made from `topology`.
-    pub routes: Routes,
+    routes: Routes,
     /// All commands.
-    pub registry: &'static Registry,
+    registry: &'static Registry,
     /// This core's store and those granted to it.
-    pub stores: Stores,
+    stores: Stores,
     /// Clients of this core.
     pub clients: Clients,
     /// Input processing state.
-    pub input: input::Input,
+    input: input::Input,
     /// Why commands are delayed or checked.
     holds: Holds,
     random: Xoshiro256PlusPlus,
@@ -158,13 +158,13 @@ pub struct Plane {
     /// Cross-core work.
     pub cross_core: CrossCore,
     /// Scripts and functions.
-    pub scripts: Scripts,
+    scripts: Scripts,
     /// The node's role and persistence state.
     pub role: Role,
     /// The write log and snapshots.
     pub replication: Replication,
     /// Commands that other nodes execute for clients of this core.
-    pub proxy: proxy::Proxy,
+    proxy: proxy::Proxy,
     /// Subscribers, monitors, and clients that track keys.
     pub push: Push,
     /// Connections that move to other cores.

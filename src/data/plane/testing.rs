@@ -19,7 +19,7 @@ use crate::data::command::testing::START;
 use crate::data::key::KeyHasher;
 use crate::data::plane::links::Order;
 use crate::data::plane::memory_limit::usage::SharedState;
-use crate::data::plane::message::query::{Answer, DebugAction, Query, StatsQuery};
+use crate::data::plane::message::query::{Answer, Query, StatsQuery};
 use crate::data::plane::message::replication::SnapshotPart;
 use crate::data::plane::output::Action;
 use crate::data::plane::registry::Registry;
@@ -446,7 +446,7 @@ fn bus_answer(message: Message) -> Option<Message> {
         Message::Ask(number, Query::ClientList(_)) => Some(Message::Answer(number, Answer::Clients(Vec::new()))),
         Message::Ask(
             number,
-            Query::Stats(StatsQuery::ResetStats) | Query::Debug(DebugAction::Sleep(_)) | Query::Pause(_) | Query::Quiet,
+            Query::Stats(StatsQuery::ResetStats) | Query::Sleep(_) | Query::Pause(_) | Query::Quiet,
         ) => Some(Message::Answer(number, Answer::Done)),
         Message::Ask(number, Query::ClientKill(_)) => Some(Message::Answer(number, Answer::Count(0))),
         Message::Resolve(number, _) => Some(Message::Resolved(number, Vec::new())),

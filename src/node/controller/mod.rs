@@ -48,7 +48,7 @@ use crate::cores::wake::Waker;
 use crate::data::acl::Users;
 use crate::data::key::KeyHasher;
 use crate::data::plane::memory_limit::defragmenter::HeapGauge;
-use crate::data::plane::message::query::{Answer, BusCommand, DebugAction, Query, Scope, StatsQuery, StoreQuery};
+use crate::data::plane::message::query::{Answer, BusCommand, Query, Scope, StatsQuery, StoreQuery};
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::plane::registry::Registry;
 use crate::node::aof::writer::LogWriter;
@@ -280,7 +280,7 @@ impl Controller {
                 self.resizer.reset_stats();
                 requester.answer(Answer::Done, outgoing);
             }
-            Query::Debug(DebugAction::Sleep(time)) => {
+            Query::Sleep(time) => {
                 // As in single-threaded Redis, the rest of a sleeping transaction precedes all input that arrives meanwhile.
                 outgoing.streams.push(StreamCommand::HoldAll(true));
                 self.cores.ask_all(&query, Then::Slept(requester), outgoing);

@@ -109,6 +109,16 @@ pub struct Hops {
     pub turn: u64,
 }
 
+impl Hops {
+    /// Matches no turn.
+    pub const NEVER: u64 = u64::MAX;
+
+    /// Makes the client's next command wait for these hops.
+    pub fn seal(&mut self) {
+        (self.core, self.turn) = (None, Hops::NEVER);
+    }
+}
+
 /// The core that owns most of a client's recently used keys.
 #[derive(Clone, Copy, Default)]
 pub struct Affinity {

@@ -126,7 +126,7 @@ impl Clients {
     pub fn connect(&mut self) -> ClientRef {
         let reference = ClientRef { index: ClientSlot(self.len() as u32), generation: 0 };
         let user = crate::data::acl::Users::new(b"").default_user().clone();
-        let mut session = super::session::Session::new(crate::base::ids::ClientId(self.len() as u64), 0, user);
+        let mut session = super::session::Session::new(ClientId(self.len() as u64), 0, user);
         session.proto = crate::resp::Proto::Resp3;
         self.insert(Client::new(reference, session));
         reference

@@ -35,7 +35,7 @@ pub const HANDLERS: &[(&str, SessionHandler)] = &[
     ("client|reply", client_reply),
     ("client|no-evict", no_evict),
     ("client|info", client_info),
-    ("client|help", client_help),
+    ("client|help", |plane, at, _| plane.respond(at, |reply| help::write(reply, "CLIENT", HELP))),
 ];
 
 /// Handlers that wait for all earlier replies of their client.
@@ -46,27 +46,6 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("client|unpause", client_unpause),
     ("client|unblock", client_unblock),
 ];
-
-/// Detects HTTP requests, which indicate cross-protocol scripting.
-pub(crate) fn is_http(args: &[&[u8]]) -> bool {
-    args.first().is_some_and(|name| name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:"))
-}
-
-impl Plane {
-    /// Closes an HTTP connection, logging at most once a minute.
-    pub(crate) fn abort_http(&mut self, at: ClientSlot) {
-        const QUIET_MS: u64 = 60_000;
-        if self.now.unix_ms.saturating_sub(self.input.warned_of_http) > QUIET_MS {
-            self.input.warned_of_http = self.now.unix_ms;
-            log::warn!(
-                "Possible SECURITY ATTACK detected. It looks like somebody is sending POST or Host: commands to Redis. \
-                 This is likely due to an attacker attempting to use Cross Protocol Scripting to compromise your Redis \
-                 instance. Connection aborted."
-            );
-        }
-        self.close(at);
-    }
-}
 
 fn ping(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let subscribed = plane.clients[at].session.subscriptions.is_some() && plane.proto(at) == Proto::Resp2;
@@ -350,81 +329,6 @@ fn client_unblock(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> D
     })
 }
 
-fn client_help(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
-    help::write(
-        &mut plane.reply(at),
-        "CLIENT",
-        &[
-            "CACHING (YES|NO)",
-            "    Enable/disable tracking of the keys for next command in OPTIN/OPTOUT modes.",
-            "GETREDIR",
-            "    Return the client ID we are redirecting to when tracking is enabled.",
-            "GETNAME",
-            "    Return the name of the current connection.",
-            "ID",
-            "    Return the ID of the current connection.",
-            "INFO",
-            "    Return information about the current client connection.",
-            "KILL <ip:port>",
-            "    Kill connection made from <ip:port>.",
-            "KILL <option> <value> [<option> <value> [...]]",
-            "    Kill connections. Options are:",
-            "    * ADDR (<ip:port>|<unixsocket>:0)",
-            "      Kill connections made from the specified address",
-            "    * LADDR (<ip:port>|<unixsocket>:0)",
-            "      Kill connections made to specified local address",
-            "    * TYPE (normal|master|replica|pubsub)",
-            "      Kill connections by type.",
-            "    * USER <username>",
-            "      Kill connections authenticated by <username>.",
-            "    * SKIPME (YES|NO)",
-            "      Skip killing current connection (default: yes).",
-            "    * ID <id> [<id> ...], NAME, IP, DB, LIB-NAME, LIB-VER, FLAGS, CAPA",
-            "      Kill connections that have this.",
-            "    * MAXAGE <seconds>, IDLE <seconds>",
-            "      Kill connections that are at least so old, or idle for so long.",
-            "    * NOT-<option> <value>",
-            "      Kill connections for which the option does not hold.",
-            "LIST [options ...]",
-            "    Return information about client connections. Options:",
-            "    * TYPE (NORMAL|MASTER|REPLICA|PUBSUB)",
-            "      Return clients of specified type.",
-            "    * The others of KILL",
-            "      Return clients for which they hold.",
-            "UNPAUSE",
-            "    Stop the current client pause, resuming traffic.",
-            "PAUSE <timeout> [WRITE|ALL]",
-            "    Suspend all, or just write, clients for <timeout> milliseconds.",
-            "REPLY (ON|OFF|SKIP)",
-            "    Control the replies sent to the current connection.",
-            "SETNAME <name>",
-            "    Assign the name <name> to the current connection.",
-            "SETINFO (LIB-NAME|LIB-VER) <value>",
-            "    Tell the name or the version of the client's library.",
-            "CAPA <capability> [<capability> ...]",
-            "    Tell what the client can do. REDIRECT: go to the primary where a replica says so.",
-            "UNBLOCK <clientid> [TIMEOUT|ERROR]",
-            "    Unblock the specified blocked client.",
-            "TRACKING (ON|OFF) [REDIRECT <id>] [BCAST] [PREFIX <prefix> [...]]",
-            "         [OPTIN] [OPTOUT] [NOLOOP]",
-            "    Control server assisted client side caching.",
-            "TRACKINGINFO",
-            "    Report tracking status for the current connection.",
-            "NO-EVICT (ON|OFF)",
-            "    Protect current client connection from eviction.",
-            "ACK-POLICY [DEFAULT|MEMORY|DISK|REPLICAS <count>|REPLICAS-DISK <count>]",
-            "    Set or return who has a write of this connection before it is answered.",
-            "ROUTE (DIRECT|PROXY|REPLICA <max-lag-ms>)",
-            "    Be redirected to other nodes, have commands sent on to them, or read at this replica.",
-            "IMPORT-SOURCE (ON|OFF)",
-            "    In import-mode, let this connection access expired keys.",
-            "NO-TOUCH (ON|OFF)",
-            "    Have commands of this connection not count as uses of their keys.",
-        ],
-    );
-    Ok(Flow::Done)
-}
-
 impl Plane {
     fn set_readonly(&mut self, at: ClientSlot, readonly: bool) -> Done {
         if !self.settings.cluster_enabled && !self.clients[at].session.library().redirects {
@@ -444,3 +348,71 @@ impl Plane {
 pub(super) fn either(word: &[u8], choices: [&str; 2]) -> Option<bool> {
     choices.iter().position(|choice| word.eq_ignore_ascii_case(choice.as_bytes())).map(|index| index == 0)
 }
+
+const HELP: &[&str] = &[
+    "CACHING (YES|NO)",
+    "    Enable/disable tracking of the keys for next command in OPTIN/OPTOUT modes.",
+    "GETREDIR",
+    "    Return the client ID we are redirecting to when tracking is enabled.",
+    "GETNAME",
+    "    Return the name of the current connection.",
+    "ID",
+    "    Return the ID of the current connection.",
+    "INFO",
+    "    Return information about the current client connection.",
+    "KILL <ip:port>",
+    "    Kill connection made from <ip:port>.",
+    "KILL <option> <value> [<option> <value> [...]]",
+    "    Kill connections. Options are:",
+    "    * ADDR (<ip:port>|<unixsocket>:0)",
+    "      Kill connections made from the specified address",
+    "    * LADDR (<ip:port>|<unixsocket>:0)",
+    "      Kill connections made to specified local address",
+    "    * TYPE (normal|master|replica|pubsub)",
+    "      Kill connections by type.",
+    "    * USER <username>",
+    "      Kill connections authenticated by <username>.",
+    "    * SKIPME (YES|NO)",
+    "      Skip killing current connection (default: yes).",
+    "    * ID <id> [<id> ...], NAME, IP, DB, LIB-NAME, LIB-VER, FLAGS, CAPA",
+    "      Kill connections that have this.",
+    "    * MAXAGE <seconds>, IDLE <seconds>",
+    "      Kill connections that are at least so old, or idle for so long.",
+    "    * NOT-<option> <value>",
+    "      Kill connections for which the option does not hold.",
+    "LIST [options ...]",
+    "    Return information about client connections. Options:",
+    "    * TYPE (NORMAL|MASTER|REPLICA|PUBSUB)",
+    "      Return clients of specified type.",
+    "    * The others of KILL",
+    "      Return clients for which they hold.",
+    "UNPAUSE",
+    "    Stop the current client pause, resuming traffic.",
+    "PAUSE <timeout> [WRITE|ALL]",
+    "    Suspend all, or just write, clients for <timeout> milliseconds.",
+    "REPLY (ON|OFF|SKIP)",
+    "    Control the replies sent to the current connection.",
+    "SETNAME <name>",
+    "    Assign the name <name> to the current connection.",
+    "SETINFO (LIB-NAME|LIB-VER) <value>",
+    "    Tell the name or the version of the client's library.",
+    "CAPA <capability> [<capability> ...]",
+    "    Tell what the client can do. REDIRECT: go to the primary where a replica says so.",
+    "UNBLOCK <clientid> [TIMEOUT|ERROR]",
+    "    Unblock the specified blocked client.",
+    "TRACKING (ON|OFF) [REDIRECT <id>] [BCAST] [PREFIX <prefix> [...]]",
+    "         [OPTIN] [OPTOUT] [NOLOOP]",
+    "    Control server assisted client side caching.",
+    "TRACKINGINFO",
+    "    Report tracking status for the current connection.",
+    "NO-EVICT (ON|OFF)",
+    "    Protect current client connection from eviction.",
+    "ACK-POLICY [DEFAULT|MEMORY|DISK|REPLICAS <count>|REPLICAS-DISK <count>]",
+    "    Set or return who has a write of this connection before it is answered.",
+    "ROUTE (DIRECT|PROXY|REPLICA <max-lag-ms>)",
+    "    Be redirected to other nodes, have commands sent on to them, or read at this replica.",
+    "IMPORT-SOURCE (ON|OFF)",
+    "    In import-mode, let this connection access expired keys.",
+    "NO-TOUCH (ON|OFF)",
+    "    Have commands of this connection not count as uses of their keys.",
+];

@@ -6,7 +6,7 @@ use crate::base::user_data;
 use crate::data::command::debug::{listpack_text, object_line, table_text};
 use crate::data::command::{digest, help};
 use crate::data::plane::Plane;
-use crate::data::plane::message::query::{DebugAction, Query};
+use crate::data::plane::message::query::Query;
 use crate::data::plane::message::{Notice, ThreadId};
 use crate::data::plane::request::{Done, Flow, Request, SessionHandler, owned};
 use crate::data::plane::shard::Shard;
@@ -28,7 +28,7 @@ fn debug(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
             let seconds = std::str::from_utf8(seconds).ok().and_then(|text| text.parse::<f64>().ok());
             let time = Duration::try_from_secs_f64(seconds.unwrap_or(0.0)).unwrap_or_default();
             // The whole node blocks, as in Redis, so that peers notice. The bus core makes the data cores sleep with it.
-            plane.ask(at, [ThreadId::BUS], Query::Debug(DebugAction::Sleep(time)), move |plane, _| plane.ok(at))
+            plane.ask(at, [ThreadId::BUS], Query::Sleep(time), move |plane, _| plane.ok(at))
         }
         (b"set-active-expire", [on]) => {
             flag(on).and_then(|on| plane.update_cores(at, move |plane| plane.cron.keeps_expired = !on))

@@ -19,7 +19,7 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("function|delete", change),
     ("function|dump", dump_all),
     ("function|flush", change),
-    ("function|help", function_help),
+    ("function|help", |plane, at, _| plane.respond(at, |reply| help::write(reply, "FUNCTION", HELP))),
     ("function|kill", |plane, at, _| kill(plane, at, true)),
     ("function|list", list),
     ("function|load", change),
@@ -183,10 +183,6 @@ fn stats(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     reply.field("libraries_count").int(libraries as i64);
     reply.field("functions_count").int(functions as i64);
     Ok(Flow::Done)
-}
-
-fn function_help(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
-    plane.respond(at, |reply| help::write(reply, "FUNCTION", HELP))
 }
 
 const HELP: &[&str] = &[

@@ -37,10 +37,10 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("hotkeys|reset", |plane, at, _| order_hotkeys(plane, at, hotkeys::Order::Reset)),
     ("hotkeys|get", hotkeys_get),
     ("hotkeys|help", |plane, at, _| plane.respond(at, hotkeys::write_help)),
-    ("latency|latest", |plane, at, request| latency_report(plane, at, request, Report::Latest)),
-    ("latency|history", |plane, at, request| latency_report(plane, at, request, Report::History)),
-    ("latency|graph", |plane, at, request| latency_report(plane, at, request, Report::Graph)),
-    ("latency|doctor", |plane, at, request| latency_report(plane, at, request, Report::Doctor)),
+    ("latency|latest", latency_report),
+    ("latency|history", latency_report),
+    ("latency|graph", latency_report),
+    ("latency|doctor", latency_report),
     ("latency|reset", latency_reset),
     ("latency|histogram", latency_histogram),
     ("latency|help", |plane, at, _| plane.respond(at, latency::write_help)),
@@ -117,15 +117,8 @@ fn hotkeys_get(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     })
 }
 
-#[derive(Clone, Copy)]
-enum Report {
-    Latest,
-    History,
-    Graph,
-    Doctor,
-}
-
-fn latency_report(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, report: Report) -> Done {
+fn latency_report(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
+    let name = request.admitted().spec.full_name();
     let event = request.args.get(2).map(|event| event.to_vec()).unwrap_or_default();
     let events = |plane: &mut Plane| plane.stats.latency.clone();
     plane.on_cores(at, plane.data_cores(), events, move |plane, parts| {
@@ -134,11 +127,11 @@ fn latency_report(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, repo
         let now = plane.now.unix_ms;
         let doctor = latency::doctor::report(&monitor, &plane.settings, now);
         let mut reply = plane.reply(at);
-        match report {
-            Report::Latest => monitor.write_latest(&mut reply),
-            Report::History => monitor.write_history(&event, &mut reply),
-            Report::Graph => monitor.write_graph(&event, now, &mut reply)?,
-            Report::Doctor => reply.verbatim(doctor.as_bytes()),
+        match name {
+            "latency|latest" => monitor.write_latest(&mut reply),
+            "latency|history" => monitor.write_history(&event, &mut reply),
+            "latency|graph" => monitor.write_graph(&event, now, &mut reply)?,
+            _ => reply.verbatim(doctor.as_bytes()),
         }
         Ok(Flow::Done)
     })

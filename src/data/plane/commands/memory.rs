@@ -12,7 +12,6 @@ use crate::data::plane::Plane;
 use crate::data::plane::commands::stats::{field, reply_from_report};
 use crate::data::plane::message::stats::{NodeState, StatsReport};
 use crate::data::plane::request::{Done, Request, SessionHandler};
-use std::fmt::Display;
 
 /// Handlers of this file; all wait for all earlier replies of their client.
 pub const NODE_HANDLERS: &[(&str, SessionHandler)] =
@@ -91,14 +90,18 @@ pub fn info(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "used_memory_startup", 0);
     field(out, "used_memory_dataset", report.store.used_bytes);
     field(out, "used_memory_dataset_perc", percent(report.store.used_bytes, used));
-    allocator(&sums, |name, value| {
-        let name = name.replace(['.', '-'], "_");
-        field(out, &name, value);
-        // Redis names these differently in INFO and MEMORY STATS.
-        if name.contains("_fragmentation_") {
-            field(out, &name.replace("fragmentation", "frag"), value);
-        }
-    });
+    field(out, "allocator_allocated", sums.allocated);
+    field(out, "allocator_active", sums.active);
+    field(out, "allocator_resident", resident);
+    for (name, total, part) in [
+        ("allocator_fragmentation", sums.active, sums.allocated),
+        ("allocator_frag", sums.active, sums.allocated),
+        ("allocator_rss", resident, sums.active),
+        ("rss_overhead", 1, 1),
+    ] {
+        field(out, &format!("{name}_ratio"), format!("{:.2}", ratio(total, part)));
+        field(out, &format!("{name}_bytes"), total as i64 - part as i64);
+    }
     both(out, "total_system_memory", total);
     both(out, "used_memory_lua", of_scripts);
     both(out, "used_memory_vm_total", interpreters);
@@ -136,19 +139,6 @@ pub fn info(out: &mut String, node: &NodeState, report: &StatsReport) {
 fn both(out: &mut String, name: &str, bytes: u64) {
     field(out, name, bytes);
     field(out, &format!("{name}_human"), human(bytes));
-}
-
-/// Emits Redis's allocator fields.
-fn allocator(sums: &Sums, mut show: impl FnMut(&str, &dyn Display)) {
-    show("allocator.allocated", &sums.allocated);
-    show("allocator.active", &sums.active);
-    show("allocator.resident", &sums.resident);
-    show("allocator-fragmentation.ratio", &format!("{:.2}", ratio(sums.active, sums.allocated)));
-    show("allocator-fragmentation.bytes", &(sums.active - sums.allocated));
-    show("allocator-rss.ratio", &format!("{:.2}", ratio(sums.resident, sums.active)));
-    show("allocator-rss.bytes", &(sums.resident as i64 - sums.active as i64));
-    show("rss-overhead.ratio", &"1.00");
-    show("rss-overhead.bytes", &0);
 }
 
 fn policy_name(policy: EvictionPolicy) -> &'static str {

@@ -16,7 +16,7 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("script|debug", debug),
     ("script|exists", exists),
     ("script|flush", flush),
-    ("script|help", script_help),
+    ("script|help", |plane, at, _| plane.respond(at, |reply| help::write(reply, "SCRIPT", HELP))),
     ("script|kill", |plane, at, _| kill(plane, at, false)),
     ("script|load", load),
     ("script|show", show),
@@ -63,10 +63,6 @@ fn debug(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         _ => return Err(Error::new("ERR Use SCRIPT DEBUG YES/SYNC/NO")),
     };
     plane.ok(at)
-}
-
-fn script_help(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
-    plane.respond(at, |reply| help::write(reply, "SCRIPT", HELP))
 }
 
 const HELP: &[&str] = &[

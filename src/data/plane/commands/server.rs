@@ -49,10 +49,6 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
 pub const HANDLERS: &[(&str, SessionHandler)] =
     &[("time", time), ("lolwut", lolwut), ("module|help", module_help), ("module|list", module_list)];
 
-fn counts(answers: &[Answer]) -> u64 {
-    answers.iter().map(|answer| if let Answer::Count(count) = answer { *count } else { 0 }).sum()
-}
-
 fn dbsize(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     let db = plane.clients[at].session.db;
     let size = move |shard: Shard<'_>| shard.visible(|store, _| store.len(db) as i64);
@@ -94,8 +90,7 @@ fn flush(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, scope: Scope)
 impl Plane {
     /// Executes FLUSHALL or FLUSHDB with all shards held. Reports FLUSHALL to the bus core, which may save.
     pub(crate) fn flush_stores(&mut self, scope: Scope) {
-        let answers = self.answer_for_all(&StoreQuery::Flush(scope));
-        self.stats.counters.changed += counts(&answers) + 1;
+        self.stats.counters.changed += self.stores.iter_mut().map(|(_, store)| scope.flush(store)).sum::<u64>() + 1;
         if scope == Scope::All && !self.role.state().disk.loading {
             self.outbox.notify(ThreadId::BUS, Notice::FlushedAll);
         }

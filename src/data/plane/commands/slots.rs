@@ -10,7 +10,6 @@ use crate::data::key::KeyHasher;
 use crate::data::plane::Plane;
 use crate::data::plane::commands::scan::ScanPart;
 use crate::data::plane::commands::server::cluster_only;
-use crate::data::plane::message::query::StoreQuery;
 use crate::data::plane::request::{Command, Done, Flow, Request, SessionHandler};
 use crate::data::plane::shard::{Shard, has_slot};
 use crate::data::store::{cursor_at, slot_of_cursor};
@@ -245,7 +244,7 @@ fn empty_slots(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done
         if plane.stores.iter_mut().any(|(_, store)| slots.iter().any(|slot| store.is_hidden(slot.index()))) {
             return Err(Error::new("TRYAGAIN The slot is being imported"));
         }
-        plane.answer_for_all(&StoreQuery::DropSlots(slots));
+        plane.all_cores().into_iter().for_each(|core| plane.drop_slots(core, &slots));
         plane.ok(at)
     })
 }

@@ -4,9 +4,26 @@ use crate::base::ids::{CoreId, Db};
 use crate::data::command::keyspace::KeyBatch;
 use crate::data::plane::Plane;
 use crate::data::plane::holds::{self, Reason};
-use crate::data::plane::message::query::{Answer, DebugAction, Pause, Query, Scope, StatsQuery, StoreQuery};
+use crate::data::plane::message::query::{Answer, Pause, Query, Scope, StatsQuery, StoreQuery};
 use crate::data::store::Store;
 use crate::slot::Slot;
+
+impl Scope {
+    fn databases(self, store: &Store) -> impl Iterator<Item = Db> + use<> {
+        Db::all(store.databases()).filter(move |db| self == Scope::All || self == Scope::One(*db))
+    }
+
+    pub(crate) fn size(self, store: &Store) -> u64 {
+        self.databases(store).map(|db| store.len(db) as u64).sum()
+    }
+
+    /// Deletes the keys, and returns their number.
+    pub(crate) fn flush(self, store: &mut Store) -> u64 {
+        let keys = self.size(store);
+        store.flush(if let Scope::One(db) = self { Some(db) } else { None });
+        keys
+    }
+}
 
 impl Plane {
     /// Answers for this core.
@@ -26,7 +43,7 @@ impl Plane {
             }
             Query::Stats(StatsQuery::Changes) => return Answer::Count(self.stats.counters.changed),
             Query::Stats(StatsQuery::ResetStats) => self.reset_stats(),
-            Query::Debug(DebugAction::Sleep(time)) => std::thread::sleep(*time),
+            Query::Sleep(time) => std::thread::sleep(*time),
             Query::ClientList(filter) => {
                 let listed = self.clients.iter().filter(|client| client.matches(filter, self.now.unix_ms));
                 return Answer::Clients(listed.map(|it| (it.session.id, it.describe(self.now.unix_ms))).collect());
@@ -59,11 +76,6 @@ impl Plane {
         Answer::Done
     }
 
-    /// Answers from every store. This core must hold them all.
-    pub(crate) fn answer_for_all(&mut self, query: &StoreQuery) -> Vec<Answer> {
-        (0..self.options.cores).map(|core| self.answer_from_store(CoreId(core as u8), query)).collect()
-    }
-
     /// Answers from the store of `core`, which this core must hold.
     pub(crate) fn answer_from_store(&mut self, core: CoreId, query: &StoreQuery) -> Answer {
         let Some(mut shard) = self.shard(core) else { return Answer::Done };
@@ -74,14 +86,10 @@ impl Plane {
                 self.drop_slots(core, slots);
                 Answer::Done
             }
-            StoreQuery::Size(scope) => Answer::Count(size(shard.store, *scope)),
+            StoreQuery::Size(scope) => Answer::Count(scope.size(shard.store)),
             StoreQuery::SlotBytes(slots) => Answer::Count(shard.store.estimate_bytes(slots) as u64),
             StoreQuery::HideSlots(slots) => Answer::Count(u64::from(shard.store.hide(slots.clone()))),
-            StoreQuery::Flush(scope) => {
-                let keys = size(shard.store, *scope);
-                shard.store.flush(if let Scope::One(db) = scope { Some(*db) } else { None });
-                Answer::Count(keys)
-            }
+            StoreQuery::Flush(scope) => Answer::Count(scope.flush(shard.store)),
             StoreQuery::SlotKeys { slot, scope, limit } => slot_keys(shard.store, *slot, *scope, *limit),
             StoreQuery::PopulatedSlots => {
                 let populated = Slot::all().filter(|slot| shard.store.slot_size(*slot) > 0);
@@ -91,24 +99,15 @@ impl Plane {
     }
 }
 
-fn databases_of(store: &Store, scope: Scope) -> impl Iterator<Item = Db> + use<> {
-    let is_meant = move |db: &Db| matches!(scope, Scope::All) || scope == Scope::One(*db);
-    Db::all(store.databases()).filter(is_meant)
-}
-
 /// Counts the keys of a slot, and lists up to `limit` per database.
 fn slot_keys(store: &Store, slot: u16, scope: Scope, limit: usize) -> Answer {
     let Some(slot) = Slot::new(slot) else { return Answer::Done };
     let (mut keys, mut count) = (KeyBatch::default(), 0);
-    for db in databases_of(store, scope) {
+    for db in scope.databases(store) {
         count += store.slot_len(db, slot) as u64;
         if limit > 0 {
             store.slot_keys(db, slot, limit, |key| keys.push(key));
         }
     }
     Answer::Scan(count, keys)
-}
-
-fn size(store: &Store, scope: Scope) -> u64 {
-    databases_of(store, scope).map(|db| store.len(db) as u64).sum()
 }

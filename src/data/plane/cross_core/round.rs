@@ -26,9 +26,6 @@ use crate::data::plane::message::Message;
 use crate::data::plane::message::hop::HopBatch;
 use crate::data::plane::outbox::Outbox;
 
-/// Matches no turn.
-const NEVER: u64 = u64::MAX;
-
 /// The hops of the current turn.
 #[derive(Default)]
 pub struct Round {
@@ -66,14 +63,9 @@ impl Round {
             self.begin(&mut client.hops, core);
         }
         if may_wake {
-            client.hops.turn = NEVER;
+            client.hops.turn = Hops::NEVER;
         }
         self.join(&mut client.hops, core)
-    }
-
-    /// Makes a client's next command wait for its hops in flight.
-    pub(crate) fn exclude(hops: &mut Hops) {
-        (hops.core, hops.turn) = (None, NEVER);
     }
 
     /// Ends the turn. Returns whether its batches are a round, and marks them if so.

@@ -38,8 +38,8 @@ pub enum Query {
     Store(StoreQuery),
     /// Reads or resets statistics.
     Stats(StatsQuery),
-    /// DEBUG.
-    Debug(DebugAction),
+    /// DEBUG SLEEP.
+    Sleep(std::time::Duration),
     /// Answered at once: the receiver has taken all earlier messages.
     Ping,
     /// CLIENT LIST: the lines of the clients that match.
@@ -118,13 +118,6 @@ pub enum StatsQuery {
     Changes,
     /// CONFIG RESETSTAT.
     ResetStats,
-}
-
-/// A per-core DEBUG action.
-#[derive(Clone)]
-pub enum DebugAction {
-    /// DEBUG SLEEP.
-    Sleep(std::time::Duration),
 }
 
 /// A command forwarded to the bus core.

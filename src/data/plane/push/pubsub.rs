@@ -31,7 +31,7 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("pubsub|numsub", |plane, at, request| subscribers(plane, at, request, Kind::Channel)),
     ("pubsub|shardnumsub", |plane, at, request| subscribers(plane, at, request, Kind::Shard)),
     ("pubsub|numpat", |plane, at, request| channels(plane, at, request, Kind::Pattern)),
-    ("pubsub|help", pubsub_help),
+    ("pubsub|help", |plane, at, _| plane.respond(at, |reply| help::write(reply, "PUBSUB", HELP))),
 ];
 
 fn subscribe(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, kind: Kind) -> Done {
@@ -79,27 +79,6 @@ fn subscribers(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, kind: K
     })
 }
 
-fn pubsub_help(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
-    help::write(
-        &mut plane.reply(at),
-        "PUBSUB",
-        &[
-            "CHANNELS [<pattern>]",
-            "    Return the currently active channels matching a <pattern> (default: '*').",
-            "NUMPAT",
-            "    Return number of subscriptions to patterns.",
-            "NUMSUB [<channel> ...]",
-            "    Return the number of subscribers for the specified channels, excluding",
-            "    pattern subscriptions(default: no channels).",
-            "SHARDCHANNELS [<pattern>]",
-            "    Return the currently active shard level channels matching a <pattern> (default: '*').",
-            "SHARDNUMSUB [<shardchannel> ...]",
-            "    Return the number of subscribers for the specified shard level channel(s)",
-        ],
-    );
-    Ok(Flow::Done)
-}
-
 impl Plane {
     /// Returns whether this node serves these shard channels.
     pub(super) fn check_channels(&self, at: ClientSlot, channels: &[&[u8]]) -> Result<(), Error> {
@@ -127,3 +106,17 @@ pub(crate) fn admit_subscriber(session: &Session, command: &Command) -> Result<(
         "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
     )))
 }
+
+const HELP: &[&str] = &[
+    "CHANNELS [<pattern>]",
+    "    Return the currently active channels matching a <pattern> (default: '*').",
+    "NUMPAT",
+    "    Return number of subscriptions to patterns.",
+    "NUMSUB [<channel> ...]",
+    "    Return the number of subscribers for the specified channels, excluding",
+    "    pattern subscriptions(default: no channels).",
+    "SHARDCHANNELS [<pattern>]",
+    "    Return the currently active shard level channels matching a <pattern> (default: '*').",
+    "SHARDNUMSUB [<shardchannel> ...]",
+    "    Return the number of subscribers for the specified shard level channel(s)",
+];

@@ -13,7 +13,7 @@ use crate::data::command::spec::flag;
 use crate::data::exec::Handler;
 use crate::data::plane::commands::{function, slots};
 use crate::data::plane::holds::Reason;
-use crate::data::plane::message::query::{Scope, StoreQuery};
+use crate::data::plane::message::query::Scope;
 use crate::data::plane::message::replication::ApplyBatch;
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::plane::request::{Command, Outcome, Request, Run};
@@ -213,7 +213,8 @@ impl Plane {
             }
             "flushall" => self.apply_flushall(),
             "trimslots" | "cluster|flushslot" => {
-                self.answer_for_all(&StoreQuery::DropSlots(slots::slots_to_empty(command, args)?));
+                let slots = slots::slots_to_empty(command, args)?;
+                self.all_cores().into_iter().for_each(|core| self.drop_slots(core, &slots));
                 return Ok(());
             }
             // Newer servers replicate slot migration state. This node learns the final owner from the cluster bus.

@@ -19,7 +19,6 @@ use crate::data::origin::Origin;
 use crate::data::plane::Plane;
 use crate::data::plane::client::SCRIPT_CLIENT;
 use crate::data::plane::client::transaction::Shortages;
-use crate::data::plane::cross_core::round::Round;
 use crate::data::plane::message::hop::HopBatch;
 use crate::data::plane::message::{Notice, ThreadId};
 use crate::data::plane::request::{Command, Flow, Outcome, Request, StallReason, owned};
@@ -83,7 +82,7 @@ impl Plane {
         }
         let flow = self.hop(at, request, slot_access, core);
         if !is_known {
-            Round::exclude(&mut self.clients[at].hops);
+            self.clients[at].hops.seal();
         }
         flow
     }
