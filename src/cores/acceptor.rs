@@ -31,7 +31,11 @@ impl Acceptor {
     }
 
     /// Replaces the listeners.
-    pub fn replace(&mut self, listeners: Vec<ClientListener>) -> io::Result<()> {
+    pub fn replace(&mut self, listeners: Vec<ClientListener>) {
+        self.try_replace(listeners).unwrap_or_else(|error| log::warn!("Accepting client connections: {error}"));
+    }
+
+    fn try_replace(&mut self, listeners: Vec<ClientListener>) -> io::Result<()> {
         for (listener, _) in self.listeners.drain(..) {
             // Closing does not deregister a socket that has other descriptors.
             let _ = epoll::delete(&self.epoll, &listener);

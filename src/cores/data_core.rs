@@ -12,7 +12,7 @@ use crate::cores::acceptor::Acceptor;
 use crate::cores::commit::GroupCommit;
 use crate::cores::log_barrier;
 use crate::data::plane::Plane;
-use crate::data::plane::message::{ClientListener, Message, Notice, ThreadId};
+use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::plane::output::Action;
 use crate::mesh::Endpoint;
 use crate::ring::{Completion, Ring, SendBuffer, Socket, Wait};
@@ -140,13 +140,6 @@ impl DataCore {
             handoffs: ReplicaHandoffs::default(),
             links: links::LinkSockets::new(parts.tiny_io),
             secure: Secure::new(parts.identity),
-        }
-    }
-
-    /// Replaces the listeners.
-    fn listen(&mut self, share: Vec<ClientListener>) {
-        if let Err(error) = self.doors.replace(share) {
-            log::warn!("Accepting client connections: {error}");
         }
     }
 
@@ -355,7 +348,7 @@ impl DataCore {
                     self.connections.push(0);
                     return Ok(false);
                 }
-                Message::Listen(share) => self.listen(share),
+                Message::Listen(share) => self.doors.replace(share),
                 Message::Tell(Notice::Stop) => self.stopping = true,
                 Message::Tell(Notice::Logged(number)) => self.reply_gate.logged(number),
                 Message::Tell(Notice::LeadCommit) => self.may_lead = true,

@@ -66,6 +66,11 @@ impl Outgoing {
             None => self.streams.push(StreamCommand::Send(link, bytes)),
         }
     }
+
+    /// Queues a one-way message for a data core.
+    pub fn notify(&mut self, core: ThreadId, notice: Notice) {
+        self.push((core, Message::Tell(notice)));
+    }
 }
 
 /// A signal that the node handles.

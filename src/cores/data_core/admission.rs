@@ -41,13 +41,10 @@ impl DataCore {
         if way.handed_out {
             self.next_core = core + 1;
             let clients: usize = self.connections.iter().sum();
-            self.connections[core as usize] += 1;
             if clients >= self.plane.settings.maxclients {
-                self.plane.stats.counters.rejected_connections += 1;
-                self.connections[core as usize] -= 1;
-                refuse(*new, "-ERR max number of clients reached\r\n");
-                return;
+                return self.refuse_as_full(*new);
             }
+            self.connections[core as usize] += 1;
         }
         if core == me {
             self.adopt(*new);
@@ -64,11 +61,7 @@ impl DataCore {
         }
         let settings = &self.plane.settings;
         let room = self.plane.clients.len() < settings.maxclients;
-        let Some(socket) = room.then(|| self.sockets.open()).flatten() else {
-            self.plane.stats.counters.rejected_connections += 1;
-            refuse(new, "-ERR max number of clients reached\r\n");
-            return;
-        };
+        let Some(socket) = room.then(|| self.sockets.open()).flatten() else { return self.refuse_as_full(new) };
         let number = new.fd.as_raw_fd();
         let keepalive = settings.tcp_keepalive;
         prepare(&new.fd, keepalive);
@@ -81,6 +74,11 @@ impl DataCore {
         }
         self.plane.connected(client_of(socket), new.ends, number);
         self.sockets.receive(&mut self.ring, socket);
+    }
+
+    fn refuse_as_full(&mut self, new: NewClient) {
+        self.plane.stats.counters.rejected_connections += 1;
+        refuse(new, "-ERR max number of clients reached\r\n");
     }
 
     /// Registers a descriptor with the ring. On failure, closes the socket and returns false.

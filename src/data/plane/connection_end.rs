@@ -88,12 +88,7 @@ impl Plane {
         self.scripts.leave_debugger(self.clients[at].reference);
         let client = &mut self.clients[at];
         client.ended = true;
-        if self.may_close(at) {
-            self.close(at);
-        } else {
-            let reference = self.clients[at].reference;
-            self.output.closing.push(reference);
-        }
+        if self.may_close(at) { self.close(at) } else { self.output.closing.push(self.clients[at].reference) }
     }
 
     /// Stops executing the client's commands, and closes it once its replies are sent.

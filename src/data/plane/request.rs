@@ -1,7 +1,7 @@
 //! Resolved commands, their arguments and their dispatch results.
 
 use crate::base::ids::ClientSlot;
-use crate::data::command::spec::{Keys, Spec, keys};
+use crate::data::command::spec::{Spec, keys};
 use crate::data::exec::Handler;
 use crate::data::key::Key;
 use crate::data::plane::Plane;
@@ -160,11 +160,6 @@ impl StallReason {
 
 /// A callback that runs with all shards locked.
 pub type Work = Box<dyn FnOnce(&mut Plane)>;
-
-/// A command's keys.
-pub(crate) fn command_keys<'a>(command: &Command, args: &[&'a [u8]]) -> Keys<'a> {
-    command.spec.keys_in(args)
-}
 
 /// The result of a [`SessionHandler`].
 pub type Done = Result<Flow, Error>;

@@ -95,3 +95,8 @@ pub(crate) fn check_other_database(settings: &Settings, command: &Command, args:
     };
     if moves && settings.databases > 1 { Err(try_again()) } else { Ok(()) }
 }
+
+/// Counts the keys in all databases.
+pub(crate) fn key_count(store: &Store) -> u64 {
+    Db::all(store.databases()).map(|db| store.len(db) as u64).sum()
+}

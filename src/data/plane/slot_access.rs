@@ -7,7 +7,7 @@ use crate::base::ids::{ClientSlot, CoreId, Db};
 use crate::data::command::spec::Keys;
 use crate::data::plane::Plane;
 use crate::data::plane::message::ThreadId;
-use crate::data::plane::request::{Command, Flow, Request, Run, StallReason, borrowed, command_keys, owned};
+use crate::data::plane::request::{Command, Flow, Request, Run, StallReason, borrowed, owned};
 use crate::data::plane::shard::{Shard, check_other_database};
 use crate::data::route::{SlotAccess, SlotService};
 use crate::data::script::registration::Flags;
@@ -41,7 +41,7 @@ impl Plane {
             return Ok(());
         }
         check_other_database(&self.settings, command, request.args)?;
-        self.check_keys(service, self.clients[at].session.db, &command_keys(command, request.args))
+        self.check_keys(service, self.clients[at].session.db, &command.spec.keys_in(request.args))
     }
 
     /// Checks a command on an open slot. This core must hold the store.
@@ -53,7 +53,7 @@ impl Plane {
         args: &[&[u8]],
     ) -> Result<(), Error> {
         check_other_database(&self.settings, command, args)?;
-        self.check_keys(service, db, &command_keys(command, args))
+        self.check_keys(service, db, &command.spec.keys_in(args))
     }
 
     /// Queues a command in MULTI, first querying the owning core if admission depends on its keys.
@@ -61,7 +61,7 @@ impl Plane {
         let command = request.admitted();
 
         let may_be_open = request.key.is_some_and(|key| self.routes.core(key.slot).is_none());
-        let keys = if may_be_open { command_keys(command, request.args) } else { Keys::new() };
+        let keys = if may_be_open { command.spec.keys_in(request.args) } else { Keys::new() };
         let Some((owner, check)) = self.remote_key_check(at, command, &keys) else {
             return self.queue_command(at, request, command);
         };

@@ -15,7 +15,7 @@ use crate::data::plane::Now;
 use crate::data::plane::client::Client;
 use crate::data::plane::client::table::Clients;
 use crate::data::plane::message::stats::{Census, CoreShare, Counters, StoreReport};
-use crate::data::plane::request::{Command, CommandLine, Outcome, Request, StallReason, borrowed, command_keys};
+use crate::data::plane::request::{Command, CommandLine, Outcome, Request, StallReason, borrowed};
 use crate::data::plane::sampler::Sampler;
 use crate::mesh::shared_stats::Sequence;
 use crate::resp::{Error, Proto, Reply};
@@ -231,7 +231,7 @@ impl Stats {
             return;
         }
         let costs = [(self.clock)().saturating_sub(began_ns), request_bytes(args), replied as u64];
-        let keys = command_keys(command, args);
+        let keys = command.spec.keys_in(args);
         let Some(slot) = keys.first().map(|key| Slot::of_key(key)) else { return };
         if self.settings.slot_stats.contains(&true) {
             self.slot_costs.resize(SLOTS, [0; 3]);

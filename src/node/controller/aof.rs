@@ -11,8 +11,8 @@ use super::{Controller, Phase, Requester, seconds};
 use crate::contract::log::{Audience, LogBatch, LogMark, LogPart};
 use crate::contract::node_state::{Disk, DiskError};
 use crate::cores::bus::driver::Outgoing;
+use crate::data::plane::message::Notice;
 use crate::data::plane::message::query::{Answer, BusCommand};
-use crate::data::plane::message::{Message, Notice};
 use crate::node::aof::writer::Event;
 use crate::node::controller::rdb::state::Purpose;
 
@@ -37,7 +37,7 @@ impl Controller {
         self.record_for_export(batch, outgoing);
         if self.aof.end_batch(LogMark { core: batch.core, number: batch.number }) && self.replication.is_followed() {
             // This is sent after the output to the replicas.
-            outgoing.push((batch.core.into(), Message::Tell(Notice::Logged(batch.number))));
+            outgoing.notify(batch.core.into(), Notice::Logged(batch.number));
         }
     }
 

@@ -18,8 +18,8 @@ use crate::cluster::{Action, Cluster, LinkId};
 use crate::contract::publications::Publications;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::links::LinkCommand;
-use crate::data::plane::message::query::{Answer, Query, Scope, StoreQuery};
-use crate::data::plane::message::{Message, Notice, ThreadId};
+use crate::data::plane::message::query::{Answer, Query, StoreQuery};
+use crate::data::plane::message::{Notice, ThreadId};
 use crate::data::subscribers::cores_in;
 use crate::node::controller::fan_out::Answers;
 use crate::resp::Error;
@@ -125,7 +125,7 @@ impl Controller {
             Action::Replicate { ip, port } => self.set_primary(Some((ip, port)), None, outgoing),
             Action::FlushAll => {
                 // This precedes the reply. The logged FLUSHALL locks all shards, which a transaction cannot wait for.
-                self.cores.ask_all(&Query::Store(StoreQuery::Flush(Scope::All)), Then::Emptied, outgoing);
+                self.cores.ask_all(&Query::Store(StoreQuery::Flush), Then::Emptied, outgoing);
                 self.with_replication(outgoing, |replication| replication.discard_data());
             }
             Action::PublishTopology(topology) => {
@@ -153,6 +153,6 @@ impl Controller {
     fn deliver(&self, batch: Publications, outgoing: &mut Outgoing) {
         let (batch, subscribers) = (Arc::new(batch), self.resizer.subscribers());
         let cores = batch.iter().fold(0, |cores, one| cores | subscribers.of(one.channel, one.sharded).cores);
-        cores_in(cores).for_each(|core| outgoing.push((core.into(), Message::Tell(Notice::Publish(batch.clone())))));
+        cores_in(cores).for_each(|core| outgoing.notify(core.into(), Notice::Publish(batch.clone())));
     }
 }

@@ -3,7 +3,7 @@
 //! Invariant: `dir` is the process's working directory, so the kernel knows its new name after a rename.
 
 use super::acl::{load_users, user_lines};
-use super::{Controller, Handled, Requester, Then, as_slices, log_names, now};
+use super::{Controller, Handled, Requester, Then, borrowed, log_names, now};
 use crate::base::heap;
 use crate::base::ids::ClientId;
 use crate::cores::bus::driver::Outgoing;
@@ -26,7 +26,7 @@ impl Controller {
     /// Executes CONFIG.
     pub(crate) fn config(&mut self, requester: Requester, command: &BusCommand, outgoing: &mut Outgoing) -> Handled {
         self.follow_renamed_dir();
-        let args = as_slices(&command.args);
+        let args = borrowed(&command.args);
         match args[1].to_ascii_lowercase().as_slice() {
             b"get" => requester.reply_with(command.proto, outgoing, |reply| self.config.reply_get(&args[2..], reply)),
             b"help" => requester.reply_with(command.proto, outgoing, reply_help),

@@ -5,8 +5,8 @@ use super::{ClusterCall, Controller, Requester, now, seconds};
 use crate::base::ids::QueryId;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::replica_links::StreamCommand;
-use crate::data::plane::message::query::{Answer, Query, StatsQuery};
-use crate::data::plane::message::{Message, Notice, ThreadId};
+use crate::data::plane::message::query::{Answer, Query};
+use crate::data::plane::message::{Notice, ThreadId};
 use crate::node::controller::fan_out::{Answers, BarrierStatus};
 use crate::node::controller::rdb::state::Purpose;
 use crate::node::http::Metrics;
@@ -87,7 +87,7 @@ impl Controller {
             }
             Then::Awake => outgoing.streams.push(StreamCommand::HoldAll(false)),
             Then::Cluster(call) => self.cluster_command(ClusterCall { keys: sum, ..call }, outgoing),
-            Then::StopNoticed(core, number) => outgoing.push((core, Message::Tell(Notice::WasStopped(number)))),
+            Then::StopNoticed(core, number) => outgoing.notify(core, Notice::WasStopped(number)),
             Then::WritesDrained => {
                 self.pause.mark_drained();
                 self.continue_reload(outgoing);
@@ -122,7 +122,7 @@ impl Controller {
                 if self.loading.had_data() {
                     log::info!("The data is loaded: {sum} keys");
                 }
-                self.cores.ask_all(&Query::Stats(StatsQuery::Changes), Then::Loaded, outgoing);
+                self.cores.count_changes(Then::Loaded, outgoing);
             }
             Then::Loaded => self.on_loaded(sum),
             Then::Import(number, step) => self.import_step(number, step, sum, outgoing),
@@ -187,10 +187,7 @@ impl Controller {
 }
 
 fn sum(answers: &Answers) -> u64 {
-    let counts = answers.iter().map(|(_, answer)| match answer {
-        Answer::Count(count) | Answer::Scan(count, _) => *count,
-        _ => 0,
-    });
+    let counts = answers.iter().map(|(_, answer)| if let Answer::Count(count) = answer { *count } else { 0 });
     counts.sum()
 }
 

@@ -12,7 +12,7 @@
 
 use crate::base::ids::QueryId;
 use crate::cores::bus::driver::Outgoing;
-use crate::data::plane::message::query::{Answer, Query};
+use crate::data::plane::message::query::{Answer, Query, StatsQuery, StoreQuery};
 use crate::data::plane::message::{GlobalOp, Message, Notice, ThreadId};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -103,6 +103,16 @@ impl<T: Default> FanOut<T> {
 
     pub fn ask_all(&mut self, query: &Query, then: T, outgoing: &mut Outgoing) {
         self.ask(None, query, Barrier::new(then), outgoing);
+    }
+
+    /// Continues with `then` once every core has reported its number of keys.
+    pub fn count_keys(&mut self, then: T, outgoing: &mut Outgoing) {
+        self.ask_all(&Query::Store(StoreQuery::Size), then, outgoing);
+    }
+
+    /// Likewise for the number of changes.
+    pub fn count_changes(&mut self, then: T, outgoing: &mut Outgoing) {
+        self.ask_all(&Query::Stats(StatsQuery::Changes), then, outgoing);
     }
 
     /// Waits until all cores but `except` have processed every earlier message. There must be such a core.

@@ -16,8 +16,8 @@ use super::{Controller, Handled, Holder, Reload, Requester, Then, interrupted_im
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::clock;
 use crate::data::load::Plan;
-use crate::data::plane::message::query::{Query, Scope, StatsQuery, StoreQuery};
-use crate::data::plane::message::{Message, Notice};
+use crate::data::plane::message::Notice;
+use crate::data::plane::message::query::{Query, StoreQuery};
 use crate::node::aof::directory::Directory;
 use crate::node::controller::pause::INDEFINITELY;
 use crate::node::controller::rdb::state::NO_DATA_YET;
@@ -34,7 +34,7 @@ impl Controller {
         let emptied = self.replication.is_emptied().then_some(NO_DATA_YET);
         self.loading.queue_reload(reload, requester, emptied.or(self.migrations.has_imports().then_some(IMPORTING)))?;
         // The reload needs every shard, so a requesting transaction must release its locks.
-        outgoing.push((requester.core, Message::Tell(Notice::ReleaseLocks(requester.id))));
+        outgoing.notify(requester.core, Notice::ReleaseLocks(requester.id));
         self.pause.set(Holder::Reload, INDEFINITELY, &mut self.cores, outgoing);
         Ok(())
     }
@@ -146,7 +146,7 @@ impl Controller {
             }
         }
         self.publish_disk_state(outgoing);
-        self.cores.ask_all(&Query::Stats(StatsQuery::Changes), Then::Loaded, outgoing);
+        self.cores.count_changes(Then::Loaded, outgoing);
     }
 
     pub(super) fn load_failed(&mut self, reason: &str, outgoing: &mut Outgoing) {
@@ -196,7 +196,7 @@ impl Controller {
         self.begin_replication(outgoing);
         self.loading.enter(Startup::Over);
         self.publish_disk_state(outgoing);
-        self.cores.ask_all(&Query::Store(StoreQuery::Size(Scope::All)), Then::StartupKeys, outgoing);
+        self.cores.count_keys(Then::StartupKeys, outgoing);
     }
 
     /// Marks the first `changed` changes as saved. The first call announces readiness.

@@ -48,9 +48,10 @@ use crate::cores::wake::Waker;
 use crate::data::acl::Users;
 use crate::data::key::KeyHasher;
 use crate::data::plane::memory_limit::defragmenter::HeapGauge;
-use crate::data::plane::message::query::{Answer, BusCommand, Query, Scope, StatsQuery, StoreQuery};
+use crate::data::plane::message::query::{Answer, BusCommand, Query, StatsQuery, StoreQuery};
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::plane::registry::Registry;
+use crate::data::plane::request::borrowed;
 use crate::node::aof::writer::LogWriter;
 use crate::node::config::Config;
 use crate::node::controller::aof::state::AofState;
@@ -215,7 +216,7 @@ impl Controller {
     fn execute(&mut self, requester: Requester, command: Box<BusCommand>, outgoing: &mut Outgoing) -> Handled {
         let name = command.args.first().map(|name| name.to_ascii_lowercase()).unwrap_or_default();
         match name.as_slice() {
-            b"acl" => match acl::execute(&as_slices(&command.args), &self.users, &self.config)? {
+            b"acl" => match acl::execute(&borrowed(&command.args), &self.users, &self.config)? {
                 (Some(users), reply) => {
                     self.set_users(users, Some(command.client), Then::Reply(requester, reply.into()), outgoing)
                 }
@@ -348,7 +349,7 @@ impl ControlPlane for Controller {
             Message::Tell(Notice::ResetChangeCount(owed)) => self.rdb.reset_changes(from, owed, outgoing),
             Message::Tell(Notice::CancelWait(client)) => self.waits.cancel(client.0, &mut self.replication),
             // The server log is flushed before this is sent.
-            Message::Tell(Notice::Said(number)) => outgoing.push((from, Message::Tell(Notice::Written(number)))),
+            Message::Tell(Notice::Said(number)) => outgoing.notify(from, Notice::Written(number)),
             Message::Tell(Notice::WasStopped(number)) => self.was_stopped(from, number, outgoing),
             Message::Tell(Notice::PauseCron(on)) => self.shutdown.defer_signals(on),
             Message::Tell(Notice::CannotApply(window, name, error)) => {
@@ -557,10 +558,6 @@ fn parse_number<N: std::str::FromStr>(arg: &[u8]) -> Result<N, Error> {
     std::str::from_utf8(arg).ok().and_then(|text| text.parse().ok()).ok_or(Error::NotAnInteger)
 }
 
-fn as_slices(args: &[Vec<u8>]) -> Vec<&[u8]> {
-    args.iter().map(Vec::as_slice).collect()
-}
-
 /// Returns a generic error reply.
 fn refusal(reason: impl std::fmt::Display) -> Error {
     Error::new(format!("ERR {reason}"))
@@ -572,11 +569,11 @@ fn cluster_disabled() -> Error {
 
 /// Returns the query for the key count that a CLUSTER command needs, unless its transaction has supplied the count.
 fn key_count_query(command: &BusCommand) -> Option<StoreQuery> {
-    let args = as_slices(&command.args);
+    let args = borrowed(&command.args);
     match command.keys.is_none().then(|| KeyCount::of(&args))? {
         KeyCount::Nothing => None,
-        KeyCount::Keys => Some(StoreQuery::Size(Scope::All)),
-        KeyCount::KeysInSlot(slot) => Some(StoreQuery::SlotKeys { slot: slot.number(), scope: Scope::All, limit: 0 }),
+        KeyCount::Keys => Some(StoreQuery::Size),
+        KeyCount::KeysInSlot(slot) => Some(StoreQuery::SlotSize(slot)),
     }
 }
 

@@ -17,7 +17,7 @@ use crate::cores::bus::replica_links::StreamCommand;
 use crate::cores::clock;
 use crate::data::command::spec::flag;
 use crate::data::plane::message::client_filter::ClientFilter;
-use crate::data::plane::message::query::{Query, Scope, StatsQuery, StoreQuery};
+use crate::data::plane::message::query::{Query, StoreQuery};
 use crate::data::plane::message::replication::ReplicaHandoff;
 use crate::data::plane::message::{GlobalOp, Message, Notice, ThreadId};
 use crate::data::plane::registry::Registry;
@@ -181,15 +181,12 @@ impl Controller {
                 self.cores.ask_all(&Query::Stand(Arc::new(node_state)), Then::StateApplied, outgoing);
             }
             Action::Cut(number) => {
-                let order = match self.migrations.slots_of_snapshot(number) {
-                    Some(slots) => GlobalOp::CutSlots(number, slots),
-                    None => GlobalOp::Cut(number),
-                };
+                let order = GlobalOp::Cut(number, self.migrations.slots_of_snapshot(number));
                 outgoing.push((ThreadId(0), Message::GlobalOp(QueryId(0), Box::new(order))));
             }
             Action::FileCut(number, facts) => self.rdb.set_position(number, facts),
             Action::Abandon(number) => self.cores.notify(|| Notice::EndSnapshot(number), outgoing),
-            Action::Proceed(core, number) => outgoing.push((core.into(), Message::Tell(Notice::MakePart(number)))),
+            Action::Proceed(core, number) => outgoing.notify(core.into(), Notice::MakePart(number)),
             Action::Connect(link, host, port) => {
                 self.full_sync.set_upstream(link);
                 self.connections.add(link, None, format!("{host}:{port}"), String::new());
@@ -216,9 +213,7 @@ impl Controller {
             Action::SetStallTimeout(link, ms) => outgoing.streams.push(StreamCommand::SetStallTimeout(link, ms)),
             Action::Empty => self.flush_for_sync(outgoing),
             Action::BeginLoad { spooled } => self.begin_load(spooled, outgoing),
-            Action::CountKeys => {
-                self.cores.ask_all(&Query::Store(StoreQuery::Size(Scope::All)), Then::Counted, outgoing)
-            }
+            Action::CountKeys => self.cores.count_keys(Then::Counted, outgoing),
             Action::HoldWrites(hold) => {
                 self.pause.set(Holder::Failover, hold.then_some(u64::MAX), &mut self.cores, outgoing)
             }
@@ -373,7 +368,7 @@ impl Controller {
         self.cancel_stale_save(REPLACED, outgoing);
         self.postpone_rewrite(REPLACED, outgoing);
         self.full_sync.loader().into_iter().for_each(SnapshotLoader::go_on);
-        self.cores.ask_all(&Query::Store(StoreQuery::Flush(Scope::All)), Then::Emptied, outgoing);
+        self.cores.ask_all(&Query::Store(StoreQuery::Flush), Then::Emptied, outgoing);
     }
 
     /// Installs the loaded snapshot, unless a reload is about to restore the old data.
@@ -388,7 +383,7 @@ impl Controller {
         if let Some(Replacing { snapshot, saved, is_wanted, .. }) = self.full_sync.installed(id) {
             if saved && result.is_ok() {
                 // Count before the stream resumes: its changes are not in the file.
-                self.cores.ask_all(&Query::Stats(StatsQuery::Changes), Then::Loaded, outgoing);
+                self.cores.count_changes(Then::Loaded, outgoing);
             }
             if is_wanted {
                 self.with_replication(outgoing, |replication| replication.loaded(result.clone().map(|()| snapshot)));

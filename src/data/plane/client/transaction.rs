@@ -147,11 +147,8 @@ impl Queue {
 
     /// Returns all commands with their arguments.
     pub fn iter(&self) -> impl Iterator<Item = (&'static Command, impl ExactSizeIterator<Item = &[u8]>)> {
-        self.commands.iter().map(|(command, args)| (*command, self.read(args.clone())))
-    }
-
-    fn read(&self, args: Range<usize>) -> impl ExactSizeIterator<Item = &[u8]> {
-        self.args[args].iter().map(|arg| &self.bytes[arg.clone()])
+        let read = |args: Range<usize>| self.args[args].iter().map(|arg| &self.bytes[arg.clone()]);
+        self.commands.iter().map(move |(command, args)| (*command, read(args.clone())))
     }
 }
 

@@ -275,8 +275,7 @@ fn protocol(plane: &mut Plane, at: ClientSlot, kind: &[u8]) -> Done {
         }
         b"push" => {
             reply.push(2);
-            reply.bulk(b"server-cpu-usage");
-            reply.int(42);
+            reply.field("server-cpu-usage").int(42);
         }
         b"verbatim" => reply.verbatim(b"This is a verbatim\nstring"),
         b"true" => reply.bool(true),

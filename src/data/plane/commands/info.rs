@@ -13,44 +13,23 @@ use crate::slot::Slot;
 use std::fmt::Write;
 
 /// Which sections are asked for.
-pub struct Sections(Vec<String>);
+pub struct Sections(Vec<&'static str>);
 
-const DEFAULT: &[&str] = &[
-    "server",
-    "clients",
-    "memory",
-    "persistence",
-    "stats",
-    "replication",
-    "cpu",
-    "modules",
-    "errorstats",
-    "cluster",
-    "keyspace",
-    "coreslot",
-];
+/// The sections that are not included by default.
 const MORE: &[&str] = &["commandstats", "latencystats", "tls"];
 
 impl Sections {
     /// The arguments of INFO.
     pub fn parse(args: &[&[u8]]) -> Sections {
-        let mut sections = Vec::new();
-        for arg in args {
-            match String::from_utf8_lossy(arg).to_ascii_lowercase().as_str() {
-                "default" => sections.extend(DEFAULT.iter().map(|name| name.to_string())),
-                "all" | "everything" => sections.extend(DEFAULT.iter().chain(MORE).map(|name| name.to_string())),
-                name => sections.push(name.to_owned()),
-            }
-        }
-        if args.is_empty() {
-            sections = DEFAULT.iter().map(|name| name.to_string()).collect();
-        }
-        Sections(sections)
+        let has = |name: &str| args.iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
+        let (all, default) = (has("all") || has("everything"), args.is_empty() || has("default"));
+        let names = SECTIONS.iter().map(|(name, ..)| *name);
+        Sections(names.filter(|name| all || default && !MORE.contains(name) || has(name)).collect())
     }
 
     /// Returns whether this one is among them.
     pub fn has(&self, name: &str) -> bool {
-        self.0.iter().any(|section| section == name)
+        self.0.contains(&name)
     }
 }
 

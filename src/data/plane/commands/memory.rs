@@ -183,7 +183,7 @@ fn memory_stats(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
         let sums = Sums::of(report);
         let Sums { used, peak, allocated, resident, scripts, overhead, .. } = sums;
         let keys = report.store.databases.iter().map(|database| database.keys).sum::<u64>();
-        let before: [(&str, u64); 12] = [
+        let before = [
             ("peak.allocated", peak),
             ("total.allocated", used),
             ("startup.allocated", 0),
@@ -200,7 +200,7 @@ fn memory_stats(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
         let per_key = report.store.used_bytes.checked_div(keys).unwrap_or(0);
         let parts =
             [("dataset.percentage", ratio(report.store.used_bytes, used)), ("peak.percentage", ratio(used, peak))];
-        let after: [(&str, u64); 5] = [
+        let after = [
             ("allocator.allocated", allocated),
             ("allocator.active", sums.active),
             ("allocator.resident", resident),

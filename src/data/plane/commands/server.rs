@@ -1,7 +1,7 @@
 //! Commands about the whole node: the keyspace at large (DBSIZE, KEYS, SCAN, FLUSHALL ...), INFO, CONFIG,
 //! CLUSTER, SHUTDOWN. They ask every core, or the bus core, and wait for the answers.
 
-use crate::base::ids::{ClientRef, ClientSlot, CoreId};
+use crate::base::ids::{ClientRef, ClientSlot, Db};
 use crate::base::number;
 use crate::data::command::help;
 use crate::data::command::keyspace::{self, FlushMode, KeyBatch};
@@ -9,10 +9,10 @@ use crate::data::plane::Plane;
 use crate::data::plane::client::SCRIPT_CLIENT;
 use crate::data::plane::commands::info;
 use crate::data::plane::commands::stats::reply_from_report;
-use crate::data::plane::message::query::{Answer, Query, Scope, StatsQuery, StoreQuery};
+use crate::data::plane::message::query::{Query, StatsQuery};
 use crate::data::plane::message::{Notice, ThreadId};
 use crate::data::plane::request::{Done, Flow, Request, SessionHandler};
-use crate::data::plane::shard::Shard;
+use crate::data::plane::shard::{Shard, key_count};
 use crate::resp::Error;
 use crate::slot::Slot;
 use rand_xoshiro::rand_core::Rng;
@@ -23,11 +23,8 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("keys", keys),
     ("scan", super::scan::scan),
     ("randomkey", randomkey),
-    ("flushall", |plane, at, request| flush(plane, at, request, Scope::All)),
-    ("flushdb", |plane, at, request| {
-        let db = plane.clients[at].session.db;
-        flush(plane, at, request, Scope::One(db))
-    }),
+    ("flushall", |plane, at, request| flush(plane, at, request, None)),
+    ("flushdb", |plane, at, request| flush(plane, at, request, Some(plane.clients[at].session.db))),
     ("swapdb", swapdb),
     ("info", info),
     ("config|resetstat", |plane, at, _| {
@@ -60,11 +57,13 @@ fn dbsize(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
 fn keys(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let (db, pattern) = (plane.clients[at].session.db, request.args[1].to_vec());
     let list = move |shard: Shard<'_>| shard.visible(|store, now| keyspace::keys(store, db, &pattern, now));
-    plane.on_shards(at, plane.cores_seen_by(at), list, move |plane, parts| {
-        let mut all = KeyBatch::default();
-        parts.iter().for_each(|keys| all.append(keys));
-        plane.respond(at, |reply| all.write(reply))
-    })
+    plane.on_shards(at, plane.cores_seen_by(at), list, move |plane, parts| reply_with_keys(plane, at, &parts))
+}
+
+fn reply_with_keys(plane: &mut Plane, at: ClientSlot, parts: &[KeyBatch]) -> Done {
+    let mut all = KeyBatch::default();
+    parts.iter().for_each(|keys| all.append(keys));
+    plane.respond(at, |reply| all.write(reply))
 }
 
 fn randomkey(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
@@ -76,22 +75,26 @@ fn randomkey(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     })
 }
 
-fn flush(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, scope: Scope) -> Done {
+fn flush(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, db: Option<Db>) -> Done {
     // Memory is always freed later, in bounded steps, so SYNC and ASYNC are the same thing here.
     FlushMode::parse(&request.args[1..], &plane.settings)?;
     plane.on_locked_node(at, request, move |plane, args| {
-        plane.flush_stores(scope);
+        plane.flush_stores(db);
         plane.log_as_sent(plane.clients[at].session.db, args);
-        let replies_later = scope == Scope::All && plane.settings.has_save_points && plane.save_after_flushall(at);
+        let replies_later = db.is_none() && plane.settings.has_save_points && plane.save_after_flushall(at);
         if replies_later { Ok(Flow::Done) } else { plane.ok(at) }
     })
 }
 
 impl Plane {
     /// Executes FLUSHALL or FLUSHDB with all shards held. Reports FLUSHALL to the bus core, which may save.
-    pub(crate) fn flush_stores(&mut self, scope: Scope) {
-        self.stats.counters.changed += self.stores.iter_mut().map(|(_, store)| scope.flush(store)).sum::<u64>() + 1;
-        if scope == Scope::All && !self.role.state().disk.loading {
+    pub(crate) fn flush_stores(&mut self, db: Option<Db>) {
+        self.stats.counters.changed += 1;
+        for (_, store) in self.stores.iter_mut() {
+            self.stats.counters.changed += db.map_or_else(|| key_count(store), |db| store.len(db) as u64);
+            store.flush(db);
+        }
+        if db.is_none() && !self.role.state().disk.loading {
             self.outbox.notify(ThreadId::BUS, Notice::FlushedAll);
         }
     }
@@ -178,22 +181,12 @@ fn slot_arg(arg: &[u8]) -> Result<Option<Slot>, Error> {
     Ok(u16::try_from(number).ok().and_then(Slot::new))
 }
 
-/// Replies with up to `limit` keys of a slot, or without a limit, with their number.
-fn ask_slot(plane: &mut Plane, at: ClientSlot, slot: Slot, limit: Option<usize>) -> Done {
-    let core: CoreId = plane.routes.owners().of(slot);
-    let scope = Scope::One(plane.clients[at].session.db);
-    let query = Query::Store(StoreQuery::SlotKeys { slot: slot.number(), scope, limit: limit.unwrap_or(0) });
-    plane.ask(at, [core.into()], query, move |plane, answers| match &answers[..] {
-        [Answer::Scan(_, keys)] if limit.is_some() => plane.respond(at, |reply| keys.write(reply)),
-        [Answer::Scan(count, _)] => plane.respond(at, |reply| reply.int(*count as i64)),
-        _ => Ok(Flow::Done),
-    })
-}
-
 fn count_keys_in_slot(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     cluster_only(plane)?;
     let slot = slot_arg(request.args[2])?.ok_or(Error::new("ERR Invalid slot"))?;
-    ask_slot(plane, at, slot, None)
+    let (db, owner) = (plane.clients[at].session.db, plane.routes.owners().of(slot).into());
+    let count = move |shard: Shard<'_>| shard.store.slot_len(db, slot) as i64;
+    plane.on_shards(at, [owner], count, move |plane, counts| plane.respond(at, |reply| reply.int(counts.iter().sum())))
 }
 
 fn get_keys_in_slot(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
@@ -203,7 +196,13 @@ fn get_keys_in_slot(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) ->
     let (Some(slot), Ok(limit)) = (slot, usize::try_from(limit)) else {
         return Err(Error::new("ERR Invalid slot or number of keys"));
     };
-    ask_slot(plane, at, slot, Some(limit))
+    let (db, owner) = (plane.clients[at].session.db, plane.routes.owners().of(slot).into());
+    let list = move |shard: Shard<'_>| {
+        let mut keys = KeyBatch::default();
+        shard.store.slot_keys(db, slot, limit, |key| keys.push(key));
+        keys
+    };
+    plane.on_shards(at, [owner], list, move |plane, parts| reply_with_keys(plane, at, &parts))
 }
 
 fn time(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {

@@ -1,29 +1,11 @@
 //! Query handlers. The matches are exhaustive, so that no query goes unhandled.
 
-use crate::base::ids::{CoreId, Db};
-use crate::data::command::keyspace::KeyBatch;
+use crate::base::ids::CoreId;
 use crate::data::plane::Plane;
 use crate::data::plane::holds::{self, Reason};
-use crate::data::plane::message::query::{Answer, Pause, Query, Scope, StatsQuery, StoreQuery};
-use crate::data::store::Store;
+use crate::data::plane::message::query::{Answer, Pause, Query, StatsQuery, StoreQuery};
+use crate::data::plane::shard::key_count;
 use crate::slot::Slot;
-
-impl Scope {
-    fn databases(self, store: &Store) -> impl Iterator<Item = Db> + use<> {
-        Db::all(store.databases()).filter(move |db| self == Scope::All || self == Scope::One(*db))
-    }
-
-    pub(crate) fn size(self, store: &Store) -> u64 {
-        self.databases(store).map(|db| store.len(db) as u64).sum()
-    }
-
-    /// Deletes the keys, and returns their number.
-    pub(crate) fn flush(self, store: &mut Store) -> u64 {
-        let keys = self.size(store);
-        store.flush(if let Scope::One(db) = self { Some(db) } else { None });
-        keys
-    }
-}
 
 impl Plane {
     /// Answers for this core.
@@ -86,28 +68,18 @@ impl Plane {
                 self.drop_slots(core, slots);
                 Answer::Done
             }
-            StoreQuery::Size(scope) => Answer::Count(scope.size(shard.store)),
+            StoreQuery::Size => Answer::Count(key_count(shard.store)),
             StoreQuery::SlotBytes(slots) => Answer::Count(shard.store.estimate_bytes(slots) as u64),
             StoreQuery::HideSlots(slots) => Answer::Count(u64::from(shard.store.hide(slots.clone()))),
-            StoreQuery::Flush(scope) => Answer::Count(scope.flush(shard.store)),
-            StoreQuery::SlotKeys { slot, scope, limit } => slot_keys(shard.store, *slot, *scope, *limit),
+            StoreQuery::Flush => {
+                shard.store.flush(None);
+                Answer::Done
+            }
+            StoreQuery::SlotSize(slot) => Answer::Count(shard.store.slot_size(*slot) as u64),
             StoreQuery::PopulatedSlots => {
                 let populated = Slot::all().filter(|slot| shard.store.slot_size(*slot) > 0);
                 Answer::Counts(populated.map(|slot| u64::from(slot.number())).collect())
             }
         }
     }
-}
-
-/// Counts the keys of a slot, and lists up to `limit` per database.
-fn slot_keys(store: &Store, slot: u16, scope: Scope, limit: usize) -> Answer {
-    let Some(slot) = Slot::new(slot) else { return Answer::Done };
-    let (mut keys, mut count) = (KeyBatch::default(), 0);
-    for db in scope.databases(store) {
-        count += store.slot_len(db, slot) as u64;
-        if limit > 0 {
-            store.slot_keys(db, slot, limit, |key| keys.push(key));
-        }
-    }
-    Answer::Scan(count, keys)
 }

@@ -33,7 +33,7 @@ use crate::data::plane::execute::Call;
 use crate::data::plane::holds::Reason;
 use crate::data::plane::message::hop::{HopCommand, SlowCommand, Waiting};
 use crate::data::plane::message::{Message, Notice, ThreadId};
-use crate::data::plane::request::{CommandLine, Flow, Request, Run, borrowed, command_keys};
+use crate::data::plane::request::{CommandLine, Flow, Request, Run, borrowed};
 use crate::data::plane::wakeups;
 use crate::data::route::SlotAccess;
 use crate::data::waiter::{Grant, Waiter, WaiterId};
@@ -53,7 +53,7 @@ impl Plane {
         (db, proto, grant): (Db, Proto, Grant),
         block: Block,
     ) -> Waiting {
-        let slots: Vec<Slot> = command_keys(command, args).into_iter().map(Slot::of_key).collect();
+        let slots: Vec<Slot> = command.spec.keys_in(args).into_iter().map(Slot::of_key).collect();
         let Block { deadline, timeout_reply, keys, on_deletion, cohort, again, retry_at } = block;
         let (cores, is_timed) = (self.routes.owners().of_all(&slots), retry_at.is_some());
         let waiting =

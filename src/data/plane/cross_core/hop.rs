@@ -14,7 +14,7 @@ use crate::data::plane::holds::Reason;
 use crate::data::plane::message::hop::{HopBatch, HopCommand};
 use crate::data::plane::message::{Message, ThreadId};
 use crate::data::plane::push::tracking::reads;
-use crate::data::plane::request::{Command, Flow, Outcome, Request, Run, StallReason, command_keys};
+use crate::data::plane::request::{Command, Flow, Outcome, Request, Run, StallReason};
 use crate::data::plane::scripts::job::LockedShards;
 use crate::data::plane::shard_lock::Holder;
 use crate::data::plane::shard_lock::Purpose;
@@ -339,7 +339,7 @@ impl Plane {
         let origin = Origin { core: CoreId(from.0 as u8), client: entry.client };
         self.propagate_effects(entry.db, args, Some(origin));
         if entry.tracks && reads(command) {
-            self.remember_reader(origin, command_keys(command, args).into_iter());
+            self.remember_reader(origin, command.spec.keys_in(args).into_iter());
         }
         if self.effects.block.is_some() { Outcome::Not } else { outcome }
     }

@@ -7,11 +7,10 @@ use crate::base::ids::{ClientRef, ClientSlot, CoreId, Db, QueryId};
 use crate::data::plane::Plane;
 use crate::data::plane::client::SCRIPT_CLIENT;
 use crate::data::plane::cross_core::slot_changes::followers_of;
-use crate::data::plane::message::query::Scope;
 use crate::data::plane::message::query::{Answer, BusCommand, Query, StoreQuery};
 use crate::data::plane::message::{Message, ThreadId};
 use crate::data::plane::request::{Done, Flow, StallReason};
-use crate::data::plane::shard::Shard;
+use crate::data::plane::shard::{Shard, key_count};
 use crate::data::store::Store;
 use crate::slot::Slot;
 use bumpalo::Bump;
@@ -182,7 +181,7 @@ impl Plane {
             _ => None,
         };
         let (slot, has_all) = (slot.and_then(|slot| Slot::new(slot.parse().ok()?)), self.transacting(at));
-        let count = |store: &mut Store| slot.map_or_else(|| Scope::All.size(store), |it| store.slot_size(it) as u64);
+        let count = |store: &mut Store| slot.map_or_else(|| key_count(store), |it| store.slot_size(it) as u64);
         match slot.map(|slot| self.routes.owners().of(slot)) {
             _ if has_all => Some(self.stores.iter_mut().map(|(_, store)| count(store)).sum()),
             Some(core) if core == self.core() && !self.cross_core.lock.is_contended() => {

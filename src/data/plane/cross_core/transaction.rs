@@ -13,7 +13,7 @@ use crate::data::plane::Plane;
 use crate::data::plane::client::transaction::Watch;
 use crate::data::plane::message::Notice;
 use crate::data::plane::message::query::{Answer, Query, StoreQuery};
-use crate::data::plane::request::{Command, Done, Flow, Request, Run, SessionHandler, command_keys};
+use crate::data::plane::request::{Command, Done, Flow, Request, Run, SessionHandler};
 use crate::data::plane::scripts::job::LockedShards;
 use crate::data::plane::shard::check_other_database;
 use crate::data::plane::shard_lock::Purpose;
@@ -186,7 +186,7 @@ impl Plane {
             match (&command.run, usize::from(command.single_key)) {
                 (Run::Session(_), _) => {}
                 (Run::Node(_), _) => needs_all = true,
-                (_, 0) => keys.extend(command_keys(command, args)),
+                (_, 0) => keys.extend(command.spec.keys_in(args)),
                 (_, position) => keys.extend(args.get(position).copied()),
             }
             needs_all |= !self.settings.cluster_enabled && command.spec.reaches_any_key(args);
@@ -227,7 +227,7 @@ impl Plane {
                 db = parse_i64(args[1]).and_then(|index| Db::named(index, self.settings.databases)).unwrap_or(db);
             } else if matches!(found.run, Run::Keyed(_)) {
                 checked = checked.and_then(|()| check_other_database(&self.settings, found, &args));
-                keys.extend(command_keys(found, &args));
+                keys.extend(found.spec.keys_in(&args));
             }
         }
         let checked = checked.and_then(|()| self.check_keys(service, db, &keys));

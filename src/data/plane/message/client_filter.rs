@@ -188,7 +188,7 @@ impl ClientFilter {
 
 impl Condition {
     fn of_value(name: &[u8], value: &[u8], wanted: bool, asker: Asker<'_>) -> Result<Condition, Error> {
-        let value = value.to_vec();
+        let (value, filter) = (value.to_vec(), |negated| if wanted { "provided" } else { negated });
         Ok(match name {
             b"type" => Condition::Kind(client_type(&value)?),
             b"addr" => Condition::Addr(value),
@@ -202,15 +202,8 @@ impl Condition {
             b"lib-name" => Condition::Library(value),
             b"lib-ver" => Condition::Version(value),
             b"db" => Condition::Db(database(&value, asker.databases)?),
-            b"flags" => {
-                Condition::Flags(letters(value, FLAGS, "flags", if wanted { "provided" } else { "NOT-FLAGS" })?)
-            }
-            b"capa" => Condition::Capabilities(letters(
-                value,
-                CAPABILITIES,
-                "capa",
-                if wanted { "provided" } else { "NOT-CAPA" },
-            )?),
+            b"flags" => Condition::Flags(letters(value, FLAGS, "flags", filter("NOT-FLAGS"))?),
+            b"capa" => Condition::Capabilities(letters(value, CAPABILITIES, "capa", filter("NOT-CAPA"))?),
             _ => return Err(Error::Syntax),
         })
     }

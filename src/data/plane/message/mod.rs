@@ -200,10 +200,8 @@ pub struct Ends {
 
 /// An operation that the bus core needs to be atomic across all shards.
 pub enum GlobalOp {
-    /// Start this snapshot and mark the cut in the log.
-    Cut(u64),
-    /// Like `Cut`, for these slots only.
-    CutSlots(u64, Arc<SlotSet>),
+    /// Start this snapshot, of all slots or the given ones, and mark the cut in the log.
+    Cut(u64, Option<Arc<SlotSet>>),
     /// Replace all stores, in core order, and all function libraries.
     Replace(Vec<Box<Store>>, Vec<Vec<u8>>),
     /// Merge in stores and function libraries (DEBUG RELOAD NOFLUSH). Without `replaces`, a conflict leaves everything

@@ -5,7 +5,6 @@ use crate::contract::node_state::NodeState;
 use crate::contract::settings::Settings;
 use crate::contract::topology::Topology;
 use crate::data::acl::Users;
-use crate::data::command::keyspace::KeyBatch;
 use crate::data::plane::Plane;
 use crate::data::plane::message::client_filter::ClientFilter;
 use crate::data::plane::message::script::Kill;
@@ -16,15 +15,6 @@ use crate::slot::Slot;
 use crate::slot::set::SlotSet;
 use std::any::Any;
 use std::sync::Arc;
-
-/// The databases that an operation applies to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scope {
-    /// All of them.
-    All,
-    /// This one.
-    One(Db),
-}
 
 /// The part of a command that concerns one core. `Plane::on_cores` and `Plane::on_shards` create it, and type its results.
 pub type Task = Arc<dyn Fn(&mut Plane, CoreId) -> Answer + Send + Sync>;
@@ -79,19 +69,12 @@ pub enum Query {
 pub enum StoreQuery {
     /// Runs on the core that holds the store.
     Run(Task),
-    /// DBSIZE.
-    Size(Scope),
-    /// FLUSHALL and FLUSHDB. Answered when the keys can't be seen any more; memory is freed later.
-    Flush(Scope),
-    /// COUNTKEYSINSLOT and GETKEYSINSLOT.
-    SlotKeys {
-        /// Which slot.
-        slot: u16,
-        /// Which databases.
-        scope: Scope,
-        /// How many keys to return.
-        limit: usize,
-    },
+    /// Counts all keys.
+    Size,
+    /// Deletes all keys. Answered when the keys can't be seen any more; memory is freed later.
+    Flush,
+    /// Counts the keys of a slot in all databases.
+    SlotSize(Slot),
     /// The slots that hold keys.
     PopulatedSlots,
     /// Estimates the memory of these slots.
@@ -152,8 +135,6 @@ pub enum Answer {
     Value(Box<dyn Any + Send>),
     /// A number.
     Count(u64),
-    /// A SCAN cursor and keys.
-    Scan(u64, KeyBatch),
     /// A number for each thing asked for.
     Counts(Vec<u64>),
     /// CLIENT LIST lines.

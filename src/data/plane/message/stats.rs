@@ -314,9 +314,7 @@ impl StoreReport {
             }
         }
     }
-}
 
-impl StoreReport {
     pub(crate) fn add(&mut self, other: &StoreReport) {
         self.used_bytes += other.used_bytes;
         self.watched += other.watched;

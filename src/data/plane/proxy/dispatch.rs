@@ -11,7 +11,7 @@ use crate::contract::topology::NO_NODE;
 use crate::data::command::keyspace::parse_cursor;
 use crate::data::command::spec::flag;
 use crate::data::command::spec::options::xread_blocks;
-use crate::data::plane::request::{Command, Flow, Request, Run, StallReason, command_keys};
+use crate::data::plane::request::{Command, Flow, Request, Run, StallReason};
 use crate::data::script::known::sha_of;
 use crate::data::store::slot_of_cursor;
 use crate::resp::Error;
@@ -93,7 +93,7 @@ pub(super) fn plan(command: &Command, args: &[&[u8]]) -> Result<Plan, Error> {
                 }
                 _ => kind_of(command),
             };
-            let slot = common_slot(name, command_keys(command, args).into_iter().map(Slot::of_key))?;
+            let slot = common_slot(name, command.spec.keys_in(args).into_iter().map(Slot::of_key))?;
             slot.map_or(Plan::Here, |slot| Plan::One(slot, kind))
         }
     })

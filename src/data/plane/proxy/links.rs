@@ -85,8 +85,7 @@ pub struct Links {
 /// Appends a command.
 #[inline]
 pub(super) fn encode(out: &mut Vec<u8>, args: &[impl AsRef<[u8]>]) {
-    let mut command = Reply::new(out, Proto::Resp2);
-    command.bulks(args);
+    Reply::new(out, Proto::Resp2).bulks(args);
 }
 
 impl Link {

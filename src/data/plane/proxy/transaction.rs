@@ -9,7 +9,7 @@ use super::links::{Expected, encode};
 use crate::base::ids::ClientSlot;
 use crate::data::command::spec::flag;
 use crate::data::plane::client::transaction::Transaction;
-use crate::data::plane::request::{Flow, command_keys};
+use crate::data::plane::request::Flow;
 use crate::resp::Error;
 use crate::slot::Slot;
 
@@ -58,7 +58,7 @@ impl Relay<'_> {
             let name = command.spec.full_name();
             match plan(command, &args)? {
                 Plan::One(slot, _) => slots.push(slot),
-                Plan::Split(_) => slots.extend(command_keys(command, &args).into_iter().map(Slot::of_key)),
+                Plan::Split(_) => slots.extend(command.spec.keys_in(&args).into_iter().map(Slot::of_key)),
                 Plan::Primaries(_, Kind::Read | Kind::Write) | Plan::Nodes(_, Kind::Write) | Plan::Scan => {
                     return Err(Error::new(format!("ERR '{name}' is for all nodes, and a transaction runs on one")));
                 }

@@ -10,7 +10,7 @@ use crate::data::plane::Plane;
 use crate::data::plane::client::session::Session;
 use crate::data::plane::client::tracking::{Caching, Mode, Redirect, TrackedCommands, Tracking};
 use crate::data::plane::message::Notice;
-use crate::data::plane::request::{Command, Done, Flow, Outcome, Request, Run, SessionHandler, command_keys};
+use crate::data::plane::request::{Command, Done, Flow, Outcome, Request, Run, SessionHandler};
 use crate::resp::Error;
 use crate::slot::Slot;
 use std::collections::BTreeSet;
@@ -321,7 +321,7 @@ impl Plane {
             && self.clients.at(at).is_some_and(|it| it.session.tracks_reads())
         {
             let reader = Origin { core: self.core(), client: self.clients[at].reference };
-            self.remember_reader(reader, command_keys(command, request.args).into_iter());
+            self.remember_reader(reader, command.spec.keys_in(request.args).into_iter());
         }
     }
 

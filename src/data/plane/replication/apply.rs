@@ -13,7 +13,6 @@ use crate::data::command::spec::flag;
 use crate::data::exec::Handler;
 use crate::data::plane::commands::{function, slots};
 use crate::data::plane::holds::Reason;
-use crate::data::plane::message::query::Scope;
 use crate::data::plane::message::replication::ApplyBatch;
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::plane::request::{Command, Outcome, Request, Run};
@@ -191,7 +190,7 @@ impl Plane {
 
     /// Runs FLUSHALL without a client. All shards must be held.
     pub(super) fn apply_flushall(&mut self) {
-        self.flush_stores(Scope::All);
+        self.flush_stores(None);
         if self.settings.has_save_points && !self.role.state().disk.loading {
             self.reset_change_count(None);
         }
@@ -219,7 +218,7 @@ impl Plane {
             }
             // Newer servers replicate slot migration state. This node learns the final owner from the cluster bus.
             "cluster|setslot" | "cluster|syncslots" => return Ok(()),
-            "flushdb" => self.flush_stores(Scope::One(db)),
+            "flushdb" => self.flush_stores(Some(db)),
             "swapdb" => {
                 let (first, second) = keyspace::parse_databases(args[1], args[2], &self.settings)?;
                 self.stores.iter_mut().for_each(|(_, store)| store.swap(first, second, self.now.unix_ms));

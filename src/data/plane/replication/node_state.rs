@@ -9,7 +9,6 @@ use crate::data::plane::message::{GlobalOp, Message, ThreadId};
 use crate::data::script::functions::Policy;
 use crate::data::store::Store;
 use crate::resp::Error;
-use crate::slot::set::SlotSet;
 use std::sync::Arc;
 
 impl Plane {
@@ -66,8 +65,13 @@ impl Plane {
     /// Executes a global operation. All shards must be held.
     pub(crate) fn carry_out(&mut self, number: QueryId, order: GlobalOp) {
         let result = match order {
-            GlobalOp::Cut(snapshot) => Ok(self.cut(snapshot, None)),
-            GlobalOp::CutSlots(snapshot, slots) => Ok(self.cut(snapshot, Some(slots))),
+            GlobalOp::Cut(number, slots) => {
+                let (libraries, now) = (self.scripts.runtime.libraries(), self.now.unix_ms);
+                self.replication.snapshots.begin(&mut self.stores, libraries, &self.settings, now, number, slots);
+                // Even with logging off: on a replica, the cut locates the snapshot in the replication stream.
+                self.replication.log.cut(number);
+                Ok(Answer::Done)
+            }
             GlobalOp::Replace(stores, functions) => self.restore_functions(functions, Policy::Flush).map(|()| {
                 Answer::Stores(self.stores.iter_mut().zip(stores).map(|((_, store), new)| store.replace(new)).collect())
             }),
@@ -110,13 +114,5 @@ impl Plane {
             }
         }
         Ok(new)
-    }
-
-    fn cut(&mut self, number: u64, slots: Option<Arc<SlotSet>>) -> Answer {
-        let (libraries, now) = (self.scripts.runtime.libraries(), self.now.unix_ms);
-        self.replication.snapshots.begin(&mut self.stores, libraries, &self.settings, now, number, slots);
-        // Even with logging off: on a replica, the cut locates the snapshot in the replication stream.
-        self.replication.log.cut(number);
-        Answer::Done
     }
 }

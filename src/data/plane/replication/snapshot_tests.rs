@@ -21,7 +21,7 @@ fn a_snapshot_that_is_given_up_late_leaves_the_next_one_alone() {
         for number in 1..=2 {
             clients.iter().for_each(|client| node.send(*client, &encode("MSET a 1 b 2 c 3 d 4 e 5 f 6 g 7").repeat(3)));
             (0..node.draw(30)).for_each(|_| _ = node.turn());
-            node.bus_says(ThreadId(0), Message::GlobalOp(QueryId(0), Box::new(GlobalOp::Cut(number))));
+            node.bus_says(ThreadId(0), Message::GlobalOp(QueryId(0), Box::new(GlobalOp::Cut(number, None))));
             (0..node.draw(30)).for_each(|_| _ = node.turn());
             if number == 1 {
                 tell_all(&mut node, || Notice::EndSnapshot(1));
@@ -50,7 +50,7 @@ fn a_snapshot_is_made_though_the_stores_are_lent_all_the_time() {
     let mut node = Node::new(usize::from(CORES), 1, Settings::default());
     let client = node.connect(0);
     node.call(client, "MSET a 1 b 2 c 3 d 4 e 5 f 6 g 7");
-    node.bus_says(ThreadId(0), Message::GlobalOp(QueryId(0), Box::new(GlobalOp::Cut(1))));
+    node.bus_says(ThreadId(0), Message::GlobalOp(QueryId(0), Box::new(GlobalOp::Cut(1, None))));
     node.settle();
     keep_stores_busy(&mut node);
     tell_all(&mut node, || Notice::MakePart(1));

@@ -13,7 +13,7 @@ use crate::data::plane::client::session::Session;
 use crate::data::plane::client::{Client, PendingReply, SCRIPT_CLIENT};
 use crate::data::plane::execute::Call;
 use crate::data::plane::push::tracking::reads;
-use crate::data::plane::request::{Command, Flow, Outcome, Request, Run, borrowed, command_keys};
+use crate::data::plane::request::{Command, Flow, Outcome, Request, Run, borrowed};
 use crate::data::plane::scripts::job::Job;
 use crate::data::plane::scripts::late_lock::{restart_reply, slots_of};
 use crate::data::route::SlotAccess;
@@ -152,7 +152,7 @@ impl Plane {
     /// Tracks the keys that a script has read, as Redis 7.2 does, and its declared keys, as Redis 7.0 does.
     fn remember_script_keys(&mut self, command: &Command, args: &[&[u8]]) {
         let Some(keys) = self.scripts.job_mut().tracked.take() else { return };
-        let read = keys.iter().map(|key| &**key).chain(command_keys(command, args));
+        let read = keys.iter().map(|key| &**key).chain(command.spec.keys_in(args));
         self.remember_reader(self.scripts.job().origin, read);
         self.scripts.job_mut().tracked = Some(keys);
     }
@@ -200,7 +200,7 @@ impl Plane {
     fn admit_open_slot(&mut self, request: &Request<'_>, command: &Command, slot: Slot) -> Result<(), Error> {
         let Job { slot_access, db, .. } = *self.scripts.job();
         let slot_access = SlotAccess { write: command.spec.is(flag::WRITE), ..slot_access };
-        let keys = command_keys(command, request.args);
+        let keys = command.spec.keys_in(request.args);
         let down = !self.topology.cluster_ok() && self.topology.owner(slot).is_some();
         let served = self.routes.service(slot, slot_access, &self.topology);
 

@@ -2,7 +2,7 @@
 
 use crate::base::bytes::to_lower;
 use crate::base::limits;
-use crate::data::plane::request::{CommandLine, command_keys};
+use crate::data::plane::request::CommandLine;
 use crate::data::plane::scripts::job::{Job, Reach};
 use crate::data::script::known::Known;
 use crate::data::script::reach::keeps_to_keys;
@@ -49,7 +49,7 @@ impl Confinement {
 
     /// Returns whether a script in a cluster must lock all shards.
     pub fn is_multi_core(&self, call: CommandLine<'_>, known: &Known) -> bool {
-        command_keys(call.0, call.1).is_empty() || self.multi_core.has_callee(call, known)
+        call.0.spec.keys_in(call.1).is_empty() || self.multi_core.has_callee(call, known)
     }
 
     /// Records that a script is confined, or else multi-core. Returns whether that is new.

@@ -13,7 +13,7 @@ use crate::base::limits;
 use crate::data::command::spec::flag;
 use crate::data::key::KeyHasher;
 use crate::data::plane::Plane;
-use crate::data::plane::request::{CommandLine, command_keys};
+use crate::data::plane::request::CommandLine;
 use crate::data::plane::scripts::Scripts;
 use crate::data::plane::scripts::job::Job;
 use crate::data::script::engine::debugger::Lines;
@@ -40,7 +40,7 @@ impl Job {
     /// Adds the keys that a command is about to change to the undo log, if there is one.
     pub(super) fn save_keys(&mut self, stores: &mut Stores, hasher: KeyHasher, (command, args): CommandLine<'_>) {
         let Some(before) = self.session.as_mut().and_then(|session| session.before.as_mut()) else { return };
-        for key in command_keys(command, args).into_iter().filter(|_| command.spec.is(flag::WRITE)) {
+        for key in command.spec.keys_in(args).into_iter().filter(|_| command.spec.is(flag::WRITE)) {
             let key = hasher.key(key);
             let store = stores.of(key.slot);
             // MOVE and COPY also write to other databases.

@@ -9,7 +9,7 @@ use crate::data::plane::client::transaction::Shortages;
 use crate::data::plane::message::ThreadId;
 use crate::data::plane::message::hop::{HopBatch, RunAs};
 use crate::data::plane::message::script::{Priority, SlowScript};
-use crate::data::plane::request::{Command, Run, command_keys};
+use crate::data::plane::request::{Command, Run};
 use crate::data::route::SlotAccess;
 use crate::data::script::known::Sha;
 use crate::data::script::registration::{Defined, Flags};
@@ -196,7 +196,7 @@ impl Job {
     pub(crate) fn note_keys(&mut self, command: &Command, args: &[&[u8]]) {
         if let Reach::Named(named) = &self.progress.reach
             && self.may_cross_slots()
-            && command_keys(command, args).into_iter().any(|key| !named.iter().any(|named| **named == *key))
+            && command.spec.keys_in(args).into_iter().any(|key| !named.iter().any(|named| **named == *key))
         {
             self.progress.reach = Reach::Further;
         }

@@ -30,7 +30,7 @@ use crate::base::ids::{BorrowId, CoreId};
 use crate::data::plane::Plane;
 use crate::data::plane::message::script::LateLock;
 use crate::data::plane::message::{Message, Notice};
-use crate::data::plane::request::{Command, Request, Run, command_keys};
+use crate::data::plane::request::{Command, Request, Run};
 use crate::data::plane::scripts::job::{Job, Reach};
 use crate::data::plane::shard_lock::Holder;
 use crate::data::plane::shard_lock::Purpose;
@@ -163,6 +163,6 @@ const DENIED: &str = "TRYAGAIN Script attempted to access keys that another scri
 pub(super) fn slots_of(request: &Request<'_>, command: &Command) -> SmallVec<[Slot; 8]> {
     match request.key {
         Some(key) if command.is_simple => SmallVec::from_slice(&[key.slot]),
-        _ => command_keys(command, request.args).into_iter().map(Slot::of_key).collect(),
+        _ => command.spec.keys_in(request.args).into_iter().map(Slot::of_key).collect(),
     }
 }

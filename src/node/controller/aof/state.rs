@@ -9,7 +9,7 @@ use crate::contract::settings::Fsync;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::commit::AofAppender;
 use crate::data::plane::message::stats::LogFacts;
-use crate::data::plane::message::{Message, Notice, ThreadId};
+use crate::data::plane::message::{Notice, ThreadId};
 use crate::node::aof::directory::{Directory, Names};
 use crate::node::aof::writer::{Event, LogWriter, Sizes, Task};
 use crate::node::config::Config;
@@ -285,7 +285,7 @@ impl AofState {
     /// Releases the replies that wait for any batch so far.
     pub fn acknowledge_all(&mut self, outgoing: &mut Outgoing) {
         for (core, number) in self.recorded.iter().enumerate() {
-            outgoing.push((ThreadId(core as u16), Message::Tell(Notice::Logged(*number))));
+            outgoing.notify(ThreadId(core as u16), Notice::Logged(*number));
         }
     }
 
@@ -311,7 +311,7 @@ impl AofState {
             last[mark.core.index()] = mark.number;
         }
         for (core, number) in last.into_iter().enumerate().filter(|(_, number)| *number > 0) {
-            outgoing.push((ThreadId(core as u16), Message::Tell(Notice::Logged(number))));
+            outgoing.notify(ThreadId(core as u16), Notice::Logged(number));
         }
         let waiting = self.writer.queued_bytes() + self.sizes.waiting as usize;
         let backpressure = waiting > if self.backpressure { limits::LOG_UNWRITTEN / 2 } else { limits::LOG_UNWRITTEN };

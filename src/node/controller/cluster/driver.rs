@@ -4,7 +4,7 @@ use crate::cluster::command::Facts;
 use crate::cluster::{Action, Cluster, Replication as Status};
 use crate::data::plane::message::query::BusCommand;
 use crate::node::controller::replication::role::current_primary;
-use crate::node::controller::{Requester, Then, as_slices, now};
+use crate::node::controller::{Requester, Then, borrowed, now};
 use crate::node::saver::{Outlives, Saver};
 use crate::replication::Replication;
 use crate::replication::divergence::Cause;
@@ -95,8 +95,8 @@ impl ClusterDriver {
         may_wait: bool,
         may_follow: impl Fn(&[&[u8]]) -> bool,
     ) -> Result<(Vec<Action>, Vec<u8>), Error> {
-        let followers = command.followers.iter().map(|args| as_slices(args)).take_while(|args| may_follow(args));
-        let all: Vec<Vec<&[u8]>> = std::iter::once(as_slices(&command.args)).chain(followers).collect();
+        let followers = command.followers.iter().map(|args| borrowed(args)).take_while(|args| may_follow(args));
+        let all: Vec<Vec<&[u8]>> = std::iter::once(borrowed(&command.args)).chain(followers).collect();
         let (reached, mut bytes) = (command.reached.clone(), Vec::new());
         let facts = Facts { reached, tls: command.tls, keys, keys_in_slot: keys, replication_offset };
         let mut reply = Reply::new(&mut bytes, command.proto);

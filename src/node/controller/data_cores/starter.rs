@@ -139,9 +139,7 @@ impl Starter {
             };
             let _ = ring_tx.send(Ok(ring.raw_fd()));
             let Ok(Launch { options, briefing, port, rings, share }) = launch_rx.recv() else { return Ok(()) };
-            if let Err(error) = doors.replace(share) {
-                log::warn!("Accepting client connections: {error}");
-            }
+            doors.replace(share);
             let plane = Plane::briefed(options, registry, briefing);
             let parts = Parts {
                 plane,
@@ -174,13 +172,8 @@ impl Starter {
         let (core, cores) = (CoreId((self.rings.len() - self.waiting.len()) as u8), owners.cores().count());
         let (thread, waker, launch_tx) = self.waiting.pop_front()?;
         let first = self.template.options.clone();
-        let options = PlaneOptions {
-            core,
-            cores,
-            owners: owners.clone(),
-            seed: first.seed.wrapping_mul(2 * u64::from(core.0) + 1),
-            ..first
-        };
+        let seed = first.seed.wrapping_mul(2 * u64::from(core.0) + 1);
+        let options = PlaneOptions { core, cores, owners: owners.clone(), seed, ..first };
         launch_tx.send(Launch { options, briefing, port, rings: self.rings[..cores].to_vec(), share }).ok()?;
         self.template.threads.send(thread).ok()?;
         Some(waker)

@@ -6,7 +6,7 @@ use crate::cores::bus::driver::Outgoing;
 use crate::cores::wake::Waker;
 use crate::data::key::KeyHasher;
 use crate::data::load::Loaded;
-use crate::data::plane::message::query::{BusCommand, Query, Scope, StatsQuery, StoreQuery};
+use crate::data::plane::message::query::BusCommand;
 use crate::data::plane::message::replication::SnapshotPart;
 use crate::data::plane::message::stats::{SaveFacts, SaveProgress};
 use crate::data::plane::message::{Message, Notice, ThreadId};
@@ -194,7 +194,7 @@ impl RdbState {
     /// Requests the change count for the save points, at most once per second.
     pub fn poll_save_points(&mut self, now: u64, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
         if std::mem::replace(&mut self.checked_at, now) != now {
-            cores.ask_all(&Query::Stats(StatsQuery::Changes), Then::SavePoint, outgoing);
+            cores.count_changes(Then::SavePoint, outgoing);
         }
     }
 
@@ -218,8 +218,8 @@ impl RdbState {
         self.facts.begun += 1;
         let number = self.last | FOR_FILE;
         self.save = Some(Save { number, purpose, began: self.attempted_at, missing: cores.count(), ..Save::default() });
-        cores.ask_all(&Query::Stats(StatsQuery::Changes), Then::Save(number), outgoing);
-        cores.ask_all(&Query::Store(StoreQuery::Size(Scope::All)), Then::Keys(number), outgoing);
+        cores.count_changes(Then::Save(number), outgoing);
+        cores.count_keys(Then::Keys(number), outgoing);
     }
 
     fn find(&mut self, number: u64) -> Option<&mut Save> {
@@ -296,7 +296,7 @@ impl RdbState {
             match save.writer.as_ref()?.result()? {
                 Ok(Written::Piece) => {
                     if let Some(Some(core)) = save.written.pop_front() {
-                        outgoing.push((core.into(), Message::Tell(Notice::MakePart(save.number))));
+                        outgoing.notify(core.into(), Notice::MakePart(save.number));
                     }
                 }
                 Ok(Written::All) => return Some(Ok(())),
@@ -361,7 +361,7 @@ impl RdbState {
         }
         for (core, client, number) in std::mem::take(&mut self.flushall_clients) {
             let answered = Notice::Answered { client, number, reply: b"+OK\r\n".to_vec(), slow: None };
-            outgoing.push((core, Message::Tell(answered)));
+            outgoing.notify(core, answered);
         }
     }
 

@@ -6,7 +6,7 @@
 use crate::cluster::lease::Tenure;
 use crate::contract::ack_policy::{AckPolicy, Shortfall};
 use crate::cores::bus::driver::Outgoing;
-use crate::data::plane::message::{Message, Notice, ThreadId};
+use crate::data::plane::message::{Notice, ThreadId};
 use crate::node::controller::now;
 use std::collections::VecDeque;
 
@@ -88,7 +88,7 @@ impl Confirmer {
                 if verdict.is_err_and(|shortfall| shortfall != Shortfall::Deposed) && now < request.deadline {
                     break;
                 }
-                outgoing.push((request.core, Message::Tell(Notice::Confirmed(request.ticket, verdict))));
+                outgoing.notify(request.core, Notice::Confirmed(request.ticket, verdict));
                 queue.pop_front();
             }
         }

@@ -3,8 +3,8 @@
 use crate::cluster::Cluster;
 use crate::cores::bus::driver::Outgoing;
 use crate::data::load::Facts;
+use crate::data::plane::message::Notice;
 use crate::data::plane::message::replication::ReplicaHandoff;
-use crate::data::plane::message::{Message, Notice};
 use crate::node::config::Config;
 use crate::node::controller::loading::state::Resumption;
 use crate::node::controller::{Requester, now, parse_number};
@@ -58,7 +58,7 @@ impl Role {
     pub fn await_change(&mut self, requester: Requester, is_promotion: bool, outgoing: &mut Outgoing) {
         // Draining the primary's stream needs the shards. Becoming a replica only needs a transaction's consent.
         let notice = if is_promotion { Notice::ReleaseLocks(requester.id) } else { Notice::ChangesRole(requester.id) };
-        outgoing.push((requester.core, Message::Tell(notice)));
+        outgoing.notify(requester.core, notice);
         self.reply_when_settled(requester);
     }
 

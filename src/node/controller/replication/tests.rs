@@ -211,7 +211,7 @@ fn keys_left(seed: u64, waits: bool) -> String {
     for key in 0..10 {
         primary.call(client, &format!("SET {key} value"));
     }
-    primary.bus_says(ThreadId(0), Message::GlobalOp(QueryId(1), Box::new(GlobalOp::Cut(7))));
+    primary.bus_says(ThreadId(0), Message::GlobalOp(QueryId(1), Box::new(GlobalOp::Cut(7, None))));
     primary.settle();
     for core in 0..2 {
         primary.bus_says(ThreadId(core), Message::Tell(Notice::MakePart(7)));
@@ -219,7 +219,7 @@ fn keys_left(seed: u64, waits: bool) -> String {
     primary.settle();
     let mut replica = node(2, seed, true);
     for core in 0..2 {
-        replica.bus_says(ThreadId(core), Message::Ask(QueryId(2), Query::Store(StoreQuery::Flush(Scope::All))));
+        replica.bus_says(ThreadId(core), Message::Ask(QueryId(2), Query::Store(StoreQuery::Flush)));
     }
     if waits {
         replica.settle();
@@ -284,7 +284,7 @@ proptest! {
         let cut_at = primary.draw(commands.len());
         for (number, command) in commands.iter().enumerate() {
             if number == cut_at {
-                primary.bus_says(ThreadId(0), Message::GlobalOp(QueryId(1), Box::new(GlobalOp::Cut(7))));
+                primary.bus_says(ThreadId(0), Message::GlobalOp(QueryId(1), Box::new(GlobalOp::Cut(7, None))));
             }
             let client = clients[primary.draw(clients.len())];
             primary.send(client, &encode(command));

@@ -21,7 +21,7 @@ use crate::data::plane::message::{Message, Notice};
 use crate::data::plane::registry::Registry;
 use crate::data::store::Progress;
 use crate::node::config::Config;
-use crate::node::controller::{FOR_SLOTS, FanOut, Then, as_slices, now, seconds};
+use crate::node::controller::{FOR_SLOTS, FanOut, Then, borrowed, now, seconds};
 use crate::replication::LinkId;
 use crate::resp::parse;
 use crate::resp::parse::{Args, Limits, ParseState, Parsed};
@@ -178,7 +178,7 @@ impl Export {
     /// Processes the received input up to the next event.
     pub fn poll(&mut self, outgoing: &mut Outgoing) -> ExportResult {
         while let Some(args) = self.next_message()? {
-            let args = as_slices(&args);
+            let args = borrowed(&args);
             match (self.stage, args.as_slice()) {
                 (_, []) => {}
                 (_, [first, ..]) if first.starts_with(b"-") => {

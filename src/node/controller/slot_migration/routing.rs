@@ -13,7 +13,7 @@ use crate::data::plane::message::query::{Answer, Query, StoreQuery};
 use crate::data::plane::message::replication::ReplicaHandoff;
 use crate::node::controller::connections::adopt;
 use crate::node::controller::{
-    ClusterCall, ClusterDriver, Controller, FOR_SLOTS, Handled, Then, as_slices, cluster_disabled, now, refusal,
+    ClusterCall, ClusterDriver, Controller, FOR_SLOTS, Handled, Then, borrowed, cluster_disabled, now, refusal,
 };
 use crate::replication::LinkId;
 use crate::replication::primary::DiskWait;
@@ -28,7 +28,7 @@ const DEMOTED: &str = "this node is a replica now";
 impl Controller {
     /// Executes an atomic slot migration subcommand, or passes any other to the control plane.
     pub(crate) fn cluster_command(&mut self, call: ClusterCall, outgoing: &mut Outgoing) {
-        let (args, migrations) = (as_slices(&call.command.args), &mut self.migrations);
+        let (args, migrations) = (borrowed(&call.command.args), &mut self.migrations);
         let done = match args.get(1).map(|name| name.to_ascii_lowercase()).as_deref() {
             Some(b"migrateslots") => match &self.cluster {
                 Some(driver) => migrations.migrate(&args[2..], &driver.cluster, &mut self.replication),
@@ -207,7 +207,7 @@ impl Controller {
         let is_busy = self.loading.is_loading() || self.loading.is_reloading() || self.shutdown.is_active();
         let is_ready = !is_busy && self.disk_error().is_none();
         let cluster = self.cluster.as_mut().map(|driver| &mut driver.cluster);
-        let job = self.migrations.admit(&as_slices(&handoff.command), cluster, is_ready);
+        let job = self.migrations.admit(&borrowed(&handoff.command), cluster, is_ready);
         let job = job.inspect_err(|error| log::warn!("Rejected a slot import from {}: {error}", handoff.addr))?;
         let link = self.replication.new_link();
         let number = self.migrations.imports.add(job, Some(link), &handoff.said);
