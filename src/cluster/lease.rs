@@ -8,7 +8,7 @@
 //!
 //! Voters are contacted only for these uses:
 //!
-//! - Replies under `ack-policy` and `read-policy` require a lease ([`Tenure`]).
+//! - Replies under `ack-policy` and `read-policy` require a lease ([`LeaseState`]).
 //! - With a [short lease](super::options::Options::has_short_lease), a primary with eligible replicas stops serving unless all of
 //!   them, or a quorum, reply within the lease time. Peers suspect it after that time, and a replica starts no election until its
 //!   own promise expires. The bus core replies, so load on data cores has no effect.
@@ -37,7 +37,7 @@ const JUMP_MS: u64 = 50;
 
 /// Whether a primary may confirm replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Tenure {
+pub enum LeaseState {
     /// It holds a lease.
     Held,
     /// The lease has expired or is not granted yet.
@@ -83,16 +83,16 @@ impl Lease {
         std::mem::replace(&mut self.wanted_until, now.mono_ms + WANTED_MS) <= now.mono_ms
     }
 
-    pub fn status(&self, view: &View, now: Now) -> Tenure {
+    pub fn status(&self, view: &View, now: Now) -> LeaseState {
         let is_deposed = !view.is_voter(view.me) && self.deposed_at.is_some_and(|at| self.lasts(at, now));
         if view.myself().replicaof.is_some() || is_deposed {
-            Tenure::Lost
+            LeaseState::Lost
         } else if view.foreign_nodes > 0 {
-            Tenure::Unleased
+            LeaseState::Unleased
         } else if self.held_from.is_some_and(|from| self.lasts(from, now)) || !view.is_voter(view.me) {
-            Tenure::Held
+            LeaseState::Held
         } else {
-            Tenure::InDoubt
+            LeaseState::InDoubt
         }
     }
 
@@ -253,12 +253,12 @@ mod tests {
     fn a_lease_needs_a_quorum_and_ends_on_expiry_or_a_clock_jump() {
         let (mut view, mut lease) = (view_of(0), Lease::default());
         lease.check_clocks(&mut view, at(0));
-        for (node, status) in [(0, Tenure::InDoubt), (3, Tenure::InDoubt), (1, Tenure::Held)] {
+        for (node, status) in [(0, LeaseState::InDoubt), (3, LeaseState::InDoubt), (1, LeaseState::Held)] {
             lease.record_grant(&mut view, NodeIx(node), 10, at(20));
             assert_eq!(lease.status(&view, at(20)), status);
         }
-        assert_eq!(lease.status(&view, at(10 + view.options.lease_ms() * 9 / 10)), Tenure::InDoubt);
+        assert_eq!(lease.status(&view, at(10 + view.options.lease_ms() * 9 / 10)), LeaseState::InDoubt);
         lease.check_clocks(&mut view, Now { unix_ms: 1000, mono_ms: 30 });
-        assert_eq!(lease.status(&view, at(30)), Tenure::InDoubt);
+        assert_eq!(lease.status(&view, at(30)), LeaseState::InDoubt);
     }
 }

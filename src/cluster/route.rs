@@ -2,7 +2,7 @@
 
 use super::failover::comparison::OffsetComparison;
 use super::failover::manual::Mode;
-use super::lease::{Tenure, count_foreign_nodes};
+use super::lease::{LeaseState, count_foreign_nodes};
 use super::migration::arrivals::query_sources;
 use super::migration::handover::{ASK_AFTER_MS, Event};
 use super::nodes::{LinkStats, NodeIx};
@@ -42,7 +42,7 @@ impl Cluster {
     }
 
     /// Takes the latest monotonic time up to which this replica is known to have all writes.
-    pub fn take_level_time(&mut self) -> Option<u64> {
+    pub fn take_caught_up_time(&mut self) -> Option<u64> {
         self.bus.lag.take_result()
     }
 
@@ -141,7 +141,7 @@ impl Cluster {
     }
 
     /// Returns the status of this node's lease.
-    pub fn tenure(&mut self, now: Now) -> Tenure {
+    pub fn lease_state(&mut self, now: Now) -> LeaseState {
         self.lease.check_clocks(&mut self.view, now);
         self.lease.status(&self.view, now)
     }
@@ -223,7 +223,7 @@ impl Cluster {
     }
 
     /// Returns whether this replica's acknowledgements count for `ack-policy`.
-    pub fn acknowledges_as_heir(&self) -> bool {
+    pub fn acks_as_eligible(&self) -> bool {
         self.failover.acknowledgements_count(&self.view)
     }
 

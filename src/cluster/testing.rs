@@ -1,7 +1,7 @@
 //! An in-memory network of control planes with a shared clock and in-order delivery.
 
 use super::command::Facts;
-use super::migration::replica_sync::{CONFIRMED_WITHIN_MS, awaits_successors};
+use super::migration::replica_sync::{CONFIRMED_WITHIN_MS, awaits_replica_sync};
 use super::nodes::{Node, NodeIx};
 use super::*;
 use crate::resp::{Proto, Reply};
@@ -131,7 +131,7 @@ impl Network {
         for waited in 0.. {
             match self.members[member].cluster.command(&args, self.now, facts.clone(), &mut reply) {
                 Ok(actions) => self.act(member, actions),
-                Err(error) if awaits_successors(&error) && waited < ms => {
+                Err(error) if awaits_replica_sync(&error) && waited < ms => {
                     let actions = self.members[member].cluster.wake(self.now);
                     self.act(member, actions);
                     self.run(1);

@@ -3,7 +3,7 @@
 //! The ring polls an epoll descriptor instead of the listeners. Files held by a ring briefly outlive a killed process,
 //! which would keep the port bound and accepting. Epoll does not keep its sockets alive.
 
-use crate::data::plane::message::{ClientListener, Way};
+use crate::data::plane::message::{ClientListener, ListenerKind};
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::io::Errno;
 use socket2::Socket;
@@ -17,7 +17,7 @@ const AT_ONCE: usize = 512;
 /// A set of listeners behind one pollable descriptor.
 pub struct Acceptor {
     epoll: OwnedFd,
-    listeners: Vec<(Socket, Way)>,
+    listeners: Vec<(Socket, ListenerKind)>,
 }
 
 impl Acceptor {
@@ -40,11 +40,11 @@ impl Acceptor {
             // Closing does not deregister a socket that has other descriptors.
             let _ = epoll::delete(&self.epoll, &listener);
         }
-        for ClientListener { listener, way } in listeners {
+        for ClientListener { listener, kind } in listeners {
             let listener = Socket::from(listener);
             listener.set_nonblocking(true)?;
             epoll::add(&self.epoll, &listener, EventData::new_u64(0), EventFlags::IN)?;
-            self.listeners.push((listener, way));
+            self.listeners.push((listener, kind));
         }
         Ok(())
     }
@@ -59,12 +59,12 @@ impl Acceptor {
     /// # Errors
     ///
     /// If accepting fails, for example without free descriptors. The caller should retry later.
-    pub fn open(&mut self, mut on_accept: impl FnMut(OwnedFd, Way)) -> io::Result<()> {
+    pub fn open(&mut self, mut on_accept: impl FnMut(OwnedFd, ListenerKind)) -> io::Result<()> {
         let mut trouble = Ok(());
-        self.listeners.retain(|(listener, way)| {
+        self.listeners.retain(|(listener, kind)| {
             for _ in 0..AT_ONCE {
                 match listener.accept() {
-                    Ok((socket, _)) => on_accept(socket.into(), *way),
+                    Ok((socket, _)) => on_accept(socket.into(), *kind),
                     Err(error) if ended_before_accepted(&error) => {}
                     Err(error) => match error.kind() {
                         ErrorKind::WouldBlock => break,

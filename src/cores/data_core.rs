@@ -35,7 +35,7 @@ pub struct DataCore {
     ring: Ring,
     port: Endpoint<Message>,
     sockets: Sockets,
-    doors: Acceptor,
+    acceptor: Acceptor,
     /// Whether accepting is suspended until loading finishes or turns out to be slow.
     accept_paused: bool,
     /// Whether accepting failed and must be tried again.
@@ -49,7 +49,7 @@ pub struct DataCore {
     send_buffer: SendBuffer,
     completions: VecDeque<Completion>,
     fresh: Vec<Completion>,
-    intake: intake::Intake,
+    input_budget: input_budget::InputBudget,
     /// Messages that found a full queue.
     backlog: VecDeque<(ThreadId, Message)>,
     /// Whether unsent messages include a round. A full queue or the reply gate can delay it for several turns.
@@ -62,7 +62,7 @@ pub struct DataCore {
     may_lead: bool,
     next_tick_ns: u64,
     /// When the last turn's work was done.
-    rests_since: u64,
+    idle_since: u64,
     /// A time by which the writes behind this turn's replies were in the core's log, or `u64::MAX` if they are not yet.
     logged_by: u64,
     stopping: bool,
@@ -72,7 +72,7 @@ pub struct DataCore {
     /// Sockets to close once this turn's replies have left.
     to_close: Vec<Socket>,
     handoffs: ReplicaHandoffs,
-    secure: Secure,
+    secure: TlsSessions,
     links: links::LinkSockets,
 }
 
@@ -87,7 +87,7 @@ pub struct Parts {
     /// Its ends of the mesh.
     pub port: Endpoint<Message>,
     /// The listeners it accepts on.
-    pub doors: Acceptor,
+    pub acceptor: Acceptor,
     /// The rings of all data cores.
     pub rings: Vec<RawFd>,
     /// Wakes the bus core.
@@ -111,7 +111,7 @@ impl DataCore {
             ring: parts.ring,
             port: parts.port,
             sockets: Sockets::new(parts.sockets),
-            doors: parts.doors,
+            acceptor: parts.acceptor,
             accept_paused: true,
             accept_failed: false,
             next_core: 0,
@@ -122,7 +122,7 @@ impl DataCore {
             send_buffer: SendBuffer::default(),
             completions: VecDeque::new(),
             fresh: Vec::new(),
-            intake: intake::Intake::default(),
+            input_budget: input_budget::InputBudget::default(),
             backlog: VecDeque::new(),
             has_round: false,
             log_full: false,
@@ -130,7 +130,7 @@ impl DataCore {
             group_commit: parts.group_commit,
             may_lead: false,
             next_tick_ns: 0,
-            rests_since: u64::MAX,
+            idle_since: u64::MAX,
             logged_by: u64::MAX,
             stopping: false,
             clients_reported: 0,
@@ -139,7 +139,7 @@ impl DataCore {
             to_close: Vec::new(),
             handoffs: ReplicaHandoffs::default(),
             links: links::LinkSockets::new(parts.tiny_io),
-            secure: Secure::new(parts.identity),
+            secure: TlsSessions::new(parts.identity),
         }
     }
 
@@ -163,7 +163,7 @@ impl DataCore {
         self.logged_by = u64::MAX;
         self.plane.now.mono_ns = started;
         self.plane.now.unix_ms = clock::unix_us() / 1000;
-        if started.saturating_sub(self.rests_since) > limits::STOP_NS {
+        if started.saturating_sub(self.idle_since) > limits::STOP_NS {
             self.plane.was_stopped();
         }
         if !self.completions.is_empty() {
@@ -185,17 +185,17 @@ impl DataCore {
             }
             for _ in 0..completed {
                 let Some(completion) = self.completions.pop_front_if(|_| !self.reply_gate.is_full()) else { break };
-                let Some(completion) = self.intake.admit(completion, self.ring.buffer_size()) else { continue };
+                let Some(completion) = self.input_budget.admit(completion, self.ring.buffer_size()) else { continue };
                 match self.links.link_of(&completion) {
                     Some(link) => self.complete_for_link(link, completion)?,
                     None => self.complete(completion)?,
                 }
             }
-            self.intake.end_turn(&mut self.completions);
+            self.input_budget.end_turn(&mut self.completions);
         }
         self.start_accepting();
-        self.plane.end_waits();
-        self.plane.end_late_migrations(&self.bump);
+        self.plane.expire_blocked();
+        self.plane.expire_migrations(&self.bump);
         let mut more = self.plane.has_end_of_turn_work();
         if more {
             self.plane.run_end_of_turn_work(&self.bump);
@@ -211,9 +211,9 @@ impl DataCore {
         self.act();
         self.postpone_confirmations();
         self.hand_over();
-        self.rests_since = clock::monotonic_ns();
-        self.logged_by = self.rests_since;
-        let took = self.rests_since.saturating_sub(started);
+        self.idle_since = clock::monotonic_ns();
+        self.logged_by = self.idle_since;
+        let took = self.idle_since.saturating_sub(started);
         self.plane.stats.counters.took_turn(took, cpu.map(|cpu| clock::thread_cpu_ns().saturating_sub(cpu)));
         if took > limits::STOP_NS {
             // The thread was suspended mid-turn, so hold the next turn's writes.
@@ -297,7 +297,7 @@ impl DataCore {
             Completion::Installed(socket, fd) => self.send_connection(socket, fd),
             Completion::Readable(ACCEPT_TOKEN) => self.accept_pending(),
             Completion::Readable(_) => {
-                self.wake_socket.hush();
+                self.wake_socket.drain();
                 self.ring.watch(self.wake_socket.raw_fd(), WAKE_TOKEN);
             }
             Completion::Woken | Completion::SendShort(..) => {}
@@ -331,7 +331,7 @@ impl DataCore {
             match &message {
                 Message::Hop(batch) | Message::HopDone(batch) if batch.is_short() => {}
                 Message::Hop(_) | Message::HopDone(_) => self.policy.activity.had_long_batch(),
-                Message::Tell(Notice::Logged(_) | Notice::LeadCommit) => {}
+                Message::Notice(Notice::Logged(_) | Notice::LeadCommit) => {}
                 _ if from != ThreadId::BUS => self.policy.activity.was_asked(),
                 _ => {}
             }
@@ -348,13 +348,13 @@ impl DataCore {
                     self.connections.push(0);
                     return Ok(false);
                 }
-                Message::Listen(share) => self.doors.replace(share),
-                Message::Tell(Notice::Stop) => self.stopping = true,
-                Message::Tell(Notice::Logged(number)) => self.reply_gate.logged(number),
-                Message::Tell(Notice::LeadCommit) => self.may_lead = true,
-                Message::Tell(Notice::Written(number)) => self.reply_gate.written(number),
-                Message::Tell(Notice::HoldWrites(full)) => self.log_full = full,
-                Message::Tell(Notice::Clients(count)) => self.connections[usize::from(from.0)] = count,
+                Message::Listen(share) => self.acceptor.replace(share),
+                Message::Notice(Notice::Stop) => self.stopping = true,
+                Message::Notice(Notice::Logged(number)) => self.reply_gate.logged(number),
+                Message::Notice(Notice::LeadCommit) => self.may_lead = true,
+                Message::Notice(Notice::Written(number)) => self.reply_gate.written(number),
+                Message::Notice(Notice::HoldWrites(full)) => self.log_full = full,
+                Message::Notice(Notice::Clients(count)) => self.connections[usize::from(from.0)] = count,
                 Message::Apply(batch) => {
                     self.plane.message(from, Message::Apply(batch), &self.bump);
                     if clock::monotonic_ns().saturating_sub(started) > limits::APPLY_NS {
@@ -385,8 +385,8 @@ impl DataCore {
     /// Delays subsequent replies until this core's server log lines are written.
     fn issue_log_barrier(&mut self) {
         if log_barrier::take() {
-            let number = self.reply_gate.said();
-            self.plane.outbox.queue().push((ThreadId::BUS, Message::Tell(Notice::Said(number))));
+            let number = self.reply_gate.issue_barrier();
+            self.plane.outbox.queue().push((ThreadId::BUS, Message::Notice(Notice::LogBarrier(number))));
         }
     }
 
@@ -398,7 +398,7 @@ impl DataCore {
         }
         self.next_tick_ns = now + 1_000_000_000 / u64::from(self.plane.settings.hz.max(1));
         if std::mem::take(&mut self.accept_failed) {
-            self.ring.watch(self.doors.raw_fd(), ACCEPT_TOKEN);
+            self.ring.watch(self.acceptor.raw_fd(), ACCEPT_TOKEN);
         }
         self.plane.tick(&self.bump)
     }
@@ -410,7 +410,7 @@ impl DataCore {
             self.connections[0] = clients;
         } else if clients != self.clients_reported {
             self.clients_reported = clients;
-            self.plane.outbox.queue().push((ThreadId(0), Message::Tell(Notice::Clients(clients))));
+            self.plane.outbox.queue().push((ThreadId(0), Message::Notice(Notice::Clients(clients))));
         }
     }
 
@@ -455,7 +455,7 @@ impl DataCore {
 mod activity;
 mod admission;
 mod commit;
-mod intake;
+mod input_budget;
 mod landing;
 mod links;
 mod output;
@@ -469,7 +469,7 @@ mod waiting;
 use crate::cores::data_core::replica_handoff::ReplicaHandoffs;
 use crate::cores::data_core::reply_gate::ReplyGate;
 use crate::cores::data_core::wait_policy::WaitPolicy;
-use secure::Secure;
+use secure::TlsSessions;
 
 /// Passes received bytes to the plane or to a pending replica handoff.
 fn feed_input(plane: &mut Plane, handoffs: &mut ReplicaHandoffs, bump: &Bump, socket: Socket, bytes: &[u8]) {

@@ -4,16 +4,16 @@
 use std::cell::Cell;
 
 thread_local! {
-    static SAID: Cell<bool> = const { Cell::new(false) };
+    static HAS_LOGGED: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Records that this thread logged a line that may explain a reply.
-pub fn said() {
-    SAID.set(true);
+pub fn request() {
+    HAS_LOGGED.set(true);
 }
 
 /// Returns and clears the flag.
 #[inline]
 pub fn take() -> bool {
-    SAID.replace(false)
+    HAS_LOGGED.replace(false)
 }

@@ -45,7 +45,7 @@ impl WakeSocket {
     }
 
     /// Drains pending wakeups.
-    pub fn hush(&self) {
+    pub fn drain(&self) {
         let mut sink = [0; 64];
         while matches!((&self.0).read(&mut sink), Ok(count) if count == sink.len()) {}
     }

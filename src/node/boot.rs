@@ -23,7 +23,7 @@ use crate::cores::clock;
 use crate::cores::wake::{self, Waker};
 use crate::data::key::KeyHasher;
 use crate::data::plane::memory_limit::usage::SharedState;
-use crate::data::plane::message::reassign::Briefing;
+use crate::data::plane::message::reassign::InitialState;
 use crate::data::plane::registry::Registry;
 use crate::data::plane::{NodeFacts, PlaneOptions};
 use crate::node::config::cluster::cluster_options;
@@ -102,7 +102,7 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
         bus_waker: bus_waker.try_clone()?,
         threads,
     };
-    let briefing = || Briefing::of_start(settings.clone(), topology.clone(), users.clone());
+    let briefing = || InitialState::of_start(settings.clone(), topology.clone(), users.clone());
     let (starter, bus_port, wakers) = Starter::begin(template, shares, briefing)?;
     let (backend, resizer) = (starter.backend(), CoreResizer::new(starter, usable));
     let (random, waker) = (Xoshiro256PlusPlus::seed_from_u64(random.next_u64()), bus_waker.try_clone()?);

@@ -10,7 +10,7 @@
 
 use super::config::Config;
 use crate::cores::bus::socket;
-use crate::data::plane::message::{ClientListener, Way};
+use crate::data::plane::message::{ClientListener, ListenerKind};
 use crate::node::start_error::StartError;
 use std::io;
 use std::net::{Shutdown, SocketAddr, TcpListener, ToSocketAddrs};
@@ -30,7 +30,7 @@ pub type Share = Vec<ClientListener>;
 /// All listeners of the node.
 pub struct Listeners {
     tcp: Vec<Listener>,
-    unix: Vec<(UnixListener, PathBuf, Way)>,
+    unix: Vec<(UnixListener, PathBuf, ListenerKind)>,
     cores: usize,
 }
 
@@ -38,7 +38,7 @@ struct Listener {
     socket: TcpListener,
     /// The core that accepts on it.
     core: usize,
-    way: Way,
+    kind: ListenerKind,
 }
 
 impl Listeners {
@@ -54,11 +54,11 @@ impl Listeners {
             unix.push((
                 bind_unix(&path, config.number("unixsocketperm"), group_id(config.text("unixsocketgroup"))?)?,
                 path,
-                Way { handed_out: true, tls: false, is_proxied },
+                ListenerKind { is_shared: true, tls: false, is_proxied },
             ));
         }
         // While it runs, a node may be told to listen nowhere (`bind ""`).
-        if unix.is_empty() && !tcp.iter().any(|listener| listener.way.handed_out) {
+        if unix.is_empty() && !tcp.iter().any(|listener| listener.kind.is_shared) {
             return Err("Configured to not listen anywhere, exiting.".into());
         }
         Ok(Listeners { tcp, unix, cores })
@@ -71,11 +71,11 @@ impl Listeners {
     pub fn shares(&self) -> io::Result<Vec<Share>> {
         let mut shares: Vec<Share> = (0..self.cores).map(|_| Vec::new()).collect();
         for listener in &self.tcp {
-            let Listener { ref socket, core, way } = *listener;
-            shares[core].push(ClientListener { listener: socket.try_clone()?.into(), way });
+            let Listener { ref socket, core, kind } = *listener;
+            shares[core].push(ClientListener { listener: socket.try_clone()?.into(), kind });
         }
-        for (socket, _, way) in &self.unix {
-            shares[0].push(ClientListener { listener: socket.try_clone()?.into(), way: *way });
+        for (socket, _, kind) in &self.unix {
+            shares[0].push(ClientListener { listener: socket.try_clone()?.into(), kind: *kind });
         }
         Ok(shares)
     }
@@ -147,7 +147,7 @@ fn bind_all(config: &Config, cores: usize, patience: Duration) -> Result<Vec<Lis
         ("proxy-port", false, true),
         ("proxy-tls-port", true, true),
     ]
-    .map(|(name, tls, is_proxied)| (config.number::<u16>(name), Way { handed_out: true, tls, is_proxied }));
+    .map(|(name, tls, is_proxied)| (config.number::<u16>(name), ListenerKind { is_shared: true, tls, is_proxied }));
     let backlog: i32 = config.number("tcp-backlog");
     if config.core_port_base(false).is_none() && config.number::<u16>("core-port-base") != 0 {
         log::warn!("Plaintext core ports are disabled because port is 0");
@@ -155,9 +155,9 @@ fn bind_all(config: &Config, cores: usize, patience: Duration) -> Result<Vec<Lis
     let mut all = Vec::new();
     for address in config.addresses("bind") {
         let address = String::from_utf8_lossy(address);
-        for (port, way) in canonical.into_iter().filter(|(port, _)| *port != 0) {
+        for (port, kind) in canonical.into_iter().filter(|(port, _)| *port != 0) {
             if let Some(socket) = bind(&address, port, backlog, patience)? {
-                all.push(Listener { socket, core: 0, way });
+                all.push(Listener { socket, core: 0, kind });
             }
         }
     }
@@ -175,7 +175,7 @@ fn bind_core_ports(config: &Config, cores: Range<usize>, patience: Duration) -> 
             if let Some(socket) = bind(&String::from_utf8_lossy(address), port, config.number("tcp-backlog"), patience)?
             {
                 set_options(&socket, config)?;
-                all.push(Listener { socket, core, way: Way { tls, ..Way::default() } });
+                all.push(Listener { socket, core, kind: ListenerKind { tls, ..ListenerKind::default() } });
             }
         }
     }

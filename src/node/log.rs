@@ -162,7 +162,7 @@ impl Log for Queue {
         let sent = self.sender.try_send(entry).is_ok();
         DROPPED.set(if sent { 0 } else { DROPPED.get() + 1 });
         if record.level() <= Level::Info {
-            log_barrier::said();
+            log_barrier::request();
             if let Some(waker) = BELL.get() {
                 waker.ring();
             }

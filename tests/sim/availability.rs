@@ -4,7 +4,7 @@ use crate::chance::Chance;
 use crate::net::{HostIx, Verdict};
 use crate::world::{Shape, World, share};
 use crate::{Outcome, QUICK, Sum, failed, number, trials};
-use coreslot::cluster::lease::Tenure;
+use coreslot::cluster::lease::LeaseState;
 use coreslot::cluster::options::Options;
 
 /// Every shard accepts writes this soon after the network has healed.
@@ -247,12 +247,12 @@ impl Scenario {
 fn holds_lease(world: &mut World, host: HostIx) -> bool {
     world.feed(host, |cluster, now| if cluster.want_lease(now) { cluster.renew_lease_now(now) } else { Vec::new() });
     let now = world.hosts[host].now(world.time);
-    world.hosts[host].cluster.as_mut().is_some_and(|cluster| cluster.tenure(now) == Tenure::Held)
+    world.hosts[host].cluster.as_mut().is_some_and(|cluster| cluster.lease_state(now) == LeaseState::Held)
 }
 
 fn is_acknowledged(world: &World, primary: HostIx) -> bool {
     let mut replicas = world.hosts.iter().filter(|host| host.data.following.is_some_and(|it| it.primary == primary));
-    replicas.any(|host| host.cluster.as_ref().is_some_and(|cluster| cluster.acknowledges_as_heir()))
+    replicas.any(|host| host.cluster.as_ref().is_some_and(|cluster| cluster.acks_as_eligible()))
 }
 
 #[test]

@@ -73,7 +73,7 @@ pub struct ConnIx {
 
 /// What happens to one side of a connection, and when.
 #[derive(Debug)]
-pub struct Travelling {
+pub struct InTransit {
     pub at: u64,
     pub conn: ConnIx,
     pub side: usize,
@@ -180,7 +180,7 @@ impl Net {
         item: Item,
         now: u64,
         chance: &mut Chance,
-    ) -> [Option<Travelling>; 2] {
+    ) -> [Option<InTransit>; 2] {
         self.packets += 1;
         let is_lost = self.loses_once_in > 0 && matches!(item, Item::Packet(_)) && chance.once_in(self.loses_once_in);
         let Some(hosts) = self.conn(ix).filter(|_| !is_lost).map(|conn| conn.sides.map(|side| side.host)) else {
@@ -200,14 +200,14 @@ impl Net {
             (None, Some(Verdict::Drop)) => {
                 let (delivered, waiting) = if loses_only_acks { (Some(item), Vec::new()) } else { (None, vec![item]) };
                 *stalled = Some(Stall { since: now, waiting });
-                let timer = Travelling { at: now + MIN_RTO_MS, conn: ix, side: from, item: None };
+                let timer = InTransit { at: now + MIN_RTO_MS, conn: ix, side: from, item: None };
                 [delivered.and_then(|item| self.arrive(ix, from, item, arrival)), Some(timer)]
             }
         }
     }
 
     /// Handles an expired retransmission timer. `user_timeout` is the socket's TCP_USER_TIMEOUT.
-    pub fn retransmit(&mut self, ix: ConnIx, from: usize, now: u64, user_timeout: Option<u64>) -> Vec<Travelling> {
+    pub fn retransmit(&mut self, ix: ConnIx, from: usize, now: u64, user_timeout: Option<u64>) -> Vec<InTransit> {
         let Some(conn) = self.conn(ix) else { return Vec::new() };
         let (sides, stall) = (conn.sides, conn.stalled[from].take().expect("a timer belongs to a stall"));
         let deadline = stall.since + user_timeout.unwrap_or(GIVE_UP_MS);
@@ -219,18 +219,18 @@ impl Net {
             Some(Verdict::Drop) if now < deadline => {
                 let at = deadline.min(now + MAX_RTO_MS.min(now - stall.since + MIN_RTO_MS));
                 self.conn(ix).expect("it was just there").stalled[from] = Some(stall);
-                vec![Travelling { at, conn: ix, side: from, item: None }]
+                vec![InTransit { at, conn: ix, side: from, item: None }]
             }
-            _ => vec![Travelling { at: now, conn: ix, side: from, item: Some(Item::Reset) }],
+            _ => vec![InTransit { at: now, conn: ix, side: from, item: Some(Item::Reset) }],
         }
     }
 
-    fn arrive(&mut self, ix: ConnIx, from: usize, item: Item, earliest: u64) -> Option<Travelling> {
+    fn arrive(&mut self, ix: ConnIx, from: usize, item: Item, earliest: u64) -> Option<InTransit> {
         let side = 1 - from;
         let receiver = &mut self.conn(ix)?.sides[side];
         let at = earliest.max(receiver.last_arrival);
         receiver.last_arrival = at;
-        Some(Travelling { at, conn: ix, side, item: Some(item) })
+        Some(InTransit { at, conn: ix, side, item: Some(item) })
     }
 
     pub fn delay(&self, chance: &mut Chance) -> u64 {

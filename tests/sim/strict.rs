@@ -5,7 +5,7 @@
 
 use crate::net::HostIx;
 use crate::world::World;
-use coreslot::cluster::lease::Tenure;
+use coreslot::cluster::lease::LeaseState;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -70,10 +70,10 @@ impl History {
                 continue;
             };
             let is_met = host.data.acks.values().filter(|offset| **offset >= one.offset).count() >= one.replicas;
-            match (if is_running { cluster.tenure(now) } else { Tenure::InDoubt }, &one.what) {
-                (Tenure::Lost, _) => {}
-                (Tenure::Held, Access::Write(key)) if is_met => self.writes.push(*key),
-                (Tenure::Held, Access::Read(seen, before)) => {
+            match (if is_running { cluster.lease_state(now) } else { LeaseState::InDoubt }, &one.what) {
+                (LeaseState::Lost, _) => {}
+                (LeaseState::Held, Access::Write(key)) if is_met => self.writes.push(*key),
+                (LeaseState::Held, Access::Read(seen, before)) => {
                     self.reads += 1;
                     if let Some(key) = self.writes[..*before].iter().find(|key| !seen.contains(key)) {
                         return Err(format!("a read at host {} lacks the confirmed write {key}", one.host));

@@ -6,7 +6,7 @@ use crate::net::HostIx;
 use crate::world::World;
 use coreslot::cluster::Cluster;
 use coreslot::cluster::migration::handover::LEASE_MS;
-use coreslot::cluster::migration::replica_sync::awaits_successors;
+use coreslot::cluster::migration::replica_sync::awaits_replica_sync;
 use coreslot::slot::Slot;
 use coreslot::slot::set::SlotSet;
 use std::collections::BTreeSet;
@@ -137,7 +137,7 @@ impl Handover {
                     return false;
                 }
                 let taken_now = cluster.take(&slots, source_id, now);
-                if taken_now.as_ref().is_err_and(awaits_successors) {
+                if taken_now.as_ref().is_err_and(awaits_replica_sync) {
                     return true;
                 }
                 if let Ok(actions) = taken_now {

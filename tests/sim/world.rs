@@ -7,9 +7,9 @@ use crate::clients::Ledger;
 use crate::data::Data;
 use crate::host::{Condition, Host, PORT, address, host_at};
 use crate::meter::Meter;
-use crate::net::{ConnIx, Delays, HostIx, Item, Net, Travelling, Verdict};
+use crate::net::{ConnIx, Delays, HostIx, InTransit, Item, Net, Verdict};
 use coreslot::cluster::command::Facts;
-use coreslot::cluster::migration::replica_sync::{CONFIRMED_WITHIN_MS, awaits_successors};
+use coreslot::cluster::migration::replica_sync::{CONFIRMED_WITHIN_MS, awaits_replica_sync};
 use coreslot::cluster::now::Now;
 use coreslot::cluster::options::Options;
 use coreslot::cluster::{Action, Cluster, LinkEnd, LinkId, Replication};
@@ -214,12 +214,12 @@ impl World {
         for (conn, _) in self.hosts.iter().flat_map(Host::outbound).collect::<Vec<_>>() {
             let sides = self.net.conn(conn).expect("a link has a connection").sides;
             if self.net.obstacle(sides[0].host, sides[1].host) == Some(Verdict::Reject) {
-                (0..2).for_each(|side| self.travel(Travelling { at: self.time, conn, side, item: Some(Item::Fin) }));
+                (0..2).for_each(|side| self.travel(InTransit { at: self.time, conn, side, item: Some(Item::Fin) }));
             }
         }
     }
 
-    fn travel(&mut self, Travelling { at, conn, side, item }: Travelling) {
+    fn travel(&mut self, InTransit { at, conn, side, item }: InTransit) {
         if let Some(receiver) = self.net.conn(conn).map(|conn| conn.sides[side].host) {
             self.schedule(
                 at,
@@ -322,7 +322,7 @@ impl World {
         let copy_ms = self.chance.within(50..=3000);
         self.hosts[host].data.hear(primary, self.time, copy_ms);
         let Host { data, cluster, .. } = &self.hosts[host];
-        if data.link_up && cluster.as_ref().is_some_and(Cluster::acknowledges_as_heir) {
+        if data.link_up && cluster.as_ref().is_some_and(Cluster::acks_as_eligible) {
             let offset = data.offset;
             self.hosts[following.primary].data.acks.insert(host, offset);
         }
@@ -520,7 +520,7 @@ impl World {
                 self.perform(host, actions);
                 Some(true)
             }
-            Err(error) if awaits_successors(&error) => {
+            Err(error) if awaits_replica_sync(&error) => {
                 self.feed(host, Cluster::wake);
                 None
             }

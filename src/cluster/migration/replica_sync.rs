@@ -51,7 +51,7 @@ struct Intent {
 }
 
 /// Returns whether `error` means that a replica has not confirmed yet.
-pub fn awaits_successors(error: &Error) -> bool {
+pub fn awaits_replica_sync(error: &Error) -> bool {
     matches!(error, Error::ReplicaUnconfirmed(_))
 }
 

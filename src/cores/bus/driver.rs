@@ -69,7 +69,7 @@ impl Outgoing {
 
     /// Queues a one-way message for a data core.
     pub fn notify(&mut self, core: ThreadId, notice: Notice) {
-        self.push((core, Message::Tell(notice)));
+        self.push((core, Message::Notice(notice)));
     }
 }
 
@@ -257,7 +257,7 @@ async fn serve_mesh(bus: &RefCell<Bus>, wake_socket: &WakeSocket, mut stream: Co
             yield_now().await;
         }
         if runtime::prefers_short_waits() && short_wait::wait_for(descriptor, polled) {
-            wake_socket.hush();
+            wake_socket.drain();
         } else if stream.read(&mut rings).await.is_ok() {
             polled = Instant::now();
         } else {
@@ -371,7 +371,7 @@ impl Bus {
         match self.controller.delegate(&|link| self.streams.idle_socket(link)) {
             Some(path) => {
                 if let Some(core) = self.group_commit.delegate(path) {
-                    self.send_messages([(core.into(), Message::Tell(Notice::LeadCommit))].into_iter());
+                    self.send_messages([(core.into(), Message::Notice(Notice::LeadCommit))].into_iter());
                 }
             }
             None if self.group_commit.close() => self.own_waker.ring(),
@@ -469,7 +469,7 @@ impl Bus {
         self.links.close_all();
         self.streams.close_all();
         for core in 0..self.wakers.len() as u16 {
-            self.outgoing.push((ThreadId(core), Message::Tell(Notice::Stop)));
+            self.outgoing.push((ThreadId(core), Message::Notice(Notice::Stop)));
         }
         self.send();
         let deadline = Instant::now() + limits::STOP_DELIVERY;

@@ -18,7 +18,7 @@ const SYNC_FACTOR: u32 = 4;
 const SHARE: usize = 2;
 
 /// The minimum batch size. Smaller batches were measured to cost more than they save.
-const FEWEST: usize = 4;
+const MIN_BATCH: usize = 4;
 
 /// The most completions to wait for.
 const MOST: usize = 32;
@@ -38,7 +38,7 @@ pub struct Activity {
     /// The window in which another core last asked for something.
     asked: u64,
     /// The last window for which a long batch of hops counts.
-    hurries_until: u64,
+    skip_wait_until: u64,
     /// The window's start time, and the thread's CPU time at that point.
     began_ns: u64,
     worked_ns: u64,
@@ -79,13 +79,13 @@ impl Activity {
 
     /// Records the arrival or return of a long hop batch.
     pub fn had_long_batch(&mut self) {
-        self.hurries_until = self.window + 1;
+        self.skip_wait_until = self.window + 1;
     }
 
     /// Returns the number of completions to wait for and the timeout, which is `most` at full load.
     pub fn gathers(&self, most: Duration) -> Option<(usize, Duration)> {
         self.batch_limits((self.before.max(self.senders) / SHARE).min(MOST), self.load, most)
-            .filter(|_| self.window > self.hurries_until)
+            .filter(|_| self.window > self.skip_wait_until)
     }
 
     /// Like `gathers`, for `clients` that should share an fsync.
@@ -95,7 +95,7 @@ impl Activity {
 
     fn batch_limits(&self, events: usize, load: f32, most: Duration) -> Option<(usize, Duration)> {
         let is_asked = self.window <= self.asked + 1;
-        (events >= FEWEST)
+        (events >= MIN_BATCH)
             .then(|| (events, most.mul_f32(load * load) / if is_asked { SHARE_IF_ASKED } else { 1 }))
             .filter(|(_, patience)| *patience >= Duration::from_micros(1))
     }

@@ -3,7 +3,7 @@
 use super::{ACCEPT_TOKEN, DataCore};
 use crate::cores::sockets::client_of;
 use crate::data::plane::Plane;
-use crate::data::plane::message::{Ends, Message, NewClient, ThreadId, Way};
+use crate::data::plane::message::{Ends, ListenerKind, Message, NewClient, ThreadId};
 use crate::ring::Socket;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -15,30 +15,30 @@ impl DataCore {
         let disk = &self.plane.role.state().disk;
         if self.accept_paused && (!disk.loading || disk.loads_long) {
             self.accept_paused = false;
-            self.ring.watch(self.doors.raw_fd(), ACCEPT_TOKEN);
+            self.ring.watch(self.acceptor.raw_fd(), ACCEPT_TOKEN);
         }
     }
 
     /// Accepts pending connections.
     pub(super) fn accept_pending(&mut self) {
         let mut new = Vec::new();
-        match self.doors.open(|fd, way| new.push((fd, way))) {
-            Ok(()) => self.ring.watch(self.doors.raw_fd(), ACCEPT_TOKEN),
+        match self.acceptor.open(|fd, kind| new.push((fd, kind))) {
+            Ok(()) => self.ring.watch(self.acceptor.raw_fd(), ACCEPT_TOKEN),
             Err(error) => {
                 // Retry on the next tick. Connections stay in the listen backlog.
                 log::warn!("Accepting client connection: {error}");
                 self.accept_failed = true;
             }
         }
-        new.into_iter().for_each(|(fd, way)| self.accepted(way, fd));
+        new.into_iter().for_each(|(fd, kind)| self.accepted(kind, fd));
     }
 
     /// Serves a connection here, or assigns it round-robin.
-    fn accepted(&mut self, way: Way, fd: OwnedFd) {
-        let new = Box::new(describe(fd, way));
+    fn accepted(&mut self, kind: ListenerKind, fd: OwnedFd) {
+        let new = Box::new(describe(fd, kind));
         let me = self.plane.core().0 as u16;
-        let core = if way.handed_out { self.next_core % self.plane.options.owners.active() as u16 } else { me };
-        if way.handed_out {
+        let core = if kind.is_shared { self.next_core % self.plane.options.owners.active() as u16 } else { me };
+        if kind.is_shared {
             self.next_core = core + 1;
             let clients: usize = self.connections.iter().sum();
             if clients >= self.plane.settings.maxclients {
@@ -125,7 +125,7 @@ pub(super) fn prepare(fd: &OwnedFd, keepalive: u32) {
 }
 
 /// Looks up a connection's endpoints.
-fn describe(fd: OwnedFd, Way { handed_out, tls, is_proxied }: Way) -> NewClient {
+fn describe(fd: OwnedFd, ListenerKind { is_shared, tls, is_proxied }: ListenerKind) -> NewClient {
     let socket = socket2::SockRef::from(&fd);
     let name = |address: io::Result<socket2::SockAddr>| address.ok().and_then(|address| address.as_socket());
     let (peer, here) = (name(socket.peer_addr()), name(socket.local_addr()));
@@ -137,7 +137,7 @@ fn describe(fd: OwnedFd, Way { handed_out, tls, is_proxied }: Way) -> NewClient 
     };
     let (addr, laddr) = (text(peer), text(here));
     let ipv6 = peer.is_some_and(|peer| peer.ip().to_canonical().is_ipv6());
-    NewClient { fd, ends: Ends { addr, laddr, tls, ipv6, local, is_core_port: !handed_out, is_proxied } }
+    NewClient { fd, ends: Ends { addr, laddr, tls, ipv6, local, is_core_port: !is_shared, is_proxied } }
 }
 
 pub(super) const PROTECTED: &str = "-DENIED Redis is running in protected mode because protected mode is enabled and no password is set for the default user. In this mode connections are only accepted from the loopback interface. If you want to connect from external computers to Redis you may adopt one of the following solutions: 1) Just disable protected mode sending the command 'CONFIG SET protected-mode no' from the loopback interface by connecting to Redis from the same host the server is running, however MAKE SURE Redis is not publicly accessible from internet if you do so. Use CONFIG REWRITE to make this change permanent. 2) Alternatively you can just disable the protected mode by editing the Redis configuration file, and setting the protected mode option to 'no', and then restarting the server. 3) If you started the server manually just for testing, restart it with the '--protected-mode no' option. 4) Setup a an authentication password for the default user. NOTE: You only need to do one of the above things in order for the server to start accepting connections from the outside.\r\n";

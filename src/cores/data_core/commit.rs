@@ -27,10 +27,10 @@ impl DataCore {
         for LogMark { core, number } in committed.marks {
             match core == self.plane.core() {
                 true => self.reply_gate.logged(number),
-                false => self.backlog.push_back((core.into(), Message::Tell(Notice::Logged(number)))),
+                false => self.backlog.push_back((core.into(), Message::Notice(Notice::Logged(number)))),
             }
         }
-        self.backlog.extend(committed.next_leader.map(|core| (core.into(), Message::Tell(Notice::LeadCommit))));
+        self.backlog.extend(committed.next_leader.map(|core| (core.into(), Message::Notice(Notice::LeadCommit))));
         if committed.wakes_bus {
             self.bus_waker.ring();
         }

@@ -43,11 +43,11 @@ impl DataCore {
     #[inline]
     pub(super) fn serve_links(&mut self) {
         if self.plane.has_link_orders() {
-            self.carry_out_link_orders();
+            self.run_link_orders();
         }
     }
 
-    fn carry_out_link_orders(&mut self) {
+    fn run_link_orders(&mut self) {
         for order in self.plane.take_link_orders() {
             match order {
                 Order::Dial(link, address) => {

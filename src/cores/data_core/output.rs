@@ -135,7 +135,7 @@ impl DataCore {
         let bytes = &mut self.send_buffer.bytes;
         if let Some(client) = self.plane.clients.get_mut(client_of(socket)) {
             if client.backlog.in_flight > 0
-                || client.gets_more_soon() && client.backlog.unsent.len() + part.len() < limits::HELD_REPLIES
+                || client.awaits_round() && client.backlog.unsent.len() + part.len() < limits::HELD_REPLIES
             {
                 client.backlog.unsent.extend_from_slice(&bytes[part]);
                 return self.plane.memory.clients.mark_changed(client_of(socket));

@@ -38,7 +38,7 @@ impl DataCore {
 
     /// Serves a connection that comes from another core.
     pub(super) fn take_connection(&mut self, from: ThreadId, Relocated { fd, tls, client, former }: Relocated) {
-        self.plane.outbox.queue().push((from, Message::Tell(Notice::Relocated(former))));
+        self.plane.outbox.queue().push((from, Message::Notice(Notice::Relocated(former))));
         let Some(socket) = self.sockets.open().filter(|socket| self.put_into_ring(*socket, fd)) else { return };
         if let Some(session) = tls.and_then(|tls| tls.downcast::<Session>().ok()) {
             self.secure.put(socket, session);

@@ -32,7 +32,7 @@ impl ReplicaHandoffs {
         if !self.leaving.is_empty()
             && let Some(handoff) = self.leaving.get_mut(&socket)
         {
-            handoff.said.extend_from_slice(bytes);
+            handoff.input.extend_from_slice(bytes);
         }
     }
 

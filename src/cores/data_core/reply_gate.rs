@@ -20,7 +20,7 @@ pub(crate) struct ReplyGate {
     /// The last committed batch.
     logged: u64,
     /// The last log barrier issued. `written` is the last one completed.
-    said: u64,
+    issued: u64,
     written: u64,
     /// Replies, and what they wait for.
     replies: VecDeque<(Awaited, Out)>,
@@ -46,9 +46,9 @@ impl ReplyGate {
     }
 
     /// Issues a log barrier and returns its number.
-    pub(crate) fn said(&mut self) -> u64 {
-        self.said += 1;
-        self.said
+    pub(crate) fn issue_barrier(&mut self) -> u64 {
+        self.issued += 1;
+        self.issued
     }
 
     /// Records that log barriers up to `number` have completed.
@@ -58,7 +58,7 @@ impl ReplyGate {
 
     /// Returns whether batch `awaited` or a log barrier is outstanding.
     pub(crate) fn must_wait(&self, awaited: u64) -> bool {
-        awaited > self.logged || self.said > self.written
+        awaited > self.logged || self.issued > self.written
     }
 
     /// Returns whether `target` is outstanding. Its batch counts only if `batches` is set.
@@ -95,7 +95,7 @@ impl ReplyGate {
     pub(crate) fn replies(&mut self, awaited: u64, out: Out, now_ns: u64) {
         if !out.segments.is_empty() {
             self.bytes += out.size();
-            self.replies.push_back((Awaited { batch: awaited, barrier: self.said, since_ns: now_ns }, out));
+            self.replies.push_back((Awaited { batch: awaited, barrier: self.issued, since_ns: now_ns }, out));
         }
     }
 
@@ -122,10 +122,10 @@ impl ReplyGate {
         while self.messages.front().is_some_and(|(barrier, ..)| *barrier <= self.written) {
             leaving.extend(self.messages.pop_front().map(|(_, peer, message)| (peer, message)));
         }
-        let waits = self.said > self.written;
+        let waits = self.issued > self.written;
         for (peer, message) in new {
             if waits && peer != bus {
-                self.messages.push_back((self.said, peer, message));
+                self.messages.push_back((self.issued, peer, message));
             } else {
                 leaving.push_back((peer, message));
             }
@@ -150,7 +150,7 @@ mod tests {
 
     fn peers(reply_gate: &mut ReplyGate, new: &[u16]) -> Vec<u16> {
         let mut leaving = VecDeque::new();
-        let message = |peer: &u16| (ThreadId(*peer), Message::Tell(Notice::CancelWait(ClientId(0))));
+        let message = |peer: &u16| (ThreadId(*peer), Message::Notice(Notice::CancelWait(ClientId(0))));
         reply_gate.messages(new.iter().map(message), ThreadId(9), &mut leaving);
         leaving.into_iter().map(|(peer, _)| peer.0).collect()
     }
@@ -188,7 +188,7 @@ mod tests {
     fn what_follows_from_words_leaves_when_they_are_written() {
         let mut reply_gate = ReplyGate::default();
         reply_gate.replies(0, out(1), 0);
-        assert_eq!((reply_gate.said(), reply_gate.must_wait(0)), (1, true));
+        assert_eq!((reply_gate.issue_barrier(), reply_gate.must_wait(0)), (1, true));
         reply_gate.replies(0, out(2), 0);
         assert_eq!(reply_gate.next_ready(0, 0).unwrap().bytes, [1]);
         assert_eq!(peers(&mut reply_gate, &[1, 9]), [9]);

@@ -19,7 +19,7 @@ use std::ops::Range;
 const PIECE: usize = 64 * 1024;
 
 /// The TLS sessions of one core.
-pub(super) struct Secure {
+pub(super) struct TlsSessions {
     pub(super) identity: Identity,
     /// Indexed by socket slot.
     sessions: Vec<Option<Box<Session>>>,
@@ -29,9 +29,9 @@ pub(super) struct Secure {
     plain: Vec<u8>,
 }
 
-impl Secure {
-    pub(super) fn new(identity: Identity) -> Secure {
-        Secure { identity, sessions: Vec::new(), pending_output: Vec::new(), plain: Vec::new() }
+impl TlsSessions {
+    pub(super) fn new(identity: Identity) -> TlsSessions {
+        TlsSessions { identity, sessions: Vec::new(), pending_output: Vec::new(), plain: Vec::new() }
     }
 
     /// Returns whether this socket uses TLS.
@@ -51,9 +51,9 @@ impl Secure {
 
     /// Gives a socket its session.
     pub(super) fn put(&mut self, socket: Socket, session: Box<Session>) {
-        let place = socket.slot as usize;
-        self.sessions.resize_with(self.sessions.len().max(place + 1), || None);
-        self.sessions[place] = Some(session);
+        let index = socket.slot as usize;
+        self.sessions.resize_with(self.sessions.len().max(index + 1), || None);
+        self.sessions[index] = Some(session);
     }
 
     /// Removes a socket's session.

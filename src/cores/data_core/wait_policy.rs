@@ -31,7 +31,7 @@ pub(super) struct Outstanding {
     pub sync: Option<(usize, Option<Duration>)>,
 }
 
-/// See the module's description. Times are monotonic nanoseconds.
+/// The recent history on which waiting depends. Times are monotonic nanoseconds.
 #[derive(Default)]
 pub(super) struct WaitPolicy {
     pub activity: Activity,

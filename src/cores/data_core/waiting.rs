@@ -11,7 +11,7 @@ use std::time::Duration;
 impl DataCore {
     /// Sends the turn's replies, and waits for events unless there is `more` work.
     pub(super) fn send_and_wait(&mut self, more: bool) -> std::io::Result<()> {
-        let stays_awake = self.policy.stays_awake(self.plane.cron.awake_until, self.rests_since);
+        let stays_awake = self.policy.stays_awake(self.plane.cron.awake_until, self.idle_since);
         let wait = self.plan_wait(more || stays_awake);
         self.flush(wait)?;
         self.port.end_park();
@@ -34,7 +34,7 @@ impl DataCore {
         if has_work || has_output || self.stopping || !self.completions.is_empty() {
             return Wait::Poll;
         }
-        let now = self.rests_since;
+        let now = self.idle_since;
         let mut timer = Duration::from_nanos(self.next_tick_ns.saturating_sub(now).max(1000));
         if let Some(deadline) = self.plane.next_deadline() {
             timer =

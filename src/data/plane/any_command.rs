@@ -1,6 +1,4 @@
-//! Whatever is asked of a node, it answers and goes on: every command of the table with arguments of every kind.
-//!
-//! For the property test beside it and for the fuzz target `commands`.
+//! Checks that every command replies, whatever its arguments. Used by a property test and the fuzz target `commands`.
 
 use super::testing::{Connection, Node, encode_words};
 use crate::contract::settings::Settings;

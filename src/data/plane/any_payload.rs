@@ -1,8 +1,7 @@
-//! Whatever RESTORE takes for a value, every command of its type can work with.
+//! Checks that every value that RESTORE accepts works with all commands of its type.
 //!
-//! A payload with a right checksum may still hold anything: another program may have made it, or somebody who means harm. What
-//! is restored of it is read and written by all that its type has, then dumped, and restored again. For the property test
-//! beside it and for the fuzz target `restore`. (Redis's own such test is `integration/corrupt-dump-fuzzer`.)
+//! A valid checksum does not make a payload well-formed. Each restored value is read, written, dumped and restored again.
+//! Used by a property test and the fuzz target `restore`. Redis's equivalent is `integration/corrupt-dump-fuzzer`.
 
 use super::testing::{Connection, Node, encode_words};
 use crate::contract::settings::Settings;

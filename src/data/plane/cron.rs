@@ -56,12 +56,12 @@ impl Cron {
             return;
         }
         self.sampled_ns = now_ns;
-        let place = (self.ticks as usize) % SAMPLES;
+        let index = (self.ticks as usize) % SAMPLES;
         self.ticks += 1;
         for (kind, total) in [counters.commands, counters.net_input, counters.net_output].into_iter().enumerate() {
             let grown = total.saturating_sub(self.last[kind]);
             self.last[kind] = total;
-            self.rates[kind][place] = (u128::from(grown) * 1_000_000_000 / u128::from(elapsed)) as u64;
+            self.rates[kind][index] = (u128::from(grown) * 1_000_000_000 / u128::from(elapsed)) as u64;
         }
     }
 }
@@ -120,7 +120,7 @@ impl Plane {
             return self.idle_work();
         }
         self.after_unlock(bump);
-        self.expire_own();
+        self.expire_local_ttls();
         self.push.invalidations.limit_readers(&mut self.stores, self.settings.tracking_table_max_keys);
         if let Some(size) = self.push.invalidations.take_size_change() {
             self.outbox.broadcast(|| Notice::Readers(size));

@@ -102,7 +102,7 @@ impl Plane {
         let is_plain = |command: &&Command| {
             command.spec.arity_fits(request.args.len()) && !command.spec.is(flag::PROTECTED | flag::NO_MULTI)
         };
-        let Some(command) = request.command.filter(|_| self.is_unhindered()).filter(is_plain) else {
+        let Some(command) = request.command.filter(|_| self.may_skip_checks()).filter(is_plain) else {
             return self.dispatch_checked(at, request);
         };
         if self.clients[at].fast_path && !matches!(command.run, Run::Node(_)) {
@@ -125,7 +125,7 @@ impl Plane {
             && session.is_plain_but_for_multi()
             && !session.ends.is_proxied
             && request.key.is_some_and(|key| self.routes.core(key.slot).is_some())
-            && !self.lacks_room(flag::DENYOOM, &[self.core()])
+            && !self.is_oom(flag::DENYOOM, &[self.core()])
     }
 
     /// Dispatches on the checked path.
@@ -201,7 +201,7 @@ impl Plane {
             return Flow::Retry(StallReason::Store);
         }
         if self.clients[at].session.multi.is_some() && !command.runs_inside_multi() {
-            return self.queue_where_keys_are(at, request);
+            return self.check_and_queue(at, request);
         }
         if let Err(error) = self.access.admit_sort(&self.clients[at].session, command.spec, request.args) {
             return self.refuse(at, request, error);
@@ -471,7 +471,7 @@ impl Plane {
         command: &'static Command,
         handler: Handler,
     ) -> Flow {
-        if self.lacks_room(command.spec.flags(), &[self.core()]) {
+        if self.is_oom(command.spec.flags(), &[self.core()]) {
             return self.refuse(at, request, Error::OutOfMemory);
         }
         self.execute_at_once(at, request, handler)

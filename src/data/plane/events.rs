@@ -43,23 +43,25 @@ impl Plane {
             Message::GlobalOp(number, order) => {
                 _ = self.lock_shards(self.all_cores(), Purpose::GlobalOp(number, order), bump)
             }
-            Message::Tell(
+            Message::Notice(
                 notice @ (Notice::Unwatch(_)
                 | Notice::Cancel(..)
                 | Notice::MakePart(_)
                 | Notice::EndSnapshot(_)
-                | Notice::MakeRoom),
+                | Notice::Evict),
             ) if self.cross_core.lock.is_locked() => {
-                self.cross_core.stall(from, Message::Tell(notice));
+                self.cross_core.stall(from, Message::Notice(notice));
             }
-            Message::Tell(Notice::BusyScript(news)) => self.handle_script_status(from, news, bump),
-            Message::Tell(Notice::Readers(size)) => self.push.invalidations.set_table_size(CoreId(from.0 as u8), size),
-            Message::Tell(Notice::MakeRoom) => self.asked_for_room(from),
-            Message::Tell(Notice::WasStopped(number)) => self.stop_noticed(number, bump),
-            Message::Tell(Notice::TrackPrefixes(prefixes)) => {
+            Message::Notice(Notice::BusyScript(news)) => self.handle_script_status(from, news, bump),
+            Message::Notice(Notice::Readers(size)) => {
+                self.push.invalidations.set_table_size(CoreId(from.0 as u8), size)
+            }
+            Message::Notice(Notice::Evict) => self.on_evict_request(from),
+            Message::Notice(Notice::WasStopped(number)) => self.stop_noticed(number, bump),
+            Message::Notice(Notice::TrackPrefixes(prefixes)) => {
                 self.push.invalidations.set_prefixes(&mut self.stores, CoreId(from.0 as u8), prefixes)
             }
-            Message::Tell(notice) => self.handle_notice(notice),
+            Message::Notice(notice) => self.handle_notice(notice),
             Message::Apply(batch) => self.apply(from, batch),
             Message::Resolved(number, addresses) => {
                 _ = self.drive_migrations(bump, |migrations, now| migrations.resolved(number, addresses, now))
@@ -102,9 +104,9 @@ impl Plane {
             Notice::Answered { client, number, reply, slow } => self.answer_waiting(client, number, &reply, slow),
             Notice::Revoked(waiter, denied) => self.reject_revoked(&waiter, denied),
             Notice::Cancel(id, reply) => self.cancelled(&id, reply),
-            Notice::RoomMade(made) => self.room_made(made),
-            Notice::ReleaseLocks(question) => self.let_go(question),
-            Notice::ChangesRole(question) => self.change_role_within(question),
+            Notice::Evicted(made) => self.on_evicted(made),
+            Notice::ReleaseLocks(query) => self.release_locks(query),
+            Notice::ChangesRole(query) => self.change_role_within(query),
             Notice::EvictClients => self.evict_clients(),
             Notice::MakePart(number) => self.replication.snapshots.request(number),
             Notice::EndSnapshot(number) => self.replication.snapshots.abandon(self.stores.home_mut(), number),
@@ -114,8 +116,12 @@ impl Plane {
             }
             Notice::RedirectionBroke(client) => self.with_tracking(|_, to| to.redirection_broke(client)),
             // The first group needs the sender and is handled earlier. The rest are for the driver or the bus core.
-            Notice::Readers(_) | Notice::TrackPrefixes(_) | Notice::MakeRoom | Notice::BusyScript(_) => {}
-            Notice::Load(_) | Notice::Confirm(..) | Notice::Said(_) | Notice::Written(_) | Notice::WasStopped(_) => {}
+            Notice::Readers(_) | Notice::TrackPrefixes(_) | Notice::Evict | Notice::BusyScript(_) => {}
+            Notice::Load(_)
+            | Notice::Confirm(..)
+            | Notice::LogBarrier(_)
+            | Notice::Written(_)
+            | Notice::WasStopped(_) => {}
             Notice::Logged(_) | Notice::HoldWrites(_) | Notice::FlushedAll | Notice::PauseCron(_) => {}
             Notice::Stop | Notice::LeadCommit | Notice::CancelWait(_) | Notice::CannotApply(..) => {}
             Notice::SkippedWrite(_) | Notice::EndWait(..) | Notice::Broadcast(_) | Notice::Clients(_) => {}

@@ -231,7 +231,7 @@ impl Plane {
     }
 
     /// All data cores and the bus core.
-    pub fn everybody(&self) -> impl Iterator<Item = ThreadId> + use<> {
+    pub fn all_threads(&self) -> impl Iterator<Item = ThreadId> + use<> {
         self.data_cores().chain([ThreadId::BUS])
     }
 
@@ -260,7 +260,7 @@ impl Plane {
 
     /// Returns whether commands need no checks but those for [`Reason::Confirmation`].
     #[inline(always)]
-    fn is_unhindered(&self) -> bool {
+    fn may_skip_checks(&self) -> bool {
         self.holds.is_empty_except(Reason::Confirmation) && !self.cross_core.lock.is_contended()
     }
 

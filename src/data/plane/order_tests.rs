@@ -1,6 +1,5 @@
-//! Several cores answer as one thread would: clients send random pipelines, leave, pause all writes, while slots go from
-//! core to core; an order must exist in which a server with a single thread gives the same replies and ends with the same data.
-//! The check knows nothing of cores.
+//! The order checker. Clients send random pipelines, disconnect and pause writes while slots move between cores. Some
+//! serial order must explain their replies and the final data.
 
 mod model;
 mod search;
@@ -42,7 +41,7 @@ impl Client {
         self.events[self.answered..].iter().any(|event| matches!(event.op, Op::AwaitAny(_) | Op::AwaitMove(..)))
     }
 
-    fn is_owed(&self) -> bool {
+    fn is_pending(&self) -> bool {
         self.answered < self.events.len()
     }
 
@@ -128,7 +127,7 @@ fn play(seed: u64) -> Result<(), String> {
     let (cores, patient) = (2 + chance.below(7), chance.below(4) == 0);
     let mut node = Node::slow(cores, seed, Settings::default());
     // Others may come between the parts of a batch whose replies are very long.
-    node.planes.iter_mut().for_each(|plane| plane.cross_core.most_replies = usize::MAX);
+    node.planes.iter_mut().for_each(|plane| plane.cross_core.max_reply_bytes = usize::MAX);
     let mut clients: Vec<Client> =
         (0..2 + chance.below(3)).map(|_| Client::new(node.connect(chance.below(cores)))).collect();
     // Pauses come from one who does nothing else, so that they end.
@@ -141,7 +140,7 @@ fn play(seed: u64) -> Result<(), String> {
             let keys: Vec<Key> = STRINGS.into_iter().chain(LISTS).filter(|_| chance.below(4) == 0).collect();
             node.reassign(&keys);
         }
-        if patient && clients[place].is_owed() {
+        if patient && clients[place].is_pending() {
             continue;
         }
         match chance.below(12) {

@@ -41,7 +41,7 @@ impl Outbox {
 
     /// Sends a one-way message.
     pub fn notify(&mut self, to: impl Into<ThreadId>, notice: Notice) {
-        self.send(to, Message::Tell(notice));
+        self.send(to, Message::Notice(notice));
     }
 
     /// Sends a one-way message to every other data core.

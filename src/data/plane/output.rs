@@ -79,7 +79,7 @@ impl Attachments {
     pub fn take(&mut self, client: ClientRef, length: usize) -> impl Iterator<Item = (usize, Parcel)> {
         let taken = self.strings.extract_if(.., move |(of, ..)| *of == client);
         let counted = taken.inspect(|(.., string)| self.bytes -= string.len());
-        counted.filter(move |(_, place, _)| *place <= length).map(|(_, place, string)| (place, string.into()))
+        counted.filter(move |(_, index, _)| *index <= length).map(|(_, index, string)| (index, string.into()))
     }
 
     /// Takes a client's attachments and interleaves them with its segment `bytes`.
@@ -262,10 +262,10 @@ impl Out {
     /// Fills in the client's reply `number`, and outputs the replies that are now in order.
     #[inline(always)]
     pub fn deliver(&mut self, client: &mut Client, number: u32, reply: &[u8]) {
-        let place = number.wrapping_sub(client.front) as usize;
-        let Some(owed) = client.queue.get_mut(place) else { return };
+        let index = number.wrapping_sub(client.front) as usize;
+        let Some(owed) = client.queue.get_mut(index) else { return };
         let reply = if matches!(owed, PendingReply::Unwanted) { b"" } else { reply };
-        if place > 0 {
+        if index > 0 {
             *owed = PendingReply::Ready(reply.to_vec());
             return;
         }

@@ -7,7 +7,7 @@ use crate::contract::topology::{NO_NODE, Topology};
 use crate::data::command::spec::{Spec, flag};
 use crate::data::plane::Now;
 use crate::data::plane::client::session::Session;
-use crate::data::plane::client::transaction::Shortages;
+use crate::data::plane::client::transaction::WriteChecks;
 use crate::data::plane::client::withheld::Guard;
 use crate::data::plane::request::{Command, Run};
 use crate::data::script::registration::Flags;
@@ -146,9 +146,9 @@ impl Role {
     }
 
     /// Captures the conditions that reject writes, at the start of a transaction or script.
-    pub(crate) fn check_shortages(&self, lacks_room: bool) -> Shortages {
+    pub(crate) fn write_checks(&self, is_oom: bool) -> WriteChecks {
         let of_replicas = || self.lacks_replicas().then_some(Error::NotEnoughReplicas);
-        Shortages { lacks_room, refusal: self.admit_to_disk().err().or_else(of_replicas) }
+        WriteChecks { is_oom, refusal: self.admit_to_disk().err().or_else(of_replicas) }
     }
 
     /// Checks a command with these effective flags against the node state. `is_busy`: a script is.
@@ -176,7 +176,7 @@ impl Role {
     }
 
     /// Checks a script's declared flags against the node state.
-    pub(crate) fn admit_script(&self, flags: Flags, read_only: bool, shortages: &Shortages) -> Result<(), Error> {
+    pub(crate) fn admit_script(&self, flags: Flags, read_only: bool, write_checks: &WriteChecks) -> Result<(), Error> {
         if self.is_stale() && !flags.any(Flags::ALLOW_STALE) {
             return Err(Error::new("MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'."));
         }
@@ -193,10 +193,10 @@ impl Role {
             if read_only {
                 return Err(Error::new("ERR Can not execute a script with write flag using *_ro command."));
             }
-            shortages.admit_write()?;
+            write_checks.admit_write()?;
         }
         let may_be_short = flags.any(Flags::ALLOW_OOM) || flags.any(Flags::NO_WRITES);
-        if !may_be_short && shortages.lacks_room {
+        if !may_be_short && write_checks.is_oom {
             return Err(Error::new(
                 "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",
             ));

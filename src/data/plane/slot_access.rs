@@ -57,7 +57,7 @@ impl Plane {
     }
 
     /// Queues a command in MULTI, first querying the owning core if admission depends on its keys.
-    pub(crate) fn queue_where_keys_are(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
+    pub(crate) fn check_and_queue(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
         let command = request.admitted();
 
         let may_be_open = request.key.is_some_and(|key| self.routes.core(key.slot).is_none());

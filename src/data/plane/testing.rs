@@ -1,8 +1,7 @@
-//! A test bench of whole data planes: some cores with their queues, and no thread, socket or clock.
+//! Runs several planes on one thread, without sockets or clocks.
 //!
-//! A schedule, drawn from a seed, says whose turn it is and how many messages it takes, so that one seed is one
-//! interleaving of the cores. The mesh between them is the real one; as in the real loop, a core takes messages before it
-//! reads what clients have sent, and a turn is never interrupted.
+//! A seed determines which core runs next and how many messages it takes. The mesh is the real one. As in the event loop,
+//! a core takes messages before client input, and a turn is never interrupted.
 
 mod reassigning;
 
@@ -284,7 +283,7 @@ impl Node {
         let saved = if self.saves { std::mem::take(&mut self.unsaved) } else { Vec::new() };
         for (core, client, number) in saved {
             let answered = Notice::Answered { client, number, reply: b"+OK\r\n".to_vec(), slow: None };
-            self.bus_says(ThreadId(core as u16), Message::Tell(answered));
+            self.bus_says(ThreadId(core as u16), Message::Notice(answered));
         }
     }
 
@@ -320,7 +319,7 @@ impl Node {
     pub fn pass(&mut self, milliseconds: u64) {
         for core in 0..self.planes.len() {
             self.planes[core].now.unix_ms += milliseconds;
-            self.planes[core].end_waits();
+            self.planes[core].expire_blocked();
             self.planes[core].tick(&self.bump);
             self.end_turn(core);
         }
@@ -403,7 +402,7 @@ impl Node {
                     Message::Ask(number, Query::Command(_)) if self.unanswered.is_some() => {
                         self.unanswered.iter_mut().for_each(|numbers| numbers.push((core, number)));
                     }
-                    Message::Tell(Notice::ResetChangeCount(Some((client, number)))) => {
+                    Message::Notice(Notice::ResetChangeCount(Some((client, number)))) => {
                         self.unsaved.push((core, client, number))
                     }
                     message => answers.extend(bus_answer(message).map(|answer| (ThreadId(core as u16), answer))),
@@ -446,7 +445,7 @@ fn bus_answer(message: Message) -> Option<Message> {
         Message::Ask(number, Query::ClientList(_)) => Some(Message::Answer(number, Answer::Clients(Vec::new()))),
         Message::Ask(
             number,
-            Query::Stats(StatsQuery::ResetStats) | Query::Sleep(_) | Query::Pause(_) | Query::Quiet,
+            Query::Stats(StatsQuery::ResetStats) | Query::Sleep(_) | Query::Pause(_) | Query::Drain,
         ) => Some(Message::Answer(number, Answer::Done)),
         Message::Ask(number, Query::ClientKill(_)) => Some(Message::Answer(number, Answer::Count(0))),
         Message::Resolve(number, _) => Some(Message::Resolved(number, Vec::new())),

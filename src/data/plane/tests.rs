@@ -1,5 +1,4 @@
-//! Whole planes against each other: however input is split and turns fall, one client sees what it would see on one
-//! core; many clients see each command happen at once or not at all; nobody leaves anything locked behind.
+//! Multi-core nodes give single-core results for any split of the input, run commands atomically, and leak no locks.
 
 use super::testing::{Connection, Node, count_replies, encode};
 use crate::contract::settings::{OutputLimit, Settings};

@@ -23,7 +23,7 @@ impl ParkedKey {
     }
 }
 
-/// See the module's description.
+/// Ready keys that wait for shard locks.
 #[derive(Default)]
 pub struct Wakeups {
     parked: Vec<ParkedKey>,

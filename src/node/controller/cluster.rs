@@ -38,7 +38,7 @@ impl Controller {
             // eligible.
             driver.cluster.replication(driver.status(&self.replication, self.pause.is_drained()));
             let actions = feed(&mut driver.cluster);
-            self.replication.is_heir = driver.cluster.acknowledges_as_heir();
+            self.replication.is_heir = driver.cluster.acks_as_eligible();
             self.queue_actions(actions, Then::Nothing, outgoing);
             self.advance_startup(outgoing);
         }
@@ -53,7 +53,7 @@ impl Controller {
             cluster.tick(now())
         });
         self.retry_unconfirmed(outgoing);
-        if let Some(time) = self.cluster.as_mut().and_then(|driver| driver.cluster.take_level_time()) {
+        if let Some(time) = self.cluster.as_mut().and_then(|driver| driver.cluster.take_caught_up_time()) {
             self.cores.notify(|| Notice::CaughtUpAt(time), outgoing);
         }
     }

@@ -36,14 +36,14 @@ impl Controller {
         let cores = self.cores.count();
         match self.resizer.record(from, step, &self.owners, outgoing) {
             Progress::Waiting => return,
-            Progress::GivenUp => {}
+            Progress::Aborted => {}
             Progress::Halted(mut halted) => {
-                match halted.take_briefing() {
+                match halted.take_initial_state() {
                     _ if !self.may_halt() => {}
-                    Some(briefing) => {
+                    Some(initial_state) => {
                         // If file descriptors are exhausted, the next halt retries.
                         if let Some(share) = self.listeners.shares().ok().and_then(|all| all.into_iter().nth(cores)) {
-                            self.resizer.add_core(&mut halted.owners, briefing, share, outgoing);
+                            self.resizer.add_core(&mut halted.owners, initial_state, share, outgoing);
                             self.cores.add_core();
                             self.aof.add_core();
                         }

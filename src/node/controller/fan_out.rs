@@ -86,7 +86,7 @@ impl<T: Default> FanOut<T> {
     }
 
     pub fn notify(&self, notice: impl Fn() -> Notice, outgoing: &mut Outgoing) {
-        outgoing.messages.extend(self.ids().map(|core| (core, Message::Tell(notice()))));
+        outgoing.messages.extend(self.ids().map(|core| (core, Message::Notice(notice()))));
     }
 
     /// Sends a query that the cores execute without answering.

@@ -268,7 +268,7 @@ impl Controller {
                 self.pause_stream(pause.map(|pause| pause.until), outgoing);
                 requester.answer(Answer::Done, outgoing);
             }
-            Query::Quiet => {
+            Query::Drain => {
                 self.cores.drain_stream(Then::StreamDrained(requester));
                 self.advance_client_pause(outgoing);
             }
@@ -335,28 +335,28 @@ impl ControlPlane for Controller {
         match message {
             Message::Ask(id, query) => self.handle_query(Requester { core: from, id }, query, outgoing),
             Message::Log(batch) => self.with_replication(outgoing, |replication| replication.logged(batch)),
-            Message::Tell(Notice::Confirm(ticket, policy)) => self.confirm(from, ticket, policy, outgoing),
+            Message::Notice(Notice::Confirm(ticket, policy)) => self.confirm(from, ticket, policy, outgoing),
             Message::Resolve(number, target) => self.resolver.resolve(from, number, *target),
             Message::Reassign(step) => self.on_halt_step(from, step, outgoing),
-            Message::Tell(Notice::Load(samples)) => self.resizer.balancer().add(&samples),
+            Message::Notice(Notice::Load(samples)) => self.resizer.balancer().add(&samples),
             Message::Applied(batch) => {
                 self.applied(batch.window, outgoing);
                 self.advance_client_pause(outgoing);
             }
             Message::Snapshot(chunk) => self.on_chunk(chunk, outgoing),
             Message::Depart(handoff) => self.accept_handoff(*handoff, outgoing),
-            Message::Tell(Notice::FlushedAll) => self.on_flushall(outgoing),
-            Message::Tell(Notice::ResetChangeCount(owed)) => self.rdb.reset_changes(from, owed, outgoing),
-            Message::Tell(Notice::CancelWait(client)) => self.waits.cancel(client.0, &mut self.replication),
+            Message::Notice(Notice::FlushedAll) => self.on_flushall(outgoing),
+            Message::Notice(Notice::ResetChangeCount(owed)) => self.rdb.reset_changes(from, owed, outgoing),
+            Message::Notice(Notice::CancelWait(client)) => self.waits.cancel(client.0, &mut self.replication),
             // The server log is flushed before this is sent.
-            Message::Tell(Notice::Said(number)) => outgoing.notify(from, Notice::Written(number)),
-            Message::Tell(Notice::WasStopped(number)) => self.was_stopped(from, number, outgoing),
-            Message::Tell(Notice::PauseCron(on)) => self.shutdown.defer_signals(on),
-            Message::Tell(Notice::CannotApply(window, name, error)) => {
+            Message::Notice(Notice::LogBarrier(number)) => outgoing.notify(from, Notice::Written(number)),
+            Message::Notice(Notice::WasStopped(number)) => self.was_stopped(from, number, outgoing),
+            Message::Notice(Notice::PauseCron(on)) => self.shutdown.defer_signals(on),
+            Message::Notice(Notice::CannotApply(window, name, error)) => {
                 self.on_apply_error(window, &name, &error, outgoing)
             }
-            Message::Tell(Notice::SkippedWrite(name)) => apply_errors::write_skipped(&name, &mut self.replication),
-            Message::Tell(Notice::EndWait(client, error)) => {
+            Message::Notice(Notice::SkippedWrite(name)) => apply_errors::write_skipped(&name, &mut self.replication),
+            Message::Notice(Notice::EndWait(client, error)) => {
                 self.waits.end(client.0, error, &mut self.replication, outgoing);
                 self.run_replication(outgoing);
             }
@@ -368,7 +368,7 @@ impl ControlPlane for Controller {
                 self.on_installed(number, Ok(()), outgoing);
             }
             Message::Answer(id, Answer::Reply(Err(error))) => self.on_installed(id, Err(error.to_string()), outgoing),
-            Message::Tell(Notice::Broadcast(batch)) => {
+            Message::Notice(Notice::Broadcast(batch)) => {
                 self.with_cluster(outgoing, |cluster| cluster.publish(&batch, now()))
             }
             Message::Answer(number, answer) => self.on_answer(from, number, answer, outgoing),

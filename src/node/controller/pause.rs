@@ -46,7 +46,7 @@ impl WritePause {
         self.is_drained = false;
         cores.cancel(|then| matches!(then, Then::WritesDrained));
         match self.is_active() {
-            true => cores.drain(&[Query::PauseWrites(self.until()), Query::Quiet], Then::WritesDrained, outgoing),
+            true => cores.drain(&[Query::PauseWrites(self.until()), Query::Drain], Then::WritesDrained, outgoing),
             false => cores.ask_all(&Query::PauseWrites(None), Then::Nothing, outgoing),
         }
     }

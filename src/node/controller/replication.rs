@@ -10,7 +10,7 @@ use super::connections::{adopt, refuse};
 use super::windows::{FROM_DISK, make_round, spread, target_by};
 use super::{Controller, FOR_SLOTS, Holder, Requester, Then, now, parse_number};
 use crate::base::ids::QueryId;
-use crate::cluster::lease::Tenure;
+use crate::cluster::lease::LeaseState;
 use crate::contract::ack_policy::AckPolicy;
 use crate::cores::bus::driver::{ControlPlane, Outgoing};
 use crate::cores::bus::replica_links::StreamCommand;
@@ -178,7 +178,7 @@ impl Controller {
                 if node_state.followed && self.aof.is_off() {
                     self.aof.acknowledge_all(outgoing);
                 }
-                self.cores.ask_all(&Query::Stand(Arc::new(node_state)), Then::StateApplied, outgoing);
+                self.cores.ask_all(&Query::SetState(Arc::new(node_state)), Then::StateApplied, outgoing);
             }
             Action::Cut(number) => {
                 let order = GlobalOp::Cut(number, self.migrations.slots_of_snapshot(number));
@@ -293,10 +293,10 @@ impl Controller {
             return refuse(handoff, reason);
         }
         adopt(&mut handoff, link, !self.config.flag("repl-disable-tcp-nodelay"), outgoing);
-        let ReplicaHandoff { id, user, addr, laddr, replica_info, command, said, .. } = handoff;
+        let ReplicaHandoff { id, user, addr, laddr, replica_info, command, input, .. } = handoff;
         self.connections.add(link, Some((id, user)), addr, laddr);
         let from = command.get(1).map(Vec::as_slice).zip(command.get(2).and_then(|next| parse_number(next).ok()));
-        self.with_replication(outgoing, |replication| replication.synchronise(link, replica_info, from, &said));
+        self.with_replication(outgoing, |replication| replication.synchronise(link, replica_info, from, &input));
     }
 
     pub(crate) fn apply(&mut self, number: u64, window: Window, outgoing: &mut Outgoing) {
@@ -439,9 +439,9 @@ impl Controller {
         self.request_acks(outgoing);
         if self.confirmer.awaits_acks() {
             let now = now();
-            let lease = self.cluster.as_mut().map_or(Tenure::Unleased, |driver| driver.cluster.tenure(now));
-            let lease = if self.replication.is_replica() { Tenure::Lost } else { lease };
-            let acks = |offset| self.replication.count_acks(offset, lease != Tenure::Unleased);
+            let lease = self.cluster.as_mut().map_or(LeaseState::Unleased, |driver| driver.cluster.lease_state(now));
+            let lease = if self.replication.is_replica() { LeaseState::Lost } else { lease };
+            let acks = |offset| self.replication.count_acks(offset, lease != LeaseState::Unleased);
             self.confirmer.answer(lease, acks, now.mono_ms, outgoing);
         }
     }

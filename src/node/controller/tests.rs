@@ -7,7 +7,7 @@ use super::rdb::state::Purpose;
 use super::shutdown::state::{ShutdownOptions, ShutdownStep, Stage};
 use super::*;
 use crate::base::ids::ClientId;
-use crate::cluster::lease::Tenure;
+use crate::cluster::lease::LeaseState;
 use crate::contract::ack_policy::{AckPolicy, Shortfall};
 use crate::replication::Action;
 use crate::replication::divergence::Cause;
@@ -81,8 +81,8 @@ fn changing_a_pause_restarts_its_drain() {
     pause.set(Holder::Reload, pause::INDEFINITELY, &mut cores, outgoing);
     answer_all(&mut cores, 0, outgoing);
     pause.set(Holder::Failover, None, &mut cores, outgoing);
-    assert!(matches!(answer_all(&mut cores, 0, outgoing)[..], [Query::Quiet, Query::PauseWrites(Some(_))]));
-    assert!(matches!(answer_all(&mut cores, 0, outgoing)[..], [Query::Quiet]));
+    assert!(matches!(answer_all(&mut cores, 0, outgoing)[..], [Query::Drain, Query::PauseWrites(Some(_))]));
+    assert!(matches!(answer_all(&mut cores, 0, outgoing)[..], [Query::Drain]));
     assert!(matches!(answer_all(&mut cores, 0, outgoing)[..], [Query::Barrier]));
     assert!(matches!(cores.pop_sequenced(0), Some(Then::WritesDrained)));
     assert!(!cores.needs_log());
@@ -131,10 +131,10 @@ fn a_confirmation_waits_for_the_sequencer_then_for_replicas_until_its_timeout() 
     assert!(confirmer.next_sequenced(&[9, 2]).is_none());
     assert!(confirmer.next_sequenced(&[2, 3]).is_some());
     confirmer.await_acks(50);
-    confirmer.answer(Tenure::Unleased, |_| (0, 0), 99, outgoing);
+    confirmer.answer(LeaseState::Unleased, |_| (0, 0), 99, outgoing);
     assert!(outgoing.messages.is_empty());
-    confirmer.answer(Tenure::Unleased, |_| (0, 0), 100, outgoing);
-    assert!(matches!(outgoing.messages[0].1, Message::Tell(Notice::Confirmed(7, Err(Shortfall::Replicas(0, 1))))));
+    confirmer.answer(LeaseState::Unleased, |_| (0, 0), 100, outgoing);
+    assert!(matches!(outgoing.messages[0].1, Message::Notice(Notice::Confirmed(7, Err(Shortfall::Replicas(0, 1))))));
 }
 
 #[test]

@@ -119,7 +119,7 @@ impl EventLoop {
                 || connection.advance(*id, &self.jobs).err().is_none_or(|error| error.kind() == ErrorKind::WouldBlock);
             is_open && (connection.interest().is_none() || now < connection.deadline)
         });
-        self.wake.hush();
+        self.wake.drain();
         for (id, response) in self.responses.try_iter() {
             let connection = self.connections.get_mut(&id).expect("a connection stays open while it is processed");
             connection.enter(State::Writing { response, sent: 0 }, TIMEOUT);

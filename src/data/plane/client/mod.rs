@@ -211,7 +211,7 @@ impl Client {
     }
 
     /// Reserves a queue entry for an asynchronous reply, and returns its number.
-    pub fn owe(&mut self) -> u32 {
+    pub fn reserve_reply(&mut self) -> u32 {
         let silent = self.session.reply_mode.is_silent();
         if silent {
             self.answered_ns = u64::MAX;
@@ -220,7 +220,7 @@ impl Client {
     }
 
     /// Delays all later replies until the returned reply number is delivered.
-    pub fn hold_replies_back(&mut self) -> u32 {
+    pub fn delay_replies(&mut self) -> u32 {
         self.take_place(PendingReply::Unwanted)
     }
 
@@ -237,12 +237,12 @@ impl Client {
 
     /// Returns whether all its outstanding commands belong to one round in flight.
     #[inline]
-    pub fn gets_more_soon(&self) -> bool {
+    pub fn awaits_round(&self) -> bool {
         self.has_hops() && self.hops.core.is_none() && self.stall.is_none()
     }
 
     /// Returns whether reply `number` is still pending.
-    pub fn is_owed(&self, number: u32) -> bool {
+    pub fn is_pending(&self, number: u32) -> bool {
         let place = number.wrapping_sub(self.front) as usize;
         matches!(self.queue.get(place), Some(PendingReply::Waiting | PendingReply::Unwanted))
     }
@@ -268,7 +268,7 @@ impl Client {
         let session = &self.session;
         let queued = session.multi.as_ref().map_or(0, |transaction| transaction.bytes);
         let watched: usize = session.watches.iter().map(|watch| size_of_val(watch) + watch.key.len()).sum();
-        let heard = session.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.memory());
+        let subscribed = session.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.memory());
         let prefixes = match session.tracking.as_deref().map(|tracking| &tracking.mode) {
             // Stored per client, per core and node-wide.
             Some(Mode::Broadcast(prefixes)) => {
@@ -286,7 +286,7 @@ impl Client {
             + self.output_bytes()
             + queued
             + watched
-            + heard
+            + subscribed
             + prefixes
     }
 

@@ -28,16 +28,16 @@ pub enum TrackedCommands {
     /// All reads.
     Every,
     /// OPTIN: only after CLIENT CACHING YES.
-    Chosen(Caching),
+    OptIn(Caching),
     /// OPTOUT: except after CLIENT CACHING NO.
-    Others(Caching),
+    OptOut(Caching),
 }
 
 impl TrackedCommands {
     pub(crate) fn caching(&mut self) -> Option<&mut Caching> {
         match self {
             TrackedCommands::Every => None,
-            TrackedCommands::Chosen(caching) | TrackedCommands::Others(caching) => Some(caching),
+            TrackedCommands::OptIn(caching) | TrackedCommands::OptOut(caching) => Some(caching),
         }
     }
 
@@ -45,8 +45,8 @@ impl TrackedCommands {
     pub(crate) fn counts(self) -> bool {
         match self {
             TrackedCommands::Every => true,
-            TrackedCommands::Chosen(caching) => caching != Caching::Unsaid,
-            TrackedCommands::Others(caching) => caching == Caching::Unsaid,
+            TrackedCommands::OptIn(caching) => caching != Caching::Unset,
+            TrackedCommands::OptOut(caching) => caching == Caching::Unset,
         }
     }
 }
@@ -56,7 +56,7 @@ impl TrackedCommands {
 pub enum Caching {
     /// Not in effect.
     #[default]
-    Unsaid,
+    Unset,
     /// Applies to the next command or transaction.
     Next,
     /// Applies to the current one.

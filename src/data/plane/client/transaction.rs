@@ -30,7 +30,7 @@ pub struct Transaction {
     /// The shards that it needs while executing. They are locked unless temporarily released.
     pub running: Option<Vec<CoreId>>,
     /// Whether it released its locks until a query is answered.
-    pub let_go: bool,
+    pub is_unlocked: bool,
     /// Whether other work ran since it started, so that its writes must be rechecked.
     pub interrupted: bool,
     /// The Unix time in milliseconds that all its commands see.
@@ -38,9 +38,9 @@ pub struct Transaction {
     /// The user captured at EXEC. Only the transaction itself can change it.
     pub user: Option<Arc<User>>,
     /// The conditions that rejected writes at EXEC. They also apply to its scripts.
-    pub shortages: Shortages,
+    pub write_checks: WriteChecks,
     /// The client's spelling of EXEC, for MONITOR.
-    pub said: Option<Vec<u8>>,
+    pub exec_name: Option<Vec<u8>>,
     /// What it has logged so far, while it executes.
     pub unit: Unit,
     /// Replies to its next commands, which the bus core has executed together with an earlier one.
@@ -82,14 +82,14 @@ impl Transaction {
 
 /// Conditions that reject writes. Evaluated once before a transaction or script, so that it cannot fail halfway.
 #[derive(Clone, Default)]
-pub struct Shortages {
+pub struct WriteChecks {
     /// Whether memory is exhausted. Eviction happens only during this check, so that keys cannot vanish midway.
-    pub lacks_room: bool,
+    pub is_oom: bool,
     /// The error for writes if persistence fails or there are too few replicas.
     pub refusal: Option<Error>,
 }
 
-impl Shortages {
+impl WriteChecks {
     /// Returns whether the disk and the replicas allow a write.
     pub(crate) fn admit_write(&self) -> Result<(), Error> {
         self.refusal.clone().map_or(Ok(()), Err)

@@ -103,7 +103,7 @@ fn log(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     const SHOWN: usize = 10;
     let count = match request.args {
         [_, _] => SHOWN,
-        [_, _, word] if word.eq_ignore_ascii_case(b"reset") => {
+        [_, _, arg] if arg.eq_ignore_ascii_case(b"reset") => {
             return plane.update_cores(at, |plane| plane.access.denials.reset());
         }
         [_, _, count] => number::parse_i64(count).ok_or(Error::NotAnInteger)?.max(0) as usize,

@@ -60,7 +60,7 @@ fn ack_policy(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done 
             let policy = plane.clients[at].session.ack_policy().unwrap_or(plane.settings.ack_policy).to_string();
             return plane.respond(at, |reply| reply.bulk(policy.as_bytes()));
         }
-        [word] if word.eq_ignore_ascii_case(b"default") => None,
+        [arg] if arg.eq_ignore_ascii_case(b"default") => None,
         words => Some(AckPolicy::parse(words).ok_or_else(|| Error::new(format!("ERR {}", AckPolicy::USAGE)))?),
     };
     plane.role.check_policy(policy.unwrap_or_default(), true, &plane.topology)?;

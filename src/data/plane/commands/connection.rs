@@ -10,7 +10,7 @@ use crate::data::plane::Plane;
 use crate::data::plane::client::session::{Login, ReplyMode};
 use crate::data::plane::commands::server::cluster_only;
 use crate::data::plane::holds;
-use crate::data::plane::message::client_filter::{Asker, ClientFilter};
+use crate::data::plane::message::client_filter::{ClientFilter, FilterContext};
 use crate::data::plane::message::query::{Answer, Pause, Query};
 use crate::data::plane::request::{Done, Flow, Request, SessionHandler};
 use crate::resp::{Error, Proto};
@@ -263,7 +263,7 @@ fn client_info(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
 
 fn client_list(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let filter = Arc::new(ClientFilter::for_list(&request.args[2..], plane.asker(at))?);
-    plane.ask(at, plane.everybody(), Query::ClientList(filter), move |plane, answers| {
+    plane.ask(at, plane.all_threads(), Query::ClientList(filter), move |plane, answers| {
         let mut lines: Vec<(ClientId, String)> = answers
             .into_iter()
             .flat_map(|answer| if let Answer::Clients(lines) = answer { lines } else { Vec::new() })
@@ -278,7 +278,7 @@ fn client_list(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done
 
 fn client_kill(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let (filter, old_style) = ClientFilter::for_kill(&request.args[2..], plane.asker(at))?;
-    plane.ask(at, plane.everybody(), Query::ClientKill(Arc::new(filter)), move |plane, answers| {
+    plane.ask(at, plane.all_threads(), Query::ClientKill(Arc::new(filter)), move |plane, answers| {
         // A relocating client is reported by both cores.
         let ids =
             answers.into_iter().flat_map(|answer| if let Answer::Counts(ids) = answer { ids } else { Vec::new() });
@@ -305,8 +305,8 @@ fn client_pause(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Don
         pause.all |= matches!(current.scope, holds::Scope::Commands);
     }
     // Drain writes in flight before acknowledging the pause.
-    plane.ask(at, plane.everybody(), Query::Pause(Some(pause)), move |plane, _| {
-        if plane.transacting(at) { plane.ok(at) } else { broadcast_with_bus(plane, at, Query::Quiet) }
+    plane.ask(at, plane.all_threads(), Query::Pause(Some(pause)), move |plane, _| {
+        if plane.transacting(at) { plane.ok(at) } else { broadcast_with_bus(plane, at, Query::Drain) }
     })
 }
 
@@ -316,7 +316,7 @@ fn client_unpause(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
 
 /// Replies OK when the data cores have answered, and the bus core, which pauses the primary's stream.
 fn broadcast_with_bus(plane: &mut Plane, at: ClientSlot, query: Query) -> Done {
-    plane.ask(at, plane.everybody(), query, move |plane, _| plane.ok(at))
+    plane.ask(at, plane.all_threads(), query, move |plane, _| plane.ok(at))
 }
 
 fn client_unblock(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
@@ -338,15 +338,15 @@ impl Plane {
         self.ok(at)
     }
 
-    fn asker(&self, at: ClientSlot) -> Asker<'_> {
+    fn asker(&self, at: ClientSlot) -> FilterContext<'_> {
         let (users, databases) = (&**self.access.users(), self.settings.databases);
-        Asker { me: self.clients[at].session.id, users, databases }
+        FilterContext { me: self.clients[at].session.id, users, databases }
     }
 }
 
 /// Parses a word that is one of two choices. Returns whether it is the first.
-pub(super) fn either(word: &[u8], choices: [&str; 2]) -> Option<bool> {
-    choices.iter().position(|choice| word.eq_ignore_ascii_case(choice.as_bytes())).map(|index| index == 0)
+pub(super) fn either(arg: &[u8], choices: [&str; 2]) -> Option<bool> {
+    choices.iter().position(|choice| arg.eq_ignore_ascii_case(choice.as_bytes())).map(|index| index == 0)
 }
 
 const HELP: &[&str] = &[

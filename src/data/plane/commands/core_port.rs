@@ -14,8 +14,8 @@ impl Plane {
     /// Returns whether the client sees this core as a shard. Replicas do not advertise core ports.
     pub(super) fn is_shard_for(&self, at: ClientSlot) -> bool {
         let (ends, myself) = (&self.clients[at].session.ends, self.topology.myself());
-        let is_told = !myself.is_replica() && myself.core_ports.has_kind(ends.tls);
-        self.settings.core_port_shards && ends.is_core_port && is_told && !self.cross_core.has_new_owners
+        let is_advertised = !myself.is_replica() && myself.core_ports.has_kind(ends.tls);
+        self.settings.core_port_shards && ends.is_core_port && is_advertised && !self.cross_core.has_new_owners
     }
 
     /// Returns the cores whose keys a client counts and lists.

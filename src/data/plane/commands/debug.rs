@@ -21,7 +21,7 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[("debug", debug)];
 
 fn debug(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let [_, subcommand, args @ ..] = request.args else { return Err(Error::Arity("debug".into())) };
-    let flag = |word: &[u8]| number::parse_i64(word).map(|number| number != 0).ok_or(Error::NotAnInteger);
+    let flag = |arg: &[u8]| number::parse_i64(arg).map(|number| number != 0).ok_or(Error::NotAnInteger);
     let name = subcommand.to_ascii_lowercase();
     match (name.as_slice(), args) {
         (b"sleep", [seconds]) => {
@@ -39,7 +39,7 @@ fn debug(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
             plane.update_cores(at, move |plane| plane.cron.paused = on)
         }
         (b"set-disable-deny-scripts", [on]) => {
-            flag(on).and_then(|on| plane.update_cores(at, move |plane| plane.scripts.may_all = on))
+            flag(on).and_then(|on| plane.update_cores(at, move |plane| plane.scripts.allows_noscript = on))
         }
         (b"replybuffer", [what, value]) => reply_buffer(plane, at, what, value),
         (b"populate", [count, rest @ ..]) if rest.len() <= 2 => populate(plane, at, count, rest),
@@ -79,10 +79,10 @@ fn debug(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 
 /// Checks DEBUG REPLYBUFFER. Replies of all clients share a core's one buffer, which is not resized: there is nothing to set.
 fn reply_buffer(plane: &mut Plane, at: ClientSlot, what: &[u8], value: &[u8]) -> Done {
-    let word = |word: &str| what.eq_ignore_ascii_case(word.as_bytes());
-    let time = || ["never", "reset"].iter().any(|word| value.eq_ignore_ascii_case(word.as_bytes()));
-    let fits = word("peak-reset-time") && time() || number::parse_i64(value).is_some();
-    if !(word("peak-reset-time") || word("resizing")) || !fits {
+    let arg = |arg: &str| what.eq_ignore_ascii_case(arg.as_bytes());
+    let time = || ["never", "reset"].iter().any(|arg| value.eq_ignore_ascii_case(arg.as_bytes()));
+    let fits = arg("peak-reset-time") && time() || number::parse_i64(value).is_some();
+    if !(arg("peak-reset-time") || arg("resizing")) || !fits {
         return Err(Error::Syntax);
     }
     plane.ok(at)

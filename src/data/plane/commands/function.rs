@@ -85,7 +85,7 @@ fn restore_of(args: &[&[u8]]) -> Result<Change, Error> {
     if args.len() > 4 {
         return Err(help::syntax_error(args));
     }
-    let policy = match args.get(3).map(|word| word.to_ascii_lowercase()).as_deref() {
+    let policy = match args.get(3).map(|arg| arg.to_ascii_lowercase()).as_deref() {
         None | Some(b"append") => Policy::Append,
         Some(b"replace") => Policy::Replace,
         Some(b"flush") => Policy::Flush,
@@ -102,7 +102,7 @@ fn restore_of(args: &[&[u8]]) -> Result<Change, Error> {
 
 fn change(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let change = change_of(request.args)?;
-    if plane.lacks_room(request.admitted().spec.flags(), &[plane.core()]) {
+    if plane.is_oom(request.admitted().spec.flags(), &[plane.core()]) {
         return Err(Error::OutOfMemory);
     }
     plane.on_locked_node(at, request, move |plane, args| {
@@ -123,13 +123,13 @@ fn dump_all(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
 fn list(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let (mut with_code, mut pattern) = (false, None);
     let mut words = request.args[2..].iter();
-    while let Some(word) = words.next() {
-        if !with_code && word.eq_ignore_ascii_case(b"withcode") {
+    while let Some(arg) = words.next() {
+        if !with_code && arg.eq_ignore_ascii_case(b"withcode") {
             with_code = true;
-        } else if pattern.is_none() && word.eq_ignore_ascii_case(b"libraryname") {
+        } else if pattern.is_none() && arg.eq_ignore_ascii_case(b"libraryname") {
             pattern = Some(*words.next().ok_or(Error::new("ERR library name argument was not given"))?);
         } else {
-            return Err(Error::Bytes([b"ERR Unknown argument ", *word].concat()));
+            return Err(Error::Bytes([b"ERR Unknown argument ", *arg].concat()));
         }
     }
     let proto = plane.proto(at);

@@ -239,7 +239,7 @@ fn stats(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "latest_fork_usec", 0);
     field(out, "total_forks", report.saves.begun);
     field(out, "migrate_cached_sockets", report.migrate_connections);
-    field(out, "slave_expires_tracked_keys", report.own_deadlines);
+    field(out, "slave_expires_tracked_keys", report.local_ttls);
     let defrag = report.store.stats.defrag;
     field(out, "active_defrag_hits", defrag.hits);
     field(out, "active_defrag_misses", defrag.misses);

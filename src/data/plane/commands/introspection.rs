@@ -50,17 +50,17 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
 fn command(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let registry = plane.registry;
     // Clients use the renamed command names.
-    let named = match request.args.get(1).map(|word| word.to_ascii_lowercase()).as_deref() {
+    let named = match request.args.get(1).map(|arg| arg.to_ascii_lowercase()).as_deref() {
         Some(b"info" | b"docs") => 2..usize::MAX,
         Some(b"getkeys" | b"getkeysandflags") => 2..3,
         _ => 0..0,
     };
-    let words = request.args.iter().enumerate().map(|(index, word)| match named.contains(&index) {
-        true => registry.full_name(word).unwrap_or_default().into(),
-        false => Cow::Borrowed(*word),
+    let words = request.args.iter().enumerate().map(|(index, arg)| match named.contains(&index) {
+        true => registry.full_name(arg).unwrap_or_default().into(),
+        false => Cow::Borrowed(*arg),
     });
     let words: Vec<Cow<'_, [u8]>> = words.collect();
-    let args: Vec<&[u8]> = words.iter().map(|word| &**word).collect();
+    let args: Vec<&[u8]> = words.iter().map(|arg| &**arg).collect();
     spec::introspect::command(&args, &mut plane.reply(at), |spec| registry.has(spec))?;
     Ok(Flow::Done)
 }

@@ -179,7 +179,7 @@ fn malloc_stats(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
 }
 
 fn memory_stats(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
-    reply_from_report(plane, at, plane.everybody(), false, |report, reply| {
+    reply_from_report(plane, at, plane.all_threads(), false, |report, reply| {
         let sums = Sums::of(report);
         let Sums { used, peak, allocated, resident, scripts, overhead, .. } = sums;
         let keys = report.store.databases.iter().map(|database| database.keys).sum::<u64>();

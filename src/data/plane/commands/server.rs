@@ -28,7 +28,7 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("swapdb", swapdb),
     ("info", info),
     ("config|resetstat", |plane, at, _| {
-        plane.ask(at, plane.everybody(), Query::Stats(StatsQuery::ResetStats), move |plane, _| plane.ok(at))
+        plane.ask(at, plane.all_threads(), Query::Stats(StatsQuery::ResetStats), move |plane, _| plane.ok(at))
     }),
     ("shutdown", to_bus),
     ("save", to_bus),
@@ -104,10 +104,10 @@ impl Plane {
     fn save_after_flushall(&mut self, at: ClientSlot) -> bool {
         let in_script = at == SCRIPT_CLIENT;
         let owed = if in_script {
-            self.scripts.caller(&mut self.clients).map(|client| (client.reference, client.hold_replies_back()))
+            self.scripts.caller(&mut self.clients).map(|client| (client.reference, client.delay_replies()))
         } else {
             let client = &mut self.clients[at];
-            Some((client.reference, client.owe()))
+            Some((client.reference, client.reserve_reply()))
         };
         self.reset_change_count(owed);
         !in_script
@@ -136,7 +136,7 @@ fn swapdb(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 fn info(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let sections = info::Sections::parse(&request.args[1..]);
     let commands = sections.has("commandstats") || sections.has("latencystats");
-    reply_from_report(plane, at, plane.everybody(), commands, move |report, reply| {
+    reply_from_report(plane, at, plane.all_threads(), commands, move |report, reply| {
         reply.verbatim(info::text(&sections, report).as_bytes())
     })
 }

@@ -35,7 +35,7 @@ fn clusterscan(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done
     let (mut only, mut words) = (None, Vec::new());
     for pair in request.args[2..].chunks(2) {
         match pair {
-            [word, number] if word.eq_ignore_ascii_case(b"SLOT") => {
+            [arg, number] if arg.eq_ignore_ascii_case(b"SLOT") => {
                 if only.replace(parse_slot(number)?).is_some() {
                     return Err(Error::new("ERR SLOT option can only be specified once"));
                 }
@@ -44,8 +44,8 @@ fn clusterscan(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done
         }
     }
     let options = ScanOptions::parse(&words)?;
-    let who = scan_fingerprint(plane.options.hasher);
-    let Some(cursor) = Cursor::parse(request.args[1], &who)? else {
+    let fingerprint = scan_fingerprint(plane.options.hasher);
+    let Some(cursor) = Cursor::parse(request.args[1], &fingerprint)? else {
         return write_found(plane, at, only.map_or(0, Slot::index), &KeyBatch::default());
     };
     if only.is_some_and(|only| only != cursor.slot) {
@@ -65,8 +65,8 @@ struct Cursor {
 }
 
 impl Cursor {
-    /// Parses a cursor, or returns `None` for a new scan. `who` is this process's fingerprint.
-    fn parse(text: &[u8], who: &str) -> Result<Option<Cursor>, Error> {
+    /// Parses a cursor, or returns `None` for a new scan. `fingerprint` is this process's fingerprint.
+    fn parse(text: &[u8], fingerprint: &str) -> Result<Option<Cursor>, Error> {
         const INVALID: Error = Error::Other(std::borrow::Cow::Borrowed("ERR Invalid cursor"));
         if text == b"0" {
             return Ok(None);
@@ -75,7 +75,7 @@ impl Cursor {
         let close = text.windows(2).rposition(|pair| pair == b"}-").filter(|close| *close > open + 2).ok_or(INVALID)?;
         let place = std::str::from_utf8(&text[close + 2..]).ok().and_then(|place| place.parse().ok()).ok_or(INVALID)?;
         let slot = Slot::of_key(&text[open + 2..close]);
-        let is_known = &text[..open] == who.as_bytes() && slot_of_cursor(place) == slot.index();
+        let is_known = &text[..open] == fingerprint.as_bytes() && slot_of_cursor(place) == slot.index();
         Ok(Some(Cursor { slot, place: if is_known { place } else { cursor_at(slot.index()) } }))
     }
 }
@@ -139,9 +139,9 @@ enum Wanted {
 }
 
 impl Wanted {
-    fn parse(args: &[&[u8]], told: &[usize]) -> Result<Wanted, Error> {
+    fn parse(args: &[&[u8]], enabled: &[usize]) -> Result<Wanted, Error> {
         let (metric, options) = match args {
-            [word, first, last] if word.eq_ignore_ascii_case(b"SLOTSRANGE") => {
+            [arg, first, last] if arg.eq_ignore_ascii_case(b"SLOTSRANGE") => {
                 let (first, last) = (parse_slot(first)?, parse_slot(last)?);
                 if first > last {
                     let (first, last) = (first.number(), last.number());
@@ -150,8 +150,8 @@ impl Wanted {
                 }
                 return Ok(Wanted::Range(first, last));
             }
-            [word, metric, options @ ..] if word.eq_ignore_ascii_case(b"ORDERBY") => {
-                let found = told.iter().find(|told| metric.eq_ignore_ascii_case(METRICS[**told].as_bytes()));
+            [arg, metric, options @ ..] if arg.eq_ignore_ascii_case(b"ORDERBY") => {
+                let found = enabled.iter().find(|enabled| metric.eq_ignore_ascii_case(METRICS[**enabled].as_bytes()));
                 (*found.ok_or(Error::new("ERR Unrecognized sort metric for ORDERBY."))?, options)
             }
             _ => {
@@ -165,8 +165,8 @@ impl Wanted {
 
     fn parse_order(metric: usize, mut options: &[&[u8]]) -> Result<Wanted, Error> {
         let (mut count, mut ascending) = (None, None);
-        while let [word, rest @ ..] = options {
-            let is_twice = match (word.to_ascii_lowercase().as_slice(), rest) {
+        while let [arg, rest @ ..] = options {
+            let is_twice = match (arg.to_ascii_lowercase().as_slice(), rest) {
                 (b"limit", [number, ..]) => {
                     let limit = parse_i64(number).and_then(|limit| usize::try_from(limit).ok());
                     let limit = limit.filter(|limit| (1..=SLOTS).contains(limit)).ok_or_else(|| {
@@ -193,8 +193,8 @@ impl Wanted {
         match self {
             Wanted::Range(first, last) => slots.retain(|(slot, _)| (first..=last).contains(slot)),
             Wanted::First { metric, count, ascending } => {
-                let order = |figure: u64| if ascending { figure } else { u64::MAX - figure };
-                slots.sort_by_key(|(slot, figures)| (order(figures[metric]), *slot));
+                let order = |value: u64| if ascending { value } else { u64::MAX - value };
+                slots.sort_by_key(|(slot, metrics)| (order(metrics[metric]), *slot));
                 slots.truncate(count);
             }
         }
@@ -206,23 +206,23 @@ impl Wanted {
 fn slot_stats(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     cluster_only(plane)?;
     let [cpu, net] = plane.settings.slot_stats;
-    let told: Vec<usize> = (0..METRICS.len()).filter(|metric| [true, cpu, net, net][*metric]).collect();
-    let wanted = Wanted::parse(&request.args[2..], &told)?;
+    let enabled: Vec<usize> = (0..METRICS.len()).filter(|metric| [true, cpu, net, net][*metric]).collect();
+    let wanted = Wanted::parse(&request.args[2..], &enabled)?;
     plane.on_shards(at, plane.data_cores(), used_slots, move |plane, shards| {
         let mut slots: Vec<(Slot, [u64; 4])> = Slot::all().map(|slot| (slot, [0; 4])).collect();
-        for (slot, figures) in shards.into_iter().flatten() {
-            slots[slot.index()].1.iter_mut().zip(figures).for_each(|(sum, figure)| *sum += figure);
+        for (slot, metrics) in shards.into_iter().flatten() {
+            slots[slot.index()].1.iter_mut().zip(metrics).for_each(|(sum, value)| *sum += value);
         }
         slots.retain(|(slot, _)| has_slot(&plane.settings, &plane.topology, *slot));
         let (chosen, mut reply) = (wanted.choose(slots), plane.reply(at));
         reply.array(chosen.len());
-        for (slot, figures) in chosen {
+        for (slot, metrics) in chosen {
             reply.array(2);
             reply.int(slot.number().into());
-            reply.map(told.len());
-            for metric in &told {
+            reply.map(enabled.len());
+            for metric in &enabled {
                 reply.bulk(METRICS[*metric].as_bytes());
-                reply.int(figures[*metric] as i64);
+                reply.int(metrics[*metric] as i64);
             }
         }
         Ok(Flow::Done)

@@ -24,18 +24,18 @@ impl StatsReport {
     /// The sum of the cores' answers.
     pub(crate) fn merged(answers: Vec<Answer>) -> StatsReport {
         let mut parts = Vec::new();
-        let mut told = None;
+        let mut of_bus = None;
         for answer in answers {
             match answer {
                 Answer::StatsReport(report) => parts.push(*report),
-                Answer::Replication(replication) => told = Some(*replication),
+                Answer::Replication(replication) => of_bus = Some(*replication),
                 _ => {}
             }
         }
         let mut parts = parts.into_iter();
         let mut sum = parts.next().expect("this core always answers");
         parts.for_each(|part| sum.add(part));
-        (sum.node, sum.saves) = told.unwrap_or_default();
+        (sum.node, sum.saves) = of_bus.unwrap_or_default();
         sum
     }
 }
@@ -64,7 +64,7 @@ impl Plane {
             rates: self.cron.rates(),
             clients: self.clients.len() as u64,
             census: self.stats.census(),
-            own_deadlines: self.replication.own_deadlines.len() as u64,
+            local_ttls: self.replication.local_ttls.len() as u64,
             migrate_connections: self.cross_core.migrations.kept() as u64,
             scripts: self.scripts.runtime.facts(),
             trackers: self.push.invalidations.client_count() as u64,

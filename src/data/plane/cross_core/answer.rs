@@ -46,14 +46,14 @@ impl Plane {
             }
             Query::PauseSlots(None) => self.lift(Reason::SlotMigration),
             Query::KillScript { function } => return Answer::Kill(self.scripts.kill(*function)),
-            Query::Stand(node_state) => self.set_node_state(node_state.clone()),
+            Query::SetState(node_state) => self.set_node_state(node_state.clone()),
             Query::Adopt(settings, topology) => self.adopt(settings.clone(), topology.clone()),
             Query::EvictClients => {
                 self.evict_clients();
                 self.publish_usage();
                 return Answer::Count(self.stats.counters.evicted_clients);
             }
-            Query::Ping | Query::Barrier | Query::Quiet | Query::Command(_) => {}
+            Query::Ping | Query::Barrier | Query::Drain | Query::Command(_) => {}
         }
         Answer::Done
     }

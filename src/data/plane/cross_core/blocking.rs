@@ -171,7 +171,7 @@ impl Plane {
     /// Blocks the client on the command that just ran locally.
     pub(crate) fn wait_here(&mut self, at: ClientSlot, request: &Request<'_>, block: Block) -> Flow {
         let client = &mut self.clients[at];
-        let id = WaiterId { home: self.options.core, client: client.reference, number: client.owe() };
+        let id = WaiterId { home: self.options.core, client: client.reference, number: client.reserve_reply() };
         let session = (client.session.db, client.session.proto, self.access.grant(&client.session));
         let waiting = self.enqueue_waiter(id, (request.admitted(), request.args), session, block);
         self.cross_core.blocked.insert(&mut self.clients[at], waiting);
@@ -182,7 +182,7 @@ impl Plane {
     pub(crate) fn deferred(&mut self, from: ThreadId, entry: &HopCommand, waiting: Waiting) {
         let core = CoreId(from.0 as u8);
         match self.clients.get(entry.client) {
-            Some(client) if client.is_owed(entry.number) => {
+            Some(client) if client.is_pending(entry.number) => {
                 self.cross_core.blocked.insert(&mut self.clients[entry.client.index], waiting);
             }
             // Its reply has come already.
@@ -255,12 +255,12 @@ impl Plane {
     }
 
     fn notify_queue(&mut self, core: CoreId, id: WaiterId, reply: Option<Vec<u8>>) {
-        let notice = Message::Tell(Notice::Cancel(id, reply));
+        let notice = Message::Notice(Notice::Cancel(id, reply));
         if core != self.core() {
             self.outbox.send(core, notice);
         } else if self.cross_core.lock.is_locked() {
             self.cross_core.stall(core.into(), notice);
-        } else if let Message::Tell(notice) = notice {
+        } else if let Message::Notice(notice) = notice {
             self.handle_notice(notice);
         }
     }
@@ -274,7 +274,7 @@ impl Plane {
     }
 
     /// Unblocks clients that have timed out.
-    pub fn end_waits(&mut self) {
+    pub fn expire_blocked(&mut self) {
         while let Some((deadline, client)) = self.cross_core.blocked.next_timeout() {
             if deadline >= self.now.unix_ms || self.holds.has(Reason::Halt) {
                 return;

@@ -1,5 +1,4 @@
-//! Waiting commands on whole planes, in thousands of interleavings: no element is lost or given twice, nobody waits
-//! where there is something, those who came first are served first, and nothing is left behind.
+//! Blocking commands under random interleavings: no lost or duplicated element, no missed wake-up, FIFO order, no leaks.
 
 use crate::contract::settings::Settings;
 use crate::data::plane::testing::{Connection, Node, encode, replies};

@@ -45,7 +45,7 @@ impl Plane {
         let Some(order) = self.cross_core.round.add(client, core, may_wake) else {
             return Flow::Retry(StallReason::Drain);
         };
-        client.hops.last = client.owe();
+        client.hops.last = client.reserve_reply();
         let index = command.first_key(request.args).unwrap_or(1) as u32;
         let entry = HopCommand {
             client: client.reference,
@@ -262,7 +262,7 @@ impl Plane {
             }
             self.serve_ready(bump);
             first = last;
-            if replies.len() + attached_bytes >= self.cross_core.most_replies {
+            if replies.len() + attached_bytes >= self.cross_core.max_reply_bytes {
                 break;
             }
         }
@@ -306,7 +306,7 @@ impl Plane {
             let service = self.routes.service(entry.slot, entry.slot_access, &self.topology)?;
             self.check_command(service, entry.db, command, args)?;
         }
-        if self.lacks_room(command.spec.flags(), &[self.core()]) {
+        if self.is_oom(command.spec.flags(), &[self.core()]) {
             return Err(Error::OutOfMemory);
         }
         Ok(())

@@ -214,7 +214,7 @@ impl Plane {
                 flow = self.execute_script_batch(from, batch, shards(), bump);
                 keeps_locks = flow == Flow::Wait;
             }
-            Purpose::GlobalOp(number, order) => self.carry_out(number, *order),
+            Purpose::GlobalOp(number, order) => self.run_global_op(number, *order),
             Purpose::Work(client, work) => {
                 work(self);
                 self.stats.stop_timer(self.clients.at_mut(client.index), 0, self.now);
@@ -260,7 +260,7 @@ impl Plane {
         let args: &[&[u8]] = bump.alloc_slice_fill_iter(args.iter().map(|arg| &*bump.alloc_slice_copy(arg)));
         let request = self.resolve(args, bump);
         let flow = match &request.admitted().run {
-            _ if self.lacks_room(request.admitted().spec.flags(), &shards.cores) => Err(Error::OutOfMemory),
+            _ if self.is_oom(request.admitted().spec.flags(), &shards.cores) => Err(Error::OutOfMemory),
             // In a cluster, only an import source's commands get here, and they have not been routed.
             Run::Keyed(handler) => self.admit_slot(at, &request).map(|()| self.execute(at, &request, *handler)),
             // Permissions and slots may have changed while waiting for the locks.

@@ -96,7 +96,7 @@ impl Plane {
 
     /// Fails migrations that have timed out.
     #[inline]
-    pub fn end_late_migrations(&mut self, bump: &Bump) {
+    pub fn expire_migrations(&mut self, bump: &Bump) {
         while self.drive_migrations(bump, Migrations::time_out) {}
     }
 
@@ -126,7 +126,7 @@ impl Plane {
         }
         if self.clients.get(issuer.client).is_some() {
             self.resume(at, |plane| is_demoted.then_some(Error::ReadOnly).or(error).map_or_else(|| plane.ok(at), Err));
-            self.go_on(at, bump);
+            self.resume_client(at, bump);
         }
         self.serve_ready(bump);
     }

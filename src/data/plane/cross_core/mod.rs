@@ -44,14 +44,14 @@ pub struct CrossCore {
     /// The order of this turn's hops.
     pub(crate) round: round::Round,
     /// The reply size in bytes at which a batch is returned unfinished.
-    pub most_replies: usize,
+    pub max_reply_bytes: usize,
     /// Cores with a partially executed batch, and their deferred later batches.
     #[expect(clippy::vec_box, reason = "batches travel in boxes")]
     pub(crate) unfinished: HashMap<ThreadId, Vec<Box<HopBatch>>>,
     /// The stamp of the current message.
     pub(crate) stamp: u64,
     /// Queries in flight.
-    pub(crate) queries: query::Asks,
+    pub(crate) queries: query::Queries,
     /// Changes that wait for a script or transaction.
     pub(crate) quiesce: quiesce::DeferredChanges,
     /// This core's clients that are blocked on keys.
@@ -95,7 +95,7 @@ impl CrossCore {
     /// Creates the idle state.
     pub fn new(awaited: AwaitedSlots) -> CrossCore {
         let blocked = blocking::clients::BlockedClients::new(awaited);
-        CrossCore { most_replies: limits::HOP_REPLIES, blocked, ..CrossCore::default() }
+        CrossCore { max_reply_bytes: limits::HOP_REPLIES, blocked, ..CrossCore::default() }
     }
 
     /// Returns whether a query is in flight or this core's shard is locked.

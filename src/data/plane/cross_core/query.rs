@@ -32,15 +32,15 @@ struct Pending {
 
 /// Queries in flight, by ID.
 #[derive(Default)]
-pub struct Asks {
+pub struct Queries {
     pending: HashMap<QueryId, Pending>,
     last: QueryId,
 }
 
-impl Asks {
+impl Queries {
     /// Returns the client waiting for this query.
-    pub(crate) fn client_of(&self, question: QueryId) -> Option<ClientRef> {
-        self.pending.get(&question).map(|pending| pending.client)
+    pub(crate) fn client_of(&self, query: QueryId) -> Option<ClientRef> {
+        self.pending.get(&query).map(|pending| pending.client)
     }
 
     /// Returns whether any query in flight involves a data core.
@@ -124,7 +124,7 @@ impl Plane {
         for (peer, answer) in asked.iter().zip(&mut answers) {
             match query {
                 _ if *peer != self.core().into() => self.outbox.send(*peer, Message::Ask(number, query.clone())),
-                Query::Quiet => self.cross_core.gate.wait((*peer, number)),
+                Query::Drain => self.cross_core.gate.wait((*peer, number)),
                 _ if self.scripts.is_early_kill(&query, &self.settings) => {
                     self.scripts.early_kills.push((*peer, number, query.clone()))
                 }
@@ -203,12 +203,12 @@ impl Plane {
         let at = pending.client.index;
         let answers = pending.answers.into_iter().flatten().collect();
         if self.resume(at, |plane| (pending.next)(plane, answers)) != Flow::Wait {
-            self.go_on(at, bump);
+            self.resume_client(at, bump);
         }
     }
 
     /// Resumes the client's script, transaction or input after an asynchronous command.
-    pub(crate) fn go_on(&mut self, at: ClientSlot, bump: &Bump) {
+    pub(crate) fn resume_client(&mut self, at: ClientSlot, bump: &Bump) {
         if at == SCRIPT_CLIENT {
             return self.script_answered(bump);
         }
@@ -227,7 +227,7 @@ impl Plane {
         if self.must_defer_change(&query) {
             return self.cross_core.quiesce.defer(from, number, query);
         }
-        if matches!(query, Query::Quiet) {
+        if matches!(query, Query::Drain) {
             return self.cross_core.gate.wait((from, number));
         }
         if self.scripts.is_early_kill(&query, &self.settings) {

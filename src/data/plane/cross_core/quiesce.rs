@@ -60,7 +60,7 @@ impl Plane {
         let has_earlier = !state.changes.is_empty();
         match query {
             // Only the way in which writes are logged matters.
-            Query::Stand(next) => {
+            Query::SetState(next) => {
                 let differs = (next.replica, next.log) != (current.replica, current.log);
                 self.is_in_atomic_work() && !state.changes_role && (differs || has_earlier)
             }
@@ -104,17 +104,17 @@ impl Plane {
         // It is answered once all cores have the new state, so no earlier state may wait for it either.
         for (from, number, query) in std::mem::take(&mut self.cross_core.quiesce.changes) {
             match query {
-                Query::Stand(_) => self.asked(from, number, query),
+                Query::SetState(_) => self.asked(from, number, query),
                 _ => self.cross_core.quiesce.defer(from, number, query),
             }
         }
     }
 
     /// Releases the locks of a transaction, because the answer to its query needs them.
-    pub(crate) fn let_go(&mut self, query: QueryId) {
+    pub(crate) fn release_locks(&mut self, query: QueryId) {
         let client = self.transaction_of(query).and_then(|client| self.clients.get_mut(client));
         let Some(transaction) = client.and_then(|client| client.session.multi.as_deref_mut()) else { return };
-        transaction.let_go = true;
+        transaction.is_unlocked = true;
         let (cores, unit) = (transaction.running.clone().unwrap_or_default(), std::mem::take(&mut transaction.unit));
         self.cross_core.quiesce.transaction = None;
         self.replication.log.end(unit);
@@ -122,7 +122,7 @@ impl Plane {
         self.apply_deferred_changes();
     }
 
-    /// Returns whether a [`Query::Quiet`] can be answered.
+    /// Returns whether a [`Query::Drain`] can be answered.
     #[inline]
     pub(crate) fn is_drained(&self) -> bool {
         let work = &self.cross_core;

@@ -182,7 +182,7 @@ fn client_pause_is_confirmed_after_scripts_that_were_waiting_for_stores() {
 fn a_node_becomes_a_replica_when_its_scripts_have_ended_and_are_logged() {
     let (mut node, client) = node_with_script(2, Settings::default());
     let other = node.connect(1);
-    ask_all(&mut node, &Query::Stand(Arc::new(NodeState { replica: true, link_up: true, ..NodeState::default() })));
+    ask_all(&mut node, &Query::SetState(Arc::new(NodeState { replica: true, link_up: true, ..NodeState::default() })));
     while !node.planes[1].role.state().replica {
         node.turn();
     }
@@ -197,7 +197,7 @@ fn a_node_becomes_a_replica_when_its_scripts_have_ended_and_are_logged() {
 
 #[test]
 fn a_script_that_has_waited_for_stores_writes_nothing_on_a_replica_that_is_about_to_be_none() {
-    let stand = |waits| Query::Stand(Arc::new(NodeState { replica: true, waits, ..NodeState::default() }));
+    let stand = |waits| Query::SetState(Arc::new(NodeState { replica: true, waits, ..NodeState::default() }));
     for seed in 0..20 {
         let mut node = Node::new(3, seed, Settings::default());
         let client = node.connect(0);
@@ -222,10 +222,10 @@ fn a_transaction_that_changes_the_role_holds_back_no_earlier_state() {
     node.settle();
     let (_, number) = node.unanswered.take().and_then(|asked| asked.first().copied()).expect("it is asked");
     // A replica has come just before.
-    ask_all(&mut node, &Query::Stand(Arc::new(NodeState { log: true, ..NodeState::default() })));
+    ask_all(&mut node, &Query::SetState(Arc::new(NodeState { log: true, ..NodeState::default() })));
     node.settle();
     assert!(!node.planes[0].role.state().log);
-    node.bus_says(ThreadId(0), Message::Tell(Notice::ChangesRole(number)));
+    node.bus_says(ThreadId(0), Message::Notice(Notice::ChangesRole(number)));
     node.settle();
     assert!(node.planes[0].role.state().log, "the bus core answers when every state is confirmed");
 }
@@ -256,10 +256,10 @@ fn a_transaction_lets_its_stores_go_while_its_answer_depends_on_them() {
         node.settle();
         assert!(node.take_replies(other).is_empty(), "nobody comes between two commands of a transaction");
         // For another question it does not.
-        node.bus_says(ThreadId(core as u16), Message::Tell(Notice::ReleaseLocks(QueryId(number.0 + 1))));
+        node.bus_says(ThreadId(core as u16), Message::Notice(Notice::ReleaseLocks(QueryId(number.0 + 1))));
         node.settle();
         assert!(node.take_replies(other).is_empty());
-        node.bus_says(ThreadId(core as u16), Message::Tell(Notice::ReleaseLocks(number)));
+        node.bus_says(ThreadId(core as u16), Message::Notice(Notice::ReleaseLocks(number)));
         node.settle();
         assert_eq!(node.take_replies(other), b"+OK\r\n");
         let answer = Answer::Reply(Ok(b"+OK\r\n".to_vec()));
@@ -335,7 +335,7 @@ fn no_key_is_evicted_between_two_commands_of_a_script_or_transaction() {
 #[test]
 fn scripts_of_a_transaction_write_though_replicas_or_memory_have_run_short_since_it_began() {
     let settings = Settings { min_replicas_to_write: 1, maxmemory: 20 << 20, ..Settings::default() };
-    let stand = |good_replicas| Query::Stand(Arc::new(NodeState { good_replicas, ..NodeState::default() }));
+    let stand = |good_replicas| Query::SetState(Arc::new(NodeState { good_replicas, ..NodeState::default() }));
     let work = format!("EVAL {WORK} 0");
     for (cores, shebang) in [(1, ""), (1, "#!lua\n"), (3, ""), (3, "#!lua\n")] {
         let write = format!("EVAL {shebang}return\tredis.call('incr',KEYS[1]) 1 b");
@@ -355,12 +355,12 @@ fn scripts_of_a_transaction_write_though_replicas_or_memory_have_run_short_since
 
 /// Returns what an administrator, or the bus core, does in the midst of everything.
 fn change(number: usize) -> Query {
-    let stand = |replica| Query::Stand(Arc::new(NodeState { replica, link_up: true, ..NodeState::default() }));
+    let stand = |replica| Query::SetState(Arc::new(NodeState { replica, link_up: true, ..NodeState::default() }));
     match number {
         0 | 1 => stand(number == 0),
         2 => Query::Pause(Some(Pause { until: START + 1, all: false })),
         3 => Query::Pause(None),
-        _ => Query::Quiet,
+        _ => Query::Drain,
     }
 }
 
@@ -400,7 +400,7 @@ proptest! {
                 None => {}
             }
         }
-        ask_all(&mut node, &Query::Stand(Arc::default()));
+        ask_all(&mut node, &Query::SetState(Arc::default()));
         ask_all(&mut node, &Query::Pause(None));
         node.settle();
         node.assert_at_rest();

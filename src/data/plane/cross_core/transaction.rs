@@ -111,7 +111,7 @@ fn exec(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     }
     let (cores, slot) = plane.cores_needed(at, request.bump).inspect_err(|_| plane.discard_transaction(at))?;
     let transaction = plane.clients[at].transaction();
-    (transaction.slot, transaction.said) = (slot, plane.push.monitors.is_on().then(|| request.args[0].to_vec()));
+    (transaction.slot, transaction.exec_name) = (slot, plane.push.monitors.is_on().then(|| request.args[0].to_vec()));
     Ok(plane.lock_for_exec(at, cores, request.bump))
 }
 
@@ -134,7 +134,7 @@ impl Plane {
             self.admit_slot(at, request)?;
         }
         // Queueing takes memory, whatever the command does.
-        if !command.runs_inside_multi() && self.lacks_room(flag::DENYOOM, &[self.core()]) {
+        if !command.runs_inside_multi() && self.is_oom(flag::DENYOOM, &[self.core()]) {
             return Err(Error::OutOfMemory);
         }
         Ok(())
@@ -253,17 +253,17 @@ impl Plane {
         let flags = self.clients[at].transaction().flags;
         // Evict only now, also for scripts: a key read by one command must still exist for the next.
         let takes_memory = flags & (flag::DENYOOM | flag::MAY_REPLICATE) != 0;
-        let is_full = takes_memory && self.lacks_room(flag::DENYOOM, cores);
-        let lacks_room = is_full && flags & flag::DENYOOM != 0;
+        let is_full = takes_memory && self.is_oom(flag::DENYOOM, cores);
+        let is_oom = is_full && flags & flag::DENYOOM != 0;
         let served = self.check_transaction(at).and_then(|()| self.admit_exec_again(at));
         let (now, user) = (self.now.unix_ms, self.clients[at].session.login.user.clone());
-        let shortages = self.role.check_shortages(is_full);
+        let write_checks = self.role.write_checks(is_full);
         let transaction = self.clients[at].transaction();
         transaction.user = Some(user);
         let running = if gives_back { cores.to_vec() } else { Vec::new() };
-        (transaction.running, transaction.began_ms, transaction.shortages) = (Some(running), now, shortages);
+        (transaction.running, transaction.began_ms, transaction.write_checks) = (Some(running), now, write_checks);
         let (error, count) =
-            (served.err().or_else(|| lacks_room.then(|| aborted(&Error::OutOfMemory))), transaction.commands.len());
+            (served.err().or_else(|| is_oom.then(|| aborted(&Error::OutOfMemory))), transaction.commands.len());
         if error.is_some() || changed {
             transaction.commands.clear();
         }
@@ -287,7 +287,7 @@ impl Plane {
     /// Executes the rest of a transaction, reacquiring its locks if it released them.
     pub(crate) fn continue_transaction(&mut self, at: ClientSlot, bump: &Bump) -> Flow {
         let transaction = self.clients[at].transaction();
-        if std::mem::take(&mut transaction.let_go) {
+        if std::mem::take(&mut transaction.is_unlocked) {
             transaction.interrupted = true;
             let cores = transaction.running.clone().unwrap_or_default();
             return self.lock_shards(cores, Purpose::Transaction(self.clients[at].reference), bump);
@@ -304,7 +304,7 @@ impl Plane {
         if flow == Flow::Wait {
             self.cross_core.quiesce.set_suspended(Some(self.clients[at].reference));
         } else {
-            if let Some(word) = self.clients[at].session.multi.as_mut().and_then(|multi| multi.said.take()) {
+            if let Some(word) = self.clients[at].session.multi.as_mut().and_then(|multi| multi.exec_name.take()) {
                 self.monitor_exec(at, &word);
             }
             self.end_transaction(at);

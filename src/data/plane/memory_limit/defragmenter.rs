@@ -110,7 +110,7 @@ struct Cycle {
     started_at: u64,
 }
 
-/// See the module's description.
+/// One core's defragmentation schedule.
 pub struct Defragmenter {
     gauge: HeapGauge,
     purges: u64,

@@ -114,7 +114,7 @@ impl Memory<'_> {
     }
 }
 
-/// See the module's description.
+/// One core's eviction progress, and its request to another core.
 #[derive(Default)]
 pub struct Evictor {
     is_due: bool,

@@ -32,17 +32,17 @@ impl Plane {
         let result = work(evictor, &mut memory);
         self.propagate_removed();
         if let Some(core) = self.memory.evictor.take_request() {
-            self.outbox.notify(core, Notice::MakeRoom);
+            self.outbox.notify(core, Notice::Evict);
         }
         result
     }
 
     /// Returns whether a command with these flags has to fail with OOM on the shards of `cores`, even after eviction.
     #[inline(always)]
-    pub(crate) fn lacks_room(&mut self, flags: u32, cores: &[CoreId]) -> bool {
+    pub(crate) fn is_oom(&mut self, flags: u32, cores: &[CoreId]) -> bool {
         flags & flag::DENYOOM != 0
             && (self.settings.maxmemory != 0 || self.is_nearly_full(cores))
-            && !self.finds_room(cores)
+            && !self.try_evict(cores)
     }
 
     #[inline]
@@ -51,7 +51,7 @@ impl Plane {
     }
 
     #[inline(never)]
-    fn finds_room(&mut self, cores: &[CoreId]) -> bool {
+    fn try_evict(&mut self, cores: &[CoreId]) -> bool {
         // The command itself may exceed the limit.
         self.evict_soon();
         if self.role.ignores_maxmemory() {
@@ -96,16 +96,16 @@ impl Plane {
         defragmenter.wants_time() && defragmenter.step(store, &self.settings, now, self.options.clock)
     }
 
-    /// Handles [`Notice::MakeRoom`].
-    pub(crate) fn asked_for_room(&mut self, from: ThreadId) {
+    /// Handles [`Notice::Evict`].
+    pub(crate) fn on_evict_request(&mut self, from: ThreadId) {
         let may_evict = self.may_evict();
         let has_helped = self.with_evictor(|_, memory| memory.donate(CoreId(from.0 as u8), may_evict));
         self.publish_usage();
-        self.outbox.notify(from, Notice::RoomMade(has_helped));
+        self.outbox.notify(from, Notice::Evicted(has_helped));
     }
 
-    /// Handles [`Notice::RoomMade`].
-    pub(crate) fn room_made(&mut self, has_helped: bool) {
+    /// Handles [`Notice::Evicted`].
+    pub(crate) fn on_evicted(&mut self, has_helped: bool) {
         let writes_wait = self.holds.has(Reason::Eviction) && self.may_evict();
         self.evict_soon();
         self.with_evictor(|evictor, memory| evictor.answered(memory, has_helped, writes_wait));

@@ -34,7 +34,7 @@ pub struct SharedState {
     /// The state of the heap.
     pub heap: HeapGauge,
     /// Memory usage per core.
-    taken: SharedStats<FIGURES>,
+    taken: SharedStats<FIELDS>,
 }
 
 impl Default for SharedState {
@@ -57,13 +57,13 @@ impl Default for SharedState {
 impl SharedState {
     /// Publishes a store's size on behalf of its halted core.
     pub(crate) fn correct_keys(&self, core: usize, bytes: u64) {
-        let mut figures = self.taken.see(core);
-        figures[0] = bytes;
-        self.taken.show(core, figures);
+        let mut metrics = self.taken.see(core);
+        metrics[0] = bytes;
+        self.taken.show(core, metrics);
     }
 }
 
-const FIGURES: usize = 7;
+const FIELDS: usize = 7;
 
 /// A core's memory usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -100,7 +100,7 @@ impl Add for Usage {
 
 /// One core's view of the published usage.
 pub struct NodeUsage {
-    board: SharedStats<FIGURES>,
+    board: SharedStats<FIELDS>,
     core: CoreId,
     /// How many cores there are.
     pub(crate) cores: usize,
@@ -163,7 +163,7 @@ impl NodeUsage {
             self.noted = bytes;
             self.publish();
         }
-        (0..self.cores).map(|core| self.board.see(core)[FIGURES - 1]).sum()
+        (0..self.cores).map(|core| self.board.see(core)[FIELDS - 1]).sum()
     }
 
     fn publish(&self) {

@@ -109,7 +109,7 @@ pub struct ClientFilter {
 
 /// Context for parsing a filter.
 #[derive(Clone, Copy)]
-pub struct Asker<'p> {
+pub struct FilterContext<'p> {
     /// The client.
     pub me: ClientId,
     /// The ACL users.
@@ -120,7 +120,7 @@ pub struct Asker<'p> {
 
 impl ClientFilter {
     /// The arguments of CLIENT LIST.
-    pub fn for_list(args: &[&[u8]], asker: Asker<'_>) -> Result<ClientFilter, Error> {
+    pub fn for_list(args: &[&[u8]], asker: FilterContext<'_>) -> Result<ClientFilter, Error> {
         let mut filter = ClientFilter::default();
         let any = |text: &[u8]| number::parse_i64(text).map(|id| id as u64);
         filter.read(args, asker, any, "ERR Invalid client ID")?;
@@ -128,7 +128,7 @@ impl ClientFilter {
     }
 
     /// Parses CLIENT KILL. Also returns whether it has the legacy address-only form.
-    pub fn for_kill(args: &[&[u8]], asker: Asker<'_>) -> Result<(ClientFilter, bool), Error> {
+    pub fn for_kill(args: &[&[u8]], asker: FilterContext<'_>) -> Result<(ClientFilter, bool), Error> {
         let mut filter = ClientFilter { asked_by: Some(asker.me), ..Default::default() };
         if let [addr] = args {
             filter.conditions.push((Condition::Addr(addr.to_vec()), true));
@@ -144,7 +144,7 @@ impl ClientFilter {
     fn read(
         &mut self,
         mut args: &[&[u8]],
-        asker: Asker<'_>,
+        asker: FilterContext<'_>,
         id: impl Fn(&[u8]) -> Option<u64>,
         bad_id: &'static str,
     ) -> Result<(), Error> {
@@ -187,7 +187,7 @@ impl ClientFilter {
 }
 
 impl Condition {
-    fn of_value(name: &[u8], value: &[u8], wanted: bool, asker: Asker<'_>) -> Result<Condition, Error> {
+    fn of_value(name: &[u8], value: &[u8], wanted: bool, asker: FilterContext<'_>) -> Result<Condition, Error> {
         let (value, filter) = (value.to_vec(), |negated| if wanted { "provided" } else { negated });
         Ok(match name {
             b"type" => Condition::Kind(client_type(&value)?),

@@ -19,7 +19,7 @@ use crate::data::plane::message::hop::{HopBatch, SlowCommand};
 use crate::data::plane::message::push::{Invalidation, Line};
 use crate::data::plane::message::query::{Answer, Query};
 use crate::data::plane::message::replication::{ApplyBatch, ReplicaHandoff, SnapshotPart};
-use crate::data::plane::message::script::{Change, LateLock, News};
+use crate::data::plane::message::script::{BusyStatus, Change, LateLock};
 use crate::data::store::{Prefixes, Store};
 use crate::data::waiter::{Waiter, WaiterId};
 use crate::mesh::{Cut, Link};
@@ -87,7 +87,7 @@ pub enum Message {
     /// Grants a shard lock. The holder must return the store, and its log entries follow the given log end.
     Granted(BorrowId, Box<Store>, LogEnd, Option<Cut>),
     /// Returns a granted store to its owner to catch up with the other shards.
-    CatchUp(Box<Behind>),
+    CatchUp(Box<CatchUp>),
     /// A store sent to catch up will not be granted back. The receiver must restart its request.
     RestartLock(BorrowId),
     /// Releases a shard lock and returns the store.
@@ -119,7 +119,7 @@ pub enum Message {
     /// The mesh link and ring of a new data core.
     Attach(Box<Link<Message>>, RawFd),
     /// A one-way notice.
-    Tell(Notice),
+    Notice(Notice),
 }
 
 /// A message deferred until this core's shard is available.
@@ -131,7 +131,7 @@ pub(crate) struct Stalled {
 }
 
 /// A granted store, returned to its owner to catch up.
-pub struct Behind {
+pub struct CatchUp {
     /// The lock request.
     pub(crate) number: BorrowId,
     pub(crate) store: Box<Store>,
@@ -145,14 +145,14 @@ pub struct ClientListener {
     /// The socket.
     pub listener: OwnedFd,
     /// Its connection options.
-    pub way: Way,
+    pub kind: ListenerKind,
 }
 
 /// Options for a listener's connections.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Way {
+pub struct ListenerKind {
     /// Whether they are distributed across all cores.
-    pub handed_out: bool,
+    pub is_shared: bool,
     /// Whether they use TLS.
     pub tls: bool,
     /// Whether they are [proxied](crate::data::plane::proxy).
@@ -246,9 +246,9 @@ pub enum Notice {
     /// This query changes the node's role. The transaction that sent it must not defer the change.
     ChangesRole(QueryId),
     /// Asks the receiver to evict keys for `maxmemory` and report back.
-    MakeRoom,
+    Evict,
     /// Whether memory is now available or some was freed.
-    RoomMade(bool),
+    Evicted(bool),
     /// The node is above `maxmemory-clients`, and the receiver has the largest clients.
     EvictClients,
     /// Replaces the sender's broadcast tracking prefixes.
@@ -271,7 +271,7 @@ pub enum Notice {
     /// Notifies the bus core that a client stopped waiting for replicas.
     CancelWait(ClientId),
     /// A busy script's status.
-    BusyScript(News),
+    BusyScript(BusyStatus),
     /// Ends a client's wait for replicas, with this error or the current acknowledgement count.
     EndWait(ClientId, Option<Error>),
     /// A script that the sender has compiled.
@@ -293,7 +293,7 @@ pub enum Notice {
     /// The sender's next messages may expose changes up to these per-core batches, which may not be in the AOF yet.
     Unconfirmed(Arc<[u64]>),
     /// Asks the bus core to acknowledge this number once the sender's server log lines are written.
-    Said(u64),
+    LogBarrier(u64),
     /// The receiver's server log lines up to this number are written.
     Written(u64),
     /// Reports a thread suspension to the bus core, which echoes it after any resulting state changes.

@@ -45,14 +45,14 @@ pub enum Query {
     /// Pauses writes to slots about to change owner. `None` resumes them.
     PauseSlots(Option<Arc<SlotSet>>),
     /// Answered once the work that the receiver's clients have in flight, on any core, has drained.
-    Quiet,
+    Drain,
     /// SCRIPT KILL and FUNCTION KILL.
     KillScript {
         /// Whether this is FUNCTION KILL.
         function: bool,
     },
     /// Installs the node's replication state.
-    Stand(Arc<NodeState>),
+    SetState(Arc<NodeState>),
     /// Installs new settings or a new topology.
     Adopt(Option<Arc<Settings>>, Option<Arc<Topology>>),
     /// Evicts clients while the node exceeds `maxmemory-clients` and the receiver has the largest. Returns its total

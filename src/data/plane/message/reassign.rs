@@ -21,21 +21,21 @@ pub enum Step {
     /// Hand over the store and, if true, the initial state for a new core.
     Collect(bool),
     /// Answers `Collect`, with `None` if work is still in flight.
-    Collected(Option<Box<Holdings>>),
+    Collected(Option<Box<ShardState>>),
     /// Resume with the returned holdings and the new assignment.
-    Resume(Option<Box<Holdings>>, Option<Arc<Changed>>),
+    Resume(Option<Box<ShardState>>, Option<Arc<Changed>>),
 }
 
 /// The per-core state that moves with slots.
-pub struct Holdings {
+pub struct ShardState {
     /// Its store.
     pub store: Box<Store>,
     /// Keys given a TTL by clients of a writable replica.
-    pub(crate) own_deadlines: HashSet<(Db, Box<[u8]>)>,
+    pub(crate) local_ttls: HashSet<(Db, Box<[u8]>)>,
     /// The number of the last batch of its log that has changes.
     pub(crate) logged: u64,
     /// The initial state for a new core, if requested.
-    pub briefing: Option<Briefing>,
+    pub initial_state: Option<InitialState>,
 }
 
 /// The result of a reassignment step.
@@ -43,12 +43,12 @@ pub struct Changed {
     pub(crate) owners: OwnerMap,
     /// Commands that wait for keys of slots that have moved.
     pub(crate) waiters: Vec<Arc<Waiter>>,
-    /// [`Holdings::logged`] of each core.
+    /// [`ShardState::logged`] of each core.
     pub(crate) logged: Vec<u64>,
 }
 
 /// The node-wide state with which a core starts.
-pub struct Briefing {
+pub struct InitialState {
     /// The settings.
     pub settings: Arc<Settings>,
     /// The topology.
@@ -57,13 +57,13 @@ pub struct Briefing {
     pub(crate) install: Box<dyn FnOnce(&mut Plane) + Send>,
 }
 
-impl Briefing {
+impl InitialState {
     /// Returns the state at node startup. Cores serve no clients until the bus core sends the node state.
-    pub fn of_start(settings: Arc<Settings>, topology: Arc<Topology>, users: Arc<Users>) -> Briefing {
+    pub fn of_start(settings: Arc<Settings>, topology: Arc<Topology>, users: Arc<Users>) -> InitialState {
         let install = |plane: &mut Plane| {
             plane.access.install(users, 1);
             plane.role.set_state(Arc::new(NodeState::of_start()));
         };
-        Briefing { settings, topology, install: Box::new(install) }
+        InitialState { settings, topology, install: Box::new(install) }
     }
 }

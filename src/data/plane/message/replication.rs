@@ -41,7 +41,7 @@ pub struct ReplicaHandoff {
     /// PSYNC with its arguments, or SYNC.
     pub command: Vec<Vec<u8>>,
     /// Input received after the command.
-    pub said: Vec<u8>,
+    pub input: Vec<u8>,
     /// The socket, once the ring has given it up.
     pub fd: Option<OwnedFd>,
     /// Its TLS state, opaque to the plane.

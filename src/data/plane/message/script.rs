@@ -37,7 +37,7 @@ impl LateLock {
 
 /// Status messages between the core that runs a busy script and the other cores.
 #[derive(Clone)]
-pub enum News {
+pub enum BusyStatus {
     /// It is busy.
     Busy(Arc<SlowScript>),
     /// It has finished, but no client knows yet.

@@ -122,7 +122,7 @@ pub struct StatsReport {
     /// Clients with tracking enabled.
     pub trackers: u64,
     /// Keys given a TTL by clients of a writable replica.
-    pub own_deadlines: u64,
+    pub local_ttls: u64,
     /// Connections that are kept for MIGRATE.
     pub migrate_connections: u64,
     /// Scripting metrics.
@@ -257,7 +257,7 @@ impl StatsReport {
         self.rates.output += other.rates.output;
         self.clients += other.clients;
         self.census.add(other.census);
-        self.own_deadlines += other.own_deadlines;
+        self.local_ttls += other.local_ttls;
         self.migrate_connections += other.migrate_connections;
         // Each core has its own interpreter with the same scripts. Report the largest.
         self.scripts.bytes += other.scripts.bytes;

@@ -1,5 +1,4 @@
-//! The server that clients believe they have: one thread, which executes one command after the other. As few commands as show
-//! every way in which cores work together.
+//! A single-threaded model of the server, with enough commands to cover every kind of cross-core work.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,9 +1,5 @@
-//! Looks for an order in which one thread could have executed what clients have sent, with the replies that they got.
-//!
-//! What was answered before something else was sent comes before that: whoever sent it may have known. The commands of each
-//! client keep their order.
-//!
-//! The search goes back where it fails, and nowhere twice.
+//! A memoized backtracking search for a serial order that explains the replies. It respects each client's order, and puts
+//! a command after all that were answered before it was sent.
 
 use super::model::{Model, Op};
 use std::collections::HashSet;

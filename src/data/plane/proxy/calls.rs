@@ -83,12 +83,12 @@ impl Relay<'_> {
     }
 
     /// Returns the client's link to the node at this topology index, creating it if needed.
-    pub(super) fn link_to(&mut self, forwarder: &mut Forwarder, place: u16, purpose: Purpose) -> Result<LinkId, Error> {
-        let node = &self.topology.nodes[usize::from(place)];
+    pub(super) fn link_to(&mut self, forwarder: &mut Forwarder, index: u16, purpose: Purpose) -> Result<LinkId, Error> {
+        let node = &self.topology.nodes[usize::from(index)];
         if let Some(link) = self.proxy.links.find(node.id, purpose, &forwarder.identity) {
             return Ok(link);
         }
-        let ip = if node.ip.is_empty() && place == self.topology.me {
+        let ip = if node.ip.is_empty() && index == self.topology.me {
             Ok(Ipv4Addr::LOCALHOST.into())
         } else {
             node.ip.parse()
@@ -97,7 +97,7 @@ impl Relay<'_> {
             ip.map_err(|_| Error::new(format!("ERR Node {} announces no IP address, which the proxy needs", node.id)))?;
         let (node, now) = ((node.id, SocketAddr::new(ip, node.port)), self.now);
         let is_tracked = purpose == Purpose::Commands && forwarder.identity.tracking.is_some();
-        let listener = is_tracked.then(|| self.link_to(forwarder, place, Purpose::Pushes)).transpose()?;
+        let listener = is_tracked.then(|| self.link_to(forwarder, index, Purpose::Pushes)).transpose()?;
         if self.proxy.links.all.len() >= self.settings.max_links {
             let idle = self.proxy.links.select(|link| link.identity.owner.is_none() && link.expected.is_empty());
             let full = Error::new("ERR The proxy has as many connections to nodes as it may: raise proxy-max-links");
@@ -121,20 +121,20 @@ impl Relay<'_> {
         let wave = &mut forwarder.wave;
         wave.calls.push(Call { text: start..wave.text.len(), skip, target, kind, sink, state: State::Sent });
         (wave.sent, wave.open) = (wave.sent + 1, wave.open + 1);
-        let place = wave.calls.len() - 1;
+        let index = wave.calls.len() - 1;
         match target {
-            Target::Slot(slot) => self.send_to_node(forwarder, place, self.topology.owners[slot.index()], false),
-            Target::Link(link) => self.send_call(forwarder, place, link, false),
+            Target::Slot(slot) => self.send_to_node(forwarder, index, self.topology.owners[slot.index()], false),
+            Target::Link(link) => self.send_call(forwarder, index, link, false),
         }
     }
 
     #[inline(always)]
-    fn send_to_node(&mut self, forwarder: &mut Forwarder, place: usize, node: u16, is_asking: bool) {
+    fn send_to_node(&mut self, forwarder: &mut Forwarder, index: usize, node: u16, is_asking: bool) {
         let known = forwarder.routes.iter().find(|(known, _)| *known == node).map(|(_, link)| *link);
         match known.map_or_else(|| self.find_route(forwarder, node), |link| Ok(Some(link))) {
-            Ok(Some(link)) => self.send_call(forwarder, place, link, is_asking),
-            Ok(None) => self.refuse_call(forwarder, place, UNREACHED),
-            Err(error) => self.fail_call(forwarder, place, &error),
+            Ok(Some(link)) => self.send_call(forwarder, index, link, is_asking),
+            Ok(None) => self.refuse_call(forwarder, index, UNREACHED),
+            Err(error) => self.fail_call(forwarder, index, &error),
         }
     }
 
@@ -162,22 +162,22 @@ impl Relay<'_> {
     }
 
     #[inline(always)]
-    fn send_call(&mut self, forwarder: &mut Forwarder, place: usize, id: LinkId, is_asking: bool) {
+    fn send_call(&mut self, forwarder: &mut Forwarder, index: usize, id: LinkId, is_asking: bool) {
         let Some(link) = self.proxy.links.for_sending(id, self.now) else {
-            return self.refuse_call(forwarder, place, UNREACHED);
+            return self.refuse_call(forwarder, index, UNREACHED);
         };
         if link.output.len() > limits::PROXY_LINK_OUTPUT || link.expected.len() > limits::PROXY_LINK_CALLS {
             let error = Error::new(format!("TRYAGAIN Too many commands wait for the node at {}", link.address));
-            return self.fail_call(forwarder, place, &error);
+            return self.fail_call(forwarder, index, &error);
         }
-        let (wave, call) = (&forwarder.wave, &forwarder.wave.calls[place]);
+        let (wave, call) = (&forwarder.wave, &forwarder.wave.calls[index]);
         let has_prefix = is_asking || call.kind == Kind::UntrackedRead;
         if has_prefix {
             encode(&mut link.output, if is_asking { &["ASKING"][..] } else { &["CLIENT", "CACHING", "NO"] });
         }
         link.output.extend_from_slice(&wave.text[call.text.clone()]);
         let skip = call.skip + u32::from(has_prefix);
-        link.expected.push_back(Expected { client: forwarder.client, call: wave.first + place as u64, skip });
+        link.expected.push_back(Expected { client: forwarder.client, call: wave.first + index as u64, skip });
     }
 
     /// Retries rejected calls once all others are answered: immediately at first, then once per tick.
@@ -198,8 +198,8 @@ impl Relay<'_> {
         forwarder.routes.clear();
         let last_done = last_done_by_slot(&forwarder.wave);
         let mut chosen = HashMap::new();
-        for place in 0..forwarder.wave.calls.len() {
-            let call = &mut forwarder.wave.calls[place];
+        for index in 0..forwarder.wave.calls.len() {
+            let call = &mut forwarder.wave.calls[index];
             let (State::Refused(error), Target::Slot(slot)) = (&call.state, call.target) else { continue };
             let error = String::from_utf8_lossy(error[1..].trim_ascii_end()).into_owned();
             call.state = State::Sent;
@@ -211,18 +211,18 @@ impl Relay<'_> {
                 last_done.get(&slot).map_or(0, |[any, write]| if call.kind == Kind::Read { *write } else { *any });
             if is_late {
                 let text = format!("CLUSTERDOWN Slot {} was not served within proxy-timeout: {rest}", slot.number());
-                self.fail_call(forwarder, place, &Error::new(text));
-            } else if conflicting > place && !is_redirected {
+                self.fail_call(forwarder, index, &Error::new(text));
+            } else if conflicting > index && !is_redirected {
                 self.fail_call(
                     forwarder,
-                    place,
+                    index,
                     &Error::new(format!("TRYAGAIN Later commands went ahead of this one: {rest}")),
                 );
             } else {
                 let is_named = |node: &NodeView| is_redirected && node.is_target_of(rest, slot, self.settings.tls);
                 let named = || self.topology.nodes.iter().position(is_named).map(|node| node as u16);
                 let node = *chosen.entry(slot).or_insert_with(|| named().unwrap_or(self.topology.owners[slot.index()]));
-                self.send_to_node(forwarder, place, node, word == "ASK");
+                self.send_to_node(forwarder, index, node, word == "ASK");
             }
         }
     }
@@ -236,10 +236,10 @@ pub(super) fn is_gone(node: &NodeView) -> bool {
 /// Returns, per slot, the indexes of the last completed call and the last completed possible write.
 fn last_done_by_slot(wave: &Wave) -> HashMap<Slot, [usize; 2]> {
     let mut last: HashMap<Slot, [usize; 2]> = HashMap::new();
-    for (place, call) in wave.calls.iter().enumerate() {
+    for (index, call) in wave.calls.iter().enumerate() {
         if let (State::Done, Target::Slot(slot)) = (&call.state, call.target) {
             let [any, write] = last.entry(slot).or_default();
-            (*any, *write) = (place, if call.kind == Kind::Read { *write } else { place });
+            (*any, *write) = (index, if call.kind == Kind::Read { *write } else { index });
         }
     }
     last

@@ -234,14 +234,14 @@ impl Relay<'_> {
     /// Forwards a command, re-encoded so that upstream cannot parse it differently and desynchronize a shared link.
     #[inline(always)]
     fn forward(&mut self, forwarder: &mut Forwarder, args: &[&[u8]], slot: Slot, kind: Kind) {
-        let (start, number) = (forwarder.wave.text.len(), self.clients[forwarder.client.index].owe());
+        let (start, number) = (forwarder.wave.text.len(), self.clients[forwarder.client.index].reserve_reply());
         encode(&mut forwarder.wave.text, args);
         self.call(forwarder, (start, 0), Target::Slot(slot), kind, Sink::Client(number));
         self.retry_if_due(forwarder, false);
     }
 
     fn gather(&mut self, forwarder: &mut Forwarder, merge: Merge, parts: &[Part<'_>]) {
-        let number = self.clients[forwarder.client.index].owe();
+        let number = self.clients[forwarder.client.index].reserve_reply();
         self.gather_into(forwarder, number, merge, parts);
     }
 
@@ -265,12 +265,12 @@ impl Relay<'_> {
         let (mut parts, mut places, mut order): (Vec<Part<'_>>, _, _) = (Vec::new(), HashMap::new(), Vec::new());
         for of_key in args[1..].chunks(step) {
             let slot = Slot::of_key(of_key[0]);
-            let place = *places.entry(slot).or_insert_with(|| {
+            let index = *places.entry(slot).or_insert_with(|| {
                 parts.push((Target::Slot(slot), kind, vec![args[0]]));
                 parts.len() - 1
             });
-            parts[place].2.extend(of_key);
-            order.push(place as u32);
+            parts[index].2.extend(of_key);
+            order.push(index as u32);
         }
         let merge = match command.spec.full_name() {
             "mget" => Merge::Values(order),
@@ -291,15 +291,15 @@ impl Relay<'_> {
         let topology = self.topology;
         let own = self.link_to(forwarder, topology.me, Purpose::Commands)?;
         let mut parts = vec![(Target::Link(own), Kind::Write, args.to_vec())];
-        for (node, place) in topology.nodes.iter().zip(0..).filter(|(node, _)| !is_gone(node)) {
+        for (node, index) in topology.nodes.iter().zip(0..).filter(|(node, _)| !is_gone(node)) {
             let args = match merge {
                 Merge::Info if node.is_replica() => continue,
                 Merge::Info => args.to_vec(),
-                _ if place == topology.me => continue,
+                _ if index == topology.me => continue,
                 Merge::Receivers => vec![&b"PUBSUB"[..], b"NUMSUB", args[1]],
                 _ => args.to_vec(),
             };
-            parts.push((Target::Link(self.link_to(forwarder, place, Purpose::Commands)?), kind, args));
+            parts.push((Target::Link(self.link_to(forwarder, index, Purpose::Commands)?), kind, args));
         }
         self.gather(forwarder, merge, &parts);
         Ok(())

@@ -113,7 +113,7 @@ impl Plane {
     /// the change.
     pub(crate) fn with_listeners<T>(&mut self, at: ClientSlot, work: impl FnOnce(&mut Plane) -> T) -> T {
         let waits = self.clients[at].session.ends.is_proxied && !self.transacting(at);
-        let held = waits.then(|| self.clients[at].hold_replies_back());
+        let held = waits.then(|| self.clients[at].delay_replies());
         let result = work(self);
         if waits {
             self.with_relay(|relay| relay.follow_session(at, held));

@@ -129,8 +129,8 @@ impl Wave {
     /// Returns the index of a call awaiting its reply.
     #[inline]
     pub fn place_of(&self, call: u64) -> Option<usize> {
-        let place = call.checked_sub(self.first)? as usize;
-        matches!(self.calls.get(place)?.state, State::Sent).then_some(place)
+        let index = call.checked_sub(self.first)? as usize;
+        matches!(self.calls.get(index)?.state, State::Sent).then_some(index)
     }
 
     /// Begins the next wave.

@@ -53,19 +53,27 @@ impl Relay<'_> {
         if let Some(Mode::Broadcast(prefixes)) = session.tracking.as_ref().map(|tracking| &tracking.mode) {
             everywhere.extend(prefixes.iter().map(|prefix| ("PREFIX", Arc::from(&**prefix))));
         }
-        if let Some(heard) = &session.subscriptions {
+        if let Some(subscribed) = &session.subscriptions {
             everywhere.extend(
-                heard.channels.iter().filter(|name| is_event_channel(name)).map(|name| ("SUBSCRIBE", name.clone())),
+                subscribed
+                    .channels
+                    .iter()
+                    .filter(|name| is_event_channel(name))
+                    .map(|name| ("SUBSCRIBE", name.clone())),
             );
             everywhere.extend(
-                heard.patterns.iter().filter(|name| may_match_events(name)).map(|name| ("PSUBSCRIBE", name.clone())),
+                subscribed
+                    .patterns
+                    .iter()
+                    .filter(|name| may_match_events(name))
+                    .map(|name| ("PSUBSCRIBE", name.clone())),
             );
         }
         if !everywhere.is_empty() {
             let primaries = topology.nodes.iter().zip(0..).filter(|(node, _)| !node.is_replica());
-            wanted.extend(primaries.map(|(_, place)| (place, everywhere.clone())));
+            wanted.extend(primaries.map(|(_, index)| (index, everywhere.clone())));
         }
-        for channel in session.subscriptions.iter().flat_map(|heard| &heard.shards) {
+        for channel in session.subscriptions.iter().flat_map(|subscribed| &subscribed.shards) {
             wanted
                 .entry(topology.owners[Slot::of_key(channel).index()])
                 .or_default()
@@ -169,21 +177,21 @@ impl Relay<'_> {
     /// Relays a push message if the client is still subscribed.
     pub(super) fn pass_push_on(&mut self, client: ClientRef, frame: &[u8]) {
         let parts: Vec<&[u8]> = elements(frame).collect();
-        let word = |place: usize| parts.get(place).and_then(|part| content(part)).unwrap_or_default();
+        let word = |index: usize| parts.get(index).and_then(|part| content(part)).unwrap_or_default();
         if let (b"invalidate", [_, keys]) = (word(0), &parts[..]) {
             return self.invalidate(
                 client,
                 keys.starts_with(b"*").then(|| elements(keys).filter_map(content).map(Arc::from).collect()),
             );
         }
-        let Some(heard) = self.clients.get(client).and_then(|client| client.session.subscriptions.as_ref()) else {
+        let Some(subscribed) = self.clients.get(client).and_then(|client| client.session.subscriptions.as_ref()) else {
             return;
         };
         let is_wanted = match word(0) {
-            b"message" => heard.channels.contains(word(1)),
-            b"pmessage" => heard.patterns.contains(word(1)) && is_event_channel(word(2)),
+            b"message" => subscribed.channels.contains(word(1)),
+            b"pmessage" => subscribed.patterns.contains(word(1)) && is_event_channel(word(2)),
             b"smessage" => {
-                heard.shards.contains(word(1)) && !self.routes.has_channels(Slot::of_key(word(1)), self.topology)
+                subscribed.shards.contains(word(1)) && !self.routes.has_channels(Slot::of_key(word(1)), self.topology)
             }
             _ => false,
         };

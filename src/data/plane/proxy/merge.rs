@@ -64,7 +64,7 @@ impl Merge {
         let mut out = Vec::new();
         let reply = &mut Reply::new(&mut out, proto);
         let numbers = parts.iter().filter_map(|part| integer(part));
-        let column = |place: usize| parts.iter().filter_map(move |part| integer(elements(part).nth(place)?));
+        let column = |index: usize| parts.iter().filter_map(move |part| integer(elements(part).nth(index)?));
         match self {
             Merge::All | Merge::First => reply.raw(&parts[0]),
             Merge::Any => reply.raw(
@@ -74,7 +74,7 @@ impl Merge {
             Merge::Least if parts[0].starts_with(b":") => reply.int(numbers.min().unwrap_or(0)),
             Merge::Least => {
                 reply.array(2);
-                (0..2).for_each(|place| reply.int(column(place).min().unwrap_or(0)));
+                (0..2).for_each(|index| reply.int(column(index).min().unwrap_or(0)));
             }
             Merge::Values(order) => {
                 let mut values: Vec<_> = parts.iter().map(|part| elements(part)).collect();
@@ -114,8 +114,8 @@ fn write_counts(reply: &mut Reply<'_>, parts: &[Vec<u8>]) {
 /// Writes the keys in `slots` and a cursor that encodes the next slot.
 fn write_scan(reply: &mut Reply<'_>, step: &[u8], slots: &Range<usize>, is_foreign: bool) {
     let mut step = elements(step);
-    let told = step.next().and_then(content).and_then(|text| str::from_utf8(text).ok()?.parse::<u64>().ok());
-    let next = match told {
+    let cursor = step.next().and_then(content).and_then(|text| str::from_utf8(text).ok()?.parse::<u64>().ok());
+    let next = match cursor {
         Some(cursor @ 1..) if is_foreign => cursor.wrapping_mul(SLOTS as u64) + cursor_at(slots.start),
         Some(cursor @ 1..) if slots.contains(&slot_of_cursor(cursor)) => cursor,
         _ => cursor_at(slots.end % SLOTS),
@@ -130,8 +130,8 @@ fn merge_info(parts: &[Vec<u8>]) -> String {
     let texts: Vec<_> = parts.iter().map(|part| String::from_utf8_lossy(content(part).unwrap_or_default())).collect();
     let fields = || texts[1..].iter().flat_map(|text| text.lines()).filter_map(|line| line.split_once(':'));
     let mut databases: BTreeMap<u32, [u128; 3]> = BTreeMap::new();
-    for (db, figures) in fields().filter_map(|(name, value)| Some((name.strip_prefix("db")?.parse().ok()?, value))) {
-        let mut numbers = figures.split([',', '=']).filter_map(|word| word.parse::<u64>().ok());
+    for (db, metrics) in fields().filter_map(|(name, value)| Some((name.strip_prefix("db")?.parse().ok()?, value))) {
+        let mut numbers = metrics.split([',', '=']).filter_map(|word| word.parse::<u64>().ok());
         let [keys, expires, ttl] = std::array::from_fn(|_| u128::from(numbers.next().unwrap_or(0)));
         let sums = databases.entry(db).or_default();
         sums.iter_mut().zip([keys, expires, expires * ttl]).for_each(|(sum, more)| *sum = sum.saturating_add(more));

@@ -58,11 +58,11 @@ impl Proxy {
     }
 
     fn put(&mut self, forwarder: Box<Forwarder>) {
-        let place = forwarder.client.index.0 as usize;
-        if self.forwarders.len() <= place {
-            self.forwarders.resize_with(place + 1, || None);
+        let index = forwarder.client.index.0 as usize;
+        if self.forwarders.len() <= index {
+            self.forwarders.resize_with(index + 1, || None);
         }
-        self.forwarders[place] = Some(forwarder);
+        self.forwarders[index] = Some(forwarder);
     }
 
     /// Returns whether a client watches keys at other nodes.

@@ -73,13 +73,13 @@ impl Relay<'_> {
             let Some(link) = relay.proxy.links.all.get_mut(&id) else { return };
             let mut expected = std::mem::take(&mut link.expected);
             while let Some(next) = expected.front().filter(|next| next.client == client && next.skip == 0)
-                && let Some(place) = forwarder.wave.place_of(next.call)
-                && forwarder.wave.calls[place].kind != Kind::Watch
+                && let Some(index) = forwarder.wave.place_of(next.call)
+                && forwarder.wave.calls[index].kind != Kind::Watch
                 && !matches!(rest.first(), Some(b'-' | b'>'))
                 && let Ok(Some(length)) = framer.length(rest)
             {
                 expected.pop_front();
-                relay.end_call(forwarder, place, rest.split_off(..length).unwrap_or_default());
+                relay.end_call(forwarder, index, rest.split_off(..length).unwrap_or_default());
             }
             relay.proxy.links.all.entry(id).and_modify(|link| link.expected = expected);
         });
@@ -109,15 +109,15 @@ impl Relay<'_> {
         link.expected.pop_front();
         let frame = cause.as_deref().filter(|_| is_error).unwrap_or(frame);
         self.settle_calls(expected.client, |relay, forwarder| {
-            let Some(place) = forwarder.wave.place_of(expected.call) else { return };
+            let Some(index) = forwarder.wave.place_of(expected.call) else { return };
             if is_refusal(frame) {
-                return relay.refuse_call(forwarder, place, frame);
+                return relay.refuse_call(forwarder, index, frame);
             }
-            let call = &forwarder.wave.calls[place];
+            let call = &forwarder.wave.calls[index];
             if let (Kind::Watch, Target::Slot(slot), false) = (call.kind, call.target, is_error) {
                 forwarder.watch = Some((slot, forwarder.watch.is_none_or(|(_, link)| link == Some(id)).then_some(id)));
             }
-            relay.end_call(forwarder, place, frame);
+            relay.end_call(forwarder, index, frame);
         });
     }
 
@@ -126,7 +126,7 @@ impl Relay<'_> {
         let Some(link) = self.proxy.links.all.get_mut(&id) else { return };
         if frame.starts_with(b"-") {
             let is_final = link.purpose == Purpose::Commands && !is_refusal(frame);
-            return self.give_up_link(id, is_final.then_some(frame));
+            return self.abort_link(id, is_final.then_some(frame));
         }
         link.ungreeted -= 1;
         self.proxy.links.orders.push(Order::Send(id));
@@ -155,12 +155,12 @@ impl Relay<'_> {
 
     /// Completes a call with `reply`.
     #[inline]
-    pub(super) fn end_call(&mut self, forwarder: &mut Forwarder, place: usize, reply: &[u8]) {
+    pub(super) fn end_call(&mut self, forwarder: &mut Forwarder, index: usize, reply: &[u8]) {
         let wave = &mut forwarder.wave;
-        wave.calls[place].state = State::Done;
+        wave.calls[index].state = State::Done;
         wave.reply_bytes += reply.len();
         (wave.sent, wave.open) = (wave.sent - 1, wave.open - 1);
-        match wave.calls[place].sink {
+        match wave.calls[index].sink {
             Sink::Client(number) => self.deliver(forwarder.client, number, reply),
             Sink::Gather(gather, part) => {
                 let gather = &mut wave.gathers[gather as usize];
@@ -175,22 +175,22 @@ impl Relay<'_> {
         }
     }
 
-    pub(super) fn fail_call(&mut self, forwarder: &mut Forwarder, place: usize, error: &Error) {
+    pub(super) fn fail_call(&mut self, forwarder: &mut Forwarder, index: usize, error: &Error) {
         let mut reply = Vec::new();
         Reply::new(&mut reply, forwarder.identity.proto).error(error);
         self.proxy.effects.push(Effect::CountError(error.clone()));
-        self.end_call(forwarder, place, &reply);
+        self.end_call(forwarder, index, &reply);
     }
 
     /// Records that a call was rejected without running.
     #[cold]
-    pub(super) fn refuse_call(&mut self, forwarder: &mut Forwarder, place: usize, error: &[u8]) {
+    pub(super) fn refuse_call(&mut self, forwarder: &mut Forwarder, index: usize, error: &[u8]) {
         let wave = &mut forwarder.wave;
-        match (wave.calls[place].target, wave.calls[place].kind) {
-            (_, Kind::WatchedExec) => self.end_call(forwarder, place, forwarder.identity.proto.null_array()),
-            (Target::Link(_), _) => self.end_call(forwarder, place, error),
+        match (wave.calls[index].target, wave.calls[index].kind) {
+            (_, Kind::WatchedExec) => self.end_call(forwarder, index, forwarder.identity.proto.null_array()),
+            (Target::Link(_), _) => self.end_call(forwarder, index, error),
             (Target::Slot(_), kind) => {
-                wave.calls[place].state = State::Refused(error.into());
+                wave.calls[index].state = State::Refused(error.into());
                 wave.sent -= 1;
                 let has_waited = kind == Kind::Blocking && self.now > wave.since + self.settings.timeout_ms + 1000;
                 if wave.tries.is_none() || has_waited {
@@ -202,11 +202,11 @@ impl Relay<'_> {
 
     /// Handles a disconnect or a failed connection attempt.
     pub(crate) fn link_lost(&mut self, id: LinkId) {
-        self.give_up_link(id, None);
+        self.abort_link(id, None);
     }
 
     /// Closes a link. Its calls fail with the handshake's `refusal`, or are retried where safe.
-    fn give_up_link(&mut self, id: LinkId, refusal: Option<&[u8]>) {
+    fn abort_link(&mut self, id: LinkId, refusal: Option<&[u8]>) {
         let Some(link) = self.proxy.links.close(id) else { return };
         if let Some(client) = link.identity.owner.filter(|_| link.identity.tracking.is_some() && link.ungreeted == 0) {
             self.invalidate(client, None);
@@ -228,11 +228,11 @@ impl Relay<'_> {
                 continue;
             }
             self.settle_calls(expected.client, |relay, forwarder| {
-                let Some(place) = forwarder.wave.place_of(expected.call) else { return };
+                let Some(index) = forwarder.wave.place_of(expected.call) else { return };
                 match refusal {
-                    Some(refusal) => relay.end_call(forwarder, place, refusal),
-                    None if is_in_doubt => relay.fail_call(forwarder, place, &unknown),
-                    None => relay.refuse_call(forwarder, place, UNREACHED),
+                    Some(refusal) => relay.end_call(forwarder, index, refusal),
+                    None if is_in_doubt => relay.fail_call(forwarder, index, &unknown),
+                    None => relay.refuse_call(forwarder, index, UNREACHED),
                 }
             });
         }
@@ -259,10 +259,10 @@ impl Relay<'_> {
         for client in clients {
             self.settle_calls(client, |relay, forwarder| {
                 let late = if now > forwarder.wave.since + OPTIONAL_MS { forwarder.wave.calls.len() } else { 0 };
-                for place in 0..late {
-                    let call = &forwarder.wave.calls[place];
+                for index in 0..late {
+                    let call = &forwarder.wave.calls[index];
                     if call.kind == Kind::Optional && matches!(call.state, State::Sent) {
-                        relay.end_call(forwarder, place, UNREACHED);
+                        relay.end_call(forwarder, index, UNREACHED);
                     }
                 }
                 relay.retry_if_due(forwarder, true);
@@ -275,30 +275,30 @@ impl Relay<'_> {
     }
 
     fn is_overdue(&self, link: &Link, now: u64) -> bool {
-        let patience = match (link.ungreeted > 0, link.identity.owner) {
+        let timeout = match (link.ungreeted > 0, link.identity.owner) {
             (false, None) if link.expected.is_empty() => IDLE_MS,
             (false, Some(client)) if link.expected.is_empty() || self.proxy.is_blocked(client.index) => return false,
             _ if matches!(link.purpose, Purpose::NearReads(_)) => NEAR_READ_MS,
             _ => self.settings.timeout_ms,
         };
-        now > link.active_at + patience || link.input.len() > limits::PROXY_REPLY
+        now > link.active_at + timeout || link.input.len() > limits::PROXY_REPLY
     }
 
     /// Ends a client's wait at another node, with this error or as by its timeout. Returns whether there was one.
     pub(crate) fn unblock(&mut self, at: ClientSlot, error: Option<&Error>) -> bool {
         self.proxy.is_blocked(at)
             && self.with_forwarder(at, |relay, forwarder| {
-                let place = forwarder.wave.calls.len() - 1;
+                let index = forwarder.wave.calls.len() - 1;
                 if (forwarder.wave.open, forwarder.wave.sent) != (1, 1)
-                    || !matches!(forwarder.wave.calls[place].sink, Sink::Client(_))
+                    || !matches!(forwarder.wave.calls[index].sink, Sink::Client(_))
                 {
                     return false;
                 }
                 relay.proxy.close_private_links(forwarder);
                 relay.invalidate(forwarder.client, None);
                 match error {
-                    Some(error) => relay.fail_call(forwarder, place, error),
-                    None => relay.end_call(forwarder, place, forwarder.identity.proto.null_array()),
+                    Some(error) => relay.fail_call(forwarder, index, error),
+                    None => relay.end_call(forwarder, index, forwarder.identity.proto.null_array()),
                 }
                 true
             })

@@ -30,7 +30,7 @@ impl Relay<'_> {
             Some((_, Some(link))) => (Target::Link(link), Kind::WatchedExec),
             Some((_, None)) => {
                 self.unwatch_links(forwarder);
-                let number = self.clients[at].owe();
+                let number = self.clients[at].reserve_reply();
                 self.deliver(forwarder.client, number, self.clients[at].session.proto.null_array());
                 return Ok(Some(Flow::Done));
             }
@@ -46,7 +46,7 @@ impl Relay<'_> {
             }
         }
         encode(text, &["EXEC"]);
-        let number = self.clients[at].owe();
+        let number = self.clients[at].reserve_reply();
         self.call(forwarder, (start, 1 + commands.len() as u32), target, kind, Sink::Client(number));
         Ok(Some(Flow::Done))
     }

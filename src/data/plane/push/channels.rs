@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 type Table = HashMap<Arc<[u8]>, BTreeSet<ClientSlot>>;
 
-/// See the module's description.
+/// Subscribers by channel and pattern.
 pub struct PubSub {
     core: CoreId,
     /// The node-wide counts, by which publishers route.

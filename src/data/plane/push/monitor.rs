@@ -122,7 +122,7 @@ impl Monitors {
                 self.receive(&made);
             }
             let others = self.cores.iter().filter(|core| **core != own);
-            outbox.queue().extend(others.map(|core| ((*core).into(), Message::Tell(Notice::Lines(made.clone())))));
+            outbox.queue().extend(others.map(|core| ((*core).into(), Message::Notice(Notice::Lines(made.clone())))));
         }
         if !self.fresh.is_empty() || !self.held.is_empty() {
             let due = self.take_due(cores > 1);

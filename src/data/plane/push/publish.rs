@@ -65,7 +65,7 @@ impl Publisher {
             .filter_map(|core| Some((core.into(), Notice::Publish(batch.clone()?))));
         let for_nodes = Some(std::mem::take(&mut self.for_nodes)).filter(|batch| !batch.as_bytes().is_empty());
         let notices = to_cores.chain(for_nodes.map(|batch| (ThreadId::BUS, Notice::Broadcast(batch))));
-        out.splice(self.position..self.position, notices.map(|(to, notice)| (to, Message::Tell(notice))));
+        out.splice(self.position..self.position, notices.map(|(to, notice)| (to, Message::Notice(notice))));
     }
 }
 

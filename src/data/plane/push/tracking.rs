@@ -79,8 +79,8 @@ impl TrackingArgs {
             return Err(Error::new("ERR You can't specify both OPTIN mode and OPTOUT mode"));
         }
         let switches = match mode {
-            Some(Mode::Reads(TrackedCommands::Chosen(_))) => self.opt_out,
-            Some(Mode::Reads(TrackedCommands::Others(_))) => self.opt_in,
+            Some(Mode::Reads(TrackedCommands::OptIn(_))) => self.opt_out,
+            Some(Mode::Reads(TrackedCommands::OptOut(_))) => self.opt_in,
             _ => false,
         };
         if switches {
@@ -107,11 +107,11 @@ impl TrackingArgs {
             return Err(Error::new("ERR too many prefixes"));
         }
         let conflict = first_overlap(&self.prefixes);
-        for (place, prefix) in self.prefixes.iter().enumerate() {
+        for (index, prefix) in self.prefixes.iter().enumerate() {
             if let Some(other) = current.and_then(|current| overlapping(current, prefix)) {
                 return refuse(prefix, "an existing", other);
             }
-            if let Some((_, other)) = conflict.filter(|(first, _)| *first == place) {
+            if let Some((_, other)) = conflict.filter(|(first, _)| *first == index) {
                 return refuse(prefix, "another provided", other);
             }
         }
@@ -124,8 +124,8 @@ impl TrackingArgs {
         match current {
             Some(Mode::Broadcast(current)) => Mode::Broadcast(prefixes.chain(current).collect()),
             _ if self.broadcast => Mode::Broadcast(prefixes.collect()),
-            _ if self.opt_in => Mode::Reads(TrackedCommands::Chosen(Caching::Unsaid)),
-            _ if self.opt_out => Mode::Reads(TrackedCommands::Others(Caching::Unsaid)),
+            _ if self.opt_in => Mode::Reads(TrackedCommands::OptIn(Caching::Unset)),
+            _ if self.opt_out => Mode::Reads(TrackedCommands::OptOut(Caching::Unset)),
             _ => Mode::Reads(TrackedCommands::Every),
         }
     }
@@ -136,10 +136,10 @@ fn first_overlap(prefixes: &[impl AsRef<[u8]>]) -> Option<(usize, &[u8])> {
     let mut sorted: Vec<(&[u8], usize)> = prefixes.iter().map(AsRef::as_ref).zip(0..).collect();
     sorted.sort_unstable();
     let (mut shortest, mut first) = (*sorted.first()?, usize::MAX);
-    for &(prefix, place) in &sorted[1..] {
+    for &(prefix, index) in &sorted[1..] {
         match prefix.starts_with(shortest.0) {
-            true => first = first.min(place).min(shortest.1),
-            false => shortest = (prefix, place),
+            true => first = first.min(index).min(shortest.1),
+            false => shortest = (prefix, index),
         }
     }
     let prefix = prefixes.get(first)?.as_ref();
@@ -194,8 +194,8 @@ fn caching(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         ));
     };
     let (caching, mode) = match (request.args[2].to_ascii_lowercase().as_slice(), &mut tracking.mode) {
-        (b"yes", Mode::Reads(TrackedCommands::Chosen(caching))) => (Some(caching), ""),
-        (b"no", Mode::Reads(TrackedCommands::Others(caching))) => (Some(caching), ""),
+        (b"yes", Mode::Reads(TrackedCommands::OptIn(caching))) => (Some(caching), ""),
+        (b"no", Mode::Reads(TrackedCommands::OptOut(caching))) => (Some(caching), ""),
         (b"yes", _) => (None, "CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode."),
         (b"no", _) => (None, "CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode."),
         _ => return Err(Error::Syntax),
@@ -238,13 +238,13 @@ impl Session {
         match tracking.mode {
             Mode::Broadcast(_) => flags.push("bcast"),
             Mode::Reads(TrackedCommands::Every) => {}
-            Mode::Reads(TrackedCommands::Chosen(caching)) => {
+            Mode::Reads(TrackedCommands::OptIn(caching)) => {
                 flags.push("optin");
-                flags.extend((caching != Caching::Unsaid).then_some("caching-yes"));
+                flags.extend((caching != Caching::Unset).then_some("caching-yes"));
             }
-            Mode::Reads(TrackedCommands::Others(caching)) => {
+            Mode::Reads(TrackedCommands::OptOut(caching)) => {
                 flags.push("optout");
-                flags.extend((caching != Caching::Unsaid).then_some("caching-no"));
+                flags.extend((caching != Caching::Unset).then_some("caching-no"));
             }
         }
         flags.extend(tracking.no_loop.then_some("noloop"));
@@ -267,7 +267,7 @@ impl Session {
     pub(crate) fn advance_caching(&mut self, command: Option<&Command>) -> Option<Caching> {
         let before = *self.caching()?;
         if self.multi.is_none() && !command.is_some_and(|command| command.spec.full_name().starts_with("client|")) {
-            *self.caching()? = if before == Caching::Next { Caching::This } else { Caching::Unsaid };
+            *self.caching()? = if before == Caching::Next { Caching::This } else { Caching::Unset };
         }
         Some(before)
     }

@@ -1,4 +1,4 @@
-//! Client-side caching on several cores, as a client sees it that caches.
+//! Client-side caching on several cores.
 
 use crate::contract::settings::Settings;
 use crate::data::plane::testing::{Connection, Node, encode};

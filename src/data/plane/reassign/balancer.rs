@@ -33,7 +33,7 @@ impl Balancer {
     }
 
     /// Returns moves that balance the last second, if the busiest core was 20% above the mean twice in a row.
-    pub fn judge(&mut self, owners: &OwnerMap, may_move: impl Fn(Slot) -> bool) -> Vec<(Slot, CoreId)> {
+    pub fn rebalance(&mut self, owners: &OwnerMap, may_move: impl Fn(Slot) -> bool) -> Vec<(Slot, CoreId)> {
         let counts = |(slot, load): &(Slot, u64)| *load > 0 && owners.of(*slot).index() < owners.active();
         let mut loads: BTreeMap<Slot, u64> = Slot::all().zip(std::mem::take(&mut self.loads)).filter(counts).collect();
         let mut sums = vec![0; owners.active()];
@@ -72,7 +72,7 @@ mod tests {
         let (mut balancer, mut owners, mut moved) = (Balancer::default(), OwnerMap::even(2), 0);
         for _ in 0..10 {
             balancer.add(&slots.repeat(samples));
-            for (slot, core) in balancer.judge(&owners, |_| true) {
+            for (slot, core) in balancer.rebalance(&owners, |_| true) {
                 owners.give(slot, core);
                 moved += 1;
             }

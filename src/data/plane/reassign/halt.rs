@@ -2,7 +2,7 @@
 
 use crate::base::ids::CoreId;
 use crate::data::plane::memory_limit::usage::SharedState;
-use crate::data::plane::message::reassign::{Briefing, Changed, Holdings, Step};
+use crate::data::plane::message::reassign::{Changed, InitialState, ShardState, Step};
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::store::Store;
 use crate::data::waiter::Waiter;
@@ -17,13 +17,13 @@ type Messages = Vec<(ThreadId, Message)>;
 /// A halt in progress.
 pub struct Halt {
     /// The state collected from each core.
-    holdings: Vec<Option<Box<Holdings>>>,
+    shards: Vec<Option<Box<ShardState>>>,
     /// Outstanding answers.
     missing: usize,
     /// Whether all answers so far were quiescent, and no later message could change that.
     is_quiescent: bool,
     /// Whether a core is to be added.
-    briefs: bool,
+    adds_core: bool,
 }
 
 /// The state of a halt.
@@ -31,28 +31,30 @@ pub enum Progress {
     /// Answers are missing.
     Waiting,
     /// The halt was aborted and the cores resume.
-    GivenUp,
+    Aborted,
     /// All stores are collected.
     Halted(Halted),
 }
 
 impl Halt {
     /// Starts halting `cores` cores.
-    pub fn begin(cores: usize, briefs: bool, out: &mut Messages) -> Halt {
-        let mut halt = Halt { holdings: (0..cores).map(|_| None).collect(), missing: 0, is_quiescent: true, briefs };
+    pub fn begin(cores: usize, adds_core: bool, out: &mut Messages) -> Halt {
+        let mut halt = Halt { shards: (0..cores).map(|_| None).collect(), missing: 0, is_quiescent: true, adds_core };
         halt.ask(out, |_| Step::Halt);
         halt
     }
 
     fn ask(&mut self, out: &mut Messages, step: impl Fn(u16) -> Step) {
-        (self.missing, self.is_quiescent) = (self.holdings.len(), true);
+        (self.missing, self.is_quiescent) = (self.shards.len(), true);
         out.extend((0..self.missing as u16).map(|core| (ThreadId(core), Message::Reassign(step(core)))));
     }
 
     /// Observes the bus core's other messages. Most can create work, or would be missed by a new core.
     pub fn note_sent(&mut self, messages: &Messages) {
         self.is_quiescent &= messages.iter().all(|(_, message)| match message {
-            Message::Tell(notice) => matches!(notice, Notice::Logged(_) | Notice::Written(_) | Notice::Publish { .. }),
+            Message::Notice(notice) => {
+                matches!(notice, Notice::Logged(_) | Notice::Written(_) | Notice::Publish { .. })
+            }
             other => matches!(other, Message::Reassign(_)),
         });
     }
@@ -68,40 +70,40 @@ impl Halt {
     ) -> Progress {
         let collects = matches!(step, Step::Collected(_));
         self.is_quiescent &= matches!(step, Step::Halted(true) | Step::Collected(Some(_)));
-        if let Step::Collected(holdings) = step {
-            self.holdings[usize::from(from.0)] = holdings;
+        if let Step::Collected(shards) = step {
+            self.shards[usize::from(from.0)] = shards;
         }
         self.missing -= 1;
         if self.missing > 0 {
             return Progress::Waiting;
         }
         self.note_sent(out);
-        let briefs = self.briefs;
+        let adds_core = self.adds_core;
         match (collects, self.is_quiescent) {
             (true, true) => {
-                let (holdings, owners) = (self.holdings.drain(..).flatten().collect(), owners.clone());
-                return Progress::Halted(Halted { holdings, owners, moved: SlotSet::default(), ways: BTreeSet::new() });
+                let (shards, owners) = (self.shards.drain(..).flatten().collect(), owners.clone());
+                return Progress::Halted(Halted { shards, owners, moved: SlotSet::default(), ways: BTreeSet::new() });
             }
-            (false, true) => self.ask(out, |core| Step::Collect(briefs && core == 0)),
+            (false, true) => self.ask(out, |core| Step::Collect(adds_core && core == 0)),
             (false, false) if is_patient => self.ask(out, |_| Step::Halt),
             (_, false) => {
-                resume(self.holdings.drain(..), None, out);
-                return Progress::GivenUp;
+                resume(self.shards.drain(..), None, out);
+                return Progress::Aborted;
             }
         }
         Progress::Waiting
     }
 }
 
-fn resume(all: impl Iterator<Item = Option<Box<Holdings>>>, changed: Option<Arc<Changed>>, out: &mut Messages) {
-    out.extend((0..).map(ThreadId).zip(all.map(|holdings| Message::Reassign(Step::Resume(holdings, changed.clone())))));
+fn resume(all: impl Iterator<Item = Option<Box<ShardState>>>, changed: Option<Arc<Changed>>, out: &mut Messages) {
+    out.extend((0..).map(ThreadId).zip(all.map(|shards| Message::Reassign(Step::Resume(shards, changed.clone())))));
 }
 
 /// A halted node.
 #[must_use = "the cores wait for their stores"]
 pub struct Halted {
     #[expect(clippy::vec_box, reason = "they travel in boxes")]
-    holdings: Vec<Box<Holdings>>,
+    shards: Vec<Box<ShardState>>,
     /// The new slot assignment.
     pub owners: OwnerMap,
     moved: SlotSet,
@@ -111,19 +113,19 @@ pub struct Halted {
 
 impl Halted {
     /// Takes the initial state for a new core, if requested.
-    pub fn take_briefing(&mut self) -> Option<Briefing> {
-        self.holdings.first_mut()?.briefing.take()
+    pub fn take_initial_state(&mut self) -> Option<InitialState> {
+        self.shards.first_mut()?.initial_state.take()
     }
 
     /// Returns the store of a core.
     pub fn store(&self, core: CoreId) -> &Store {
-        &self.holdings[core.index()].store
+        &self.shards[core.index()].store
     }
 
     /// Gives a slot to a core, unless it has moved already.
     pub fn give(&mut self, slot: Slot, core: CoreId) {
         let way = [self.owners.of(slot).index(), core.index()];
-        if let (false, Ok([from, to])) = (self.moved.has(slot), self.holdings.get_disjoint_mut(way)) {
+        if let (false, Ok([from, to])) = (self.moved.has(slot), self.shards.get_disjoint_mut(way)) {
             from.store.give_slot(slot, &mut to.store);
             self.owners.give(slot, core);
             self.moved.insert(slot);
@@ -134,39 +136,39 @@ impl Halted {
     /// Publishes the new store sizes. Otherwise the first core to resume would count moved keys twice and evict.
     pub fn publish_store_sizes(&self, shared: &SharedState) {
         for core in self.ways.iter().flatten() {
-            shared.correct_keys(*core, self.holdings[*core].store.used_bytes() as u64);
+            shared.correct_keys(*core, self.shards[*core].store.used_bytes() as u64);
         }
     }
 
     /// Resumes the cores. Returns the new assignment.
     pub fn resume(mut self, out: &mut Messages) -> OwnerMap {
         for way in &self.ways {
-            let Ok([from, to]) = self.holdings.get_disjoint_mut(*way) else { continue };
+            let Ok([from, to]) = self.shards.get_disjoint_mut(*way) else { continue };
             let has_got = |slot| self.owners.of(slot).index() == way[1];
             from.store.give_watches(&mut to.store, has_got);
-            to.own_deadlines.extend(from.own_deadlines.extract_if(|(_, key)| has_got(Slot::of_key(key))));
+            to.local_ttls.extend(from.local_ttls.extract_if(|(_, key)| has_got(Slot::of_key(key))));
         }
-        let logged = self.holdings.iter().map(|holdings| holdings.logged).collect();
+        let logged = self.shards.iter().map(|shards| shards.logged).collect();
         let changed = Changed { waiters: self.move_waiters(), owners: self.owners.clone(), logged };
-        resume(self.holdings.into_iter().map(Some), Some(Arc::new(changed)), out);
+        resume(self.shards.into_iter().map(Some), Some(Arc::new(changed)), out);
         self.owners
     }
 
     /// Requeues blocked commands on their keys' new cores, preserving order, and returns them.
     fn move_waiters(&mut self) -> Vec<Arc<Waiter>> {
         let mut waiters: Vec<Arc<Waiter>> = Vec::new();
-        for (core, holdings) in self.holdings.iter().enumerate() {
-            let still_waiting = holdings.store.waiters().filter(|waiter| waiter.cores[0].index() == core);
+        for (core, shards) in self.shards.iter().enumerate() {
+            let still_waiting = shards.store.waiters().filter(|waiter| waiter.cores[0].index() == core);
             waiters
                 .extend(still_waiting.filter(|waiter| waiter.slots.iter().any(|slot| self.moved.has(*slot))).cloned());
         }
         for waiter in &mut waiters {
             for core in &waiter.cores {
-                self.holdings[core.index()].store.remove_waiter(&waiter.id);
+                self.shards[core.index()].store.remove_waiter(&waiter.id);
             }
             Arc::make_mut(waiter).cores = self.owners.of_all(&waiter.slots);
             for core in &waiter.cores {
-                self.holdings[core.index()].store.add_waiter(waiter, |key| self.owners.of(key.slot) == *core);
+                self.shards[core.index()].store.add_waiter(waiter, |key| self.owners.of(key.slot) == *core);
             }
         }
         waiters

@@ -25,7 +25,7 @@ mod tests;
 use crate::base::ids::CoreId;
 use crate::data::command::hotkeys::Order;
 use crate::data::plane::holds::{self, Reason};
-use crate::data::plane::message::reassign::{Briefing, Changed, Holdings, Step};
+use crate::data::plane::message::reassign::{Changed, InitialState, ShardState, Step};
 use crate::data::plane::message::script::Change;
 use crate::data::plane::message::{Message, ThreadId};
 use crate::data::plane::registry::Registry;
@@ -36,8 +36,8 @@ use bumpalo::Bump;
 
 impl Plane {
     /// Creates an empty core with the current node-wide state.
-    pub fn briefed(options: PlaneOptions, registry: &'static Registry, briefing: Briefing) -> Plane {
-        let Briefing { settings, topology, install } = briefing;
+    pub fn with_state(options: PlaneOptions, registry: &'static Registry, initial_state: InitialState) -> Plane {
+        let InitialState { settings, topology, install } = initial_state;
         let store =
             Store::new(StoreOptions { databases: settings.databases, hasher: options.hasher, seed: options.seed });
         let mut plane = Plane::new(options, settings, topology, registry, store);
@@ -46,19 +46,19 @@ impl Plane {
         plane
     }
 
-    fn briefing(&self) -> Briefing {
+    fn initial_state(&self) -> InitialState {
         let (users, version, state) = (self.access.users().clone(), self.access.version(), self.role.state().clone());
         let (pauses, hotkeys) = (Vec::from_iter(self.holds.node_pauses()), self.stats.hotkeys_plan());
         let (scripts, functions) =
             (Vec::from_iter(self.scripts.runtime.known.bodies()), self.scripts.runtime.sources());
         let (monitors, prefixes) =
             (self.push.monitors.cores.clone(), self.push.invalidations.prefixes_by_core().to_vec());
-        let debug = [self.cron.paused, self.cron.keeps_expired, self.scripts.may_all];
+        let debug = [self.cron.paused, self.cron.keeps_expired, self.scripts.allows_noscript];
         let install = move |plane: &mut Plane| {
             plane.access.install(users, version);
             plane.role.set_state(state);
             pauses.into_iter().for_each(|hold| plane.holds.insert(hold));
-            [plane.cron.paused, plane.cron.keeps_expired, plane.scripts.may_all] = debug;
+            [plane.cron.paused, plane.cron.keeps_expired, plane.scripts.allows_noscript] = debug;
             monitors.into_iter().for_each(|core| plane.monitored_by(core, true));
             scripts.into_iter().for_each(|body| plane.scripts.runtime.known.learn(body));
             functions.into_iter().for_each(|it| plane.scripts.follow(Change::Load(it.into(), false), &plane.settings));
@@ -67,7 +67,7 @@ impl Plane {
             }
             hotkeys.into_iter().for_each(|plan| _ = plane.stats.order_hotkeys(&Order::Start(plan), plane.now));
         };
-        Briefing { settings: self.settings.clone(), topology: self.topology.clone(), install: Box::new(install) }
+        InitialState { settings: self.settings.clone(), topology: self.topology.clone(), install: Box::new(install) }
     }
 
     /// Handles a reassignment step from the bus core.
@@ -77,8 +77,8 @@ impl Plane {
                 self.hold(Reason::Halt, holds::Scope::Input);
                 Step::Halted(self.is_quiescent())
             }
-            Step::Collect(briefs) => Step::Collected(self.give_holdings(briefs)),
-            Step::Resume(holdings, changed) => return self.end_halt(holdings, changed.as_deref(), bump),
+            Step::Collect(adds_core) => Step::Collected(self.release_shard(adds_core)),
+            Step::Resume(shards, changed) => return self.end_halt(shards, changed.as_deref(), bump),
             Step::Halted(_) | Step::Collected(_) => return,
         };
         self.outbox.send(ThreadId::BUS, Message::Reassign(answer));
@@ -99,7 +99,7 @@ impl Plane {
             && self.stores.home().can_transfer()
     }
 
-    fn give_holdings(&mut self, briefs: bool) -> Option<Box<Holdings>> {
+    fn release_shard(&mut self, adds_core: bool) -> Option<Box<ShardState>> {
         if !self.is_quiescent() {
             return None;
         }
@@ -108,16 +108,16 @@ impl Plane {
         self.flush_log();
         self.lock_own_shard(Holder::Halt);
         let store = self.stores.take(self.core())?;
-        let own_deadlines = std::mem::take(&mut self.replication.own_deadlines);
+        let local_ttls = std::mem::take(&mut self.replication.local_ttls);
         let logged = self.replication.log.seen()[self.core().index()];
-        Some(Box::new(Holdings { store, own_deadlines, logged, briefing: briefs.then(|| self.briefing()) }))
+        Some(Box::new(ShardState { store, local_ttls, logged, initial_state: adds_core.then(|| self.initial_state()) }))
     }
 
-    fn end_halt(&mut self, holdings: Option<Box<Holdings>>, changed: Option<&Changed>, bump: &Bump) {
+    fn end_halt(&mut self, shards: Option<Box<ShardState>>, changed: Option<&Changed>, bump: &Bump) {
         self.lift(Reason::Halt);
-        if let Some(holdings) = holdings {
-            self.stores.put(self.core(), holdings.store);
-            self.replication.own_deadlines = holdings.own_deadlines;
+        if let Some(shards) = shards {
+            self.stores.put(self.core(), shards.store);
+            self.replication.local_ttls = shards.local_ttls;
             self.unlock();
         }
         if let Some(changed) = changed {

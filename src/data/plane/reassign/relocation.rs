@@ -40,7 +40,7 @@ const FEW_CLIENTS: u64 = 8;
 const PER_TICK: usize = 4;
 
 /// A client's state in transit.
-struct Travelling {
+struct InTransit {
     session: Session,
     input: Vec<u8>,
     parse: ParseState,
@@ -116,7 +116,7 @@ impl Plane {
     pub fn send_client(&mut self, at: ClientSlot, fd: OwnedFd, tls: Option<Box<dyn Any + Send>>) {
         let client = &mut self.clients[at];
         let shown = client.session.copy_for_listing();
-        let travelling = Travelling {
+        let state = InTransit {
             session: std::mem::replace(&mut client.session, shown),
             input: std::mem::take(&mut client.input),
             parse: std::mem::take(&mut client.parse),
@@ -124,13 +124,13 @@ impl Plane {
             users_number: self.access.version(),
         };
         let (to, former) = (client.affinity.core, client.reference);
-        self.outbox.send(to, Message::Relocate(Box::new(Relocated { fd, tls, client: Box::new(travelling), former })));
+        self.outbox.send(to, Message::Relocate(Box::new(Relocated { fd, tls, client: Box::new(state), former })));
     }
 
     /// Serves a client that another core has sent.
     pub fn take_client(&mut self, reference: ClientRef, client: Box<dyn Any + Send>, bump: &Bump) {
-        let Ok(travelling) = client.downcast::<Travelling>() else { return };
-        let Travelling { session, input, parse, answered_ns, users_number } = *travelling;
+        let Ok(state) = client.downcast::<InTransit>() else { return };
+        let InTransit { session, input, parse, answered_ns, users_number } = *state;
         self.stats.counters.relocations += 1;
         self.clients.insert(Client { input, parse, answered_ns, ..Client::new(reference, session) });
         if users_number < self.access.version() && !self.access.renew(&mut self.clients[reference.index], false) {

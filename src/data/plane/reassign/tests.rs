@@ -1,4 +1,4 @@
-//! No client can tell that slots have gone to another core, or that its own core is new.
+//! Slot reassignment and new cores are invisible to clients.
 
 use crate::contract::settings::Settings;
 use crate::data::plane::testing::{Connection, Node, encode, encode_words};

@@ -44,7 +44,7 @@ impl Plane {
             return;
         }
         self.replication.importing = is_import;
-        if self.replication.importing && self.lacks_room(flag::DENYOOM, &[self.core()]) {
+        if self.replication.importing && self.is_oom(flag::DENYOOM, &[self.core()]) {
             let notice = Notice::CannotApply(batch.window, Box::default(), Box::new(Error::OutOfMemory));
             self.outbox.notify(ThreadId::BUS, notice);
         }

@@ -18,7 +18,7 @@ use crate::data::plane::client::{Client, NO_SEGMENT, PendingReply};
 use crate::data::plane::output::Out;
 use hashbrown::HashMap;
 
-/// See the module's description.
+/// The clients that wait for each confirmation.
 #[derive(Default)]
 pub struct Confirmations {
     is_used: bool,

@@ -35,7 +35,7 @@ pub struct Replication {
     /// Commands of imported slots that came during a pause.
     pub(crate) paused_applies: Vec<(ThreadId, Box<ApplyBatch>)>,
     /// Keys given a TTL by clients of a writable replica. The primary will not delete them.
-    pub(crate) own_deadlines: HashSet<(Db, Box<[u8]>)>,
+    pub(crate) local_ttls: HashSet<(Db, Box<[u8]>)>,
     /// Snapshot parts requested by the bus core.
     pub(crate) snapshots: snapshot::Snapshots,
 }
@@ -50,7 +50,7 @@ impl Replication {
             applying: false,
             importing: false,
             paused_applies: Vec::new(),
-            own_deadlines: HashSet::new(),
+            local_ttls: HashSet::new(),
 
             snapshots: snapshot::Snapshots::default(),
         }

@@ -28,29 +28,29 @@ impl Plane {
 
     /// Records keys given a TTL on a writable replica, which the primary will not expire.
     #[cold]
-    pub(crate) fn note_own_deadlines(&mut self, db: Db, args: &[&[u8]]) {
+    pub(crate) fn record_local_ttls(&mut self, db: Db, args: &[&[u8]]) {
         let Some(command) = self.registry.find(args).filter(|_| !self.replication.applying) else { return };
         for position in command.spec.key_indexes(args) {
             let key = self.options.hasher.key(args[position]);
             let core = self.routes.owners().of(key.slot);
             let Some(store) = self.stores.at(core) else { continue };
             let dies = store.peek(db, &key, 0).is_some_and(|handle| store.deadline(handle).is_some());
-            if dies && self.replication.own_deadlines.len() < limits::MAX_OWN_DEADLINES {
-                self.replication.own_deadlines.insert((db, args[position].into()));
+            if dies && self.replication.local_ttls.len() < limits::MAX_OWN_DEADLINES {
+                self.replication.local_ttls.insert((db, args[position].into()));
             }
         }
     }
 
     /// Expires keys whose TTL was set on this replica.
-    pub(crate) fn expire_own(&mut self) {
-        if self.replication.own_deadlines.is_empty() || self.cross_core.lock.is_locked() {
+    pub(crate) fn expire_local_ttls(&mut self) {
+        if self.replication.local_ttls.is_empty() || self.cross_core.lock.is_locked() {
             return;
         }
         if !self.role.state().replica {
-            return self.replication.own_deadlines.clear();
+            return self.replication.local_ttls.clear();
         }
         let (now, hasher, store) = (self.now.unix_ms, self.options.hasher, self.stores.home_mut());
-        self.replication.own_deadlines.retain(|(db, bytes)| {
+        self.replication.local_ttls.retain(|(db, bytes)| {
             let Some(handle) = store.peek(*db, &hasher.key(bytes), 0) else { return false };
             let deadline = store.deadline(handle);
             let over = deadline.is_some_and(|deadline| deadline < now);
@@ -63,7 +63,7 @@ impl Plane {
     }
 
     /// Executes a global operation. All shards must be held.
-    pub(crate) fn carry_out(&mut self, number: QueryId, order: GlobalOp) {
+    pub(crate) fn run_global_op(&mut self, number: QueryId, order: GlobalOp) {
         let result = match order {
             GlobalOp::Cut(number, slots) => {
                 let (libraries, now) = (self.scripts.runtime.libraries(), self.now.unix_ms);

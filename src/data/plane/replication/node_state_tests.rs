@@ -1,4 +1,4 @@
-//! How clients meet a state of the node that not all cores go by yet, and replicas a transaction that is not over.
+//! Node state changes that have reached only some cores, and replicas that attach during a transaction.
 
 use crate::base::ids::QueryId;
 use crate::contract::node_state::{NodeState, PausedClients};
@@ -9,7 +9,7 @@ use crate::data::plane::testing::{Node, encode};
 use std::sync::Arc;
 
 fn tell(node: &mut Node, core: u16, node_state: NodeState) {
-    node.bus_says(ThreadId(core), Message::Ask(QueryId(0), Query::Stand(Arc::new(node_state))));
+    node.bus_says(ThreadId(core), Message::Ask(QueryId(0), Query::SetState(Arc::new(node_state))));
     node.settle();
 }
 

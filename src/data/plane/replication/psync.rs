@@ -74,29 +74,29 @@ fn replconf(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     }
     for pair in request.args[1..].chunks_exact(2) {
         let value = String::from_utf8_lossy(pair[1]);
-        let said = plane.clients[at].session.replica_info.get_or_insert_default();
+        let info = plane.clients[at].session.replica_info.get_or_insert_default();
         match pair[0].to_ascii_lowercase().as_slice() {
             b"listening-port" => {
-                said.port = value.parse().map_err(|_| Error::NotAnInteger)?;
+                info.port = value.parse().map_err(|_| Error::NotAnInteger)?;
             }
-            b"ip-address" if pair[1].len() < MAX_HOST_LEN => said.announced_ip = Some(value.into_owned()),
+            b"ip-address" if pair[1].len() < MAX_HOST_LEN => info.announced_ip = Some(value.into_owned()),
             b"ip-address" => {
                 let length = pair[1].len();
                 let text = format!("ERR REPLCONF ip-address provided by replica instance is too long: {length} bytes");
                 return Err(Error::new(text));
             }
             b"capa" => {
-                said.knows_end_mark |= pair[1].eq_ignore_ascii_case(b"eof");
-                said.psync2 |= pair[1].eq_ignore_ascii_case(b"psync2");
-                said.reads_any_format |= pair[1].eq_ignore_ascii_case(b"any-format");
+                info.knows_end_mark |= pair[1].eq_ignore_ascii_case(b"eof");
+                info.psync2 |= pair[1].eq_ignore_ascii_case(b"psync2");
+                info.reads_any_format |= pair[1].eq_ignore_ascii_case(b"any-format");
             }
             b"version" => {
-                said.valkey_version = value.split('.').next().and_then(|major| major.parse().ok()).unwrap_or(0)
+                info.valkey_version = value.split('.').next().and_then(|major| major.parse().ok()).unwrap_or(0)
             }
             // Sent by Valkey replicas. The cluster bus already provides it.
             b"set-cluster-node-id" => {}
-            b"rdb-only" => said.snapshot_only = value == "1",
-            b"rdb-filter-only" => said.snapshot_kind = filter(&value)?,
+            b"rdb-only" => info.snapshot_only = value == "1",
+            b"rdb-filter-only" => info.snapshot_kind = filter(&value)?,
             // These belong to the replication link and get no reply.
             b"ack" | b"getack" => return Ok(Flow::Done),
             _ => {
@@ -155,7 +155,7 @@ fn sync_slots(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done 
 impl Client {
     /// Marks the connection to go to the bus core with its current command.
     fn hand_over(&mut self, args: &[&[u8]], is_old: bool, settings: &Settings) {
-        let mut replica_info = self.session.replica_info.take().map(|said| *said).unwrap_or_default();
+        let mut replica_info = self.session.replica_info.take().map(|info| *info).unwrap_or_default();
         replica_info.ip = query::host_of(&self.session.ends.addr).to_owned();
         replica_info.is_old = is_old;
         // Valkey 9.0 and later accept field TTLs only in their own format.
@@ -169,7 +169,7 @@ impl Client {
             laddr: self.session.ends.laddr.clone(),
             replica_info,
             command: owned(args),
-            said: Vec::new(),
+            input: Vec::new(),
             fd: None,
             tls: None,
         }));
@@ -181,7 +181,7 @@ impl Plane {
     pub fn depart(&mut self, reference: ClientRef) -> Option<Box<ReplicaHandoff>> {
         let client = self.clients.get_mut(reference)?;
         let mut handoff = client.handoff.take()?;
-        handoff.said = std::mem::take(&mut client.input);
+        handoff.input = std::mem::take(&mut client.input);
         self.forget_client(reference.index);
         Some(handoff)
     }

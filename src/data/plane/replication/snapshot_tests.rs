@@ -1,4 +1,4 @@
-//! Snapshots that are given up while others begin, beside commands that borrow stores.
+//! Overlapping snapshot starts and cancellations, while shards are locked.
 
 use crate::base::ids::QueryId;
 use crate::contract::settings::Settings;
@@ -9,7 +9,7 @@ use crate::data::store::Progress;
 const CORES: u16 = 3;
 
 fn tell_all(node: &mut Node, notice: impl Fn() -> Notice) {
-    (0..CORES).for_each(|core| node.bus_says(ThreadId(core), Message::Tell(notice())));
+    (0..CORES).for_each(|core| node.bus_says(ThreadId(core), Message::Notice(notice())));
 }
 
 #[test]

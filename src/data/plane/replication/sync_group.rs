@@ -25,12 +25,12 @@ pub struct SyncGroup {
 impl SyncGroup {
     /// Notes that a client's reply waits.
     pub fn join(&mut self, at: ClientSlot, is_for_disk: bool, now_ns: u64) {
-        let (period, place) = (period_of(now_ns), at.0 as usize);
+        let (period, index) = (period_of(now_ns), at.0 as usize);
         if period != self.period {
             self.counts = [0, if period == self.period + 1 { self.counts[0] } else { 0 }];
         }
-        self.seen.resize(self.seen.len().max(place + 1), 0);
-        self.counts[0] += usize::from(std::mem::replace(&mut self.seen[place], period) != period);
+        self.seen.resize(self.seen.len().max(index + 1), 0);
+        self.counts[0] += usize::from(std::mem::replace(&mut self.seen[index], period) != period);
         (self.period, self.is_for_disk) = (period, is_for_disk);
     }
 

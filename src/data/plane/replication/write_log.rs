@@ -48,7 +48,7 @@ impl Plane {
         }
         if self.effects.changed != 0 {
             if self.role.state().replica {
-                self.note_own_deadlines(db, args);
+                self.record_local_ttls(db, args);
             }
             self.stats.counters.changed += self.effects.changed;
             self.effects.changed = 0;
@@ -110,7 +110,7 @@ impl Plane {
         let peers: BTreeSet<ThreadId> = telling.map(|(to, _)| *to).filter(|to| ![me, bus].contains(to)).collect();
         if !peers.is_empty() {
             let seen: Arc<[u64]> = self.replication.log.seen().into();
-            let notices = peers.into_iter().map(|peer| (peer, Message::Tell(Notice::Unconfirmed(seen.clone()))));
+            let notices = peers.into_iter().map(|peer| (peer, Message::Notice(Notice::Unconfirmed(seen.clone()))));
             self.outbox.queue().splice(..0, notices);
         }
     }
@@ -202,7 +202,7 @@ mod tests {
         let node_states = [(false, 0), (true, 2), (false, 0), (true, 4)];
         for (number, (followed, awaited)) in node_states.into_iter().enumerate() {
             let node_state = NodeState { log: true, followed, ..NodeState::default() };
-            node.bus_says(ThreadId(0), Message::Ask(QueryId(0), Query::Stand(Arc::new(node_state))));
+            node.bus_says(ThreadId(0), Message::Ask(QueryId(0), Query::SetState(Arc::new(node_state))));
             node.settle();
             node.call(client, "SET key value");
             assert_eq!((node.logs.len(), node.planes[0].awaited_batch()), (number + 1, awaited));

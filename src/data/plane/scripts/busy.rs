@@ -15,7 +15,7 @@ use crate::data::plane::Plane;
 use crate::data::plane::holds::Reason;
 use crate::data::plane::message::hop::HopBatch;
 use crate::data::plane::message::query::Query;
-use crate::data::plane::message::script::{Kill, News, SlowScript};
+use crate::data::plane::message::script::{BusyStatus, Kill, SlowScript};
 use crate::data::plane::message::{Message, Notice, Stalled, ThreadId};
 use crate::data::plane::scripts::Scripts;
 use crate::data::plane::scripts::job::{Ended, Job};
@@ -34,12 +34,12 @@ pub(crate) struct BusyScripts {
 
 impl BusyScripts {
     /// Applies a status message. Returns this core's script once all cores have acknowledged its end.
-    fn update(&mut self, from: ThreadId, news: &News) -> Option<Ended> {
+    fn update(&mut self, from: ThreadId, news: &BusyStatus) -> Option<Ended> {
         match news {
-            News::Busy(slow) => self.known.push((from, slow.clone(), false)),
-            News::Ending => self.known.iter_mut().for_each(|(core, _, is_ending)| *is_ending |= *core == from),
-            News::Acked => self.ending.as_mut().expect("an acknowledgement follows `Ending`").1 -= 1,
-            News::Over => self.known.retain(|(core, ..)| *core != from),
+            BusyStatus::Busy(slow) => self.known.push((from, slow.clone(), false)),
+            BusyStatus::Ending => self.known.iter_mut().for_each(|(core, _, is_ending)| *is_ending |= *core == from),
+            BusyStatus::Acked => self.ending.as_mut().expect("an acknowledgement follows `Ending`").1 -= 1,
+            BusyStatus::Over => self.known.retain(|(core, ..)| *core != from),
         }
         self.ending.take_if(|(_, missing)| *missing == 0).map(|(ended, _)| ended)
     }
@@ -129,7 +129,7 @@ impl Scripts {
 
 impl Plane {
     /// Logs and broadcasts that the running script is busy, once it crosses the threshold.
-    pub(crate) fn warn_of_script(&mut self, bump: &Bump) {
+    pub(crate) fn check_busy_script(&mut self, bump: &Bump) {
         let now = (self.options.clock)();
         let threshold = self.settings.busy_reply_threshold;
         let may_be = |job: &Job| !job.progress.busy && threshold > 0 && job.session.is_none();
@@ -146,31 +146,31 @@ impl Plane {
             if slow.is_function { "FUNCTION KILL" } else { "SCRIPT KILL" },
             String::from_utf8_lossy(&slow.name)
         );
-        self.announce_script_status(News::Busy(slow), bump);
+        self.announce_script_status(BusyStatus::Busy(slow), bump);
         self.answer_early_kills();
     }
 
     /// Starts the final handshake for this core's busy script.
     pub(crate) fn busy_script_done(&mut self, ended: Ended, bump: &Bump) {
         self.scripts.busy.ending = Some((ended, self.options.cores - 1));
-        self.announce_script_status(News::Ending, bump);
+        self.announce_script_status(BusyStatus::Ending, bump);
     }
 
-    fn announce_script_status(&mut self, news: News, bump: &Bump) {
+    fn announce_script_status(&mut self, news: BusyStatus, bump: &Bump) {
         self.outbox.broadcast(|| Notice::BusyScript(news.clone()));
         self.handle_script_status(self.core().into(), news, bump);
     }
 
     /// Handles a busy script status message.
-    pub(crate) fn handle_script_status(&mut self, from: ThreadId, news: News, bump: &Bump) {
+    pub(crate) fn handle_script_status(&mut self, from: ThreadId, news: BusyStatus, bump: &Bump) {
         let ended = self.scripts.busy.update(from, &news);
         self.holds.set_check(Reason::BusyScript, self.scripts.is_busy());
         if let Some(ended) = ended {
-            self.announce_script_status(News::Over, bump);
-            self.script_ended_late(ended, bump);
-        } else if matches!(news, News::Ending) && from != self.core().into() {
-            self.outbox.notify(from, Notice::BusyScript(News::Acked));
-        } else if matches!(news, News::Busy(_)) {
+            self.announce_script_status(BusyStatus::Over, bump);
+            self.finish_script(ended, bump);
+        } else if matches!(news, BusyStatus::Ending) && from != self.core().into() {
+            self.outbox.notify(from, Notice::BusyScript(BusyStatus::Acked));
+        } else if matches!(news, BusyStatus::Busy(_)) {
             let is_refused =
                 |it: &Stalled| matches!(&it.message, Message::Hop(batch) if self.scripts.refuses(it.from, batch));
             for Stalled { from, message, .. } in self.cross_core.lock.take_deferred(is_refused) {

@@ -165,7 +165,7 @@ impl Plane {
         if !command.spec.arity_fits(request.args.len()) {
             return Err(Error::new("ERR Wrong number of args calling Redis command from script"));
         }
-        if command.spec.is(flag::NOSCRIPT) && !self.scripts.may_all {
+        if command.spec.is(flag::NOSCRIPT) && !self.scripts.allows_noscript {
             return Err(Error::new(NOT_FROM_SCRIPT));
         }
         if self.role.is_stale() && !command.spec.is(flag::STALE) {

@@ -1,4 +1,4 @@
-//! Scripts that are debugged, of clients of a node with several cores.
+//! SCRIPT DEBUG on several cores.
 
 use crate::contract::settings::Settings;
 use crate::data::plane::testing::{Connection, Node, encode};

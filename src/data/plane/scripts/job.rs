@@ -5,7 +5,7 @@ use crate::base::ids::{BorrowId, ClientRef, CoreId, Db};
 use crate::data::command::spec::flag;
 use crate::data::origin::Origin;
 use crate::data::plane::client::session::Debugging;
-use crate::data::plane::client::transaction::Shortages;
+use crate::data::plane::client::transaction::WriteChecks;
 use crate::data::plane::message::ThreadId;
 use crate::data::plane::message::hop::{HopBatch, RunAs};
 use crate::data::plane::message::script::{Priority, SlowScript};
@@ -113,7 +113,7 @@ pub(crate) struct Job {
     /// Its log unit while suspended.
     pub(crate) unit: Option<Unit>,
     /// The conditions that rejected writes when it or its transaction started.
-    pub(crate) shortages: Shortages,
+    pub(crate) write_checks: WriteChecks,
     /// The session of its debugger.
     pub(crate) session: Option<Session>,
 }
@@ -217,10 +217,10 @@ impl Job {
         // A script that has written must not fail halfway.
         if !self.progress.wrote && !matches!(self.caller, Caller::Primary) {
             if spec.is(flag::WRITE) {
-                if is_read_only { Err(Error::ReadOnly) } else { self.shortages.admit_write() }?;
+                if is_read_only { Err(Error::ReadOnly) } else { self.write_checks.admit_write() }?;
             }
             let allows_oom = !flags.any(Flags::COMPATIBLE) && flags.any(Flags::ALLOW_OOM);
-            if self.shortages.lacks_room && spec.is(flag::DENYOOM) && !allows_oom {
+            if self.write_checks.is_oom && spec.is(flag::DENYOOM) && !allows_oom {
                 return Err(Error::OutOfMemory);
             }
         }

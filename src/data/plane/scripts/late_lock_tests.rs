@@ -1,4 +1,4 @@
-//! Scripts that use keys of other cores than their own, all at once, of a node in a cluster.
+//! Concurrent scripts that use undeclared keys of other cores, in cluster mode.
 
 use crate::contract::settings::Settings;
 use crate::data::plane::testing::{Connection, Node, encode, replies};

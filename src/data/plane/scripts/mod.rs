@@ -45,7 +45,7 @@ pub struct Scripts {
     /// Scripts begun so far.
     begun: u32,
     /// DEBUG SET-DISABLE-DENY-SCRIPTS.
-    pub may_all: bool,
+    pub allows_noscript: bool,
 }
 
 impl Scripts {
@@ -53,7 +53,17 @@ impl Scripts {
     pub fn new(clock: fn() -> u64) -> Scripts {
         let (confinement, busy, job, last_remote_change, early_kills, bump) = Default::default();
         let runtime = runtime::Runtime::new(clock);
-        Scripts { runtime, confinement, busy, job, last_remote_change, early_kills, bump, begun: 0, may_all: false }
+        Scripts {
+            runtime,
+            confinement,
+            busy,
+            job,
+            last_remote_change,
+            early_kills,
+            bump,
+            begun: 0,
+            allows_noscript: false,
+        }
     }
 
     /// Returns whether a script is ready for another time slice.

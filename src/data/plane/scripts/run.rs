@@ -18,7 +18,7 @@ use crate::data::command::spec::flag;
 use crate::data::origin::Origin;
 use crate::data::plane::Plane;
 use crate::data::plane::client::SCRIPT_CLIENT;
-use crate::data::plane::client::transaction::Shortages;
+use crate::data::plane::client::transaction::WriteChecks;
 use crate::data::plane::message::hop::HopBatch;
 use crate::data::plane::message::{Notice, ThreadId};
 use crate::data::plane::request::{Command, Flow, Outcome, Request, StallReason, owned};
@@ -101,8 +101,8 @@ impl Plane {
             Ok(Some(ended)) => (ended.reply, ended.failed),
             Ok(None) => return Flow::Wait,
             Err((_, error)) => {
-                let told = debugging.map_or_else(Vec::new, |_| debugger::no_session());
-                ([told, self.stats.error_reply(&error)].concat(), true)
+                let debug_output = debugging.map_or_else(Vec::new, |_| debugger::no_session());
+                ([debug_output, self.stats.error_reply(&error)].concat(), true)
             }
         };
         if failed {
@@ -209,9 +209,9 @@ impl Plane {
         let transacts = matches!(&call.caller, Caller::Client(client) if self.transacting(client.index));
         let in_transaction = transacts || self.replication.applying && self.replication.log.is_in_unit();
         let (origin, tracks) = self.origin_of(&call.caller);
-        let shortages = self.shortages_for(&call, transacts);
+        let write_checks = self.write_checks_for(&call, transacts);
         if !self.replication.applying
-            && let Err(error) = self.role.admit_script(flags, read_only, &shortages)
+            && let Err(error) = self.role.admit_script(flags, read_only, &write_checks)
         {
             return Err((call.caller, error));
         }
@@ -241,7 +241,7 @@ impl Plane {
             began_ms: if self.replication.applying { 0 } else { self.now.unix_ms },
             args: Vec::new(),
             unit: (!in_transaction).then(Unit::default),
-            shortages,
+            write_checks,
             session: call.debugging.map(Session::new),
         };
         let engine = self.scripts.runtime.engine();
@@ -283,17 +283,17 @@ impl Plane {
     }
 
     /// Returns the conditions that reject a script's writes. In a transaction, they date from EXEC.
-    fn shortages_for(&mut self, call: &Call<'_>, transacts: bool) -> Shortages {
-        let lacks_room = match &call.caller {
-            Caller::Primary => return Shortages::default(),
+    fn write_checks_for(&mut self, call: &Call<'_>, transacts: bool) -> WriteChecks {
+        let is_oom = match &call.caller {
+            Caller::Primary => return WriteChecks::default(),
             Caller::Client(client) if transacts => {
                 let transaction = self.clients[client.index].session.multi.as_ref();
-                return transaction.map(|transaction| transaction.shortages.clone()).unwrap_or_default();
+                return transaction.map(|transaction| transaction.write_checks.clone()).unwrap_or_default();
             }
-            _ if call.shards.cores.is_empty() => self.lacks_room(flag::DENYOOM, &[self.core()]),
-            _ => self.lacks_room(flag::DENYOOM, &call.shards.cores),
+            _ if call.shards.cores.is_empty() => self.is_oom(flag::DENYOOM, &[self.core()]),
+            _ => self.is_oom(flag::DENYOOM, &call.shards.cores),
         };
-        self.role.check_shortages(lacks_room)
+        self.role.write_checks(is_oom)
     }
 
     /// Drives the script until it finishes or suspends.
@@ -350,13 +350,13 @@ impl Plane {
         if self.scripts.job().progress.permit_waits > 0 {
             return self.resume_script(Step::Call, bump);
         }
-        self.warn_of_script(bump);
+        self.check_busy_script(bump);
         let step = self.scripts.runtime.engine().go_on((self.options.clock)() + limits::SCRIPT_SLICE_NS);
         self.resume_script(step, bump);
     }
 
     /// Completes a script that was suspended.
-    pub(crate) fn script_ended_late(&mut self, ended: Ended, bump: &Bump) {
+    pub(crate) fn finish_script(&mut self, ended: Ended, bump: &Bump) {
         let Ended { mut job, reply, failed } = ended;
         self.answer_early_kills();
         if !job.progress.restarts {
@@ -396,7 +396,7 @@ impl Plane {
                 if job.session.is_some() {
                     self.close_after_reply(client.index);
                 }
-                self.go_on(client.index, bump);
+                self.resume_client(client.index, bump);
             }
             Caller::Client(_) | Caller::Primary => {}
         }
@@ -406,7 +406,7 @@ impl Plane {
     pub(crate) fn script_answered(&mut self, bump: &Bump) {
         let Some(command) = self.scripts.job.as_mut().and_then(|job| job.progress.awaits.take()) else { return };
         // A script that keeps issuing queries never exhausts a time slice.
-        self.warn_of_script(bump);
+        self.check_busy_script(bump);
         let reply = self.take_script_reply(command);
         self.answer_call(reply, bump);
     }
@@ -420,7 +420,7 @@ impl Plane {
     pub(crate) fn resume_script(&mut self, step: Step, bump: &Bump) {
         match self.run_until_suspended(step) {
             Some(ended) if ended.job.progress.busy => self.busy_script_done(ended, bump),
-            Some(ended) => self.script_ended_late(ended, bump),
+            Some(ended) => self.finish_script(ended, bump),
             None => {}
         }
     }

@@ -26,10 +26,10 @@ pub(crate) struct Prepared<'a> {
     pub(crate) is_function: bool,
 }
 
-type Words<'a> = &'a [&'a [u8]];
+type Args<'a> = &'a [&'a [u8]];
 
 /// Splits the arguments into KEYS and ARGV.
-fn split_arguments<'a>(args: &'a [&'a [u8]], not_a_number: Error) -> Result<(Words<'a>, Words<'a>), Error> {
+fn split_arguments<'a>(args: &'a [&'a [u8]], not_a_number: Error) -> Result<(Args<'a>, Args<'a>), Error> {
     let count = number::parse_i64(args[2]).ok_or(not_a_number)?;
     if count > args.len() as i64 - 3 {
         return Err(Error::new("ERR Number of keys can't be greater than number of args"));

@@ -28,7 +28,7 @@ pub enum Holder {
     Reserved,
 }
 
-/// See the module's description.
+/// The holder of a shard, and the requests and messages that wait for it.
 #[derive(Default)]
 pub struct ShardLock {
     holder: Option<Holder>,

@@ -22,7 +22,7 @@ struct Request<P> {
     purpose: P,
 }
 
-/// See the module's description.
+/// Lock requests in progress.
 pub struct LockRequests<P> {
     pending: HashMap<BorrowId, Request<P>>,
     last: BorrowId,

@@ -3,7 +3,7 @@
 use super::{Node, REGISTRY};
 use crate::base::ids::CoreId;
 use crate::data::plane::message::ThreadId;
-use crate::data::plane::message::reassign::{Briefing, Step};
+use crate::data::plane::message::reassign::{InitialState, Step};
 use crate::data::plane::reassign::halt::{Halt, Progress};
 use crate::data::plane::{Plane, PlaneOptions};
 use crate::mesh::Mesh;
@@ -39,13 +39,13 @@ impl Node {
         let (mut out, is_patient) = (Vec::new(), self.draw(10) > 0);
         match halt.answered(ThreadId(core as u16), step, &self.reassigning.owners, is_patient, &mut out) {
             Progress::Waiting => self.reassigning.halt = Some((halt, slots)),
-            Progress::GivenUp => {}
+            Progress::Aborted => {}
             Progress::Halted(mut halted) => {
                 for slot in slots {
                     halted.give(slot, CoreId((halted.owners.of(slot).0 + 1) % self.planes.len() as u8));
                 }
-                if let Some(briefing) = halted.take_briefing() {
-                    self.add_core(&mut halted.owners, briefing);
+                if let Some(initial_state) = halted.take_initial_state() {
+                    self.add_core(&mut halted.owners, initial_state);
                 }
                 self.reassigning.owners = halted.resume(&mut out);
             }
@@ -53,11 +53,11 @@ impl Node {
         self.say(self.planes.len(), out);
     }
 
-    fn add_core(&mut self, owners: &mut OwnerMap, briefing: Briefing) {
+    fn add_core(&mut self, owners: &mut OwnerMap, initial_state: InitialState) {
         let (core, cores) = (CoreId(self.planes.len() as u8), self.planes.len() + 1);
         owners.set_cores(cores, cores);
         let options = PlaneOptions { core, cores, owners: owners.clone(), ..self.planes[0].options.clone() };
-        self.planes.push(Plane::briefed(options, &REGISTRY, briefing));
+        self.planes.push(Plane::with_state(options, &REGISTRY, initial_state));
         self.planes[core.index()].now = self.planes[0].now;
         let (endpoint, mut links) = self.reassigning.mesh.add_node();
         links.rotate_left(1);

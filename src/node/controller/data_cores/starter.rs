@@ -11,7 +11,7 @@ use crate::cores::data_core::{DataCore, Parts};
 use crate::cores::wake::{self, Waker};
 use crate::data::plane::memory_limit::usage::SharedState;
 use crate::data::plane::message::Message;
-use crate::data::plane::message::reassign::Briefing;
+use crate::data::plane::message::reassign::InitialState;
 use crate::data::plane::registry::Registry;
 use crate::data::plane::{Plane, PlaneOptions};
 use crate::mesh::{Endpoint, Mesh};
@@ -68,7 +68,7 @@ pub struct Starter {
 /// What a waiting thread needs to become a data core.
 struct Launch {
     options: PlaneOptions,
-    briefing: Briefing,
+    initial_state: InitialState,
     port: Endpoint<Message>,
     rings: Vec<RawFd>,
     share: Share,
@@ -82,7 +82,7 @@ impl Starter {
     pub fn begin(
         template: CoreTemplate,
         shares: Vec<Share>,
-        briefing: impl Fn() -> Briefing,
+        initial_state: impl Fn() -> InitialState,
     ) -> Result<(Starter, Endpoint<Message>, Vec<Waker>), StartError> {
         let capacity = if template.tiny_io { 1 } else { limits::MESH_CAPACITY };
         let (owners, mesh) = (template.options.owners.clone(), Mesh::new(capacity, clock::monotonic_ns));
@@ -98,7 +98,7 @@ impl Starter {
         let mut ports = starter.mesh.begin(1 + shares.len());
         let bus_port = ports.remove(0);
         let pairs = ports.into_iter().zip(shares);
-        let wakers = pairs.filter_map(|(port, share)| starter.launch(&owners, briefing(), port, share)).collect();
+        let wakers = pairs.filter_map(|(port, share)| starter.launch(&owners, initial_state(), port, share)).collect();
         Ok((starter, bus_port, wakers))
     }
 
@@ -125,7 +125,7 @@ impl Starter {
         let group_commit = self.template.group_commit.clone();
         let (cpu, identity) = (self.template.pinning.cpu_of(core), self.template.identity.clone());
         let ((waker, wake_socket), bus_waker) = (wake::waker()?, self.template.bus_waker.try_clone()?);
-        let mut doors = Acceptor::new()?;
+        let mut acceptor = Acceptor::new()?;
         let ((ring_tx, ring_rx), (launch_tx, launch_rx)) = (mpsc::channel(), mpsc::channel());
         let builder = std::thread::Builder::new().name(format!("data-{core}")).stack_size(limits::SCRIPT_STACK);
         let thread = builder.spawn(move || {
@@ -138,15 +138,15 @@ impl Starter {
                 Err(error) => return ring_tx.send(Err(error)).map_err(|error| error.to_string()),
             };
             let _ = ring_tx.send(Ok(ring.raw_fd()));
-            let Ok(Launch { options, briefing, port, rings, share }) = launch_rx.recv() else { return Ok(()) };
-            doors.replace(share);
-            let plane = Plane::briefed(options, registry, briefing);
+            let Ok(Launch { options, initial_state, port, rings, share }) = launch_rx.recv() else { return Ok(()) };
+            acceptor.replace(share);
+            let plane = Plane::with_state(options, registry, initial_state);
             let parts = Parts {
                 plane,
                 ring,
                 group_commit,
                 port,
-                doors,
+                acceptor,
                 rings,
                 bus_waker,
                 wake_socket,
@@ -165,7 +165,7 @@ impl Starter {
     pub(super) fn launch(
         &mut self,
         owners: &OwnerMap,
-        briefing: Briefing,
+        initial_state: InitialState,
         port: Endpoint<Message>,
         share: Share,
     ) -> Option<Waker> {
@@ -174,7 +174,7 @@ impl Starter {
         let first = self.template.options.clone();
         let seed = first.seed.wrapping_mul(2 * u64::from(core.0) + 1);
         let options = PlaneOptions { core, cores, owners: owners.clone(), seed, ..first };
-        launch_tx.send(Launch { options, briefing, port, rings: self.rings[..cores].to_vec(), share }).ok()?;
+        launch_tx.send(Launch { options, initial_state, port, rings: self.rings[..cores].to_vec(), share }).ok()?;
         self.template.threads.send(thread).ok()?;
         Some(waker)
     }

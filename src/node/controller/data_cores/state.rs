@@ -5,7 +5,7 @@ use crate::base::ids::CoreId;
 use crate::base::limits;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::clock;
-use crate::data::plane::message::reassign::{Briefing, Step};
+use crate::data::plane::message::reassign::{InitialState, Step};
 use crate::data::plane::message::{Message, ThreadId};
 use crate::data::plane::reassign::balancer::Balancer;
 use crate::data::plane::reassign::halt::{Halt, Halted, Progress};
@@ -101,7 +101,7 @@ impl CoreResizer {
     pub(crate) fn rebalance(&mut self, owners: &OwnerMap, may_move: bool, now: u64) {
         if now >= self.balanced_at + 1000 {
             self.balanced_at = now;
-            let moves = self.balancer.judge(owners, |slot| !self.too_large.has(slot));
+            let moves = self.balancer.rebalance(owners, |slot| !self.too_large.has(slot));
             if self.resizing.is_none() {
                 self.moves = moves.into_iter().filter(|_| may_move).collect();
             }
@@ -137,7 +137,7 @@ impl CoreResizer {
         let progress = halt.answered(from, step, owners, is_in_time, &mut outgoing.messages);
         match progress {
             Progress::Waiting => {}
-            Progress::GivenUp => self.failures = (self.failures + 1).min(20),
+            Progress::Aborted => self.failures = (self.failures + 1).min(20),
             Progress::Halted(_) => self.failures = 0,
         }
         progress
@@ -172,7 +172,7 @@ impl CoreResizer {
     pub(crate) fn add_core(
         &mut self,
         owners: &mut OwnerMap,
-        briefing: Briefing,
+        initial_state: InitialState,
         share: Share,
         outgoing: &mut Outgoing,
     ) {
@@ -180,7 +180,9 @@ impl CoreResizer {
         let starter = &mut self.starter;
         let ((port, mut links), ring) = (starter.mesh.add_node(), starter.rings[cores]);
         owners.set_cores(cores + 1, owners.active());
-        outgoing.new_cores.extend(starter.launch(owners, briefing, port, share).map(|waker| (links.remove(0), waker)));
+        outgoing
+            .new_cores
+            .extend(starter.launch(owners, initial_state, port, share).map(|waker| (links.remove(0), waker)));
         let attach = links.into_iter().map(|link| Message::Attach(Box::new(link), ring));
         outgoing.messages.extend((0..).map(ThreadId).zip(attach));
     }

@@ -267,7 +267,7 @@ impl RdbState {
         writer.push(bytes);
         save.written.push_back(None);
         let cores = (0..save.missing as u16).flat_map(|core| [ThreadId(core); limits::PARTS_AHEAD]);
-        outgoing.messages.extend(cores.map(|core| (core, Message::Tell(Notice::MakePart(save.number)))));
+        outgoing.messages.extend(cores.map(|core| (core, Message::Notice(Notice::MakePart(save.number)))));
         Ok(())
     }
 

@@ -3,7 +3,7 @@
 //! A request covers all log batches received before it. Once those are sequenced, it waits for the replicas and the disk.
 //! The lease is checked last: a node that holds it now had not been replaced when it executed the commands.
 
-use crate::cluster::lease::Tenure;
+use crate::cluster::lease::LeaseState;
 use crate::contract::ack_policy::{AckPolicy, Shortfall};
 use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::{Notice, ThreadId};
@@ -81,7 +81,13 @@ impl Confirmer {
     }
 
     /// Answers the requests that are decided. `acks` counts the replicas that have an offset in memory and on disk.
-    pub fn answer(&mut self, lease: Tenure, acks: impl Fn(u64) -> (usize, usize), now: u64, outgoing: &mut Outgoing) {
+    pub fn answer(
+        &mut self,
+        lease: LeaseState,
+        acks: impl Fn(u64) -> (usize, usize),
+        now: u64,
+        outgoing: &mut Outgoing,
+    ) {
         for queue in &mut self.sequenced {
             while let Some(request) = queue.front() {
                 let verdict = check(request.policy, acks(request.offset), self.synced >= request.sync, lease);
@@ -96,8 +102,13 @@ impl Confirmer {
     }
 }
 
-fn check(policy: AckPolicy, (replicas, disks): (usize, usize), synced: bool, lease: Tenure) -> Result<(), Shortfall> {
-    if lease == Tenure::Lost {
+fn check(
+    policy: AckPolicy,
+    (replicas, disks): (usize, usize),
+    synced: bool,
+    lease: LeaseState,
+) -> Result<(), Shortfall> {
+    if lease == LeaseState::Lost {
         Err(Shortfall::Deposed)
     } else if replicas < policy.replicas.into() {
         Err(Shortfall::Replicas(replicas, policy.replicas))
@@ -105,7 +116,7 @@ fn check(policy: AckPolicy, (replicas, disks): (usize, usize), synced: bool, lea
         Err(Shortfall::ReplicaDisks(disks, policy.replica_disks))
     } else if policy.disk && !synced {
         Err(Shortfall::Disk)
-    } else if lease == Tenure::InDoubt {
+    } else if lease == LeaseState::InDoubt {
         Err(Shortfall::Lease)
     } else {
         Ok(())

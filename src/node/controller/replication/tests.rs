@@ -48,7 +48,7 @@ pub(super) fn put_in_state(mut node: Node, node_state: NodeState) -> Node {
     let cores = node.planes.len();
     let node_state = Arc::new(node_state);
     for core in 0..cores as u16 {
-        node.bus_says(ThreadId(core), Message::Ask(QueryId(0), Query::Stand(node_state.clone())));
+        node.bus_says(ThreadId(core), Message::Ask(QueryId(0), Query::SetState(node_state.clone())));
     }
     node.settle();
     node
@@ -214,7 +214,7 @@ fn keys_left(seed: u64, waits: bool) -> String {
     primary.bus_says(ThreadId(0), Message::GlobalOp(QueryId(1), Box::new(GlobalOp::Cut(7, None))));
     primary.settle();
     for core in 0..2 {
-        primary.bus_says(ThreadId(core), Message::Tell(Notice::MakePart(7)));
+        primary.bus_says(ThreadId(core), Message::Notice(Notice::MakePart(7)));
     }
     primary.settle();
     let mut replica = node(2, seed, true);
@@ -292,7 +292,7 @@ proptest! {
         }
         primary.settle();
         for core in (0..cores as u8).map(CoreId) {
-            primary.bus_says(core.into(), Message::Tell(Notice::MakePart(7)));
+            primary.bus_says(core.into(), Message::Notice(Notice::MakePart(7)));
         }
         primary.settle();
         let complete = primary.parts.iter().filter(|part| part.step.progress == Progress::Complete);

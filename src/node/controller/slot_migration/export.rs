@@ -378,7 +378,8 @@ impl Export {
             return None;
         }
         if self.in_flight < IN_FLIGHT {
-            let requests = self.owed.drain(..).map(|core| (core.into(), Message::Tell(Notice::MakePart(self.number))));
+            let requests =
+                self.owed.drain(..).map(|core| (core.into(), Message::Notice(Notice::MakePart(self.number))));
             outgoing.messages.extend(requests);
         }
         if self.missing == 0 {
@@ -399,7 +400,7 @@ impl Export {
             self.enter(Stage::Pausing);
             self.paused_ns = Some(clock::monotonic_ns());
             cores.broadcast(&Query::PauseSlots(Some(self.job.slots.clone())), outgoing);
-            cores.drain(&[Query::Quiet], Then::Export(self.number, ExportStep::Drained), outgoing);
+            cores.drain(&[Query::Drain], Then::Export(self.number, ExportStep::Drained), outgoing);
         }
     }
 

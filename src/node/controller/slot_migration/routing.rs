@@ -210,7 +210,7 @@ impl Controller {
         let job = self.migrations.admit(&borrowed(&handoff.command), cluster, is_ready);
         let job = job.inspect_err(|error| log::warn!("Rejected a slot import from {}: {error}", handoff.addr))?;
         let link = self.replication.new_link();
-        let number = self.migrations.imports.add(job, Some(link), &handoff.said);
+        let number = self.migrations.imports.add(job, Some(link), &handoff.input);
         adopt(handoff, link, true, outgoing);
         // Queued actions may still delete these slots, if this node has just lost them.
         self.queue_actions(Vec::new(), Then::Import(number, ImportStep::Begun), outgoing);

@@ -16,7 +16,7 @@
 use super::Purpose;
 use crate::base::ids::BorrowId;
 use crate::data::plane::Plane;
-use crate::data::plane::message::{Behind, Message, Stalled, ThreadId};
+use crate::data::plane::message::{CatchUp, Message, Stalled, ThreadId};
 use crate::data::plane::request::Flow;
 use crate::mesh::Cut;
 use bumpalo::Bump;
@@ -37,7 +37,7 @@ impl Plane {
         earlier.retain(|core| *core != home);
         for core in &earlier {
             let (store, mark) = (self.stores.take(*core).expect("its shard is locked"), self.replication.log.reached());
-            self.outbox.send(*core, Message::CatchUp(Box::new(Behind { number, store, mark, cut: cut.clone() })));
+            self.outbox.send(*core, Message::CatchUp(Box::new(CatchUp { number, store, mark, cut: cut.clone() })));
         }
         if earlier.is_empty() { self.run_locked(number, bump) } else { Flow::Wait }
     }
@@ -73,7 +73,7 @@ impl Plane {
     }
 
     /// Handles [`Message::CatchUp`].
-    pub(crate) fn catch_up_and_grant(&mut self, from: ThreadId, behind: Behind, bump: &Bump) {
+    pub(crate) fn catch_up_and_grant(&mut self, from: ThreadId, behind: CatchUp, bump: &Bump) {
         self.replication.log.follow(behind.mark);
         self.stores.put(self.options.core, behind.store);
         self.sync_store();

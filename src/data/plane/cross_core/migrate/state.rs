@@ -267,9 +267,9 @@ impl Migrations {
         let name: &[u8] = if settings.cluster_enabled { b"RESTORE-ASKING" } else { b"RESTORE" };
         let usual = Style { compressed: false, ..Style::of(settings) };
         while transfer.has_room()
-            && let Some(Item { key: place, in_other_format }) = transfer.unsent.pop_front()
+            && let Some(Item { key: index, in_other_format }) = transfer.unsent.pop_front()
         {
-            let key = hasher.key(&wanted.keys[place]);
+            let key = hasher.key(&wanted.keys[index]);
             let store = stores.of(key.slot);
             let Some(handle) = store.peek(migration.issuer.db, &key, migration.found_at) else { continue };
             let ttl = store.deadline(handle).map_or(0, |deadline| deadline.saturating_sub(now).clamp(1, MAX_TTL));
@@ -278,7 +278,7 @@ impl Migrations {
             let mut digits = itoa::Buffer::new();
             let words = [name, key.bytes, digits.format(ttl).as_bytes(), &payload, b"REPLACE"];
             let has_other_format = !in_other_format && dump::depends_on_server(store.value(handle));
-            transfer.add_key(&words[..4 + usize::from(wanted.replace)], place, has_other_format);
+            transfer.add_key(&words[..4 + usize::from(wanted.replace)], index, has_other_format);
         }
         let piece = transfer.take_piece();
         if !piece.is_empty() {

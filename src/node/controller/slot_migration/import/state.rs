@@ -4,7 +4,7 @@ use super::ImportEvent;
 use crate::base::ids::Db;
 use crate::base::limits;
 use crate::cluster::migration::handover::LEASE_MS;
-use crate::cluster::migration::replica_sync::awaits_successors;
+use crate::cluster::migration::replica_sync::awaits_replica_sync;
 use crate::cluster::now::Now;
 use crate::cluster::{Action, Cluster};
 use crate::cores::bus::driver::Outgoing;
@@ -220,7 +220,7 @@ impl Import {
             return Err("the grant has expired".into());
         }
         match cluster.take(&self.job.slots, self.job.source, now) {
-            Err(error) if awaits_successors(&error) && now.mono_ms < self.requested_at + LEASE_MS / 2 => Ok(None),
+            Err(error) if awaits_replica_sync(&error) && now.mono_ms < self.requested_at + LEASE_MS / 2 => Ok(None),
             result => result.map(Some).map_err(|error| error.to_string()),
         }
     }

@@ -9,14 +9,14 @@ use std::collections::VecDeque;
 
 /// The current turn's bulk input and deferred completions.
 #[derive(Default)]
-pub struct Intake {
+pub struct InputBudget {
     /// Bytes in full buffers.
     bulk: usize,
     sockets: Vec<Socket>,
     later: Vec<Completion>,
 }
 
-impl Intake {
+impl InputBudget {
     /// Returns the completion, or defers it. A buffer is full at `buffer_size` bytes.
     #[inline(always)]
     pub fn admit(&mut self, completion: Completion, buffer_size: usize) -> Option<Completion> {
