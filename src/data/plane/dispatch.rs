@@ -357,7 +357,7 @@ impl Plane {
 
     /// Writes and counts an error reply.
     pub(super) fn reply_error(&mut self, at: ClientSlot, error: &Error) {
-        self.stats.count_error(&error);
+        self.stats.count_error(error);
         self.reply(at).error(error);
     }
 

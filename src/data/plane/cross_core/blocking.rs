@@ -129,7 +129,7 @@ impl Plane {
         let call = Call { proto, key: Some(key), may_block: true, woken: Some(key.bytes), deletes_expired, ..call };
         let result = self.run_handler(*handler, args, call, &mut out);
         if let Err(error) = &result {
-            self.stats.count_error(&error);
+            self.stats.count_error(error);
         }
         let block = self.effects.block.take();
         self.propagate_effects(waiter.db, args, Some(Origin { core: waiter.id.home, client: waiter.id.client }));
@@ -241,7 +241,7 @@ impl Plane {
     }
 
     fn unblock_with(&mut self, at: ClientSlot, error: &Error) {
-        self.stats.count_error(&error);
+        self.stats.count_error(error);
         self.unblock(at, |reply| reply.error(error));
     }
 

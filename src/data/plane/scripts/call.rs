@@ -125,7 +125,7 @@ impl Plane {
             _ => self.run_handler(handler, request.args, call, &mut reply),
         };
         if let Err(error) = &result {
-            self.stats.count_error(&error);
+            self.stats.count_error(error);
         }
         if undone {
             (self.effects.changed, self.effects.events) = Default::default();

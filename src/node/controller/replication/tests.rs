@@ -7,7 +7,7 @@ use crate::contract::node_state::NodeState;
 use crate::contract::settings::Settings;
 use crate::data::key::KeyHasher;
 use crate::data::load::{Loader, Plan};
-use crate::data::plane::message::query::{Query, Scope, StoreQuery};
+use crate::data::plane::message::query::{Query, StoreQuery};
 use crate::data::plane::message::{GlobalOp, Message, Notice, ThreadId};
 use crate::data::plane::registry::Registry;
 use crate::data::plane::testing::{Node, encode, encode_words, next_moment};

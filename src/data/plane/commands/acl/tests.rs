@@ -125,7 +125,7 @@ fn who_loses_its_user_or_a_channel_is_closed() {
     node.call(hears_other, "PSUBSCRIBE kept*");
     set(&mut node, "u", "resetchannels &kept");
     assert!(lives(&node, hears) && lives(&node, silent) && !lives(&node, hears_other));
-    let mut users = Users::clone(&node.planes[0].access.users());
+    let mut users = Users::clone(node.planes[0].access.users());
     users.remove(b"u");
     adopt(&mut node, users);
     assert!(lives(&node, stranger) && !lives(&node, hears) && !lives(&node, silent));
