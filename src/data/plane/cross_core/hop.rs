@@ -61,7 +61,7 @@ impl Plane {
             tracks,
             slot_access,
         };
-        // These change how the receiver runs a batch, so they get their own.
+        // Scripts and NO-TOUCH change how the receiver runs a batch, so they get their own. A script may write.
         let is_script = matches!(command.run, Run::Script);
         let is_alone = is_script || slot_access.no_touch;
         let (run_as, grant) =
