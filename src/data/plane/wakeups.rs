@@ -135,3 +135,134 @@ pub fn wakes_multi_core(stores: &mut Stores, hasher: KeyHasher, db: Db, spec: &S
     };
     spec.is(flag::WRITE) && spec.keys_in(args).into_iter().map(|bytes| hasher.key(bytes)).any(is_awaited)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::{ClientRef, ClientSlot, DbContext};
+    use crate::data::command::spec;
+    use crate::data::store::{Deadline, Store, StoreOptions};
+    use crate::data::waiter::{Grant, WaiterId};
+    use crate::resp::Proto;
+    use crate::slot::Slot;
+    use crate::slot::owner::OwnerMap;
+
+    const BOTH: &[CoreId] = &[CoreId(0), CoreId(1)];
+    /// A key of each core.
+    const KEYS: [&[u8]; 2] = [b"b", b"a"];
+
+    fn waiter(place: u64, keys: &[&[u8]]) -> Waiter {
+        let slots: Vec<Slot> = keys.iter().map(|key| Slot::of_key(key)).collect();
+        let client = ClientRef { index: ClientSlot(place as u32), generation: 1 };
+        Waiter {
+            id: WaiterId { home: CoreId(0), client, number: 0 },
+            place,
+            command: 0,
+            db: Db(0),
+            proto: Proto::Resp2,
+            args: Vec::new(),
+            keys: keys.iter().map(|key| Box::from(*key)).collect(),
+            cores: OwnerMap::even(2).of_all(&slots),
+            slots,
+            on_deletion: false,
+            is_timed: false,
+            cohort: None,
+            grant: Grant { user: 0, users_number: 0, db: DbContext::default() },
+        }
+    }
+
+    struct Shards {
+        stores: Stores,
+        wakeups: Wakeups,
+        hasher: KeyHasher,
+    }
+
+    impl Shards {
+        fn with(waiters: impl IntoIterator<Item = Waiter>) -> Shards {
+            let (hasher, owners) = (KeyHasher::new(1), OwnerMap::even(2));
+            assert_eq!(KEYS.map(|key| owners.of(Slot::of_key(key))), BOTH);
+            let store = || Store::new(StoreOptions { databases: 2, hasher, seed: 1 });
+            let mut stores = Stores::new(CoreId(0), owners, 2, store());
+            stores.put(CoreId(1), Box::new(store()));
+            waiters.into_iter().for_each(|waiter| enqueue(&mut stores, waiter));
+            Shards { stores, wakeups: Wakeups::default(), hasher }
+        }
+
+        fn write(&mut self, key: &[u8]) {
+            let key = self.hasher.key(key);
+            self.wakeups.begin_command(&mut self.stores);
+            self.stores.of(key.slot).set_string(Db(0), &key, b"", Deadline::Clear, 1);
+            self.stores.of(key.slot).mark_ready(Db(0), &key);
+        }
+
+        /// Returns the queue positions of the waiters that run. Members of a cohort block again.
+        fn serve(&mut self, held: &[CoreId]) -> Vec<u64> {
+            let mut woken = Vec::new();
+            while let Some((db, key)) = take_ready(&mut self.stores, held) {
+                let (key, mut position) = (self.hasher.key(&key), Position::default());
+                while let Some(waiter) = self.wakeups.next_waiter(&mut self.stores, held, (db, &key), &mut position, 1)
+                {
+                    woken.push(waiter.place);
+                    match waiter.cohort.clone() {
+                        None => dequeue(&mut self.stores, &waiter),
+                        cohort => position.skip(cohort),
+                    }
+                }
+            }
+            woken
+        }
+    }
+
+    #[test]
+    fn keys_are_served_in_write_order_and_waiters_in_arrival_order() {
+        let mut shards = Shards::with([waiter(1, &KEYS[..1]), waiter(2, &KEYS), waiter(3, &KEYS[1..])]);
+        shards.write(KEYS[1]);
+        shards.write(KEYS[0]);
+        assert_eq!(shards.serve(BOTH), [2, 3, 1]);
+    }
+
+    #[test]
+    fn a_waiter_that_needs_another_shard_is_not_overtaken() {
+        let mut shards = Shards::with([waiter(1, &KEYS[..1]), waiter(2, &KEYS), waiter(3, &KEYS[..1])]);
+        shards.write(KEYS[0]);
+        assert_eq!(shards.serve(&BOTH[..1]), [1]);
+        shards.write(KEYS[0]);
+        assert!(shards.serve(BOTH).is_empty() && shards.wakeups.has_parked());
+        shards.wakeups.take_parked().iter().for_each(|key| key.unpark(&mut shards.stores, shards.hasher));
+        assert_eq!(shards.serve(BOTH), [2, 3]);
+    }
+
+    #[test]
+    fn a_waiter_cancelled_on_its_first_shard_is_skipped_on_the_others() {
+        let mut shards = Shards::with([waiter(1, &KEYS), waiter(2, &KEYS)]);
+        shards.stores.home_mut().remove_waiter(&waiter(1, &KEYS).id);
+        shards.write(KEYS[1]);
+        assert_eq!(shards.serve(BOTH), [2]);
+    }
+
+    #[test]
+    fn a_cohort_that_finds_nothing_runs_once_per_write() {
+        let member = |(place, group): (u64, u8)| Waiter { cohort: Some([group].into()), ..waiter(place, &KEYS[..1]) };
+        let mut shards = Shards::with((1..).zip(*b"xxyx").map(member));
+        for _ in 0..2 {
+            shards.write(KEYS[0]);
+            assert_eq!(shards.serve(BOTH), [1, 3]);
+        }
+    }
+
+    #[test]
+    fn only_writes_that_can_reach_a_multi_core_waiter_need_all_shards() {
+        let Shards { mut stores, hasher, .. } = Shards::with([waiter(1, &KEYS), waiter(2, &[b"c"])]);
+        for (db, line, expected) in [
+            (0, "LPUSH a x", true),
+            (0, "LLEN a", false),
+            (0, "LPUSH c x", false),
+            (1, "LPUSH a x", false),
+            (1, "MOVE a 0", true),
+        ] {
+            let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            let spec = spec::lookup(&args).unwrap();
+            assert_eq!(wakes_multi_core(&mut stores, hasher, Db(db), spec, &args), expected, "{line} in database {db}");
+        }
+    }
+}

@@ -215,9 +215,10 @@ impl Evictor {
 mod tests {
     use super::super::usage::{SharedState, Usage};
     use super::*;
+    use crate::base::ids::Db;
     use crate::contract::settings::EvictionPolicy;
     use crate::data::key::KeyHasher;
-    use crate::data::store::StoreOptions;
+    use crate::data::store::{Deadline, StoreOptions};
 
     #[test]
     fn an_empty_core_asks_the_coldest_and_stops_after_a_denial() {
@@ -238,5 +239,26 @@ mod tests {
             evictor.answered(memory, has_helped, true);
         }
         assert!(!evictor.make_room(memory, CoreId(0)) && !evictor.is_waiting());
+    }
+
+    #[test]
+    fn after_the_limit_is_lowered_the_background_work_evicts_the_backlog() {
+        let hasher = KeyHasher::new(1);
+        let stores = &mut Stores::single(Store::new(StoreOptions { databases: 1, hasher, seed: 1 }));
+        for key in 0..20_000_u32 {
+            stores.home_mut().set_string(Db(0), &hasher.key(&key.to_be_bytes()), &[0; 400], Deadline::Clear, 1);
+        }
+        let maxmemory = stores.home().used_bytes() as u64 / 2;
+        let settings = &Settings { maxmemory, maxmemory_policy: EvictionPolicy::AllKeysLru, ..Settings::default() };
+        let usage = &mut NodeUsage::new(&SharedState::default(), CoreId(0), 1);
+        let memory = &mut Memory { stores, usage, settings, clients: 0, now: 1 };
+        let mut evictor = Evictor::default();
+        assert!(evictor.make_room(memory, CoreId(0)));
+        assert!(memory.excess(CoreId(0)) > maxmemory * 9 / 10, "one write evicted the backlog");
+        for _ in 0..20_000 {
+            evictor.run_background(memory);
+            assert_eq!(evictor.is_due(), memory.excess(CoreId(0)) > 0);
+        }
+        assert!((maxmemory * 9 / 10..=maxmemory).contains(&(memory.stores.home().used_bytes() as u64)));
     }
 }
