@@ -399,7 +399,7 @@ impl Bus {
         self.send_in_order();
         self.delegate();
         if !self.backlog.is_empty() {
-            // Nobody signals that a queue has room again, so the mesh task must poll.
+            // A full queue does not signal free capacity, so the mesh task must poll.
             self.own_waker.ring();
             std::thread::yield_now();
         }

@@ -107,7 +107,7 @@ impl Plane {
         }
         let session_over = client.session.closing && client.stall != Some(StallReason::Answer);
         let over = session_over || client.ended && client.stall.is_none() || client.handoff.is_some();
-        let silent = client.session.reply_mode == ReplyMode::Nobody;
+        let silent = client.session.reply_mode == ReplyMode::Discard;
         let is_guarded = client.withheld.is_some() && client.segment != NO_SEGMENT;
         over && client.queue.is_empty() && (silent || client.output_bytes() == 0 && !is_guarded)
     }

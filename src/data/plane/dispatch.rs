@@ -300,7 +300,7 @@ impl Plane {
             && self.settings.cluster_enabled
             && self.cores_needed(at, request.bump).is_err()
         {
-            return Ok(()); // EXEC says where.
+            return Ok(()); // EXEC sends the redirect.
         }
         if self.role.is_restricted() {
             self.role.admit(&self.clients[at].session, command, self.scripts.is_busy(), self.now)?;
@@ -488,7 +488,6 @@ impl Plane {
     /// running transaction are exempt.
     pub(crate) fn admit_again(&mut self, at: ClientSlot, request: &Request<'_>) -> Result<(), Error> {
         let command = request.admitted();
-
         if self.transacting(at) {
             return Ok(());
         }

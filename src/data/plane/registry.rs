@@ -149,8 +149,8 @@ impl Registry {
     #[cold]
     fn find_renamed(&self, args: &[&[u8]]) -> Option<&Command> {
         let (name, rest) = args.split_first()?;
-        let words = [self.real_name(name)?, rest.first().copied().unwrap_or_default()];
-        self.commands[spec::lookup(&words[..args.len().min(2)])?.id()].as_ref()
+        let names = [self.real_name(name)?, rest.first().copied().unwrap_or_default()];
+        self.commands[spec::lookup(&names[..args.len().min(2)])?.id()].as_ref()
     }
 
     /// Looks up a command from the AOF or the primary, also accepting original names. Generated commands (MULTI, DEL)
@@ -191,9 +191,9 @@ impl Registry {
         let Some((name, rest)) = args.split_first() else { return Error::unknown_command(b"", &[]) };
         let Some(real) = self.real_name(name) else { return Error::unknown_command(name, rest) };
         let called = [&[real], rest].concat();
-        if let Some(word) = rest.first().filter(|_| real != *name && spec::lookup(&called).is_none()) {
+        if let Some(subcommand) = rest.first().filter(|_| real != *name && spec::lookup(&called).is_none()) {
             // Report the name that the client used.
-            return Error::unknown_subcommand(name, word);
+            return Error::unknown_subcommand(name, subcommand);
         }
         match spec::resolve(&called, |spec| self.has(spec)) {
             Err(error) => error,

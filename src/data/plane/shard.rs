@@ -90,7 +90,7 @@ pub(crate) fn has_slot(settings: &Settings, topology: &Topology, slot: Slot) -> 
 pub(crate) fn check_other_database(settings: &Settings, command: &Command, args: &[&[u8]]) -> Result<(), Error> {
     let moves = match command.spec.full_name() {
         "move" => true,
-        "copy" => args.iter().skip(3).any(|word| word.eq_ignore_ascii_case(b"DB")),
+        "copy" => args.iter().skip(3).any(|arg| arg.eq_ignore_ascii_case(b"DB")),
         _ => false,
     };
     if moves && settings.databases > 1 { Err(try_again()) } else { Ok(()) }

@@ -28,7 +28,6 @@ impl Plane {
     /// Returns whether this node serves the slot of a command's keys to client `at`.
     pub(crate) fn admit_slot(&mut self, at: ClientSlot, request: &Request<'_>) -> Result<(), Error> {
         let command = request.admitted();
-
         if !self.settings.cluster_enabled {
             return Ok(());
         }
@@ -59,7 +58,6 @@ impl Plane {
     /// Queues a command in MULTI, first querying the owning core if admission depends on its keys.
     pub(crate) fn check_and_queue(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
         let command = request.admitted();
-
         let may_be_open = request.key.is_some_and(|key| self.routes.core(key.slot).is_none());
         let keys = if may_be_open { command.spec.keys_in(request.args) } else { Keys::new() };
         let Some((owner, check)) = self.remote_key_check(at, command, &keys) else {

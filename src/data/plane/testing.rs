@@ -299,10 +299,10 @@ impl Node {
                     || plane.replication.snapshots.has_requests()
                     || plane.scripts.wants_time()
             };
-            let under_way = !self.unread.is_empty()
+            let in_flight = !self.unread.is_empty()
                 || self.backlogs.iter().any(|backlog| !backlog.is_empty())
                 || self.endpoints.iter_mut().any(Endpoint::has_messages);
-            if !under_way && !self.planes.iter().any(works) {
+            if !in_flight && !self.planes.iter().any(works) {
                 return;
             }
             self.turn();

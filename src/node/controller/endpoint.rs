@@ -48,7 +48,7 @@ impl Controller {
         let log = self.aof.report(!self.is_snapshotting() && !self.loading.is_loading());
         let mut saves = SaveFacts { log, loading: self.loading.facts(), ..self.rdb.facts() };
         // A snapshot for replicas counts as a background save.
-        saves.under_way |= self.replication.has_snapshot();
+        saves.in_progress |= self.replication.has_snapshot();
         Answer::Replication(Box::new((self.node_report(), saves)))
     }
 

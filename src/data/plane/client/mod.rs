@@ -304,7 +304,7 @@ impl Client {
 
     /// Discards the client's pending and future replies.
     pub fn silence(&mut self) {
-        self.session.reply_mode = ReplyMode::Nobody;
+        self.session.reply_mode = ReplyMode::Discard;
         self.refresh_fast_path();
         (self.backlog.unsent, self.backlog.parcels) = (Vec::new(), None);
         for owed in &mut self.queue {

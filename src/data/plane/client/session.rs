@@ -28,7 +28,7 @@ pub enum ReplyMode {
     /// The reply of this command is not sent.
     Skip,
     /// The client is gone. Overrides CLIENT REPLY.
-    Nobody,
+    Discard,
 }
 
 impl ReplyMode {
@@ -38,13 +38,13 @@ impl ReplyMode {
             ReplyMode::On | ReplyMode::Skip => ReplyMode::On,
             ReplyMode::SkipNext => ReplyMode::Skip,
             ReplyMode::Off => ReplyMode::Off,
-            ReplyMode::Nobody => ReplyMode::Nobody,
+            ReplyMode::Discard => ReplyMode::Discard,
         }
     }
 
     /// Returns whether replies made now are thrown away.
     pub fn is_silent(self) -> bool {
-        matches!(self, ReplyMode::Off | ReplyMode::Skip | ReplyMode::Nobody)
+        matches!(self, ReplyMode::Off | ReplyMode::Skip | ReplyMode::Discard)
     }
 }
 
@@ -250,7 +250,7 @@ impl Session {
 
     /// Sets the reply mode, unless the client is gone.
     pub fn set_reply_mode(&mut self, mode: ReplyMode) {
-        if self.reply_mode != ReplyMode::Nobody {
+        if self.reply_mode != ReplyMode::Discard {
             self.reply_mode = mode;
         }
     }

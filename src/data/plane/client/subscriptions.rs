@@ -16,7 +16,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    pub(crate) fn words(self) -> (&'static str, &'static str) {
+    pub(crate) fn verbs(self) -> (&'static str, &'static str) {
         match self {
             Kind::Channel => ("subscribe", "unsubscribe"),
             Kind::Pattern => ("psubscribe", "punsubscribe"),

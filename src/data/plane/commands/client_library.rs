@@ -1,6 +1,6 @@
 //! CLIENT SETINFO, CAPA, NO-TOUCH, ACK-POLICY and ROUTE. Clients that do not use them incur no overhead.
 
-use super::connection::is_word;
+use super::connection::is_valid_name;
 use crate::base::ids::ClientSlot;
 use crate::base::number::parse_i64;
 use crate::contract::ack_policy::AckPolicy;
@@ -28,7 +28,7 @@ fn setinfo(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         let option = String::from_utf8_lossy(option);
         return Err(Error::new(format!("ERR Unrecognized option '{option}'")));
     }
-    if !is_word(value) {
+    if !is_valid_name(value) {
         let option = if is_name { "lib-name" } else { "lib-ver" };
         return Err(Error::new(format!("ERR {option} cannot contain spaces, newlines or special characters.")));
     }
@@ -61,7 +61,7 @@ fn ack_policy(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done 
             return plane.respond(at, |reply| reply.bulk(policy.as_bytes()));
         }
         [arg] if arg.eq_ignore_ascii_case(b"default") => None,
-        words => Some(AckPolicy::parse(words).ok_or_else(|| Error::new(format!("ERR {}", AckPolicy::USAGE)))?),
+        arguments => Some(AckPolicy::parse(arguments).ok_or_else(|| Error::new(format!("ERR {}", AckPolicy::USAGE)))?),
     };
     plane.role.check_policy(policy.unwrap_or_default(), true, &plane.topology)?;
     plane.clients[at].session.library.get_or_insert_default().ack_policy = policy;

@@ -218,7 +218,7 @@ fn setname(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 }
 
 fn valid_name(name: &[u8]) -> Result<Vec<u8>, Error> {
-    if is_word(name) {
+    if is_valid_name(name) {
         Ok(name.to_vec())
     } else {
         Err(Error::new("ERR Client names cannot contain spaces, newlines or special characters."))
@@ -226,7 +226,7 @@ fn valid_name(name: &[u8]) -> Result<Vec<u8>, Error> {
 }
 
 /// Returns whether `text` has no character that would break a line of CLIENT LIST.
-pub(super) fn is_word(text: &[u8]) -> bool {
+pub(super) fn is_valid_name(text: &[u8]) -> bool {
     text.iter().all(|byte| (b'!'..=b'~').contains(byte))
 }
 

@@ -122,12 +122,12 @@ fn dump_all(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
 
 fn list(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let (mut with_code, mut pattern) = (false, None);
-    let mut words = request.args[2..].iter();
-    while let Some(arg) = words.next() {
+    let mut arguments = request.args[2..].iter();
+    while let Some(arg) = arguments.next() {
         if !with_code && arg.eq_ignore_ascii_case(b"withcode") {
             with_code = true;
         } else if pattern.is_none() && arg.eq_ignore_ascii_case(b"libraryname") {
-            pattern = Some(*words.next().ok_or(Error::new("ERR library name argument was not given"))?);
+            pattern = Some(*arguments.next().ok_or(Error::new("ERR library name argument was not given"))?);
         } else {
             return Err(Error::Bytes([b"ERR Unknown argument ", *arg].concat()));
         }

@@ -153,7 +153,7 @@ fn persistence(out: &mut String, node: &NodeState, report: &StatsReport) {
     let seconds = |for_log| progress(for_log).map_or(-1, |progress| now.saturating_sub(progress.began) as i64);
     let (keys, of) = saves.progress.map_or((0, 0), |progress| (progress.keys, progress.of));
     field(out, "loading", u8::from(node.loading));
-    field(out, "async_loading", u8::from(node.loading_beside));
+    field(out, "async_loading", u8::from(node.async_loading));
     // Nothing forks here, so nothing is copied.
     field(out, "current_cow_peak", 0);
     field(out, "current_cow_size", 0);
@@ -162,7 +162,7 @@ fn persistence(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "current_save_keys_processed", keys);
     field(out, "current_save_keys_total", of);
     field(out, "rdb_changes_since_last_save", report.counters.changed.saturating_sub(saves.changed));
-    field(out, "rdb_bgsave_in_progress", u8::from(saves.under_way));
+    field(out, "rdb_bgsave_in_progress", u8::from(saves.in_progress));
     field(out, "rdb_last_save_time", saves.last);
     field(out, "rdb_last_bgsave_status", result(saves.failed));
     field(out, "rdb_last_bgsave_time_sec", saves.took);

@@ -55,7 +55,7 @@ impl Plane {
             owners: self.options.owners.clone(),
             unix_us: (self.options.wall_clock)(),
             loading: self.role.state().loading,
-            loading_beside: self.role.state().loading_beside,
+            async_loading: self.role.state().loading_beside,
             pause: self.holds.node_pauses().next(),
             prefixes: self.push.invalidations.every_prefix().len(),
         };

@@ -32,7 +32,6 @@ impl Plane {
     /// Sends a command to `core` with the rest of this turn's commands for it.
     pub(crate) fn hop(&mut self, at: ClientSlot, request: &Request<'_>, slot_access: SlotAccess, core: CoreId) -> Flow {
         let command = request.admitted();
-
         let client = &mut self.clients[at];
         if client.queue.len() >= limits::MAX_OWED_REPLIES {
             return Flow::Retry(StallReason::Backlog);

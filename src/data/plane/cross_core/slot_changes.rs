@@ -12,7 +12,7 @@ use crate::data::plane::request::{Command, owned};
 fn is_slot_change<'a>(command: &Command, mut args: impl Iterator<Item = &'a [u8]>) -> bool {
     match command.spec.full_name().strip_prefix("cluster|") {
         Some("addslots" | "addslotsrange" | "delslots" | "delslotsrange" | "bumpepoch") => true,
-        Some("setslot") => args.nth(3).is_some_and(|word| word.eq_ignore_ascii_case(b"stable")),
+        Some("setslot") => args.nth(3).is_some_and(|arg| arg.eq_ignore_ascii_case(b"stable")),
         _ => false,
     }
 }

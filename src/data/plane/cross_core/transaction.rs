@@ -129,7 +129,6 @@ impl Plane {
     /// Returns whether a command may be used between MULTI and EXEC.
     pub(crate) fn admit_to_transaction(&mut self, at: ClientSlot, request: &Request<'_>) -> Result<(), Error> {
         let command = request.admitted();
-
         if command.spec.full_name() != "exec" {
             self.admit_slot(at, request)?;
         }
@@ -304,8 +303,8 @@ impl Plane {
         if flow == Flow::Wait {
             self.cross_core.quiesce.set_suspended(Some(self.clients[at].reference));
         } else {
-            if let Some(word) = self.clients[at].session.multi.as_mut().and_then(|multi| multi.exec_name.take()) {
-                self.monitor_exec(at, &word);
+            if let Some(spelling) = self.clients[at].session.multi.as_mut().and_then(|multi| multi.exec_name.take()) {
+                self.monitor_exec(at, &spelling);
             }
             self.end_transaction(at);
             self.serve_ready(bump);

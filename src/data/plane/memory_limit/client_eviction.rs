@@ -84,7 +84,7 @@ impl ClientMemory {
         for client in listed {
             let Some(client) = clients.get_mut(client) else { continue };
             // A closed client only awaits a command in flight. Counting it would evict others in its place.
-            let weight = match client.session.closing && client.session.reply_mode == ReplyMode::Nobody {
+            let weight = match client.session.closing && client.session.reply_mode == ReplyMode::Discard {
                 true => MeasuredMemory::default(),
                 false => MeasuredMemory { bytes: client.memory() as u64, evictable: !client.session.no_evict },
             };

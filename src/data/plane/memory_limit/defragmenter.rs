@@ -160,7 +160,7 @@ impl Defragmenter {
             self.gauge.limit.show(0, [settings.maxmemory]);
         }
         let is_forced = std::mem::replace(&mut self.purges, self.gauge.purges.get(0)) != self.purges;
-        // This core's figures are scaled up, as if all cores were like it.
+        // This core's metrics are scaled up, as if all cores were like it.
         let (heap_used, vacant) = store.heap_usage();
         let arena = self.arena_residue.subtract_from(store.arena_fragmented() as u64 * node.cores, now);
         let heap = if heap_used == 0 { 0 } else { self.gauge.stats().fragmented + vacant as u64 * node.cores };

@@ -148,10 +148,10 @@ impl ClientFilter {
         id: impl Fn(&[u8]) -> Option<u64>,
         bad_id: &'static str,
     ) -> Result<(), Error> {
-        while let [word, value, rest @ ..] = args {
+        while let [option, value, rest @ ..] = args {
             args = rest;
-            let word = word.to_ascii_lowercase();
-            let (name, wanted) = word.strip_prefix(b"not-").map_or((&word[..], true), |name| (name, false));
+            let option = option.to_ascii_lowercase();
+            let (name, wanted) = option.strip_prefix(b"not-").map_or((&option[..], true), |name| (name, false));
             let condition = match name {
                 b"skipme" if wanted => {
                     self.skip = match value.to_ascii_lowercase().as_slice() {

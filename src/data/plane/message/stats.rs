@@ -191,7 +191,7 @@ pub struct NodeState {
     /// Whether data is being loaded.
     pub loading: bool,
     /// Whether the old data set is served during loading.
-    pub loading_beside: bool,
+    pub async_loading: bool,
     /// The strongest pause that clients can notice.
     pub pause: Option<Hold>,
     /// Prefixes that clients track.
@@ -411,7 +411,7 @@ pub struct ProcessFacts {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SaveFacts {
     /// Whether an RDB save is in progress.
-    pub under_way: bool,
+    pub in_progress: bool,
     /// Whether a save is scheduled.
     pub scheduled: bool,
     /// Whether the last one failed.

@@ -204,9 +204,9 @@ impl Relay<'_> {
             let error = String::from_utf8_lossy(error[1..].trim_ascii_end()).into_owned();
             call.state = State::Sent;
             forwarder.wave.sent += 1;
-            let (word, rest) = error.split_once(' ').unwrap_or_default();
+            let (code, rest) = error.split_once(' ').unwrap_or_default();
             // Its keys have moved, so later completed calls used other keys.
-            let is_redirected = matches!(word, "ASK" | "MOVED");
+            let is_redirected = matches!(code, "ASK" | "MOVED");
             let conflicting =
                 last_done.get(&slot).map_or(0, |[any, write]| if call.kind == Kind::Read { *write } else { *any });
             if is_late {
@@ -222,7 +222,7 @@ impl Relay<'_> {
                 let is_named = |node: &NodeView| is_redirected && node.is_target_of(rest, slot, self.settings.tls);
                 let named = || self.topology.nodes.iter().position(is_named).map(|node| node as u16);
                 let node = *chosen.entry(slot).or_insert_with(|| named().unwrap_or(self.topology.owners[slot.index()]));
-                self.send_to_node(forwarder, index, node, word == "ASK");
+                self.send_to_node(forwarder, index, node, code == "ASK");
             }
         }
     }

@@ -56,7 +56,6 @@ impl Plane {
     /// Dispatches a proxied command with standalone semantics.
     pub(crate) fn dispatch_proxied(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
         let command = request.admitted();
-
         if let Err(error) = self
             .access
             .admit(&mut self.clients[at], command.spec, request.args, self.now)

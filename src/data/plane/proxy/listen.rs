@@ -165,20 +165,20 @@ impl Relay<'_> {
         };
         let remote_id = listener.remote_id.unwrap_or(0).to_string();
         let Some(tracked) = links.find(listener.node, Purpose::Commands, &listener.identity) else { return };
-        let words = ["CLIENT", "TRACKING", "ON", "OPTOUT", "REDIRECT", &remote_id, "NOLOOP"];
+        let arguments = ["CLIENT", "TRACKING", "ON", "OPTOUT", "REDIRECT", &remote_id, "NOLOOP"];
         links
             .all
             .get_mut(&tracked)
             .into_iter()
-            .for_each(|link| encode(&mut link.greeting, &words[..6 + usize::from(no_loop)]));
+            .for_each(|link| encode(&mut link.greeting, &arguments[..6 + usize::from(no_loop)]));
         links.orders.push(Order::Send(tracked));
     }
 
     /// Relays a push message if the client is still subscribed.
     pub(super) fn pass_push_on(&mut self, client: ClientRef, frame: &[u8]) {
         let parts: Vec<&[u8]> = elements(frame).collect();
-        let word = |index: usize| parts.get(index).and_then(|part| content(part)).unwrap_or_default();
-        if let (b"invalidate", [_, keys]) = (word(0), &parts[..]) {
+        let element = |index: usize| parts.get(index).and_then(|part| content(part)).unwrap_or_default();
+        if let (b"invalidate", [_, keys]) = (element(0), &parts[..]) {
             return self.invalidate(
                 client,
                 keys.starts_with(b"*").then(|| elements(keys).filter_map(content).map(Arc::from).collect()),
@@ -187,11 +187,12 @@ impl Relay<'_> {
         let Some(subscribed) = self.clients.get(client).and_then(|client| client.session.subscriptions.as_ref()) else {
             return;
         };
-        let is_wanted = match word(0) {
-            b"message" => subscribed.channels.contains(word(1)),
-            b"pmessage" => subscribed.patterns.contains(word(1)) && is_event_channel(word(2)),
+        let is_wanted = match element(0) {
+            b"message" => subscribed.channels.contains(element(1)),
+            b"pmessage" => subscribed.patterns.contains(element(1)) && is_event_channel(element(2)),
             b"smessage" => {
-                subscribed.shards.contains(word(1)) && !self.routes.has_channels(Slot::of_key(word(1)), self.topology)
+                subscribed.shards.contains(element(1))
+                    && !self.routes.has_channels(Slot::of_key(element(1)), self.topology)
             }
             _ => false,
         };

@@ -69,7 +69,7 @@ impl PubSub {
                 self.tables[kind as usize].entry(name.clone()).or_default().insert(client.reference.index);
                 self.count(kind, &name, 1);
             }
-            confirm(client, out, (kind, kind.words().0), Some(&name));
+            confirm(client, out, (kind, kind.verbs().0), Some(&name));
         }
         Ok(())
     }
@@ -81,13 +81,13 @@ impl PubSub {
             _ => names.iter().map(|name| Arc::from(*name)).collect(),
         };
         if names.is_empty() {
-            confirm(client, out, (kind, kind.words().1), None);
+            confirm(client, out, (kind, kind.verbs().1), None);
         }
         for name in names {
             if client.session.subscriptions.as_mut().is_some_and(|own| own.of(kind).remove(&name)) {
                 self.remove(kind, &name, client.reference.index);
             }
-            confirm(client, out, (kind, kind.words().1), Some(&name));
+            confirm(client, out, (kind, kind.verbs().1), Some(&name));
         }
     }
 

@@ -197,15 +197,15 @@ impl Plane {
         }
     }
 
-    /// Records a finished or rejected EXEC, spelled as `word`.
-    pub(crate) fn monitor_exec(&mut self, at: ClientSlot, word: &[u8]) {
+    /// Records a finished or rejected EXEC, with the client's `spelling` of it.
+    pub(crate) fn monitor_exec(&mut self, at: ClientSlot, spelling: &[u8]) {
         if self.push.monitors.is_on()
             && let Some(command) = self.registry.find_original(&[b"exec"])
         {
             self.push.monitors.record_client(
                 (self.options.wall_clock)(),
                 &self.clients[at].session,
-                (command, &[word]),
+                (command, &[spelling]),
             );
             self.push.monitors.keep();
         }

@@ -109,11 +109,11 @@ fn replconf(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 }
 
 /// Parses `rdb-filter-only` into flags for the omitted content.
-fn filter(words: &str) -> Result<u64, Error> {
+fn filter(options: &str) -> Result<u64, Error> {
     let mut without = snapshot_kind::NO_DATA | snapshot_kind::NO_FUNCTIONS;
-    for word in words.split(' ').filter(|word| !word.is_empty()) {
-        if !word.eq_ignore_ascii_case("functions") {
-            return Err(Error::new(format!("ERR Unsupported rdb-filter-only option: {word}")));
+    for option in options.split(' ').filter(|option| !option.is_empty()) {
+        if !option.eq_ignore_ascii_case("functions") {
+            return Err(Error::new(format!("ERR Unsupported rdb-filter-only option: {option}")));
         }
         without &= !snapshot_kind::NO_FUNCTIONS;
     }
@@ -146,7 +146,7 @@ fn detach(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, is_sync: boo
 /// valid only on such links.
 fn sync_slots(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     cluster_only(plane)?;
-    if !request.args.get(2).is_some_and(|word| word.eq_ignore_ascii_case(b"ESTABLISH")) {
+    if !request.args.get(2).is_some_and(|option| option.eq_ignore_ascii_case(b"ESTABLISH")) {
         return Err(Error::new("ERR SYNCSLOTS is for the connections by which nodes move slots"));
     }
     detach(plane, at, request, false)

@@ -155,8 +155,8 @@ fn log_removed(log: &mut Log, settings: &Settings, removed: &[Removed]) {
     for removed in removed {
         if !removed.fields.is_empty() {
             let fields = removed.fields.iter().map(|field| &**field);
-            let words: Vec<&[u8]> = [&b"HDEL"[..], &removed.key].into_iter().chain(fields).collect();
-            log.command(removed.db, &words);
+            let arguments: Vec<&[u8]> = [&b"HDEL"[..], &removed.key].into_iter().chain(fields).collect();
+            log.command(removed.db, &arguments);
             continue;
         }
         let lazy = if removed.evicted { settings.lazyfree_eviction } else { settings.lazyfree_expire };

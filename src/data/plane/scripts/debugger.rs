@@ -84,11 +84,11 @@ impl Plane {
             let input = &mut self.clients[at].input;
             let mut spans = Vec::new();
             let limits = Limits::new(limits::DEBUGGER_INPUT as u64, true);
-            let words = match parse::parse(input, &mut ParseState::default(), &limits, &mut spans) {
+            let arguments = match parse::parse(input, &mut ParseState::default(), &limits, &mut spans) {
                 Parsed::Command { consumed } => {
-                    let words: Lines = spans.iter().map(|span| span.of(input).to_vec()).collect();
+                    let arguments: Lines = spans.iter().map(|span| span.of(input).to_vec()).collect();
                     input.drain(..consumed);
-                    Some(words)
+                    Some(arguments)
                 }
                 Parsed::Empty { consumed } => {
                     input.drain(..consumed);
@@ -102,7 +102,7 @@ impl Plane {
             };
             job.leave_stop();
             let slice_ends = (self.options.clock)() + limits::SCRIPT_SLICE_NS;
-            let step = self.scripts.runtime.engine().obey(words, slice_ends);
+            let step = self.scripts.runtime.engine().obey(arguments, slice_ends);
             self.resume_script(step, bump);
         }
     }

@@ -75,7 +75,6 @@ impl Plane {
     /// client must have nothing else in flight.
     fn hop_script(&mut self, at: ClientSlot, request: &Request<'_>, slot_access: SlotAccess, core: CoreId) -> Flow {
         let command = request.admitted();
-
         let is_known = self.scripts.confinement.is_confined((command, request.args), &self.scripts.runtime.known);
         if !is_known && self.clients[at].has_hops() {
             return Flow::Retry(StallReason::Drain);

@@ -131,7 +131,7 @@ impl RdbState {
         if is_emptied {
             return Err(Error::new(NO_DATA_YET));
         }
-        if self.facts().under_way {
+        if self.facts().in_progress {
             return Err(Error::new("ERR Background save already in progress"));
         }
         let is_busy = is_snapshotting && !self.is_flush_save();
@@ -418,8 +418,8 @@ impl RdbState {
         });
         // Redis saves synchronously after FLUSHALL, so that save is never reported as running.
         let begun = progress.is_some_and(|progress| !progress.for_log) && !self.is_flush_save();
-        let under_way = begun || self.is_flush_save() && self.waiting.contains(&Purpose::Background);
-        SaveFacts { under_way, scheduled: !self.waiting.is_empty(), progress, ..self.facts }
+        let in_progress = begun || self.is_flush_save() && self.waiting.contains(&Purpose::Background);
+        SaveFacts { in_progress, scheduled: !self.waiting.is_empty(), progress, ..self.facts }
     }
 }
 

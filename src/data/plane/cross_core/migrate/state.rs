@@ -276,9 +276,9 @@ impl Migrations {
             let payload =
                 dump::dump(store.value(handle), Style { for_valkey: usual.for_valkey != in_other_format, ..usual });
             let mut digits = itoa::Buffer::new();
-            let words = [name, key.bytes, digits.format(ttl).as_bytes(), &payload, b"REPLACE"];
+            let arguments = [name, key.bytes, digits.format(ttl).as_bytes(), &payload, b"REPLACE"];
             let has_other_format = !in_other_format && dump::depends_on_server(store.value(handle));
-            transfer.add_key(&words[..4 + usize::from(wanted.replace)], index, has_other_format);
+            transfer.add_key(&arguments[..4 + usize::from(wanted.replace)], index, has_other_format);
         }
         let piece = transfer.take_piece();
         if !piece.is_empty() {

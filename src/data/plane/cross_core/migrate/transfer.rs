@@ -53,21 +53,21 @@ impl Transfer {
         let db = wanted.db.to_string();
         let auth = [&b"AUTH"[..]].into_iter().chain(wanted.auth.iter().map(Vec::as_slice)).collect::<Vec<_>>();
         let select = [b"SELECT", db.as_bytes()];
-        for (words, is_due) in [(&auth[..], auth.len() > 1), (&select, selected != Some(wanted.db))] {
+        for (arguments, is_due) in [(&auth[..], auth.len() > 1), (&select, selected != Some(wanted.db))] {
             if is_due {
-                self.add(words, Expected::Prelude);
+                self.add(arguments, Expected::Prelude);
             }
         }
     }
 
     /// Adds the RESTORE of a key.
-    pub fn add_key(&mut self, words: &[&[u8]], key: usize, has_other_format: bool) {
-        self.add(words, Expected::Key(key, has_other_format));
+    pub fn add_key(&mut self, arguments: &[&[u8]], key: usize, has_other_format: bool) {
+        self.add(arguments, Expected::Key(key, has_other_format));
     }
 
-    fn add(&mut self, words: &[&[u8]], expected: Expected) {
+    fn add(&mut self, arguments: &[&[u8]], expected: Expected) {
         let mut command = Reply::new(&mut self.output, Proto::Resp2);
-        command.bulks(words);
+        command.bulks(arguments);
         self.expected.push_back(expected);
     }
 
