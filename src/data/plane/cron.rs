@@ -109,6 +109,10 @@ impl Plane {
         self.drive_proxy(bump, |relay| relay.tick());
         self.cross_core.migrations.close_idle(self.now.unix_ms);
         self.stats.refresh(self.now);
+        if let Some(store) = self.stores.at(self.options.core) {
+            // For INFO while the shard is locked.
+            self.stats.store.fragmented_bytes = store.arena_fragmented() as u64;
+        }
         let samples = std::mem::take(&mut self.stats.sampler.samples);
         let PlaneOptions { core, owners, common, .. } = &self.options;
         let used = if self.settings.core_balancing { &samples[..] } else { &[] };

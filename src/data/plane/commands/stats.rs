@@ -18,7 +18,7 @@ pub(crate) fn field(out: &mut String, name: &str, value: impl std::fmt::Display)
 }
 
 /// Maximum databases recounted before a grant, which must be fast.
-pub(crate) const QUICK_SCAN_DATABASES: usize = 64;
+const QUICK_SCAN_DATABASES: usize = 64;
 
 impl StatsReport {
     /// The sum of the cores' answers.
@@ -43,8 +43,10 @@ impl StatsReport {
 impl Plane {
     /// Returns this core's metrics, optionally with per-command statistics.
     pub(crate) fn report(&mut self, commands: bool) -> StatsReport {
-        if !self.cross_core.lock.is_locked() {
-            self.cache_store_metrics(usize::MAX);
+        if !self.cross_core.lock.is_locked()
+            && let (None, Some(store)) = (&self.scripts.job, self.stores.at(self.options.core))
+        {
+            self.stats.store.update(store);
         }
         self.stats.counters.hops += self.outbox.take_forwarded();
         self.note_memory(self.stats.census().bytes);
@@ -85,14 +87,14 @@ impl Plane {
     /// Caches the store's metrics before a script runs, unless the shard is locked.
     pub(crate) fn note_store(&mut self) {
         if !self.cross_core.lock.is_locked() {
-            self.cache_store_metrics(QUICK_SCAN_DATABASES);
+            self.cache_store_metrics();
         }
     }
 
     /// Caches the store's metrics if it is present and no script is running.
-    pub(crate) fn cache_store_metrics(&mut self, databases: usize) {
+    pub(crate) fn cache_store_metrics(&mut self) {
         if let (None, Some(store)) = (&self.scripts.job, self.stores.at(self.options.core)) {
-            self.stats.store.look(store, databases);
+            self.stats.store.update_counts(store, QUICK_SCAN_DATABASES);
         }
     }
 
@@ -122,7 +124,7 @@ pub(super) fn reply_from_report(
             if let (Answer::StatsReport(report), true) = (answer, plane.transacting(at))
                 && let Some(store) = plane.stores.at(core)
             {
-                report.store.look(store, usize::MAX);
+                report.store.update(store);
                 report.update_core_share();
             }
         }

@@ -297,10 +297,15 @@ pub struct StoreReport {
 }
 
 impl StoreReport {
-    /// Updates from `store`. Only the first `databases` databases are recounted.
-    pub(crate) fn look(&mut self, store: &Store, databases: usize) {
-        self.used_bytes = store.used_bytes() as u64;
+    /// Updates all metrics from `store`.
+    pub(crate) fn update(&mut self, store: &Store) {
         self.fragmented_bytes = store.arena_fragmented() as u64;
+        self.update_counts(store, usize::MAX);
+    }
+
+    /// Updates what is cheap enough for every script and shard lock: the counters, and the first `databases` databases.
+    pub(crate) fn update_counts(&mut self, store: &Store, databases: usize) {
+        self.used_bytes = store.used_bytes() as u64;
         self.snapshot_bytes = store.snapshot_bytes() as u64;
         self.stats = store.stats;
         self.read = store.read_counts();

@@ -3,7 +3,6 @@
 use crate::base::ids::{BorrowId, ClientRef};
 use crate::contract::log::LogEnd;
 use crate::data::plane::Plane;
-use crate::data::plane::commands::stats::QUICK_SCAN_DATABASES;
 use crate::data::plane::holds::Reason;
 use crate::data::plane::message::script::LateLock;
 use crate::data::plane::message::{Message, ThreadId};
@@ -16,7 +15,7 @@ use bumpalo::Bump;
 impl Plane {
     /// Locks this core's shard. INFO reports its state as of now until it is released.
     pub(crate) fn lock_own_shard(&mut self, holder: Holder) {
-        self.cache_store_metrics(QUICK_SCAN_DATABASES);
+        self.cache_store_metrics();
         self.cross_core.lock.acquire(holder);
     }
 
