@@ -124,19 +124,23 @@ impl<'t> Exec<'t> {
     }
 
     /// Reports an event of these hash fields.
-    #[inline]
+    #[inline(always)]
     pub fn notify_fields<'a, 'f: 'a>(
         &mut self,
         event: &'static str,
         key: &Key<'_>,
         fields: impl IntoIterator<Item = &'a &'f [u8]>,
     ) {
-        if self.settings.notify.contains(Class::HASH) {
-            let mut event = Event::new(event, self.db, key.bytes.into());
-            if self.settings.notify.contains(Class::SUBKEY_CHANNELS) {
-                event.fields.extend(fields.into_iter().map(|field| Box::from(*field)));
+        #[cold]
+        fn report(exec: &mut Exec<'_>, event: &'static str, key: &Key<'_>, fields: impl Iterator<Item = Box<[u8]>>) {
+            let mut event = Event::new(event, exec.db, key.bytes.into());
+            if exec.settings.notify.contains(Class::SUBKEY_CHANNELS) {
+                event.fields.extend(fields);
             }
-            self.effects.events.push(event);
+            exec.effects.events.push(event);
+        }
+        if self.settings.notify.contains(Class::HASH) {
+            report(self, event, key, fields.into_iter().map(|field| Box::from(*field)));
         }
     }
 

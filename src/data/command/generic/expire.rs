@@ -10,6 +10,7 @@ use crate::data::command::expiry_args::{Base, Unit};
 use crate::data::exec::Exec;
 use crate::data::key::Key;
 use crate::resp::Error;
+use smallvec::SmallVec;
 
 /// `EXPIRE key seconds [NX|XX|GT|LT]`
 pub fn expire(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -57,10 +58,13 @@ fn set(exec: &mut Exec<'_>, key: &Key<'_>, deadline: u64, options: &[&[u8]]) {
     let (db, now) = (exec.db, exec.now);
     exec.store(key.slot).set_deadline(db, key, Some(deadline), now);
     exec.notify(Class::GENERIC, "expire", key);
-    let mut digits = itoa::Buffer::new();
-    let mut command: Vec<&[u8]> = vec![b"PEXPIREAT", key.bytes, digits.format(deadline).as_bytes()];
-    command.extend(options);
-    exec.replicate_as(&command);
+    if exec.effects.logged {
+        let mut digits = itoa::Buffer::new();
+        let mut command =
+            SmallVec::<[&[u8]; 5]>::from_slice(&[b"PEXPIREAT", key.bytes, digits.format(deadline).as_bytes()]);
+        command.extend_from_slice(options);
+        exec.replicate_as(&command);
+    }
 }
 
 fn remove(exec: &mut Exec<'_>, key: &Key<'_>) {

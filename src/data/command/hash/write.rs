@@ -28,7 +28,7 @@ fn set_all(exec: &mut Exec<'_>, args: &[&[u8]], name: &'static str) -> Result<i6
         return Err(Error::Arity(name.into()));
     }
     let (key, encoding) = (exec.key(args[1]), exec.encoding());
-    let (pairs, now) = (args[2..].chunks_exact(2), exec.now);
+    let (pairs, now) = (args[2..].as_chunks::<2>().0, exec.now);
     let mut expired = Vec::new();
     let created = edit_or_create(exec, &key, |hash: &mut Hash| {
         let mut created = 0;
@@ -41,8 +41,8 @@ fn set_all(exec: &mut Exec<'_>, args: &[&[u8]], name: &'static str) -> Result<i6
         (created, true)
     })?;
     report_expired(exec, &key, &expired);
-    exec.notify_fields("hset", &key, args[2..].iter().step_by(2));
-    exec.changed((args.len() as u64 - 2) / 2);
+    exec.notify_fields("hset", &key, pairs.iter().map(|[field, _]| field));
+    exec.changed(pairs.len() as u64);
     Ok(created)
 }
 

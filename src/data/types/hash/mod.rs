@@ -179,6 +179,7 @@ impl Hash {
     }
 
     /// Takes `field` out if it is past its deadline; whether it was.
+    #[inline]
     pub fn drop_dead(&mut self, field: &[u8], now: u64) -> bool {
         let Some(expiring) = self.at(now).expiring else { return false };
         expiring.deadline(field).is_some_and(|deadline| deadline <= now) && self.remove(field)

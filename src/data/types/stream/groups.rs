@@ -22,6 +22,7 @@ pub struct Groups {
 
 impl Groups {
     /// Approximate bytes on the heap.
+    #[inline]
     pub fn heap_bytes(&self) -> usize {
         if self.by_name.is_empty() { 0 } else { MAP_BYTES + self.other_bytes + self.bytes_of(&self.edited) }
     }
@@ -62,6 +63,7 @@ impl Groups {
         &mut self.by_name
     }
 
+    #[inline(never)]
     fn bytes_of(&self, name: &[u8]) -> usize {
         self.by_name.get(name).map_or(0, |group| name.len() + group.heap_bytes())
     }

@@ -85,6 +85,7 @@ impl Stream {
     }
 
     /// Bytes it has on the heap, about.
+    #[inline]
     pub fn heap_bytes(&self) -> usize {
         let idempotency = self.idempotency.as_deref().map_or(0, Idempotency::heap_bytes);
         idempotency + self.node_bytes + self.groups.heap_bytes() + if self.nodes.is_empty() { 0 } else { ROOT_BYTES }

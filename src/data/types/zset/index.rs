@@ -96,13 +96,16 @@ impl Index {
     fn insert_into(&mut self, shard: usize, hash: u64, id: Id, elements: &Elements) {
         let state = self.state.clone();
         let table = &mut self.shards[shard];
-        self.bytes -= rounded(table.allocation_size());
+        // Only a full table can grow.
+        let before = (table.len() == table.capacity()).then(|| rounded(table.allocation_size()));
         table.insert_unique(hash, id, |id| {
             let mut hasher = state.build_hasher();
             hasher.write(elements.get(*id).member());
             hasher.finish()
         });
-        self.bytes += rounded(table.allocation_size());
+        if let Some(before) = before {
+            self.bytes += rounded(table.allocation_size()) - before;
+        }
     }
 
     /// Adds a table, which takes about half of another's members.

@@ -57,11 +57,11 @@ impl Large {
             return None;
         };
         let old = self.elements.get(id).score;
-        if old != score && self.tree.remove(id, Some(score), &self.elements) {
-            self.elements.set_score(id, score);
+        let moves = old != score && self.tree.remove(id, Some(score), &self.elements);
+        self.elements.set_score(id, score);
+        if moves {
             self.tree.insert(id, &self.elements);
         }
-        self.elements.set_score(id, score);
         Some(old)
     }
 

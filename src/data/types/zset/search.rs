@@ -74,17 +74,18 @@ impl<'c> Cut<'c> {
             ties.end = partition(ties.clone(), |at| prefix(at) <= own);
         }
         // Each member lies elsewhere: the two that may be next are fetched while one is waited for.
+        let mut fetched = None;
         while !ties.is_empty() {
             let middle = ties.start + ties.len() / 2;
+            let (mut left, mut right) = (None, None);
             if ties.len() > 2 {
-                prefetch(elements.get(key(ties.start.midpoint(middle)).1));
-                prefetch(elements.get(key(ties.end.midpoint(middle + 1)).1));
+                prefetch(*left.insert(elements.get(key(ties.start.midpoint(middle)).1)));
+                prefetch(*right.insert(elements.get(key(ties.end.midpoint(middle + 1)).1)));
             }
-            let (score, id) = key(middle);
-            if self.follows(score, || elements.get(id).member()) {
-                ties.start = middle + 1;
+            if self.follows(key(middle).0, || fetched.unwrap_or_else(|| elements.get(key(middle).1)).member()) {
+                (ties.start, fetched) = (middle + 1, right);
             } else {
-                ties.end = middle;
+                (ties.end, fetched) = (middle, left);
             }
         }
         ties.start

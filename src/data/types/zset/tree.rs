@@ -12,7 +12,7 @@
 //! but the root is empty. Splitting and merging concern two neighbours at a time. Neighbours are merged when one is
 //! nearly empty and both fit in one, so nodes are more than a third full on average.
 
-use super::elements::{Elements, Id};
+use super::elements::{Element, Elements, Id};
 use super::search::{Cut, Prefix};
 use crate::base::heap::{Defrag, Relocator, rounded};
 use crate::base::prefetch::prefetch;
@@ -83,7 +83,7 @@ impl Tree {
         });
         let root = self.root.insert(root);
         let mut grown = Grown::default();
-        if let Some(right) = root.insert(id, elements, true, &mut grown) {
+        if let Some(right) = root.insert((id, elements.get(id)), elements, true, &mut grown) {
             let left = std::mem::replace(root, Node::Inner(Box::default()));
             let Node::Inner(inner) = root else { unreachable!("it was just made") };
             inner.children.push(Child::of(left, elements));
@@ -98,7 +98,7 @@ impl Tree {
     pub fn remove(&mut self, id: Id, new: Option<f64>, elements: &Elements) -> bool {
         let Some(root) = &mut self.root else { return true };
         let mut shrunk = Grown::default();
-        if !root.remove(id, new, elements, &mut shrunk) {
+        if !root.remove((id, elements.get(id)), new, elements, &mut shrunk) {
             return false;
         }
         match root {
@@ -153,21 +153,25 @@ struct Grown {
 
 impl Node {
     /// Adds a key; the new right neighbour, if the node had to be split. `is_last`: nothing in the tree is behind it.
-    fn insert(&mut self, id: Id, elements: &Elements, is_last: bool, grown: &mut Grown) -> Option<Node> {
+    fn insert(
+        &mut self,
+        (id, element): (Id, &Element),
+        elements: &Elements,
+        is_last: bool,
+        grown: &mut Grown,
+    ) -> Option<Node> {
         match self {
             Node::Leaf(leaf) => {
-                let element = elements.get(id);
                 let at = leaf.rank(Cut::BeforeKey(element.score, element.member()), elements);
                 let right = leaf.insert(at, element.score, id, is_last)?;
                 grown.leaves += 1;
                 Some(Node::Leaf(right))
             }
             Node::Inner(inner) => {
-                let element = elements.get(id);
                 let at = inner.child_at(Cut::BeforeKey(element.score, element.member()), elements);
                 let is_last = is_last && at + 1 == inner.children.len();
                 let child = &mut inner.children[at];
-                let split = child.node.insert(id, elements, is_last, grown);
+                let split = child.node.insert((id, element), elements, is_last, grown);
                 child.count += 1;
                 child.refresh_key(elements);
                 let right = Child::of(split?, elements);
@@ -187,7 +191,13 @@ impl Node {
     }
 
     /// Does as [`Tree::remove`].
-    fn remove(&mut self, id: Id, new: Option<f64>, elements: &Elements, freed: &mut Grown) -> bool {
+    fn remove(
+        &mut self,
+        (id, element): (Id, &Element),
+        new: Option<f64>,
+        elements: &Elements,
+        freed: &mut Grown,
+    ) -> bool {
         match self {
             Node::Leaf(leaf) => {
                 let at = leaf.place_of(id);
@@ -199,9 +209,9 @@ impl Node {
                 leaf.ids.remove(at);
             }
             Node::Inner(inner) => {
-                let at = inner.child_with(id, elements);
+                let at = inner.child_with(element, elements);
                 let child = &mut inner.children[at];
-                if !child.node.remove(id, new, elements, freed) {
+                if !child.node.remove((id, element), new, elements, freed) {
                     return false;
                 }
                 child.count -= 1;
@@ -222,7 +232,7 @@ impl Node {
                 leaf.ids[at] = to;
             }
             Node::Inner(inner) => {
-                let at = inner.child_with(from, elements);
+                let at = inner.child_with(elements.get(from), elements);
                 let child = &mut inner.children[at];
                 child.node.renumber(from, to, elements);
                 if child.id == from {
@@ -303,8 +313,7 @@ impl Inner {
     }
 
     /// Returns which child has the key of an element.
-    fn child_with(&self, id: Id, elements: &Elements) -> usize {
-        let element = elements.get(id);
+    fn child_with(&self, element: &Element, elements: &Elements) -> usize {
         self.child_at(Cut::AfterKey(element.score, element.member()), elements)
     }
 
