@@ -103,6 +103,8 @@ impl Plane {
             let is_simple = command.is_simple && command.spec.arity_fits(spans.len());
             let Some(core) = self.routes.core(key.slot).filter(|_| is_simple) else { break };
             let Some(order) = cross_core.round.join(&mut client.hops, core) else { break };
+            let batch = self.outbox.batch_for(core, self.access.version(), &cross_core.gate);
+            batch.flags |= command.spec.flags();
             let entry = HopCommand {
                 client: client.reference,
                 number: number.wrapping_add(count as u32),
@@ -117,8 +119,6 @@ impl Plane {
                 tracks: false,
                 slot_access: client.session.plain_slot_access(command.spec),
             };
-            let batch = self.outbox.batch_for(core, self.access.version(), &cross_core.gate);
-            batch.flags |= command.spec.flags();
             batch.push_text(entry, text, spans);
             count += 1;
         }

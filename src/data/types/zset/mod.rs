@@ -251,7 +251,7 @@ enum AnyWalk<'z> {
 impl<'z> Iterator for Elements<'z> {
     type Item = Pair<'z>;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Pair<'z>> {
         self.left = self.left.checked_sub(1)?;
         match &mut self.walk {
