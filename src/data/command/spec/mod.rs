@@ -200,8 +200,7 @@ impl Spec {
     /// Returns whether it takes `argc` arguments, name (and container's name) included.
     #[inline]
     pub fn arity_fits(&self, argc: usize) -> bool {
-        let wanted = usize::from(self.arity.unsigned_abs());
-        if self.arity < 0 { argc >= wanted } else { argc == wanted }
+        argc as isize == isize::from(self.arity) || self.arity < 0 && argc >= usize::from(self.arity.unsigned_abs())
     }
 
     /// Refuses a wrong number of arguments.

@@ -38,6 +38,7 @@ pub fn xadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         exec.reply.null();
         return Ok(());
     }
+    let mut trimmed = Deleted::default();
     let added = edit_or_create(exec, &key, |stream: &mut Stream| {
         let id = match next_id(stream, new, now) {
             Ok(id) => id,
@@ -47,15 +48,16 @@ pub fn xadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         if let Some(state) = &mut stream.idempotency {
             state.expire(wall_clock, EXPIRED_PER_ADD);
         }
-        let trimmed = options.trim.map(|trim| Deleted::by_trim(stream, trim, options.references));
-        (Ok((id, trimmed, stream.len())), true)
+        if let Some(trim) = options.trim {
+            trimmed = Deleted::by_trim(stream, trim, options.references);
+        }
+        (Ok((id, stream.len())), true)
     })?;
-    let (id, trimmed, length) = added?;
+    let (id, length) = added?;
     super::write_id(&mut exec.reply, id);
     exec.notify(Class::STREAM, "xadd", &key);
     exec.changed(1);
     exec.signal_ready(&key);
-    let trimmed = trimmed.unwrap_or_default();
     if trimmed.entries() > 0 {
         exec.changed(trimmed.entries());
         exec.notify(Class::STREAM, "xtrim", &key);

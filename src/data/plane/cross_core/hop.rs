@@ -99,9 +99,9 @@ impl Plane {
         }
         let (number, mut count) = (client.front.wrapping_add(client.queue.len() as u32), 0);
         for (request, (text, spans)) in requests.iter().zip(texts) {
-            let (Some(command), Some(key)) = (request.command, &request.key) else { break };
-            let is_simple = command.is_simple && command.spec.arity_fits(spans.len());
-            let Some(core) = self.routes.core(key.slot).filter(|_| is_simple) else { break };
+            let command = request.command.filter(|command| command.is_simple && command.spec.arity_fits(spans.len()));
+            let (Some(command), Some(key)) = (command, &request.key) else { break };
+            let Some(core) = self.routes.core(key.slot) else { break };
             let Some(order) = cross_core.round.join(&mut client.hops, core) else { break };
             let batch = self.outbox.batch_for(core, self.access.version(), &cross_core.gate);
             batch.flags |= command.spec.flags();
