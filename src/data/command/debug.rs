@@ -59,13 +59,13 @@ fn list_details(list: &List, settings: &Settings) -> String {
 /// # Errors
 /// When there is no such key, or it has no listpack.
 pub fn listpack_text(store: &mut Store, db: Db, key: &Key<'_>) -> Result<String, Error> {
-    let handle = store.peek(db, key, 0).ok_or(Error::NoSuchKey)?;
+    let handle = store.peek(db, key, 0).ok_or_else(|| Error::NoSuchKey)?;
     let pack = match store.value(handle) {
         Value::Hash(hash) => hash.to_listpack(),
         Value::Zset(zset) => zset.listpack().map(Cow::Borrowed),
         _ => None,
     };
-    pack.as_deref().map(describe_listpack).ok_or(Error::new("ERR Not a listpack encoded object."))
+    pack.as_deref().map(describe_listpack).ok_or_else(|| Error::new("ERR Not a listpack encoded object."))
 }
 
 fn describe_listpack(pack: &Listpack) -> String {

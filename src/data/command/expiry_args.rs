@@ -76,7 +76,7 @@ impl<'a> Expiry<'a> {
 /// The deadline, in Unix milliseconds, that `number` of SET, SETEX, PSETEX or GETEX names. It must lie after
 /// 1970, not after `now`. `command` is the lower-case name for the error.
 pub fn deadline(number: &[u8], unit: Unit, base: Base, now: u64, command: &'static str) -> Result<u64, Error> {
-    let number = parse_i64(number).ok_or(Error::NotAnInteger)?;
+    let number = parse_i64(number).ok_or_else(|| Error::NotAnInteger)?;
     let scaled = match unit {
         Unit::Seconds => number.checked_mul(1000),
         Unit::Milliseconds => Some(number),

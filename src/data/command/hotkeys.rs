@@ -48,7 +48,10 @@ pub enum Order {
 }
 
 fn positive(text: &[u8], most: usize, wrong: &'static str) -> Result<usize, Error> {
-    parse_i64(text).map(|number| number as usize).filter(|number| (1..=most).contains(number)).ok_or(Error::new(wrong))
+    parse_i64(text)
+        .map(|number| number as usize)
+        .filter(|number| (1..=most).contains(number))
+        .ok_or_else(|| Error::new(wrong))
 }
 
 impl Plan {
@@ -83,7 +86,7 @@ impl Plan {
         };
         let split = rest.split_at_checked(positive(count, 2, "ERR METRICS count must be > 0 and <= 2")?);
         let (names, rest) =
-            split.ok_or(Error::new("ERR METRICS count does not match number of metric types provided"))?;
+            split.ok_or_else(|| Error::new("ERR METRICS count does not match number of metric types provided"))?;
         for (wanted, metric) in self.metrics.iter_mut().zip(["CPU", "NET"]) {
             match names.iter().filter(|name| name.eq_ignore_ascii_case(metric.as_bytes())).count() {
                 2.. => return Err(Error::new(format!("ERR METRICS {metric} defined more than once!"))),
@@ -93,12 +96,12 @@ impl Plan {
         self.metrics
             .contains(&true)
             .then_some(rest)
-            .ok_or(Error::new("ERR METRICS no valid metrics passed. Supported: CPU|NET"))
+            .ok_or_else(|| Error::new("ERR METRICS no valid metrics passed. Supported: CPU|NET"))
     }
 
     fn read_slots<'a, 'b>(&mut self, count: &[u8], words: &'a [&'b [u8]]) -> Result<&'a [&'b [u8]], Error> {
         let split = words.split_at_checked(positive(count, 16384, "ERR SLOTS count must be between 1 and 16384")?);
-        let (numbers, rest) = split.ok_or(Error::new("ERR not enough slot numbers provided"))?;
+        let (numbers, rest) = split.ok_or_else(|| Error::new("ERR not enough slot numbers provided"))?;
         for number in numbers {
             if !self.slots.get_or_insert_default().insert(super::keyspace::parse_slot(number)?) {
                 return Err(Error::new("ERR duplicate slot number"));

@@ -128,7 +128,7 @@ impl<'a> ScanOptions<'a> {
 }
 
 fn scan_count(text: &[u8]) -> Result<usize, Error> {
-    match parse_i64(text).ok_or(Error::NotAnInteger)? {
+    match parse_i64(text).ok_or_else(|| Error::NotAnInteger)? {
         ..=0 => Err(Error::Syntax),
         count => Ok(usize::try_from(count).map_or(MAX_SCAN_COUNT, |count| count.min(MAX_SCAN_COUNT))),
     }
@@ -237,11 +237,12 @@ pub fn parse_swapdb(first: &[u8], second: &[u8], settings: &Settings) -> Result<
 
 /// Reads the two databases of any SWAPDB.
 pub fn parse_databases(first: &[u8], second: &[u8], settings: &Settings) -> Result<(Db, Db), Error> {
-    let index = |text, error| parse_i64(text).and_then(|index| i32::try_from(index).ok()).ok_or(Error::new(error));
+    let index =
+        |text, error| parse_i64(text).and_then(|index| i32::try_from(index).ok()).ok_or_else(|| Error::new(error));
     let first = index(first, "ERR invalid first DB index")?;
     let second = index(second, "ERR invalid second DB index")?;
     let exists = |index: i32| Db::named(index.into(), settings.databases);
-    exists(first).zip(exists(second)).ok_or(Error::NoSuchDatabase)
+    exists(first).zip(exists(second)).ok_or_else(|| Error::NoSuchDatabase)
 }
 
 /// What INFO tells of one database.

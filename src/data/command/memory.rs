@@ -17,7 +17,7 @@ fn usage(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         if !word.eq_ignore_ascii_case(b"SAMPLES") {
             return Err(Error::Syntax);
         }
-        if parse_i64(count).ok_or(Error::NotAnInteger)? < 0 {
+        if parse_i64(count).ok_or_else(|| Error::NotAnInteger)? < 0 {
             return Err(Error::Syntax);
         }
         options = rest;

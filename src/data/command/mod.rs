@@ -1,6 +1,8 @@
 //! Commands: what each is ([`spec`]), and the code of those that
 //! need only their keys. Commands that need the core and the connection are in [`crate::data::plane`].
 
+#![allow(clippy::unnecessary_lazy_evaluations, reason = "`ok_or` would build and drop an `Error` on every success")]
+
 pub mod spec;
 
 pub mod bitmap;

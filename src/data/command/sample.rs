@@ -27,7 +27,7 @@ pub struct Wanted {
 impl Wanted {
     /// Reads a count: if it is negative, an element may come more than once.
     pub fn parse(text: &[u8]) -> Result<Wanted, Error> {
-        let count = parse_i64(text).ok_or(Error::NotAnInteger)?;
+        let count = parse_i64(text).ok_or_else(|| Error::NotAnInteger)?;
         let wanted = Wanted { count: count.unsigned_abs(), unique: count >= 0 };
         if count == i64::MIN {
             return Err(Error::new(

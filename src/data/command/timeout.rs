@@ -8,13 +8,13 @@ use crate::resp::Error;
 /// Returns when a wait of `seconds` that begins `now` (Unix milliseconds) is over; none: never. Fractions of a millisecond
 /// count as a whole one.
 pub fn in_seconds(seconds: &[u8], now: u64) -> Result<Option<u64>, Error> {
-    let seconds = LongDouble::parse(seconds).ok_or(Error::new("ERR timeout is not a float or out of range"))?;
+    let seconds = LongDouble::parse(seconds).ok_or_else(|| Error::new("ERR timeout is not a float or out of range"))?;
     deadline(milliseconds(&seconds.write()), now)
 }
 
 /// The same for a wait of whole `milliseconds`.
 pub fn in_milliseconds(milliseconds: &[u8], now: u64) -> Result<Option<u64>, Error> {
-    let time = parse_i64(milliseconds).ok_or(Error::new("ERR timeout is not an integer or out of range"))?;
+    let time = parse_i64(milliseconds).ok_or_else(|| Error::new("ERR timeout is not an integer or out of range"))?;
     deadline(time, now)
 }
 

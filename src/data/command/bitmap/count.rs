@@ -65,7 +65,7 @@ pub fn bitpos(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 fn number(text: &[u8]) -> Result<i64, Error> {
-    parse_i64(text).ok_or(Error::NotAnInteger)
+    parse_i64(text).ok_or_else(|| Error::NotAnInteger)
 }
 
 /// Returns whether a range is told in bits, by the word behind it.

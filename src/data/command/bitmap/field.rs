@@ -72,7 +72,7 @@ fn parse(exec: &Exec<'_>, mut args: &[&[u8]]) -> Result<SmallVec<[Step; 4]>, Err
             }
             (b"set" | b"incrby", [kind, offset, value, rest @ ..]) => {
                 let field = Field::parse(exec, kind, offset)?;
-                let value = parse_i64(value).ok_or(Error::NotAnInteger)?;
+                let value = parse_i64(value).ok_or_else(|| Error::NotAnInteger)?;
                 let action = if *word == *b"set" { Action::Set(value) } else { Action::Increment(value) };
                 steps.push(Step { field, action, overflow });
                 rest
@@ -161,9 +161,11 @@ impl Field {
         };
         let widest = if signed { 64 } else { 63 };
         let width = parse_i64(width).and_then(|width| u32::try_from(width).ok());
-        let width = width.filter(|width| (1..=widest).contains(width)).ok_or(Error::new(
-            "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.",
-        ))?;
+        let width = width.filter(|width| (1..=widest).contains(width)).ok_or_else(|| {
+            Error::new(
+                "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.",
+            )
+        })?;
         Ok(Field { offset: parse_offset(exec, offset, Some(width))?, width, signed })
     }
 

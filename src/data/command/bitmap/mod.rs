@@ -32,7 +32,7 @@ fn parse_offset(exec: &Exec<'_>, text: &[u8], width: Option<u32>) -> Result<u64,
     };
     let offset = offset.and_then(|offset| u64::try_from(offset).ok());
     let offset = offset.filter(|offset| offset >> 3 < exec.max_string_len());
-    offset.ok_or(Error::new("ERR bit offset is not an integer or out of range"))
+    offset.ok_or_else(|| Error::new("ERR bit offset is not an integer or out of range"))
 }
 
 /// The mask of a bit in its byte.

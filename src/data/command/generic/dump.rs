@@ -35,7 +35,7 @@ pub fn restore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     if is_there && !options.replace {
         return Err(Error::new("BUSYKEY Target key name already exists."));
     }
-    let ttl = parse_i64(args[2]).ok_or(Error::NotAnInteger)?;
+    let ttl = parse_i64(args[2]).ok_or_else(|| Error::NotAnInteger)?;
     let ttl = u64::try_from(ttl).map_err(|_| Error::new("ERR Invalid TTL value, must be >= 0"))?;
     let (db, now) = (exec.db, exec.now);
     let deadline = match ttl {
@@ -44,7 +44,7 @@ pub fn restore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         // A deadline is a number of 63 bits wherever it is kept.
         ttl => {
             let at = now.checked_add(ttl).filter(|at| i64::try_from(*at).is_ok());
-            Some(at.ok_or(Error::InvalidExpire("restore".into()))?)
+            Some(at.ok_or_else(|| Error::InvalidExpire("restore".into()))?)
         }
     };
     let trusted = exec.store(key.slot).policy.trusts_checksums;
@@ -119,13 +119,13 @@ impl Options {
                     rest
                 }
                 [word, idle, rest @ ..] if word.eq_ignore_ascii_case(b"IDLETIME") && options.frequency.is_none() => {
-                    let idle = parse_i64(idle).ok_or(Error::NotAnInteger)?;
+                    let idle = parse_i64(idle).ok_or_else(|| Error::NotAnInteger)?;
                     let idle = u64::try_from(idle);
                     options.idle = Some(idle.map_err(|_| Error::new("ERR Invalid IDLETIME value, must be >= 0"))?);
                     rest
                 }
                 [word, frequency, rest @ ..] if word.eq_ignore_ascii_case(b"FREQ") && options.idle.is_none() => {
-                    let frequency = u8::try_from(parse_i64(frequency).ok_or(Error::NotAnInteger)?);
+                    let frequency = u8::try_from(parse_i64(frequency).ok_or_else(|| Error::NotAnInteger)?);
                     let refused = |_| Error::new("ERR Invalid FREQ value, must be >= 0 and <= 255");
                     options.frequency = Some(frequency.map_err(refused)?);
                     rest

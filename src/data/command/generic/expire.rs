@@ -34,8 +34,8 @@ pub fn pexpireat(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 fn run(exec: &mut Exec<'_>, args: &[&[u8]], unit: Unit, base: Base, name: &'static str) -> Result<(), Error> {
     let condition = Condition::parse(&args[3..])?;
-    let number = parse_i64(args[2]).ok_or(Error::NotAnInteger)?;
-    let deadline = deadline(number, unit, base, exec.now).ok_or(Error::InvalidExpire(name.into()))?;
+    let number = parse_i64(args[2]).ok_or_else(|| Error::NotAnInteger)?;
+    let deadline = deadline(number, unit, base, exec.now).ok_or_else(|| Error::InvalidExpire(name.into()))?;
     let key = exec.key(args[1]);
 
     let (db, now) = (exec.db, exec.now);

@@ -93,12 +93,12 @@ fn notify_in(exec: &mut Exec<'_>, db: Db, class: Class, event: &'static str, key
 
 /// The index of another database as MOVE and COPY name it.
 fn database(text: &[u8], databases: usize) -> Result<Db, Error> {
-    Db::named(database_index(text)?, databases).ok_or(Error::NoSuchDatabase)
+    Db::named(database_index(text)?, databases).ok_or_else(|| Error::NoSuchDatabase)
 }
 
 /// Parses the number of a database, which may not exist.
 pub fn database_index(text: &[u8]) -> Result<i64, Error> {
-    let index = parse_i64(text).ok_or(Error::NotAnInteger)?;
+    let index = parse_i64(text).ok_or_else(|| Error::NotAnInteger)?;
     if i32::try_from(index).is_err() {
         return Err(Error::new("ERR value is out of range, value must between -2147483648 and 2147483647"));
     }

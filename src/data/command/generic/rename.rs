@@ -23,14 +23,14 @@ pub fn renamenx(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 fn rename_unless(exec: &mut Exec<'_>, args: &[&[u8]], keep_target: bool) -> Result<bool, Error> {
     let (from, to) = (exec.key(args[1]), exec.key(args[2]));
     let (db, now) = (exec.db, exec.now);
-    peek(exec, &from).ok_or(Error::NoSuchKey)?;
+    peek(exec, &from).ok_or_else(|| Error::NoSuchKey)?;
     if from.bytes == to.bytes || keep_target && peek(exec, &to).is_some() {
         return Ok(false);
     }
 
     let old = exec.kind_of(db, &to);
     exec.store(to.slot).remove(db, &to, now);
-    let value = exec.store(from.slot).take(db, &from, now).ok_or(Error::NoSuchKey)?;
+    let value = exec.store(from.slot).take(db, &from, now).ok_or_else(|| Error::NoSuchKey)?;
     exec.store(to.slot).put(db, &to, value, now);
 
     exec.notify(Class::NEW, "new", &to);

@@ -45,7 +45,7 @@ pub struct Point {
 impl Point {
     /// Reads a longitude and a latitude.
     fn parse(longitude: &[u8], latitude: &[u8]) -> Result<Point, Error> {
-        let number = |text| double::parse(text).ok_or(Error::NotAFloat);
+        let number = |text| double::parse(text).ok_or_else(|| Error::NotAFloat);
         let (longitude, latitude) = (number(longitude)?, number(latitude)?);
         if !LONGITUDES.contains(longitude) || !LATITUDES.contains(latitude) {
             return Err(Error::new(format!("ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}")));

@@ -11,9 +11,10 @@ pub struct Polygon(Vec<Point>);
 impl Polygon {
     /// Reads so many corners; returns what follows them, too.
     pub fn parse<'a, 'b>(count: &[u8], words: &'a [&'b [u8]]) -> Result<(Polygon, &'a [&'b [u8]]), Error> {
-        let count = parse_i64(count).ok_or(Error::new("ERR invalid number of vertices"))?;
+        let count = parse_i64(count).ok_or_else(|| Error::new("ERR invalid number of vertices"))?;
         let split = (count >= 3).then(|| words.split_at_checked(2 * count as usize)).flatten();
-        let (corners, rest) = split.ok_or(Error::new("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices"))?;
+        let (corners, rest) =
+            split.ok_or_else(|| Error::new("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices"))?;
         let corners = corners.chunks_exact(2).map(|pair| Point::parse(pair[0], pair[1]));
         Ok((Polygon(corners.collect::<Result<_, _>>()?), rest))
     }

@@ -187,9 +187,9 @@ impl<'a> Asked<'a> {
                     rest
                 }
                 (b"count", [count, rest @ ..]) => {
-                    let count = parse_i64(count).ok_or(Error::NotAnInteger)?;
+                    let count = parse_i64(count).ok_or_else(|| Error::NotAnInteger)?;
                     let count = usize::try_from(count).ok().filter(|&count| count > 0);
-                    self.count = Some(count.ok_or(Error::new("ERR COUNT must be > 0"))?);
+                    self.count = Some(count.ok_or_else(|| Error::new("ERR COUNT must be > 0"))?);
                     rest
                 }
                 (name @ (b"store" | b"storedist"), [_, rest @ ..]) if names_destination => {
@@ -236,7 +236,7 @@ impl<'a> Asked<'a> {
     }
 
     fn set_circle(&mut self, radius: &[u8], word: &[u8]) -> Result<(), Error> {
-        let radius = double::parse(radius).ok_or(Error::new("ERR need numeric radius"))?;
+        let radius = double::parse(radius).ok_or_else(|| Error::new("ERR need numeric radius"))?;
         if radius < 0.0 {
             return Err(Error::new("ERR radius cannot be negative"));
         }
@@ -246,8 +246,8 @@ impl<'a> Asked<'a> {
     }
 
     fn set_box(&mut self, width: &[u8], height: &[u8], word: &[u8]) -> Result<(), Error> {
-        let width = double::parse(width).ok_or(Error::new("ERR need numeric width"))?;
-        let height = double::parse(height).ok_or(Error::new("ERR need numeric height"))?;
+        let width = double::parse(width).ok_or_else(|| Error::new("ERR need numeric width"))?;
+        let height = double::parse(height).ok_or_else(|| Error::new("ERR need numeric height"))?;
         if width < 0.0 || height < 0.0 {
             return Err(Error::new("ERR height or width cannot be negative"));
         }
@@ -329,6 +329,6 @@ impl<'a> Asked<'a> {
 
 /// Returns where a member is.
 fn point_of(zset: &Zset, member: &[u8]) -> Result<Point, Error> {
-    let score = zset.score(member).ok_or(Error::new("ERR could not decode requested zset member"))?;
+    let score = zset.score(member).ok_or_else(|| Error::new("ERR could not decode requested zset member"))?;
     Ok(Cell::of_score(score).middle())
 }

@@ -45,7 +45,7 @@ impl Unit {
 
     /// Reads a deadline of the command `name`.
     pub fn deadline(self, text: &[u8], now: u64, name: &[u8]) -> Result<u64, Error> {
-        let number = parse_i64(text).ok_or(Error::NotAnInteger)?;
+        let number = parse_i64(text).ok_or_else(|| Error::NotAnInteger)?;
         let number = u64::try_from(number).map_err(|_| Error::new("ERR invalid expire time, must be >= 0"))?;
         let start = if self.relative { now } else { 0 };
         let deadline = number.checked_mul(self.milliseconds).and_then(|time| time.checked_add(start));

@@ -111,7 +111,7 @@ pub(super) fn delete_fields(
 
 /// `HINCRBY key field increment`
 pub fn hincrby(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let increment = parse_i64(args[3]).ok_or(Error::NotAnInteger)?;
+    let increment = parse_i64(args[3]).ok_or_else(|| Error::NotAnInteger)?;
     let (key, encoding, now) = (exec.key(args[1]), exec.encoding(), exec.now);
     let mut was_dead = false;
     let sum = edit_or_create(exec, &key, |hash: &mut Hash| {
@@ -120,7 +120,7 @@ pub fn hincrby(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
             Some(value) => value.as_int().ok_or_else(|| Error::new("ERR hash value is not an integer")),
             None => Ok(0),
         };
-        let sum = old.and_then(|old| old.checked_add(increment).ok_or(Error::Overflow));
+        let sum = old.and_then(|old| old.checked_add(increment).ok_or_else(|| Error::Overflow));
         if let Ok(sum) = sum {
             hash.set_keeping(args[2], itoa::Buffer::new().format(sum).as_bytes(), encoding);
         }
@@ -140,7 +140,7 @@ pub fn hincrby(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 /// `HINCRBYFLOAT key field increment`
 pub fn hincrbyfloat(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let increment = LongDouble::parse(args[3]).ok_or(Error::NotAFloat)?;
+    let increment = LongDouble::parse(args[3]).ok_or_else(|| Error::NotAFloat)?;
     if matches!(increment, LongDouble::Infinite { .. }) {
         return Err(Error::new("ERR value is NaN or Infinity"));
     }

@@ -14,7 +14,7 @@ pub fn pfdebug(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let key = exec.key(args[2]);
     let (db, now) = (exec.db, exec.now);
     let value = current(exec.stores, db, &key, now)?;
-    let value = value.ok_or(Error::new("ERR The specified key does not exist"))?;
+    let value = value.ok_or_else(|| Error::new("ERR The specified key does not exist"))?;
     let encoding = encoding_of(value)?;
     match args[1].to_ascii_lowercase().as_slice() {
         b"encoding" => exec.reply.simple(if encoding == Encoding::Dense { "dense" } else { "sparse" }),

@@ -30,7 +30,7 @@ impl From<Corrupt> for Error {
 
 /// Returns what encoding a string has that should be a HyperLogLog.
 fn encoding_of(value: &[u8]) -> Result<Encoding, Error> {
-    hll::encoding(value).ok_or(Error::new("WRONGTYPE Key is not a valid HyperLogLog string value."))
+    hll::encoding(value).ok_or_else(|| Error::new("WRONGTYPE Key is not a valid HyperLogLog string value."))
 }
 
 /// `PFADD key [element ...]`
@@ -39,7 +39,7 @@ pub fn pfadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (db, now, sparse_max) = (exec.db, exec.now, exec.settings.encodings.hll_sparse_bytes);
     let store = exec.stores.of(key.slot);
     let entry = store.peek(db, &key, now);
-    let value = entry.map(|entry| store.string(entry).ok_or(Error::WrongType)).transpose()?;
+    let value = entry.map(|entry| store.string(entry).ok_or_else(|| Error::WrongType)).transpose()?;
     let existing = value.map(|value| encoding_of(value).map(|encoding| (encoding, value))).transpose()?;
     let changed = match existing {
         // Few elements change a large one.

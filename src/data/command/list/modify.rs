@@ -14,13 +14,13 @@ use crate::resp::Error;
 pub fn lset(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let key = exec.key(args[1]);
     let limits = limits(exec, &key);
-    let index = parse_i64(args[2]).ok_or(Error::NotAnInteger);
+    let index = parse_i64(args[2]).ok_or_else(|| Error::NotAnInteger);
     let set = edit(exec, &key, |list, _| {
         let set = index.map(|index| list.set(index, args[3], &limits));
         let changed = matches!(set, Ok(true));
         (set, changed)
     })?;
-    if !set.ok_or(Error::NoSuchKey)?? {
+    if !set.ok_or_else(|| Error::NoSuchKey)?? {
         return Err(Error::IndexOutOfRange);
     }
     exec.changed(1);
@@ -54,7 +54,7 @@ pub fn linsert(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
 
 /// `LREM key count element`: from the tail if `count` is below zero, all if it is zero.
 pub fn lrem(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
-    let count = parse_i64(args[2]).ok_or(Error::NotAnInteger)?;
+    let count = parse_i64(args[2]).ok_or_else(|| Error::NotAnInteger)?;
     let key = exec.key(args[1]);
     let from = if count < 0 { End::Tail } else { End::Head };
     let limit = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
@@ -76,8 +76,8 @@ pub fn lrem(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
 
 /// `LTRIM key start stop`
 pub fn ltrim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
-    let start = parse_i64(args[2]).ok_or(Error::NotAnInteger)?;
-    let stop = parse_i64(args[3]).ok_or(Error::NotAnInteger)?;
+    let start = parse_i64(args[2]).ok_or_else(|| Error::NotAnInteger)?;
+    let stop = parse_i64(args[3]).ok_or_else(|| Error::NotAnInteger)?;
     let key = exec.key(args[1]);
     let trimmed = edit(exec, &key, |list, _| {
         let length = list.len();

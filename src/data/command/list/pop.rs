@@ -89,8 +89,9 @@ impl<'a> ManyPop<'a> {
             _ => Err(Error::new(error)),
         };
         let number = at_least_one(args[0], "ERR numkeys should be greater than 0")?;
-        let keys = usize::try_from(number).ok().and_then(|number| args.get(1..1 + number)).ok_or(Error::Syntax)?;
-        let (word, mut options) = args[1 + keys.len()..].split_first().ok_or(Error::Syntax)?;
+        let keys =
+            usize::try_from(number).ok().and_then(|number| args.get(1..1 + number)).ok_or_else(|| Error::Syntax)?;
+        let (word, mut options) = args[1 + keys.len()..].split_first().ok_or_else(|| Error::Syntax)?;
         let end = parse_end(word)?;
         let mut count = None;
         while let [option, value, rest @ ..] = options

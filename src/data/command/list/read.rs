@@ -57,7 +57,7 @@ pub fn lindex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         &key,
         |reply| reply.null(),
         |list, reply| {
-            let index = parse_i64(args[2]).ok_or(Error::NotAnInteger)?;
+            let index = parse_i64(args[2]).ok_or_else(|| Error::NotAnInteger)?;
             if list.get(index, |element| write(reply, element)).is_none() {
                 reply.null();
             }
@@ -68,8 +68,8 @@ pub fn lindex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
 
 /// `LRANGE key start stop`
 pub fn lrange(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
-    let start = parse_i64(args[2]).ok_or(Error::NotAnInteger)?;
-    let stop = parse_i64(args[3]).ok_or(Error::NotAnInteger)?;
+    let start = parse_i64(args[2]).ok_or_else(|| Error::NotAnInteger)?;
+    let stop = parse_i64(args[3]).ok_or_else(|| Error::NotAnInteger)?;
     let key = exec.key(args[1]);
     answer(
         exec,
@@ -128,7 +128,7 @@ impl Search {
         let mut search = Search { pass: 0, backwards: false, count: None, elements: 0 };
         while let [option, value, rest @ ..] = options {
             if option.eq_ignore_ascii_case(b"rank") {
-                let rank = parse_i64(value).ok_or(Error::NotAnInteger)?;
+                let rank = parse_i64(value).ok_or_else(|| Error::NotAnInteger)?;
                 if rank == 0 {
                     return Err(Error::new(
                         "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative to start from the end of the list",
@@ -184,5 +184,5 @@ impl Search {
 
 /// A number that is not below zero, or this error.
 pub(super) fn not_negative(text: &[u8], error: &'static str) -> Result<u64, Error> {
-    parse_i64(text).and_then(|number| u64::try_from(number).ok()).ok_or(Error::new(error))
+    parse_i64(text).and_then(|number| u64::try_from(number).ok()).ok_or_else(|| Error::new(error))
 }

@@ -112,7 +112,8 @@ fn sort_elements(exec: &mut Exec<'_>, elements: &mut Vec<Vec<u8>>, options: &Opt
                     By::Pattern(pattern) => look_up(exec, pattern, &element).map_or(Some(0.0), |text| number(&text)),
                     _ => number(&element),
                 };
-                let weight = weight.ok_or(Error::new("ERR One or more scores can't be converted into double"))?;
+                let weight =
+                    weight.ok_or_else(|| Error::new("ERR One or more scores can't be converted into double"))?;
                 weighed.push((weight, element));
             }
             // There is no NaN among them.

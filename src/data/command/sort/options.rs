@@ -55,8 +55,8 @@ impl<'a> Options<'a> {
                 SortOption::Desc => options.descending = true,
                 SortOption::Alpha => options.alpha = true,
                 SortOption::Limit => {
-                    options.start = parse_i64(values[0]).ok_or(Error::NotAnInteger)?;
-                    options.count = parse_i64(values[1]).ok_or(Error::NotAnInteger)?;
+                    options.start = parse_i64(values[0]).ok_or_else(|| Error::NotAnInteger)?;
+                    options.count = parse_i64(values[1]).ok_or_else(|| Error::NotAnInteger)?;
                 }
                 SortOption::Store if may_store => options.store = Some(values[0]),
                 SortOption::Store => return Err(Error::Syntax),

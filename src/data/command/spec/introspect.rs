@@ -316,7 +316,8 @@ fn keys(
     visible: Visible<'_>,
     write: impl Fn(&mut Reply<'_>, &[u8], u16),
 ) -> Result<(), Error> {
-    let spec = lookup(command).filter(|spec| visible(spec)).ok_or(Error::new("ERR Invalid command specified"))?;
+    let spec =
+        lookup(command).filter(|spec| visible(spec)).ok_or_else(|| Error::new("ERR Invalid command specified"))?;
     if !spec.has_keys() {
         return Err(Error::new("ERR The command has no key arguments"));
     }

@@ -35,7 +35,7 @@ pub fn scan<'s, 'a, T: Copy>(
             Some(Parsed { option, index, values: if count == REST { rest } else { rest.get(..count)? } })
         });
         next = index + parsed.as_ref().map_or(0, |parsed| parsed.values.len());
-        Some(parsed.ok_or(Error::Syntax))
+        Some(parsed.ok_or_else(|| Error::Syntax))
     })
 }
 

@@ -108,5 +108,5 @@ fn next_id(stream: &Stream, new: NewId, now: u64) -> Result<Id, Error> {
         NewId::InMillisecond(ms) => Some(Id { ms, seq: 0 }),
         NewId::Given(id) => Some(id),
     };
-    id.filter(|id| *id > last).ok_or(Error::new(SMALL))
+    id.filter(|id| *id > last).ok_or_else(|| Error::new(SMALL))
 }

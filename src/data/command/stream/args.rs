@@ -19,7 +19,7 @@ pub fn id(text: &[u8], missing: u64) -> Result<Id, Error> {
         Some(at) => parse_u64(&text[..at]).zip(parse_u64(&text[at + 1..])),
         None => parse_u64(text).map(|ms| (ms, missing)),
     };
-    parsed.filter(|_| text.len() < 128).map(|(ms, seq)| Id { ms, seq }).ok_or(BAD_ID)
+    parsed.filter(|_| text.len() < 128).map(|(ms, seq)| Id { ms, seq }).ok_or_else(|| BAD_ID)
 }
 
 /// An id that may be `-` or `+`, the least and the greatest.
@@ -34,7 +34,7 @@ pub fn id_or_end(text: &[u8], missing: u64) -> Result<Id, Error> {
 /// The beginning of an interval; `(` leaves the id itself out.
 pub fn start(text: &[u8]) -> Result<Id, Error> {
     match text.strip_prefix(b"(") {
-        Some(text) => id(text, 0)?.next().ok_or(Error::new("ERR invalid start ID for the interval")),
+        Some(text) => id(text, 0)?.next().ok_or_else(|| Error::new("ERR invalid start ID for the interval")),
         None => id_or_end(text, 0),
     }
 }
@@ -42,7 +42,7 @@ pub fn start(text: &[u8]) -> Result<Id, Error> {
 /// The end of an interval.
 pub fn end(text: &[u8]) -> Result<Id, Error> {
     match text.strip_prefix(b"(") {
-        Some(text) => id(text, u64::MAX)?.previous().ok_or(Error::new("ERR invalid end ID for the interval")),
+        Some(text) => id(text, u64::MAX)?.previous().ok_or_else(|| Error::new("ERR invalid end ID for the interval")),
         None => id_or_end(text, u64::MAX),
     }
 }
@@ -131,7 +131,7 @@ pub fn options<'a>(args: &[&'a [u8]], adds: bool, node_entries: usize) -> Result
                 let signed = more >= 2 && matches!(sign, b"~" | b"=");
                 place += 1 + usize::from(signed);
                 let keep = if word == b"maxlen" {
-                    let length = parse_i64(args[place]).ok_or(Error::NotAnInteger)?;
+                    let length = parse_i64(args[place]).ok_or_else(|| Error::NotAnInteger)?;
                     let length = u64::try_from(length);
                     Keep::Length(length.map_err(|_| Error::new("ERR The MAXLEN argument must be >= 0."))?)
                 } else {
@@ -141,7 +141,7 @@ pub fn options<'a>(args: &[&'a [u8]], adds: bool, node_entries: usize) -> Result
             }
             b"limit" if more > 0 => {
                 place += 1;
-                let number = parse_i64(args[place]).ok_or(Error::NotAnInteger)?;
+                let number = parse_i64(args[place]).ok_or_else(|| Error::NotAnInteger)?;
                 let number = u64::try_from(number);
                 limit = Some(number.map_err(|_| Error::new("ERR The LIMIT argument must be >= 0."))?);
             }
@@ -162,7 +162,7 @@ pub fn options<'a>(args: &[&'a [u8]], adds: bool, node_entries: usize) -> Result
             _ if adds => {
                 let text = args[place];
                 let new = match text.strip_suffix(b"-*") {
-                    Some(ms) => NewId::InMillisecond(parse_u64(ms).ok_or(BAD_ID)?),
+                    Some(ms) => NewId::InMillisecond(parse_u64(ms).ok_or_else(|| BAD_ID)?),
                     None => NewId::Given(id(text, 0)?),
                 };
                 options.id = Some((new, place));

@@ -65,7 +65,7 @@ impl Claim<'_> {
 }
 
 fn number(text: &[u8], wrong: &'static str) -> Result<i64, Error> {
-    parse_i64(text).ok_or(Error::new(wrong))
+    parse_i64(text).ok_or_else(|| Error::new(wrong))
 }
 
 /// `XCLAIM key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-ms] [RETRYCOUNT count] [FORCE]

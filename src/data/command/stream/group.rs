@@ -25,7 +25,7 @@ fn options(args: &[&[u8]], create: bool) -> Result<(bool, Option<u64>), Error> {
         match to_lower(word).as_slice() {
             b"mkstream" if create => make = true,
             b"entriesread" if words.len() > 0 => {
-                let number = words.next().and_then(|number| parse_i64(number)).ok_or(Error::NotAnInteger)?;
+                let number = words.next().and_then(|number| parse_i64(number)).ok_or_else(|| Error::NotAnInteger)?;
                 read = match number {
                     -1 => None,
                     ..-1 => return Err(Error::new("ERR value for ENTRIESREAD must be positive or -1")),
@@ -87,7 +87,7 @@ pub fn set_id(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
             Err(error) => (Err(error), false),
         }
     })?;
-    set.ok_or(Error::new(NO_KEY))??;
+    set.ok_or_else(|| Error::new(NO_KEY))??;
     exec.reply.ok();
     exec.changed(1);
     exec.notify(Class::STREAM, "xgroup-setid", &key);
@@ -101,7 +101,7 @@ pub fn destroy(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         let destroyed = stream.groups.remove(args[3]).is_some();
         (destroyed, destroyed)
     })?;
-    let destroyed = destroyed.ok_or(Error::new(NO_KEY))?;
+    let destroyed = destroyed.ok_or_else(|| Error::new(NO_KEY))?;
     exec.reply.int(i64::from(destroyed));
     if destroyed {
         exec.changed(1);
@@ -126,7 +126,7 @@ pub fn create_consumer(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         }
         (Ok(created), created)
     })?;
-    let created = created.ok_or(Error::new(NO_KEY))??;
+    let created = created.ok_or_else(|| Error::new(NO_KEY))??;
     exec.reply.int(i64::from(created));
     if created {
         exec.changed(1);
@@ -145,7 +145,7 @@ pub fn delete_consumer(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         let deleted = group.remove_consumer(args[4]);
         (Ok(deleted), deleted.is_some())
     })?;
-    let deleted = deleted.ok_or(Error::new(NO_KEY))??;
+    let deleted = deleted.ok_or_else(|| Error::new(NO_KEY))??;
     exec.reply.int(deleted.unwrap_or_default() as i64);
     if deleted.is_some() {
         exec.changed(1);

@@ -86,7 +86,7 @@ pub fn xidmprecord(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         let known = stream.idempotency.as_ref().and_then(|state| state.find(token.producer, &token.iid, now));
         ((stream.has(id), known), false)
     })?;
-    let (has_entry, known) = found.ok_or(Error::NoSuchKey)?;
+    let (has_entry, known) = found.ok_or_else(|| Error::NoSuchKey)?;
     // A primary also sends the IIDs of trimmed entries, and reuses expired ones.
     if !exec.is_applying() {
         if !has_entry {
@@ -128,7 +128,7 @@ pub fn xcfgset(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
 
 fn limits_of(exec: &mut Exec<'_>, key: &Key<'_>) -> Result<Option<IdempotencyLimits>, Error> {
     edit(exec, key, |stream, _| (stream.idempotency.as_deref().map(Idempotency::limits), false))?
-        .ok_or(Error::NoSuchKey)
+        .ok_or_else(|| Error::NoSuchKey)
 }
 
 fn parse_limits(options: &[&[u8]], old: IdempotencyLimits) -> Result<IdempotencyLimits, Error> {
@@ -146,7 +146,7 @@ fn parse_limits(options: &[&[u8]], old: IdempotencyLimits) -> Result<Idempotency
         if limit.is_some() {
             return Err(Error::new(format!("ERR {name} specified multiple times")));
         }
-        *limit = u64::try_from(parse_i64(value).ok_or(Error::NotAnInteger)?).ok();
+        *limit = u64::try_from(parse_i64(value).ok_or_else(|| Error::NotAnInteger)?).ok();
         if limit.is_none_or(|value| !(1..=max).contains(&value)) {
             return Err(Error::new(format!("ERR {name} must be between 1 and {max} {unit}")));
         }

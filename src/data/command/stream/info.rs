@@ -13,7 +13,7 @@ const ALL: (Id, Id) = (Id::ZERO, Id::MAX);
 fn read<'s>(exec: &'s mut Exec<'_>, args: &[&[u8]]) -> Result<(&'s Stream, u64), Error> {
     let (key, now) = (exec.key(args[2]), exec.now);
     let stream = collection::read::<Stream>(exec.stores, exec.db, &key, now)?;
-    stream.map(|stream| (stream, now)).ok_or(Error::NoSuchKey)
+    stream.map(|stream| (stream, now)).ok_or_else(|| Error::NoSuchKey)
 }
 
 /// Writes into a buffer what needs the stream, which the store has, and then replies it.
@@ -33,7 +33,7 @@ pub fn stream(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
             [] => None,
             [word] if word.eq_ignore_ascii_case(b"full") => Some(10),
             [word, count, number] if word.eq_ignore_ascii_case(b"full") && count.eq_ignore_ascii_case(b"count") => {
-                let count = parse_i64(number).ok_or(Error::NotAnInteger)?;
+                let count = parse_i64(number).ok_or_else(|| Error::NotAnInteger)?;
                 Some(usize::try_from(count).unwrap_or(10))
             }
             _ => return Err(syntax_error(args)),

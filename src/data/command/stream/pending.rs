@@ -40,13 +40,13 @@ impl<'a> Shown<'a> {
         }
         let (mut idle, mut rest) = (0, &args[3..]);
         if args[3].eq_ignore_ascii_case(b"idle") {
-            idle = parse_i64(args[4]).ok_or(Error::NotAnInteger)?.max(0) as u64;
+            idle = parse_i64(args[4]).ok_or_else(|| Error::NotAnInteger)?.max(0) as u64;
             if args.len() < 8 {
                 return Err(Error::Syntax);
             }
             rest = &args[5..];
         }
-        let count = parse_i64(rest[2]).ok_or(Error::NotAnInteger)?.max(0) as usize;
+        let count = parse_i64(rest[2]).ok_or_else(|| Error::NotAnInteger)?.max(0) as usize;
         let range = (args::start(rest[0])?, args::end(rest[1])?);
         Ok(Shown { idle, range, count, consumer: rest.get(3).copied() })
     }

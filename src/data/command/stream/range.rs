@@ -36,7 +36,7 @@ fn range(exec: &mut Exec<'_>, args: &[&[u8]], back: bool) -> Done {
     for option in args[4..].chunks(2) {
         match option {
             [word, number] if word.eq_ignore_ascii_case(b"count") => {
-                count = Some(parse_i64(number).ok_or(Error::NotAnInteger)?.max(0) as usize);
+                count = Some(parse_i64(number).ok_or_else(|| Error::NotAnInteger)?.max(0) as usize);
             }
             _ => return Err(Error::Syntax),
         }

@@ -44,7 +44,7 @@ impl<'a> Options<'a> {
         let mut options = Options { block: None, count: 0, group: None, no_ack: false, claim: None, first_key: 0 };
         for parsed in XreadOption::scan(args) {
             let Parsed { option, index, values } = parsed?;
-            let number = || parse_i64(values[0]).ok_or(Error::NotAnInteger);
+            let number = || parse_i64(values[0]).ok_or_else(|| Error::NotAnInteger);
             match option {
                 XreadOption::Group | XreadOption::Claim | XreadOption::NoAck if !of_group => {
                     let name = String::from_utf8_lossy(args[index - 1]).to_uppercase();

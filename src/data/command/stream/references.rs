@@ -121,7 +121,7 @@ fn options(mut words: &[&[u8]]) -> Result<(References, Vec<Id>), Error> {
         ids = Some(texts.iter().map(|text| args::id(text, 0)).collect::<Result<Vec<Id>, Error>>()?);
         words = rest;
     }
-    Ok((references.unwrap_or_default(), ids.ok_or(Error::Syntax)?))
+    Ok((references.unwrap_or_default(), ids.ok_or_else(|| Error::Syntax)?))
 }
 
 /// `XDELEX key [KEEPREF | DELREF | ACKED] IDS count id [id ...]`

@@ -46,14 +46,15 @@ impl Release {
             words = match (to_lower(word).as_slice(), rest) {
                 (b"ids", [count, rest @ ..]) => {
                     let count = parse_i64(count).filter(|count| *count > 0);
-                    let count = count.ok_or(Error::new("ERR numids must be a positive integer"))? as usize;
-                    let (ids, rest) =
-                        rest.split_at_checked(count).ok_or(Error::new("ERR number of IDs doesn't match numids"))?;
+                    let count = count.ok_or_else(|| Error::new("ERR numids must be a positive integer"))? as usize;
+                    let (ids, rest) = rest
+                        .split_at_checked(count)
+                        .ok_or_else(|| Error::new("ERR number of IDs doesn't match numids"))?;
                     release.ids = ids.iter().map(|id| args::id(id, 0)).collect::<Result<_, _>>()?;
                     rest
                 }
                 (b"retrycount", [count, rest @ ..]) => {
-                    let count = u64::try_from(parse_i64(count).ok_or(Error::NotAnInteger)?);
+                    let count = u64::try_from(parse_i64(count).ok_or_else(|| Error::NotAnInteger)?);
                     release.retries =
                         Some(count.map_err(|_| Error::new("ERR Invalid RETRYCOUNT value, must be >= 0"))?);
                     rest

@@ -59,7 +59,7 @@ pub fn xsetid(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     for pair in args[3..].chunks(2) {
         match (to_lower(pair[0]).as_slice(), pair.get(1)) {
             (b"entriesadded", Some(number)) => {
-                let number = parse_i64(number).ok_or(Error::NotAnInteger)?;
+                let number = parse_i64(number).ok_or_else(|| Error::NotAnInteger)?;
                 let number = u64::try_from(number);
                 added = Some(number.map_err(|_| Error::new("ERR entries_added must be positive"))?);
             }
@@ -90,7 +90,7 @@ pub fn xsetid(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         stream.max_deleted_id = deleted.unwrap_or(stream.max_deleted_id);
         (Ok(()), true)
     })?;
-    set.ok_or(Error::NoSuchKey)??;
+    set.ok_or_else(|| Error::NoSuchKey)??;
     exec.reply.ok();
     exec.changed(1);
     exec.notify(Class::STREAM, "xsetid", &key);

@@ -56,7 +56,7 @@ impl<'a> Condition<'a> {
             b"ifdne" => (true, false),
             _ => return Ok(None),
         };
-        let operand = *rest.first().ok_or(Error::Syntax)?;
+        let operand = *rest.first().ok_or_else(|| Error::Syntax)?;
         Ok(Some(if digest {
             Condition::Digest(parse_digest(operand)?, equal)
         } else {
@@ -113,7 +113,7 @@ pub fn delifeq(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 pub fn delex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let condition = match &args[2..] {
         [] => Condition::None,
-        options @ [_, _] => Condition::on_value(options)?.ok_or(Error::Syntax)?,
+        options @ [_, _] => Condition::on_value(options)?.ok_or_else(|| Error::Syntax)?,
         _ => return Err(Error::Arity("delex".into())),
     };
     delete_if(exec, args[1], condition)

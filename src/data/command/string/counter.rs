@@ -19,12 +19,12 @@ pub fn decr(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 /// `INCRBY key increment`
 pub fn incrby(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    add(exec, args[1], parse_i64(args[2]).ok_or(Error::NotAnInteger)?)
+    add(exec, args[1], parse_i64(args[2]).ok_or_else(|| Error::NotAnInteger)?)
 }
 
 /// `DECRBY key decrement`
 pub fn decrby(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let decrement = parse_i64(args[2]).ok_or(Error::NotAnInteger)?;
+    let decrement = parse_i64(args[2]).ok_or_else(|| Error::NotAnInteger)?;
     add(exec, args[1], decrement.checked_neg().ok_or_else(|| Error::new("ERR decrement would overflow"))?)
 }
 
@@ -37,8 +37,8 @@ fn add(exec: &mut Exec<'_>, key: &[u8], increment: i64) -> Result<(), Error> {
         exec.reply.int(increment);
         return Ok(());
     };
-    let value = parse_i64(store.string(entry).ok_or(Error::WrongType)?).ok_or(Error::NotAnInteger)?;
-    let value = value.checked_add(increment).ok_or(Error::Overflow)?;
+    let value = parse_i64(store.string(entry).ok_or_else(|| Error::WrongType)?).ok_or_else(|| Error::NotAnInteger)?;
+    let value = value.checked_add(increment).ok_or_else(|| Error::Overflow)?;
     store.replace_string(db, &key, entry, digits.format(value).as_bytes(), now);
     exec.changed(1);
     exec.notify(Class::STRING, "incrby", &key);
@@ -50,10 +50,10 @@ fn add(exec: &mut Exec<'_>, key: &[u8], increment: i64) -> Result<(), Error> {
 pub fn incrbyfloat(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let key = exec.key(args[1]);
     let value = match current(exec.stores, exec.db, &key, exec.now)? {
-        Some(text) => LongDouble::parse(text).ok_or(Error::NotAFloat)?,
+        Some(text) => LongDouble::parse(text).ok_or_else(|| Error::NotAFloat)?,
         None => LongDouble::ZERO,
     };
-    let increment = LongDouble::parse(args[2]).ok_or(Error::NotAFloat)?;
+    let increment = LongDouble::parse(args[2]).ok_or_else(|| Error::NotAFloat)?;
     let sum = value.checked_add(increment);
     let text = sum.ok_or_else(|| Error::new("ERR increment would produce NaN or Infinity"))?.write();
     write(exec, &key, &text, Deadline::Keep, "incrbyfloat");

@@ -34,7 +34,7 @@ impl Number for i64 {
     const EVENT: &'static str = "incrby";
 
     fn parse(text: &[u8]) -> Result<i64, Error> {
-        parse_i64(text).ok_or(Error::NotAnInteger)
+        parse_i64(text).ok_or_else(|| Error::NotAnInteger)
     }
 
     fn plus(self, other: i64) -> Option<i64> {
@@ -65,7 +65,7 @@ impl Number for LongDouble {
     const EVENT: &'static str = "incrbyfloat";
 
     fn parse(text: &[u8]) -> Result<LongDouble, Error> {
-        let number = LongDouble::parse(text).ok_or(Error::NotAFloat)?;
+        let number = LongDouble::parse(text).ok_or_else(|| Error::NotAFloat)?;
         let finite = matches!(number, LongDouble::Finite { .. });
         finite.then_some(number).ok_or_else(|| Error::new("ERR value is NaN or Infinity"))
     }
@@ -187,7 +187,7 @@ fn add<N: Number>(exec: &mut Exec<'_>, key: &Key<'_>, by: N, options: &Options<'
             return Ok(());
         }
     };
-    let added = new.minus(old).ok_or(Error::Overflow)?;
+    let added = new.minus(old).ok_or_else(|| Error::Overflow)?;
     store(exec, key, new, options, until);
     reply(exec, new, added);
     Ok(())

@@ -61,7 +61,8 @@ impl Options {
             } else if option.eq_ignore_ascii_case(b"WITHMATCHLEN") {
                 parsed.with_match_length = true;
             } else if option.eq_ignore_ascii_case(b"MINMATCHLEN") {
-                parsed.shortest = parse_i64(rest.next().ok_or(Error::Syntax)?).ok_or(Error::NotAnInteger)?;
+                parsed.shortest =
+                    parse_i64(rest.next().ok_or_else(|| Error::Syntax)?).ok_or_else(|| Error::NotAnInteger)?;
             } else {
                 return Err(Error::Syntax);
             }

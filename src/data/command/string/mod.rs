@@ -60,7 +60,7 @@ pub const HANDLERS: &[(&str, Handler)] = &[
 pub fn read<'s>(stores: &'s mut Stores, db: Db, key: &Key<'_>, now: u64) -> Result<Option<&'s [u8]>, Error> {
     let store = stores.of(key.slot);
     match store.find(db, key, now) {
-        Some(entry) => store.string(entry).map(Some).ok_or(Error::WrongType),
+        Some(entry) => store.string(entry).map(Some).ok_or_else(|| Error::WrongType),
         None => Ok(None),
     }
 }
@@ -70,7 +70,7 @@ pub fn read<'s>(stores: &'s mut Stores, db: Db, key: &Key<'_>, now: u64) -> Resu
 pub fn current<'s>(stores: &'s mut Stores, db: Db, key: &Key<'_>, now: u64) -> Result<Option<&'s [u8]>, Error> {
     let store = stores.of(key.slot);
     match store.peek(db, key, now) {
-        Some(entry) => store.string(entry).map(Some).ok_or(Error::WrongType),
+        Some(entry) => store.string(entry).map(Some).ok_or_else(|| Error::WrongType),
         None => Ok(None),
     }
 }

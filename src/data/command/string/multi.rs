@@ -68,7 +68,7 @@ pub fn msetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let count = parse_i64(args[1]).and_then(|count| usize::try_from(count).ok());
     let count = count.filter(|count| (1..=i32::MAX as usize / 2).contains(count));
     let count = count.ok_or_else(|| Error::new("ERR invalid numkeys value or out of range"))?;
-    let (words, options) = args[2..].split_at_checked(count * 2).ok_or(Error::Syntax)?;
+    let (words, options) = args[2..].split_at_checked(count * 2).ok_or_else(|| Error::Syntax)?;
     let (condition, expiry) = msetex_options(options)?;
     let until = match expiry {
         Expiry::At(number, unit, base) => Some(deadline(number, unit, base, exec.now, "msetex")?),

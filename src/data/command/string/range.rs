@@ -39,8 +39,8 @@ pub fn strlen(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 /// `GETRANGE key start end`
 pub fn getrange(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let start = parse_i64(args[2]).ok_or(Error::NotAnInteger)?;
-    let end = parse_i64(args[3]).ok_or(Error::NotAnInteger)?;
+    let start = parse_i64(args[2]).ok_or_else(|| Error::NotAnInteger)?;
+    let end = parse_i64(args[3]).ok_or_else(|| Error::NotAnInteger)?;
     let key = exec.key(args[1]);
     match read(exec.stores, exec.db, &key, exec.now)? {
         Some(value) => exec.reply.bulk(slice(value, start, end)),
@@ -65,7 +65,7 @@ fn slice(value: &[u8], start: i64, end: i64) -> &[u8] {
 
 /// `SETRANGE key offset value`
 pub fn setrange(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let offset = parse_i64(args[2]).ok_or(Error::NotAnInteger)?;
+    let offset = parse_i64(args[2]).ok_or_else(|| Error::NotAnInteger)?;
     let offset = usize::try_from(offset).map_err(|_| Error::OffsetOutOfRange)?;
     let part = args[3];
     let key = exec.key(args[1]);

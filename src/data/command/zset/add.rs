@@ -82,7 +82,7 @@ fn add(exec: &mut Exec<'_>, args: &[&[u8]], mut options: Options) -> Result<(), 
     options.check(pairs.len() / 2)?;
     let scores = exec.scratch.alloc_slice_fill_copy(pairs.len() / 2, 0.0);
     for (score, pair) in scores.iter_mut().zip(pairs.chunks(2)) {
-        *score = double::parse(pair[0]).ok_or(Error::NotAFloat)?;
+        *score = double::parse(pair[0]).ok_or_else(|| Error::NotAFloat)?;
     }
     let members = || scores.iter().zip(pairs.chunks(2)).map(|(score, pair)| (pair[1], *score));
 

@@ -18,15 +18,15 @@ pub enum Bounds<'a> {
 impl<'a> Bounds<'a> {
     /// Ranks.
     pub fn ranks(start: &[u8], end: &[u8]) -> Result<Bounds<'a>, Error> {
-        let start = parse_i64(start).ok_or(Error::NotAnInteger)?;
-        Ok(Bounds::Ranks(start, parse_i64(end).ok_or(Error::NotAnInteger)?))
+        let start = parse_i64(start).ok_or_else(|| Error::NotAnInteger)?;
+        Ok(Bounds::Ranks(start, parse_i64(end).ok_or_else(|| Error::NotAnInteger)?))
     }
 
     /// Scores.
     pub fn scores(min: &[u8], max: &[u8]) -> Result<Bounds<'a>, Error> {
         let end = |text: &[u8]| {
             let (text, excluded) = text.strip_prefix(b"(").map_or((text, false), |text| (text, true));
-            let score = double::parse_loosely(text).ok_or(Error::new("ERR min or max is not a float"))?;
+            let score = double::parse_loosely(text).ok_or_else(|| Error::new("ERR min or max is not a float"))?;
             Ok::<_, Error>((score, excluded))
         };
         let ((min, min_excluded), (max, max_excluded)) = (end(min)?, end(max)?);

@@ -59,7 +59,7 @@ pub fn zintercard(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
             return Err(Error::Syntax);
         }
         let number = parse_i64(number).and_then(|number| usize::try_from(number).ok());
-        limit = number.ok_or(Error::new("ERR LIMIT can't be negative"))?;
+        limit = number.ok_or_else(|| Error::new("ERR LIMIT can't be negative"))?;
         options = rest;
     }
     if !options.is_empty() {
@@ -170,7 +170,7 @@ impl Options {
             args = match (to_lower(word).as_slice(), rest) {
                 (b"weights", weights) if weighs && weights.len() >= keys => {
                     for (weight, text) in options.weights.iter_mut().zip(weights) {
-                        *weight = double::parse(text).ok_or(Error::new("ERR weight value is not a float"))?;
+                        *weight = double::parse(text).ok_or_else(|| Error::new("ERR weight value is not a float"))?;
                     }
                     &weights[keys..]
                 }
@@ -205,12 +205,12 @@ impl Sources {
         args: &'a [&'a [u8]],
         name: &'static str,
     ) -> Result<(Sources, &'a [&'a [u8]]), Error> {
-        let count = parse_i64(args[0]).ok_or(Error::NotAnInteger)?;
+        let count = parse_i64(args[0]).ok_or_else(|| Error::NotAnInteger)?;
         if count < 1 {
             return Err(Error::new(format!("ERR at least 1 input key is needed for '{name}' command")));
         }
         let split = usize::try_from(count).ok().and_then(|count| args[1..].split_at_checked(count));
-        let (keys, rest) = split.ok_or(Error::Syntax)?;
+        let (keys, rest) = split.ok_or_else(|| Error::Syntax)?;
         for bytes in keys {
             let key = exec.key(bytes);
             match exec.find(&key) {

@@ -47,7 +47,7 @@ fn pop_from_one(exec: &mut Exec<'_>, args: &[&[u8]], end: End) -> Result<(), Err
         [] => None,
         [count] => {
             let count = parse_i64(count).and_then(|count| usize::try_from(count).ok());
-            Some(count.ok_or(Error::new("ERR value is out of range, must be positive"))?)
+            Some(count.ok_or_else(|| Error::new("ERR value is out of range, must be positive"))?)
         }
         _ => return Err(Error::Syntax),
     };
@@ -125,7 +125,7 @@ impl<'a> Asked<'a> {
 
 fn positive(text: &[u8], refusal: &'static str) -> Result<usize, Error> {
     let number = parse_i64(text).and_then(|number| usize::try_from(number).ok()).filter(|&number| number > 0);
-    number.ok_or(Error::new(refusal))
+    number.ok_or_else(|| Error::new(refusal))
 }
 
 /// Pops, or leaves the client waiting until it can or time is up.

@@ -103,7 +103,7 @@ impl<'a> RangeArgs<'a> {
             match (to_lower(word).as_slice(), rest) {
                 (b"withscores", _) if !stores => with_scores = true,
                 (b"limit", [offset, count, rest @ ..]) => {
-                    let number = |text| parse_i64(text).ok_or(Error::NotAnInteger);
+                    let number = |text| parse_i64(text).ok_or_else(|| Error::NotAnInteger);
                     limit = Limit { offset: number(offset)?, count: number(count)? };
                     options = rest;
                 }
