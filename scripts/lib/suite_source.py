@@ -4,6 +4,7 @@ They come from Debian's source package `redis`, fetched by apt into target/redis
 $REDIS_SUITE is used instead. Those of the newest Redis in Debian come into target/newer-suite.
 """
 
+import fcntl
 import os
 import re
 import shlex
@@ -20,6 +21,7 @@ from lib.gate.retry import SERVER_GONE
 from lib.node import ROOT, target_dir
 
 VERSION = "7.0.15"
+MAX_CONCURRENT_RUNS = 16
 # What makes the suite's certificates.
 CERTIFICATES = "utils/gen-test-certs.sh"
 COLOUR = re.compile(r"\x1b\[[0-9;]*m")
@@ -127,9 +129,23 @@ def fetch_source(work: Path, newer: bool = False, package: str = "redis") -> Pat
     return work / "suite"
 
 
+def claim_folder(name: str) -> Path:
+    """Locks target/NAME until this process exits. Concurrent runs get NAME.1, NAME.2 and so on, because each run clears the
+    folder's scratch files and points its src/redis-server at the server under test."""
+    target_dir().mkdir(parents=True, exist_ok=True)
+    for number in range(MAX_CONCURRENT_RUNS):
+        folder = target_dir() / (f"{name}.{number}" if number else name)
+        lock = os.open(f"{folder}.lock", os.O_CREAT | os.O_RDWR, 0o644)
+        with suppress(BlockingIOError):
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            return folder
+        os.close(lock)
+    sys.exit(f"{MAX_CONCURRENT_RUNS} runs of {name} are in progress: wait for one to finish")
+
+
 def suite_folder() -> Path:
     """The suite, ready to run, in target/redis-suite; unpacked on first use."""
-    folder = target_dir() / "redis-suite"
+    folder = claim_folder("redis-suite")
     if not ((folder / "ready").exists() and (folder / CERTIFICATES).exists()):
         shutil.rmtree(folder, ignore_errors=True)
         with tempfile.TemporaryDirectory() as work:
@@ -165,7 +181,7 @@ def suite_folder() -> Path:
 
 def newer_suite_folder(servers: Path) -> Path:
     """The suite of the newest Redis in Debian, ready to run, in target/newer-suite. `servers`: where its programs are."""
-    folder = target_dir() / "newer-suite"
+    folder = claim_folder("newer-suite")
     if not (folder / "ready").exists():
         shutil.rmtree(folder, ignore_errors=True)
         apt_install("dpkg-dev")

@@ -1,4 +1,4 @@
-"""Tests of result counting and the retry policy. Run by `scripts/test harness`."""
+"""Tests of result counting, the retry policy and the isolation of runs. Run by `scripts/test harness`."""
 
 import os
 import re
@@ -12,6 +12,7 @@ from unittest import mock
 from lib.gate import results, retry
 from lib.gate.results import Result
 from lib.gate.retry import Attempt, Rule
+from lib.suite_source import claim_folder
 
 SCRIPTS = Path(__file__).resolve().parents[2]
 RULES = [Rule("unit/expire", "TTL", "Too late", "timing")]
@@ -24,6 +25,15 @@ class GateTest(unittest.TestCase):
         self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
         self.results = self.folder / "results"
         self.enterContext(mock.patch.dict(os.environ, TEST_RESULTS=str(self.results)))
+
+
+class Isolation(GateTest):
+    def test_a_suite_folder_is_reused_only_after_its_run_exits(self) -> None:
+        self.enterContext(mock.patch.dict(os.environ, CARGO_TARGET_DIR=str(self.folder)))
+        other = ["python3", "-c", "from lib.suite_source import claim_folder; print(claim_folder('suite').name)"]
+        self.assertEqual(subprocess.check_output(other, cwd=SCRIPTS), b"suite\n")
+        self.assertEqual(claim_folder("suite"), self.folder / "suite")
+        self.assertEqual(subprocess.check_output(other, cwd=SCRIPTS), b"suite.1\n")
 
 
 class Counting(GateTest):
