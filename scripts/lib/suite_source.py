@@ -34,6 +34,13 @@ RACES = [
     ("unit/pubsub", "PUBLISH/SUBSCRIBE after UNSUBSCRIBE without arguments", "unsubscribe $rd1", "$rd1 read"),
     ("unit/pubsub", "PUBLISH/PSUBSCRIBE after PUNSUBSCRIBE without arguments", "punsubscribe $rd1", "$rd1 read"),
     ("unit/pubsubshard", "SPUBLISH/SSUBSCRIBE after UNSUBSCRIBE without arguments", "sunsubscribe $rd1", "$rd1 read"),
+    # After the limit is lowered, the cores evict in the background.
+    (
+        "unit/maxmemory",
+        "client tracking don't cause eviction feedback loop",
+        "r config set maxmemory $limit",
+        'wait_for_condition 100 20 {[s used_memory] <= $limit} else {fail "memory stays above the limit"}',
+    ),
 ]
 RACES += [
     ("unit/type/stream-cgroups", f"Blocking {test}", "$rd XREAD", "wait_for_blocked_clients_count 1")
