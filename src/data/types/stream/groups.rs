@@ -29,8 +29,11 @@ impl Groups {
 
     /// Returns a group for changing.
     pub fn get_mut(&mut self, name: &[u8]) -> Option<&mut Group> {
-        self.by_name.get(name)?;
-        self.edit(name).get_mut(name)
+        if name != self.edited {
+            self.by_name.get(name)?;
+            self.edit(name);
+        }
+        self.by_name.get_mut(name)
     }
 
     /// Adds or replaces a group.
