@@ -36,6 +36,24 @@ class Isolation(GateTest):
         self.assertEqual(subprocess.check_output(other, cwd=SCRIPTS), b"suite.1\n")
 
 
+class Comparison(GateTest):
+    def test_only_listed_or_random_tests_may_be_absent(self) -> None:
+        suite = runpy.run_path(str(SCRIPTS / "check/redis-suite"))
+        for options, ran, failures in (
+            ({}, {"x = 2": "ok"}, 1),
+            ({"skips": {"/^x = 1": "reason"}}, {"x = 2": "ok"}, 0),
+            ({"skips": {"x": "reason"}}, {"x = 2": "ok"}, 1),
+            ({"random": True}, {"x = 2": "ok"}, 0),
+            ({"random": True}, {"x = 2": "ok", "(exception)": "err"}, 1),
+            ({"random": True}, {}, 1),
+        ):
+            with self.subTest(options=options, ran=ran):
+                common = {("other", "test"): ("ok", "")}
+                node = common | {("unit", test): (verdict, "") for test, verdict in ran.items()}
+                both = suite["comparable"]([suite["Unit"]("unit", **options)], node, common | {("unit", "x = 1"): ("ok", "")})
+                self.assertEqual(suite["compare"]("own", *both, False, []), failures)
+
+
 class Counting(GateTest):
     def run_steps(self, *bodies: str) -> tuple[int, str]:
         steps = "".join(f"step_{number}() {{ {body}; }}\n" for number, body in enumerate(bodies))
