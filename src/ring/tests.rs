@@ -57,10 +57,16 @@ fn a_planned_send_to_a_full_socket_says_at_once_what_it_took(backend: Backend) {
     let (mut ring, socket, mut peer) = pair(backend);
     let size = 64 << 20;
     let first = turn(&mut ring, &one_send(socket, vec![1; size])).pop();
-    let Some(Completion::SendShort(0, Ok(taken))) = first else { panic!("{first:?}") };
+    let Some(Completion::SendShort(0, Ok(mut taken))) = first else { panic!("{first:?}") };
     assert!(taken > 0 && taken < size);
-    let second = turn(&mut ring, &one_send(socket, vec![1; 10])).pop();
-    assert!(matches!(second, Some(Completion::SendShort(0, Ok(0)))), "{second:?}");
+    // A delayed ACK can free part of the send buffer again.
+    let is_full = (0..10).any(|_| {
+        let next = turn(&mut ring, &one_send(socket, vec![1; size / 2])).pop();
+        let Some(Completion::SendShort(0, Ok(more))) = next else { panic!("{next:?}") };
+        taken += more;
+        more == 0
+    });
+    assert!(is_full, "the socket still accepts data after {taken} bytes");
     ring.send_owned(socket, vec![2; size - taken]);
     let reader = std::thread::spawn(move || {
         let mut all = vec![0; size];
