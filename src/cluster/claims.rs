@@ -201,10 +201,25 @@ pub fn check_conflicts(view: &mut View, bus: &mut Bus, sender: NodeIx, header: &
         return;
     }
     for owner in view.newer_owners(sender, header) {
-        let (node, slots) = (&view.nodes[owner], view.slots.claimed_bits(owner));
+        let node = &view.nodes[owner];
         log::info!("Node {} has old slots configuration, sending an UPDATE message about {node}", view.nodes[sender]);
-        bus.send_to(view, sender, Body::Update { config_epoch: node.config_epoch, node: node.id, slots });
+        bus.send_to(view, sender, update_about(view, owner));
     }
+}
+
+/// Tells Redis nodes who took this primary's slots. If they saw its demotion first, they would reply CLUSTERDOWN until the claim
+/// arrived. Both links carry the UPDATE, because either may carry the next header.
+///
+/// Call this before the demotion: a replica's header has its primary's epoch, and the UPDATE would lose the tie.
+pub fn announce_successor(view: &mut View, bus: &mut Bus, successor: NodeIx) {
+    let peers = view.nodes.iter().filter(|(ix, node)| *ix != successor && node.is_foreign());
+    let links = peers.flat_map(|(_, node)| [node.link, node.inbound_link]).flatten().map(|link| link.id);
+    bus.send(view, &links.collect::<Vec<_>>(), view.packet(update_about(view, successor)));
+}
+
+fn update_about(view: &View, owner: NodeIx) -> Body {
+    let node = &view.nodes[owner];
+    Body::Update { config_epoch: node.config_epoch, node: node.id, slots: view.slots.claimed_bits(owner) }
 }
 
 /// Returns whether a header may be out of date, because two links can reorder packets.

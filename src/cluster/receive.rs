@@ -1,6 +1,6 @@
 //! Routes received packets to the subsystems.
 
-use super::claims::{Claim, check_conflicts, may_be_reordered, resolve_epoch_collision};
+use super::claims::{Claim, announce_successor, check_conflicts, may_be_reordered, resolve_epoch_collision};
 use super::failover::manual::Mode;
 use super::gossip::Incoming;
 use super::nodes::NodeIx;
@@ -220,6 +220,9 @@ impl Cluster {
 
     fn apply_claim(&mut self, claim: Option<Claim>) {
         let primary = claim.and_then(|claim| claim.apply(&mut self.view, &mut self.migration, &mut self.lease));
+        if let Some(successor) = primary.filter(|_| self.view.myself().is_primary()) {
+            announce_successor(&mut self.view, &mut self.bus, successor);
+        }
         self.follow(primary);
     }
 }

@@ -54,6 +54,28 @@ fn a_cluster_of_redis_moves_in_and_out_again_while_a_client_writes() {
 }
 
 #[test]
+fn redis_keeps_slots_assigned_if_it_hears_from_the_demoted_primary_first() {
+    let witness = Node::redis(&[&ARGS[..], &["--enable-debug-command", "yes"]].concat());
+    let (old, new) = (Node::start(&ARGS), Node::redis(&ARGS));
+    Node::form_cluster(&[&old, &witness, &new], 2);
+    let (old_id, new_id, mut observer, mut replica) = (old.id(), new.id(), witness.connect(), new.connect());
+    assert_eq!(replica.run(&format!("CLUSTER REPLICATE {old_id}")), "+OK\r\n");
+    eventually("the replica is known", || observer.run("CLUSTER NODES").contains(&format!("slave {old_id}")));
+    // A replica that has the highest epoch would take over without a new one, unlike in an election.
+    assert_eq!(observer.run("CLUSTER BUMPEPOCH"), "+BUMPED 4\r\n");
+    eventually("the epoch spreads", || replica.run("CLUSTER INFO").contains("cluster_current_epoch:4"));
+
+    // The witness gets no pings from the new primary, and drops all pongs.
+    assert_eq!(observer.run("DEBUG DROP-CLUSTER-PACKET-FILTER 1"), "+OK\r\n");
+    assert_eq!(replica.run(&format!("CLUSTER FORGET {}", witness.id())), "+OK\r\n");
+    assert_eq!(replica.run("CLUSTER FAILOVER TAKEOVER"), "+OK\r\n");
+
+    eventually("the demotion is known", || observer.run("CLUSTER NODES").contains(&format!(" {new_id} ")));
+    let info = observer.run("CLUSTER INFO").text();
+    assert!(info.contains("cluster_slots_assigned:16384\r\n"), "{info}");
+}
+
+#[test]
 fn clusters_of_redis_8_and_valkey_9_move_in_and_out_again() {
     for server in ["redis-server", "valkey-server"] {
         let old = Node::newer(server, &ARGS);

@@ -1,4 +1,4 @@
-//! Bus connections. Each peer has an outbound and an inbound link. Replies use the link of the request; all other packets use the
+//! Bus connections. Each peer has an outbound and an inbound link. Replies use the link of the request; most other packets use the
 //! outbound link.
 //!
 //! ```text
