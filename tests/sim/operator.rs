@@ -87,13 +87,19 @@ impl World {
         self.command(host, &["CLUSTER", "MEET", &address(other), &PORT.to_string()]);
     }
 
-    /// It becomes a replica again. Returns whether it had yet to.
+    /// Makes a dismissed node a replica again. Returns true until every node knows it.
     pub fn employ(&mut self, host: HostIx) -> bool {
         let (Some(cluster), Some(seen)) = (&self.hosts[host].cluster, self.hosts[host].topology.clone()) else {
             return true;
         };
-        if cluster.is_replica() {
-            return false;
+        if cluster.is_replica() || seen.owners.contains(&seen.me) {
+            // A peer that restarts, or hears of the ban only after the MEET, forgets the node again (docs/cluster.md).
+            let views = self.hosts.iter().filter_map(|other| other.topology.as_ref());
+            let known_by = views.filter(|view| view.nodes.iter().any(|node| node.id == self.hosts[host].id)).count();
+            if known_by == 1 {
+                self.meet_somebody(host);
+            }
+            return known_by < self.hosts.len();
         }
         let part = self.chance.below(self.checker.primaries as u64) as usize;
         match owner(&seen, share(part, self.checker.primaries).0) {

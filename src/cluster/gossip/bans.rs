@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 
 /// Reports of a ban whose expiry times differ by less than this stem from the same CLUSTER FORGET.
 const SAME_BAN_MS: u64 = 5000;
+/// How long an expired ban is kept to recognize late reports. TCP can deliver them minutes later, when a partition heals.
+const RETENTION_MS: u64 = 300_000;
 /// Bounds the size of a ping.
 const MAX_ANNOUNCED: usize = 256;
 
@@ -19,8 +21,8 @@ pub struct Bans {
 }
 
 impl Bans {
-    /// Bans `id`, evicting the oldest ban if the table is full. Returns false for a repeated report, which must not undo a
-    /// later CLUSTER MEET.
+    /// Bans `id`, evicting the oldest ban if the table is full. Returns whether this is the first report. A later one
+    /// must not undo a CLUSTER MEET: it carries a relative TTL, so any delay makes it look like a new FORGET.
     pub fn add(&mut self, id: NodeId, seconds: u64, now: Now) -> bool {
         let until = now.mono_ms.saturating_add(seconds.min(u32::MAX.into()) * 1000);
         let known = self.until.get(&id).copied();
@@ -28,11 +30,10 @@ impl Bans {
             let oldest = self.until.iter().min_by_key(|(_, until)| **until).map(|(id, _)| *id);
             oldest.and_then(|id| self.until.remove(&id));
         }
-        let is_new = known.is_none_or(|known| until > known + SAME_BAN_MS);
-        if is_new {
+        if known.is_none_or(|known| until > known + SAME_BAN_MS) {
             self.until.insert(id, until);
         }
-        is_new
+        known.is_none()
     }
 
     /// Like [`Bans::add`], but always restarts the ban.
@@ -45,9 +46,9 @@ impl Bans {
         self.until.get(&id).is_some_and(|until| now.mono_ms < *until)
     }
 
-    /// Drops expired bans, and selects the latest ones for gossip. Nodes that have rejoined are left out.
+    /// Drops old bans, and selects the latest ones for gossip. Nodes that have rejoined are left out.
     pub fn refresh(&mut self, nodes: &NodeTable, now: Now) {
-        self.until.retain(|_, until| now.mono_ms < *until + SAME_BAN_MS);
+        self.until.retain(|_, until| now.mono_ms < *until + RETENTION_MS);
         let remaining = self.until.iter().map(|(id, until)| (*id, until.saturating_sub(now.mono_ms) / 1000));
         self.announced = remaining.filter(|(id, seconds)| *seconds > 0 && nodes.find(*id).is_none()).collect();
         self.announced.sort_by_key(|(_, seconds)| std::cmp::Reverse(*seconds));
@@ -73,6 +74,21 @@ mod tests {
         assert!(!bans.add(id, 60, at(900)), "a repeated report");
         assert!(bans.holds(id, at(60_004)));
         assert!(!bans.holds(id, at(60_005)));
+    }
+
+    #[test]
+    fn a_delayed_report_extends_a_ban_without_starting_another() {
+        let mut bans = Bans::default();
+        let id = NodeId::parse(&[b'a'; 40]).unwrap();
+        let at = |mono_ms| Now { unix_ms: 0, mono_ms };
+        assert!(bans.add(id, 60, at(0)));
+        assert!(!bans.add(id, 59, at(20_000)));
+        assert!(bans.holds(id, at(78_999)));
+        let nodes = crate::cluster::testing::view_of(0).nodes;
+        bans.refresh(&nodes, at(120_000));
+        assert!(!bans.add(id, 10, at(120_000)), "a report that arrives after the ban has expired");
+        bans.refresh(&nodes, at(430_000));
+        assert!(bans.add(id, 60, at(430_000)), "a new FORGET");
     }
 
     #[test]
