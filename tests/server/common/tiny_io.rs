@@ -9,12 +9,16 @@ thread_local! {
     static REPORTS: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Runs `test`, then asserts that each of the INFO `counters` is positive on at least one node.
+/// Counters of queues that the epoll backend does not have.
+const IO_URING_ONLY: [&str; 3] = ["io_submission_overflows", "io_completion_overflows", "io_receive_buffer_shortages"];
+
+/// Runs `test`, then asserts that each of the INFO `counters` that the backend has is positive on at least one node.
 pub fn run(test: fn(), counters: &[&str]) {
     REPORTS.set(Some(String::new()));
     test();
     let reports = REPORTS.take().expect("set above");
-    for counter in counters {
+    let uses_epoll = reports.contains("multiplexing_api:epoll");
+    for counter in counters.iter().filter(|counter| !(uses_epoll && IO_URING_ONLY.contains(counter))) {
         let mut values = reports.lines().filter_map(|line| line.strip_prefix(counter)?.strip_prefix(':'));
         assert!(values.any(|value| value != "0"), "{counter} stayed 0:\n{reports}");
     }
@@ -30,7 +34,7 @@ pub(super) fn record(node: &super::Node) {
     REPORTS.with_borrow_mut(|reports| {
         if let Some(reports) = reports.as_mut().filter(|_| !std::thread::panicking())
             && let Ok(stream) = TcpStream::connect(("127.0.0.1", node.port()))
-            && let Ok(info) = Client::over(stream).try_call(&["INFO", "coreslot"])
+            && let Ok(info) = Client::over(stream).try_call(&["INFO", "server", "coreslot"])
         {
             reports.push_str(&info.text());
         }
