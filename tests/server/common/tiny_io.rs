@@ -10,7 +10,7 @@ thread_local! {
 }
 
 /// Counters of queues that the epoll backend does not have.
-const IO_URING_ONLY: [&str; 3] = ["io_submission_overflows", "io_completion_overflows", "io_receive_buffer_shortages"];
+const IO_URING_ONLY: [&str; 2] = ["io_submission_overflows", "io_completion_overflows"];
 
 /// Runs `test`, then asserts that each of the INFO `counters` that the backend has is positive on at least one node.
 pub fn run(test: fn(), counters: &[&str]) {
