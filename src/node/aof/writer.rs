@@ -162,6 +162,11 @@ impl LogWriter {
         self.shared.queued_bytes()
     }
 
+    /// Returns how many bytes are not in the file yet, including those of a blocked write.
+    pub fn unwritten_bytes(&self) -> usize {
+        self.shared.unwritten_bytes()
+    }
+
     /// Returns the current sizes, unless the file is in use.
     pub fn sizes(&self) -> Option<Sizes> {
         self.shared.sizes()

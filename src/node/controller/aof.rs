@@ -108,6 +108,7 @@ impl Controller {
                 Event::Taken(..) | Event::Sizes(_) | Event::Damaged | Event::Flushed | Event::Rewritten(_) => {}
             }
         }
+        self.aof.update_backpressure(&self.cores, outgoing);
     }
 
     /// Executes BGREWRITEAOF.
@@ -118,6 +119,7 @@ impl Controller {
     }
 
     pub(crate) fn tick_aof(&mut self, outgoing: &mut Outgoing) {
+        self.aof.update_backpressure(&self.cores, outgoing);
         self.aof.configure_writer(&self.config, self.is_snapshotting());
         if !self.is_snapshotting() && !self.loading.is_loading() {
             self.aof.check_auto_rewrite(&self.config);

@@ -24,6 +24,8 @@ pub(super) struct Shared {
 struct Queued {
     tasks: usize,
     bytes: usize,
+    /// Bytes that have left the queue, but are not in the file yet.
+    buffered: usize,
 }
 
 fn bytes_of(task: &Task) -> usize {
@@ -41,7 +43,8 @@ impl Shared {
 
     pub fn give(&self, task: Task) {
         let mut queued = lock(&self.queued);
-        *queued = Queued { tasks: queued.tasks + 1, bytes: queued.bytes + bytes_of(&task) };
+        queued.tasks += 1;
+        queued.bytes += bytes_of(&task);
         drop(queued);
         // Without the thread there is no event either, so nobody assumes success.
         let _ = self.tasks.send(task);
@@ -49,6 +52,15 @@ impl Shared {
 
     pub fn queued_bytes(&self) -> usize {
         lock(&self.queued).bytes
+    }
+
+    pub fn unwritten_bytes(&self) -> usize {
+        let queued = lock(&self.queued);
+        queued.bytes + queued.buffered
+    }
+
+    fn publish_buffered(&self, state: &Thread) {
+        lock(&self.queued).buffered = state.sizes().waiting as usize;
     }
 
     pub fn sizes(&self) -> Option<Sizes> {
@@ -63,7 +75,9 @@ impl Shared {
             let mut state = lock(&self.state);
             for task in first.into_iter().chain(tasks.try_iter().take(TOGETHER)) {
                 let mut queued = lock(&self.queued);
-                *queued = Queued { tasks: queued.tasks - 1, bytes: queued.bytes - bytes_of(&task) };
+                queued.tasks -= 1;
+                queued.bytes -= bytes_of(&task);
+                queued.buffered += bytes_of(&task);
                 drop(queued);
                 let is_last = matches!(task, Task::End);
                 state.carry_out(task);
@@ -72,6 +86,8 @@ impl Shared {
                 }
             }
             state.finish_round();
+            self.publish_buffered(&state);
+            state.wake_bus_core();
             has_timer = state.has_something_due();
         }
     }
@@ -86,7 +102,11 @@ impl AofAppender for Shared {
             return false;
         };
         ordered();
+        let buffered = state.sizes().waiting;
         let is_done = state.append_directly(bytes);
+        if state.sizes().waiting != buffered {
+            self.publish_buffered(&state);
+        }
         if !is_done {
             // The thread retries, and the cores learn of the failure before the replies leave.
             self.give(Task::Append(Vec::new(), marks.to_vec()));

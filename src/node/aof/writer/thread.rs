@@ -113,6 +113,10 @@ impl Thread {
         self.sync_if_due();
         self.serve_tickets();
         self.tell_sizes();
+    }
+
+    /// Wakes the bus core if this round has sent it events.
+    pub(super) fn wake_bus_core(&mut self) {
         if std::mem::take(&mut self.has_news) {
             self.waker.ring();
         }

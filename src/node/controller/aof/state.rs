@@ -313,7 +313,11 @@ impl AofState {
         for (core, number) in last.into_iter().enumerate().filter(|(_, number)| *number > 0) {
             outgoing.notify(ThreadId(core as u16), Notice::Logged(number));
         }
-        let waiting = self.writer.queued_bytes() + self.sizes.waiting as usize;
+    }
+
+    /// Derives backpressure from the number of unwritten bytes.
+    pub fn update_backpressure(&mut self, cores: &FanOut<Then>, outgoing: &mut Outgoing) {
+        let waiting = if self.is_off() { 0 } else { self.writer.unwritten_bytes() };
         let backpressure = waiting > if self.backpressure { limits::LOG_UNWRITTEN / 2 } else { limits::LOG_UNWRITTEN };
         if backpressure != self.backpressure {
             self.backpressure = backpressure;
