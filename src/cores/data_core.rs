@@ -54,8 +54,6 @@ pub struct DataCore {
     backlog: VecDeque<(ThreadId, Message)>,
     /// Whether unsent messages include a round. A full queue or the reply gate can delay it for several turns.
     has_round: bool,
-    /// Whether the append-only log is far behind.
-    log_full: bool,
     reply_gate: ReplyGate,
     group_commit: Arc<GroupCommit>,
     /// Whether batches may be waiting for this core to commit them.
@@ -125,7 +123,6 @@ impl DataCore {
             input_budget: input_budget::InputBudget::default(),
             backlog: VecDeque::new(),
             has_round: false,
-            log_full: false,
             reply_gate: ReplyGate::default(),
             group_commit: parts.group_commit,
             may_lead: false,
@@ -353,7 +350,7 @@ impl DataCore {
                 Message::Notice(Notice::Logged(number)) => self.reply_gate.logged(number),
                 Message::Notice(Notice::LeadCommit) => self.may_lead = true,
                 Message::Notice(Notice::Written(number)) => self.reply_gate.written(number),
-                Message::Notice(Notice::HoldWrites(full)) => self.log_full = full,
+                Message::Notice(Notice::HoldWrites(full)) => self.plane.set_aof_backpressure(full),
                 Message::Notice(Notice::Clients(count)) => self.connections[usize::from(from.0)] = count,
                 Message::Apply(batch) => {
                     self.plane.message(from, Message::Apply(batch), &self.bump);
@@ -448,7 +445,7 @@ impl DataCore {
                 None => waker.ring(),
             }
         });
-        self.plane.hold_writes(self.backlog.len() > limits::MAX_UNSENT || self.log_full);
+        self.plane.hold_writes(self.backlog.len() > limits::MAX_UNSENT);
     }
 }
 

@@ -198,7 +198,7 @@ impl Plane {
             return Flow::Retry(StallReason::Pause);
         }
         if self.holds.throttles(|| self.clients[at].session.flags_in_effect(command)) {
-            return Flow::Retry(StallReason::Store);
+            return Flow::Retry(StallReason::Backpressure);
         }
         if self.clients[at].session.multi.is_some() && !command.runs_inside_multi() {
             return self.check_and_queue(at, request);

@@ -23,8 +23,10 @@ pub enum Reason {
     StateChange,
     /// Slots are moving between cores.
     Halt,
-    /// The AOF or another core does not keep up.
+    /// The AOF does not keep up. All cores have this hold.
     LogFull,
+    /// Another thread does not keep up with this core's messages.
+    MeshFull,
     /// Other cores were asked to evict keys.
     Eviction,
     /// The node rejects some commands: it is a replica, is loading, cannot persist, or has too few replicas.
@@ -41,7 +43,7 @@ pub enum Reason {
     Confirmation,
 }
 
-/// Which commands a hold delays. All but the last two are *pauses*, which also stop expiry and eviction.
+/// Which commands a hold delays. All but the last three are *pauses*, which also stop expiry and eviction.
 #[derive(Clone, Debug)]
 pub enum Scope {
     /// All input, before it is validated.
@@ -54,6 +56,8 @@ pub enum Scope {
     SlotWrites(Arc<SlotSet>),
     /// Commands with any of these flags, and all commands from other cores.
     Backpressure(u32),
+    /// Commands with any of these flags. Those that another core has admitted still run, so that reads never queue behind them.
+    Admission(u32),
     /// None, but every command takes the checked path.
     Check,
 }
@@ -145,15 +149,15 @@ impl Holds {
 
     /// Returns whether there is any pause.
     pub fn is_paused(&self) -> bool {
-        self.any(|scope| !matches!(scope, Scope::Backpressure(_) | Scope::Check))
+        self.any(|scope| !matches!(scope, Scope::Backpressure(_) | Scope::Admission(_) | Scope::Check))
     }
 
     /// Returns whether backpressure delays a command with these flags.
     pub fn throttles(&self, flags: impl Fn() -> u32) -> bool {
-        self.any(|scope| matches!(scope, Scope::Backpressure(mask) if flags() & mask != 0))
+        self.any(|scope| matches!(scope, Scope::Backpressure(mask) | Scope::Admission(mask) if flags() & mask != 0))
     }
 
-    /// Returns whether there is any backpressure.
+    /// Returns whether backpressure delays the commands from other cores.
     #[inline]
     pub fn has_backpressure(&self) -> bool {
         self.any(|scope| matches!(scope, Scope::Backpressure(_)))

@@ -143,8 +143,10 @@ pub enum StallReason {
     Backlog,
     /// This core's shard is locked.
     Store,
-    /// A hold delays its next command.
+    /// A pause delays its next command.
     Pause,
+    /// Backpressure delays its next command.
+    Backpressure,
     /// The turn's output must be flushed first.
     Output,
     /// It is moving to another core.
@@ -154,7 +156,7 @@ pub enum StallReason {
 impl StallReason {
     /// Returns whether the client is retried at the end of a turn, rather than resumed by a reply.
     pub(crate) fn is_polled(self) -> bool {
-        matches!(self, StallReason::Store | StallReason::Pause | StallReason::Output)
+        matches!(self, StallReason::Store | StallReason::Pause | StallReason::Backpressure | StallReason::Output)
     }
 }
 

@@ -170,7 +170,16 @@ impl Controller {
     /// snapshots, role changes and shutdown wait for whatever those have received.
     pub(super) fn pause_stream(&mut self, until: Option<u64>, outgoing: &mut Outgoing) {
         self.stream_paused_until = until;
-        self.with_replication(outgoing, |replication| replication.set_clients_paused(until.is_some()));
+        self.throttle_streams(outgoing);
+    }
+
+    /// Derives from CLIENT PAUSE and AOF backpressure whether the primary's stream and slot imports have to wait.
+    pub(super) fn throttle_streams(&mut self, outgoing: &mut Outgoing) {
+        let is_full = self.aof.applies_backpressure();
+        let is_paused = is_full || self.stream_paused_until.is_some();
+        self.migrations.imports.set_throttled(is_full);
+        self.advance_imports(outgoing);
+        self.with_replication(outgoing, |replication| replication.set_clients_paused(is_paused));
     }
 
     /// Expires CLIENT PAUSE, and runs the continuations that no longer need to wait for the stream.

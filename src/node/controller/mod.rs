@@ -423,6 +423,9 @@ impl ControlPlane for Controller {
     }
 
     fn before_sending(&mut self, outgoing: &mut Outgoing) {
+        if self.aof.applies_backpressure() != self.migrations.imports.is_throttled() {
+            self.throttle_streams(outgoing);
+        }
         self.answer_confirmations(outgoing);
         self.resizer.note_sent(outgoing);
         self.log_drain.drain();

@@ -91,10 +91,16 @@ impl Plane {
         }
     }
 
-    /// Turns write backpressure from the log's consumers on or off.
+    /// Turns write backpressure from full mesh queues on or off.
     pub fn hold_writes(&mut self, hold: bool) {
         let flags = if self.replication.log.on { flag::WRITE | flag::MAY_REPLICATE } else { 0 };
-        if hold { self.hold(Reason::LogFull, holds::Scope::Backpressure(flags)) } else { self.lift(Reason::LogFull) }
+        if hold { self.hold(Reason::MeshFull, holds::Scope::Backpressure(flags)) } else { self.lift(Reason::MeshFull) }
+    }
+
+    /// Turns write backpressure from the AOF on or off. The bus core holds replicated and imported writes itself.
+    pub fn set_aof_backpressure(&mut self, is_on: bool) {
+        let scope = holds::Scope::Admission(flag::WRITE | flag::MAY_REPLICATE);
+        if is_on { self.hold(Reason::LogFull, scope) } else { self.lift(Reason::LogFull) }
     }
 
     /// Returns the batch that current replies must wait for, or 0 if none.
@@ -194,6 +200,25 @@ mod tests {
     use crate::contract::settings::Settings;
     use crate::data::plane::message::query::Query;
     use crate::data::plane::testing::Node;
+
+    #[test]
+    fn aof_backpressure_delays_only_new_writes() {
+        for seed in 0..20 {
+            let mut node = Node::new(3, seed, Settings::default());
+            let (writer, reader) = (node.connect(0), node.connect(1));
+            node.send(writer, b"SET a 1\r\nSET b 1\r\nSET c 1\r\n");
+            node.planes.iter_mut().for_each(|plane| plane.set_aof_backpressure(true));
+            node.send(writer, b"DEL a b c\r\n");
+            node.settle();
+            for key in ["a", "b", "c"] {
+                assert_eq!(node.call(reader, &format!("EXISTS {key}")), ":1\r\n");
+            }
+            assert_eq!(node.call(reader, "EXISTS a b c"), ":3\r\n");
+            node.planes.iter_mut().for_each(|plane| plane.set_aof_backpressure(false));
+            node.settle();
+            assert_eq!(node.take_replies(writer), b"+OK\r\n+OK\r\n+OK\r\n:3\r\n");
+        }
+    }
 
     #[test]
     fn replies_wait_for_the_batch_of_their_turn_while_replicas_follow() {

@@ -60,6 +60,8 @@ pub struct Imports {
     rejections: Rejections,
     /// Whether the imports file lists finished imports.
     is_file_stale: bool,
+    /// Whether imported commands wait for the AOF.
+    is_throttled: bool,
     pub lost: LostSlots,
 }
 
@@ -80,6 +82,14 @@ pub fn parse_establish(args: &[&[u8]]) -> Result<(NodeId, String, SlotSet), Erro
 impl Imports {
     pub fn all(&self) -> &[Import] {
         &self.active
+    }
+
+    pub fn is_throttled(&self) -> bool {
+        self.is_throttled
+    }
+
+    pub fn set_throttled(&mut self, is_throttled: bool) {
+        self.is_throttled = is_throttled;
     }
 
     pub fn add(&mut self, job: Job, link: Option<LinkId>, input: &[u8]) -> u64 {
@@ -156,7 +166,7 @@ impl Imports {
                 import.send(b"+OK\r\n".to_vec(), outgoing);
             }
             let number = import.number();
-            match import.next_window(registry, owners) {
+            match import.next_window(registry, owners, self.is_throttled) {
                 Ok(None) => {
                     import.apply_backpressure(outgoing);
                     index += 1;

@@ -27,10 +27,10 @@ impl Plane {
 
     fn can_grant(&self) -> bool {
         let lock = &self.cross_core.lock;
-        // Messages that wait for the log go first. The log drains without any shard.
+        // Messages that wait for room in the mesh go first. It drains without any shard.
         lock.has_queue()
             && self.cross_core.is_between_batches()
-            && !(lock.is_contended() && self.holds.has(Reason::LogFull))
+            && !(lock.is_contended() && self.holds.has(Reason::MeshFull))
     }
 
     /// Grants the shard to the next request. Call this whenever the mesh is empty: the first call takes a `cut`, and returns true
@@ -107,6 +107,7 @@ impl Plane {
         let can_resume = |client: &ClientRef| match self.clients.get(*client).and_then(|client| client.stall) {
             Some(StallReason::Pause) => !self.holds.is_paused(),
             Some(StallReason::Store) => is_available(),
+            Some(StallReason::Backpressure) => !self.holds.throttles(|| u32::MAX),
             _ => true,
         };
         match self.cross_core.lock.is_locked() {

@@ -153,7 +153,12 @@ impl Import {
     }
 
     /// Returns the next window that can run. A control message waits until all earlier windows are done.
-    pub fn next_window(&mut self, registry: &Registry, owners: &OwnerMap) -> Result<Option<Window>, String> {
+    pub fn next_window(
+        &mut self,
+        registry: &Registry,
+        owners: &OwnerMap,
+        is_throttled: bool,
+    ) -> Result<Option<Window>, String> {
         let is_open = (Stage::WaitingForAck..Stage::Interrupted).contains(&self.stage);
         if !is_open || self.in_flight.count() >= limits::PIECES_UNDER_WAY {
             return Ok(None);
@@ -162,7 +167,7 @@ impl Import {
             let next = self.splitter.next(|args| target(registry, owners, &self.job.slots, args));
             self.next = next.map_err(|error| format!("protocol error from the source: {error}"))?;
         }
-        Ok(self.next.take_if(|window| !window.together || self.in_flight.count() == 0))
+        Ok(self.next.take_if(|window| if window.together { self.in_flight.count() == 0 } else { !is_throttled }))
     }
 
     /// Stops reading while complete commands are queued: leaving them in the socket saves a copy.
