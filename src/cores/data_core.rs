@@ -217,7 +217,8 @@ impl DataCore {
             self.plane.now.unix_ms = clock::unix_us() / 1000;
             self.plane.was_stopped();
         }
-        self.send_and_wait(more)?;
+        // A hold that was lifted late in this turn has waiters, and no event will wake the core for them.
+        self.send_and_wait(more || self.plane.has_end_of_turn_work())?;
         if self.bump.allocated_bytes() > limits::KEEP_ARENA {
             self.bump = Bump::new();
         } else {
