@@ -133,7 +133,7 @@ impl LogWriter {
     pub fn start(directory: Directory, waker: Waker) -> io::Result<LogWriter> {
         let (tasks, incoming) = channel();
         let (outgoing, events) = channel();
-        let (files, to_sync) = channel::<(File, Vec<u64>)>();
+        let (files, to_sync) = channel::<(Arc<File>, Vec<u64>)>();
         let shared = Arc::new(Shared::new(Thread::new(directory, files, outgoing, waker), tasks));
         let (synced, worker) = (Arc::downgrade(&shared), shared.clone());
         std::thread::Builder::new().name("aof-sync".into()).spawn(move || {

@@ -12,6 +12,7 @@ use crate::node::folder;
 use crate::node::log::last_words;
 use std::fs::File;
 use std::io::{self, Write};
+use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
@@ -35,14 +36,15 @@ enum Rewrite {
 /// The state of the thread.
 pub(super) struct Thread {
     directory: Directory,
-    to_sync: Sender<(File, Vec<u64>)>,
+    to_sync: Sender<(Arc<File>, Vec<u64>)>,
     events: Sender<Event>,
     waker: Waker,
     policy: Fsync,
     /// No sync now, because of a snapshot.
     spared: bool,
     collects: bool,
-    file: Option<File>,
+    /// Shared with the sync thread, so that an fsync needs no free descriptor.
+    file: Option<Arc<File>>,
     /// Whether the file is one that the manifest does not know yet.
     temporary: bool,
     rewrite: Rewrite,
@@ -73,7 +75,7 @@ pub(super) struct Thread {
 impl Thread {
     pub(super) fn new(
         directory: Directory,
-        to_sync: Sender<(File, Vec<u64>)>,
+        to_sync: Sender<(Arc<File>, Vec<u64>)>,
         events: Sender<Event>,
         waker: Waker,
     ) -> Thread {
@@ -248,7 +250,7 @@ impl Thread {
     fn start(&mut self, snapshot: bool, empty: &[u8]) {
         let started = self.directory.start(snapshot, empty).map(|(file, size)| {
             self.base = self.directory.base_size();
-            (self.file, self.size, self.synced, self.temporary) = (Some(file), size, size, false);
+            (self.file, self.size, self.synced, self.temporary) = (Some(file.into()), size, size, false);
             self.sizes()
         });
         self.tell(Event::Started(started));
@@ -273,7 +275,7 @@ impl Thread {
             return Err("Cannot flush pending writes to the AOF before the rewrite".to_owned());
         }
         let temporary = incr == Incr::Temporary;
-        if let Some(before) = self.file.replace(self.directory.new_incr(temporary)?) {
+        if let Some(before) = self.file.replace(self.directory.new_incr(temporary)?.into()) {
             // Nothing more comes to it.
             let _ = self.to_sync.send((before, Vec::new())).map(|()| self.syncing += 1);
         }
@@ -287,7 +289,7 @@ impl Thread {
             Rewrite::InPlace => self.directory.rewritten(path, snapshot, self.file.is_some(), self.temporary),
             Rewrite::Moving(moving) => moving.finish(path, snapshot).map(|(directory, file, size)| {
                 log::info!("Moved the AOF to {}", directory.names.dir.display());
-                (self.directory, self.file, self.size, self.synced) = (directory, Some(file), size, size);
+                (self.directory, self.file, self.size, self.synced) = (directory, Some(file.into()), size, size);
                 // What the old file has not taken is in the base, or in the new one.
                 self.buffer.clear();
             }),
@@ -312,7 +314,7 @@ impl Thread {
         if !self.failing || !self.buffer.is_empty() {
             return Ok(());
         }
-        if let Some(Err(error)) = self.file.as_ref().map(File::sync_data) {
+        if let Some(Err(error)) = self.file.as_deref().map(File::sync_data) {
             self.tell(Event::Damaged);
             return Err(format!("Fail to fsync the AOF file: {error}"));
         }
@@ -404,7 +406,7 @@ impl Thread {
         if self.policy != Fsync::Always || self.spared {
             return;
         }
-        if let Some(Err(error)) = self.file.as_ref().map(File::sync_data) {
+        if let Some(Err(error)) = self.file.as_deref().map(File::sync_data) {
             give_up(&format!(
                 "Can't persist AOF for fsync error when the AOF fsync policy is 'always': {error}. Exiting..."
             ));
@@ -425,7 +427,7 @@ impl Thread {
 
     /// Has the other thread sync the file, for those who wait for it too.
     fn begin_sync(&mut self) {
-        if let Some(Ok(file)) = self.file.as_ref().map(File::try_clone) {
+        if let Some(file) = self.file.clone() {
             (self.synced, self.synced_at) = (self.size, Instant::now());
             self.syncing += 1;
             // The other thread lives as long as this one.
