@@ -23,6 +23,9 @@ const WAKE: u64 = u64::MAX;
 
 /// After these, a short read does not prove that nothing is left: EOF, an error or urgent data may follow it.
 const EXCEPTIONS: EventFlags = EventFlags::RDHUP.union(EventFlags::HUP).union(EventFlags::ERR).union(EventFlags::PRI);
+/// After these, a send makes progress or fails. A half-close or urgent data is reported again whenever a blocked send rearms its
+/// socket, so retrying on those would spin.
+const SENDABLE: EventFlags = EventFlags::OUT.union(EventFlags::HUP).union(EventFlags::ERR);
 const INTEREST: EventFlags = EventFlags::IN.union(EXCEPTIONS).union(EventFlags::ET);
 const SEND: SendFlags = SendFlags::DONTWAIT.union(SendFlags::NOSIGNAL);
 
@@ -282,7 +285,7 @@ impl Epoll {
                     connection.had_exception |= flags.intersects(EXCEPTIONS);
                     connection.is_readable |= flags.intersects(EventFlags::IN | EXCEPTIONS);
                     connection.enqueue(&mut self.readable);
-                    if connection.send.is_some() && flags.intersects(EventFlags::OUT | EXCEPTIONS) {
+                    if connection.send.is_some() && flags.intersects(SENDABLE) {
                         self.writable.push(connection.socket);
                     }
                 }
