@@ -16,6 +16,7 @@ use crate::data::plane::registry::Registry;
 use crate::data::plane::{Plane, PlaneOptions};
 use crate::mesh::{Endpoint, Mesh};
 use crate::node::listeners::Share;
+use crate::node::log::last_words;
 use crate::node::pinning::Pinning;
 use crate::node::start_error::StartError;
 use crate::ring::{Backend, Ring, RingOptions, Unavailable};
@@ -154,7 +155,12 @@ impl Starter {
                 identity,
                 tiny_io,
             };
-            DataCore::new(parts).run().map_err(|error| format!("data core {core} stopped: {error}"))
+            if let Err(error) = DataCore::new(parts).run() {
+                // The other threads would wait for this one forever, while gossip keeps a replica from taking over.
+                last_words(&format!("Data core {core} stopped: {error}. Exiting."));
+                std::process::exit(1);
+            }
+            Ok(())
         })?;
         self.rings.push(ring_rx.recv()??);
         self.waiting.push_back((thread, waker, launch_tx));
