@@ -115,6 +115,7 @@ impl Plane {
             false => {
                 self.can_grant()
                     || self.cross_core.lock.is_contended() && is_available()
+                    || self.cross_core.lock.deferred().iter().any(|it| matches!(it.message, Message::Notice(_)))
                     || self.input.stalled_clients.iter().any(can_resume)
             }
         }
