@@ -398,6 +398,7 @@ impl DataCore {
         if std::mem::take(&mut self.accept_failed) {
             self.ring.watch(self.acceptor.raw_fd(), ACCEPT_TOKEN);
         }
+        self.plane.publish_waits(self.reply_gate.oldest_ns(), self.next_tick_ns);
         self.plane.tick(&self.bump)
     }
 

@@ -76,6 +76,11 @@ impl ReplyGate {
         self.replies.iter().filter(|(target, _)| self.waits(*target, true)).map(|(_, out)| out.segments.len()).sum()
     }
 
+    /// Returns the monotonic time since which the oldest reply has been withheld.
+    pub(crate) fn oldest_ns(&self) -> Option<u64> {
+        self.replies.front().map(|(target, _)| target.since_ns)
+    }
+
     /// Returns whether messages wait.
     pub(crate) fn has_messages(&self) -> bool {
         !self.messages.is_empty()

@@ -8,6 +8,7 @@ use crate::data::plane::client::Client;
 use crate::data::plane::holds::{self, Reason};
 use crate::data::plane::message::stats::{Counters, Rates};
 use crate::data::plane::message::{Message, Notice, ThreadId};
+use crate::data::plane::shard_lock::Holder;
 use crate::data::plane::{Plane, PlaneOptions};
 use bumpalo::Bump;
 
@@ -25,6 +26,8 @@ pub struct Cron {
     pub(crate) is_scraped: bool,
     /// How often this thread was suspended.
     stops: u64,
+    /// The request that had the shard lock at the last tick, and when it was first seen.
+    locked: Option<(Holder, u64)>,
     ticks: u64,
     sampled_ns: u64,
     last: [u64; 3],
@@ -91,6 +94,16 @@ impl Plane {
     /// wakeup.
     pub(crate) fn expect_next_step(&mut self) {
         self.cron.awake_until = self.now.mono_ns + limits::NEXT_STEP_NS;
+    }
+
+    /// Publishes what this core is waiting for. The driver knows since when replies are withheld, and when it will call again.
+    pub fn publish_waits(&mut self, withheld_ns: Option<u64>, next_ns: u64) {
+        let (now, before) = (self.now.mono_ns, self.cron.locked);
+        let holder = self.cross_core.lock.holder().filter(|holder| matches!(holder, Holder::Request(..)));
+        self.cron.locked = holder.map(|holder| before.filter(|(same, _)| *same == holder).unwrap_or((holder, now)));
+        let locked_ns = self.cron.locked.map(|(_, since)| since);
+        self.options.common.holds.publish_waits(self.core(), locked_ns, withheld_ns, now, next_ns);
+        self.publish_holds();
     }
 
     /// Runs periodic tasks. Returns whether [`idle_work`](Self::idle_work) has work.

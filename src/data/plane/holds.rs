@@ -1,7 +1,9 @@
 //! The reasons for which a core delays its clients' commands, or takes them off the fast path.
 //!
 //! To add one, add a [`Reason`], and call `Plane::hold` where it starts and `Plane::lift` where it ends. Dispatch, expiry,
-//! eviction and the resumption of clients look only at its [`Scope`].
+//! eviction and the resumption of clients look only at its [`Scope`]. If it delays commands, also name it in [`board::CAUSES`].
+
+pub mod board;
 
 use crate::data::command::spec::flag;
 use crate::slot::Slot;

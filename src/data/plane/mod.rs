@@ -272,6 +272,7 @@ impl Plane {
     /// Like `hold`, but expires at a Unix time in milliseconds.
     fn hold_until(&mut self, reason: Reason, scope: Scope, until: u64) {
         self.holds.insert(Hold { reason, scope, until });
+        self.publish_holds();
         self.sync_store();
     }
 
@@ -279,8 +280,13 @@ impl Plane {
     #[inline]
     fn lift(&mut self, reason: Reason) {
         if self.holds.remove(reason) {
+            self.publish_holds();
             self.sync_store();
         }
+    }
+
+    fn publish_holds(&self) {
+        self.options.common.holds.publish_holds(self.core(), &self.holds, self.now.mono_ns);
     }
 
     /// Passes new settings or a new node state on to the subsystems.

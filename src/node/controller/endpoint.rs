@@ -1,16 +1,18 @@
 //! The bus core's part of INFO, and requests from the [HTTP endpoint](crate::node::http).
 
-use super::{Controller, Then, now};
+use super::{Controller, Then, now, watchdog};
 use crate::base::ids::DbContext;
 use crate::cluster::command::Facts;
 use crate::cores::bus::driver::Outgoing;
+use crate::cores::clock;
 use crate::data::acl::{User, Users};
 use crate::data::command::spec;
+use crate::data::plane::holds::board::ActiveHold;
 use crate::data::plane::message::query::{Answer, Query, StatsQuery};
 use crate::data::plane::message::stats::{NodeReport, SaveFacts};
 use crate::data::plane::message::{Message, ThreadId};
 use crate::node::config::Config;
-use crate::node::http::{Metrics, Scrape, WorkerRequest};
+use crate::node::http::{Health, Metrics, Scrape, WorkerRequest};
 use crate::resp::{Proto, Reply};
 use std::sync::Arc;
 
@@ -23,9 +25,18 @@ impl Controller {
                     outgoing.push((ThreadId(0), Message::Adopt(Box::new(new))));
                 }
                 WorkerRequest::Metrics(scrape) => self.scrape(scrape, outgoing),
-                WorkerRequest::Readiness(to) => _ = to.send(self.readiness()),
+                WorkerRequest::Health(to) => _ = to.send(self.health()),
             }
         }
+    }
+
+    pub(super) fn active_holds(&self) -> Vec<ActiveHold> {
+        self.resizer.holds().active(self.cores.count(), clock::monotonic_ns())
+    }
+
+    fn health(&self) -> Health {
+        let stuck = self.active_holds().into_iter().find(|hold| watchdog::is_stuck(hold, &self.config));
+        Health { stuck: stuck.map(|hold| watchdog::describe(&hold, true)), readiness: self.readiness() }
     }
 
     /// A ready replica can take over, so a rolling restart that waits for readiness never leaves a shard without its data.
@@ -63,7 +74,10 @@ impl Controller {
         let [stream_bytes, backlog_bytes, replica_bytes] = replication.memory();
         let waiting = replication.waiting_clients() + self.shutdown.clients();
         let (slots_to_move, slots_moved, longest_halt_ns) = self.resizer.stats();
+        let holds = self.active_holds();
         NodeReport {
+            is_stuck: holds.iter().any(|hold| watchdog::is_stuck(hold, &self.config)),
+            holds,
             io_backend: self.resizer.backend().name(),
             slots_to_move,
             slots_moved,

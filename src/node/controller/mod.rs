@@ -8,7 +8,7 @@
 //! - Commands: `requester`, `config`, `acl`, `failover`, `connections`, `shutdown`.
 //! - Other nodes: `cluster`, `slot_migration`, `replication`, `apply_errors`.
 //! - Persistence: `rdb`, `chunks`, `aof`, `loading`.
-//! - The process: `data_cores`, `memory`, `oom_score`, `endpoint`.
+//! - The process: `data_cores`, `memory`, `oom_score`, `endpoint`, `watchdog`.
 
 mod acl;
 mod aof;
@@ -32,6 +32,7 @@ mod requester;
 mod shutdown;
 mod slot_migration;
 mod tls_reload;
+mod watchdog;
 mod windows;
 
 use crate::base::ids::QueryId;
@@ -157,6 +158,7 @@ pub struct Controller {
     oom_score: oom_score::OomScore,
     memory: memory::ProcessMemory,
     apply_errors: apply_errors::ApplyErrors,
+    watchdog: watchdog::Watchdog,
     is_over: bool,
 }
 
@@ -209,6 +211,7 @@ impl Controller {
             oom_score: oom_score::OomScore::default(),
             memory: memory::ProcessMemory::new(resources.heap),
             apply_errors: apply_errors::ApplyErrors::default(),
+            watchdog: Default::default(),
             is_over: false,
         }
     }
@@ -393,6 +396,7 @@ impl ControlPlane for Controller {
         self.resizer.rebalance(&self.owners, self.config.balances_cores() && self.may_halt(), now().mono_ms);
         self.halt_if_due(outgoing);
         self.sample_buffers();
+        self.watchdog.tick(&self.active_holds(), &self.config);
         if cfg!(debug_assertions) {
             self.check_invariants();
         }

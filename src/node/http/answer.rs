@@ -4,7 +4,7 @@ use super::host::Host;
 use super::metrics;
 use super::refusal::Refusal;
 use super::request::Request;
-use super::{Connector, Metrics};
+use super::{Connector, Health, Metrics};
 use crate::base::escape;
 use crate::data::plane::commands::info;
 use crate::data::plane::message::stats::StatsReport;
@@ -71,9 +71,14 @@ pub(super) fn page(
             // As a client he is told why not, and ACL LOG has it.
             Err(RecvTimeoutError::Disconnected) => {}
         },
-        "/livez" => return connector.readiness().map(|_| (PLAIN, "ok\n".into())).map_err(unanswered),
-        "/readyz" => connector.readiness().map_err(unanswered)?.map_err(Refusal::of)?,
-        "/" | "/healthz" | "/nodes" | "/slowlog" | "/events" | "/latency" => {}
+        // A stuck node is still live: killing it would lose the acknowledged writes that wait for the disk.
+        "/livez" => return connector.health().map(|_| (PLAIN, "ok\n".into())).map_err(unanswered),
+        "/healthz" | "/readyz" => match connector.health().map_err(unanswered)? {
+            Health { stuck: Some(reason), .. } => return Err(Refusal::of(&reason)),
+            Health { readiness: Err(reason), .. } if request.path == "/readyz" => return Err(Refusal::of(reason)),
+            Health { .. } => {}
+        },
+        "/" | "/nodes" | "/slowlog" | "/events" | "/latency" => {}
         _ => return Err(Refusal::UNKNOWN),
     }
     let mut node = Node { client: connector.connect(peer, here, host).map_err(unanswered)? };

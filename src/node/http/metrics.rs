@@ -3,6 +3,7 @@
 //! Names are those of redis_exporter, which dashboards and alerts know; what only this program has begins with `coreslot_`.
 
 use crate::data::command::slowlog::Kind::Slow;
+use crate::data::plane::holds::board::CAUSES;
 use crate::data::plane::message::stats::StatsReport;
 use crate::node::simple_client::Reply;
 use indexmap::IndexMap;
@@ -161,6 +162,8 @@ const OWN_FIELDS: &[(&str, &str, Kind)] = &[
     ("loop_turns", "coreslot_turns_total", Counter),
     ("longest_turn_usec", "coreslot_longest_turn_usec", Gauge),
     ("longest_upkeep_usec", "coreslot_longest_upkeep_usec", Gauge),
+    ("stuck", "coreslot_stuck", Gauge),
+    ("active_holds", "coreslot_active_holds", Gauge),
     ("replica_diverged", "coreslot_replica_diverged", Gauge),
     ("replica_apply_errors", "coreslot_replica_apply_errors_total", Counter),
 ];
@@ -250,6 +253,7 @@ pub(super) fn page(info: &str, cluster: &str, slow_logs: Option<&StatsReport>) -
     let fields: IndexMap<&str, &str> = info.lines().filter_map(|line| line.trim_end().split_once(':')).collect();
     let get = |name: &str| fields.get(name).copied().unwrap_or_default();
     add_identity(&mut metrics, &get);
+    add_holds(&mut metrics, &get);
     for (field, value) in &fields {
         add_field(&mut metrics, field, value, &get);
     }
@@ -327,6 +331,16 @@ fn add_identity<'i>(metrics: &mut Metrics, get: &impl Fn(&str) -> &'i str) {
                 metrics.add(name, Gauge, &format!("INFO field {field}."), &primary, value);
             }
         }
+    }
+}
+
+/// Adds the age of every hold. Inactive ones are included, so that the series always exist.
+fn add_holds<'i>(metrics: &mut Metrics, get: &impl Fn(&str) -> &'i str) {
+    for cause in &CAUSES {
+        let age = parts(get(&format!("hold_{}", cause.name))).find(|(part, _)| *part == "age_ms");
+        let seconds = age.and_then(|(_, age)| age.parse::<f64>().ok()).unwrap_or_default() / 1000.0;
+        let about = "How long each hold has been delaying commands; 0 if it is inactive.";
+        metrics.add("coreslot_hold_age_seconds", Gauge, about, &[("reason", cause.name)], seconds);
     }
 }
 

@@ -45,7 +45,14 @@ pub(crate) enum WorkerRequest {
     /// Hand this connection to a data core.
     Connection(NewClient, Host),
     Metrics(Scrape),
-    Readiness(Sender<Result<(), &'static str>>),
+    Health(Sender<Health>),
+}
+
+/// The bus core's answer to a health check.
+pub(crate) struct Health {
+    /// Why the node is stuck, if it is.
+    pub stuck: Option<String>,
+    pub readiness: Result<(), &'static str>,
 }
 
 /// A request for metrics.
@@ -144,10 +151,10 @@ impl Connector {
     }
 
     /// Asks the bus core, which also answers while data is loading or a script is running.
-    fn readiness(&self) -> io::Result<Result<(), &'static str>> {
-        let (to, readiness) = channel();
-        self.send(WorkerRequest::Readiness(to));
-        readiness.recv_timeout(TIMEOUT).map_err(io::Error::other)
+    fn health(&self) -> io::Result<Health> {
+        let (to, health) = channel();
+        self.send(WorkerRequest::Health(to));
+        health.recv_timeout(TIMEOUT).map_err(io::Error::other)
     }
 
     fn send(&self, request: WorkerRequest) {

@@ -317,6 +317,11 @@ fn coreslot(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "io_receive_buffer_shortages", report.counters.receive_buffer_shortages);
     field(out, "io_short_sends", report.counters.short_sends);
     field(out, "io_mesh_overflows", report.counters.mesh_overflows);
+    field(out, "stuck", u8::from(report.node.is_stuck));
+    field(out, "active_holds", report.node.holds.len());
+    for hold in &report.node.holds {
+        field(out, &format!("hold_{}", hold.cause.name), format!("age_ms={},cores={}", hold.age_ms, hold.cores));
+    }
     let slots = slots_of_cores(node);
     for (core, (share, slots)) in report.cores.iter().zip(slots).enumerate() {
         let CoreShare { clients, commands, keys, bytes, turns, hops, cpu_ns, .. } = share;

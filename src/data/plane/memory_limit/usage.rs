@@ -8,6 +8,7 @@ use crate::base::ids::CoreId;
 use crate::base::limits::MAX_CORES;
 use crate::data::plane::Plane;
 use crate::data::plane::client::awaited::AwaitedSlots;
+use crate::data::plane::holds::board::HoldBoard;
 use crate::data::store::Rank;
 use crate::data::subscribers::Subscribers;
 use crate::mesh::shared_stats::Counts;
@@ -31,6 +32,8 @@ pub struct SharedState {
     pub subscribers: Subscribers,
     /// Lets a script write before it is known which stores it needs (`scripts/late_lock.rs`).
     pub script_permit: Permit,
+    /// What each core is waiting for.
+    pub holds: HoldBoard,
     /// The state of the heap.
     pub heap: HeapGauge,
     /// Memory usage per core.
@@ -46,6 +49,7 @@ impl Default for SharedState {
             waiters,
             awaited,
             script_permit: Permit::default(),
+            holds: HoldBoard::default(),
             heap: HeapGauge::default(),
             subscribers: Subscribers::default(),
             clients: Counts::new(MAX_CORES),

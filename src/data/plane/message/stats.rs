@@ -7,6 +7,7 @@ use crate::contract::topology::Topology;
 use crate::data::command::keyspace::KeyspaceCounts;
 use crate::data::command::stats::{CommandStats, ErrorStats};
 use crate::data::plane::holds::Hold;
+use crate::data::plane::holds::board::ActiveHold;
 use crate::data::store::{Store, StoreStats};
 use crate::slot::owner::OwnerMap;
 use std::sync::Arc;
@@ -359,6 +360,10 @@ pub struct ScriptFacts {
 /// Metrics from the bus core.
 #[derive(Clone, Debug, Default)]
 pub struct NodeReport {
+    /// What delays commands now.
+    pub holds: Vec<ActiveHold>,
+    /// Whether one of those has reached `stuck-hold-threshold`.
+    pub is_stuck: bool,
     /// The name of the data cores' I/O backend.
     pub io_backend: &'static str,
     /// Slots awaiting reassignment between cores.

@@ -26,6 +26,13 @@ pub(super) const ROWS: &[Directive] = &[
         "Count time and bytes of commands for each slot, for CLUSTER SLOT-STATS; memory is not counted.",
     ),
     number("latency-monitor-threshold", 0, LONG, "0", "Latency monitor threshold in milliseconds; 0 is off."),
+    number(
+        "stuck-hold-threshold",
+        0,
+        LONG,
+        "10000",
+        "Milliseconds that a hold may delay commands before /healthz and /readyz fail; 0 is no limit.",
+    ),
     flag("latency-tracking", "yes", "Keep a histogram of the latency of every command."),
     special(
         "latency-tracking-info-percentiles",

@@ -5,6 +5,7 @@ use crate::base::ids::CoreId;
 use crate::base::limits;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::clock;
+use crate::data::plane::holds::board::HoldBoard;
 use crate::data::plane::message::reassign::{InitialState, Step};
 use crate::data::plane::message::{Message, ThreadId};
 use crate::data::plane::reassign::balancer::Balancer;
@@ -52,6 +53,10 @@ impl CoreResizer {
 
     pub(crate) fn subscribers(&self) -> &Subscribers {
         &self.starter.shared_state().subscribers
+    }
+
+    pub(crate) fn holds(&self) -> &HoldBoard {
+        &self.starter.shared_state().holds
     }
 
     /// Creates an idle resizer for a process with `cpus` CPUs.

@@ -1,0 +1,156 @@
+//! Publishes what each core is waiting for, and since when. It is read without a message, so it also covers a blocked core.
+
+use super::{Holds, Reason};
+use crate::base::ids::CoreId;
+use crate::base::limits::MAX_CORES;
+use crate::mesh::shared_stats::SharedStats;
+
+/// Waits that are part of normal operation are reported from this age.
+const NOTABLE_NS: u64 = 1_000_000_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Source {
+    Hold(Reason),
+    /// One request has the shard lock.
+    ShardLock,
+    /// Replies wait for their writes to be committed.
+    Commit,
+    /// The core's next tick is overdue.
+    Tick,
+}
+
+/// A reported cause of delay.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Cause {
+    source: Source,
+    /// Its name in INFO, the metrics and the log.
+    pub name: &'static str,
+    /// What an operator can do about it.
+    pub advice: &'static str,
+}
+
+impl Cause {
+    /// Returns whether an operator's command started it.
+    pub fn is_requested(&self) -> bool {
+        matches!(self.source, Source::Hold(Reason::ClientPause | Reason::Failover))
+    }
+}
+
+const fn cause(source: Source, name: &'static str, advice: &'static str) -> Cause {
+    Cause { source, name, advice }
+}
+
+const SLOW_WORK: &str = "Look for a long command or script.";
+
+/// Everything that is reported. Every [`Reason`] that delays commands must be listed.
+pub static CAUSES: [Cause; COUNT] = [
+    cause(Source::Hold(Reason::ClientPause), "client_pause", "It ends at its timeout, or with CLIENT UNPAUSE."),
+    cause(Source::Hold(Reason::Failover), "write_pause", "A failover, shutdown or DEBUG RELOAD is in progress."),
+    cause(Source::Hold(Reason::SlotMigration), "slot_migration", "Check the migration's target."),
+    cause(Source::Hold(Reason::Suspended), "suspended", "Check that nodes.conf can be written."),
+    cause(Source::Hold(Reason::StateChange), "state_change", SLOW_WORK),
+    cause(Source::Hold(Reason::Halt), "core_reassignment", SLOW_WORK),
+    cause(Source::Hold(Reason::LogFull), "aof_backpressure", "Check whether the AOF's disk is slow or full."),
+    cause(Source::Hold(Reason::MeshFull), "queue_backpressure", "Check whether a thread lacks CPU time."),
+    cause(Source::Hold(Reason::Eviction), "eviction", SLOW_WORK),
+    cause(Source::Hold(Reason::BusyScript), "busy_script", "Use SCRIPT KILL or FUNCTION KILL."),
+    cause(Source::ShardLock, "shard_lock", SLOW_WORK),
+    cause(Source::Commit, "commit", "Check the AOF's disk."),
+    cause(Source::Tick, "unresponsive_core", "Look for a long command, and check the AOF's disk."),
+];
+
+const COUNT: usize = 13;
+
+/// A cause that delays commands now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ActiveHold {
+    /// Why.
+    pub cause: &'static Cause,
+    /// Its highest age on any core.
+    pub age_ms: u64,
+    /// The number of cores that have it.
+    pub cores: usize,
+}
+
+/// For each core and cause, the monotonic start time in nanoseconds, or 0.
+#[derive(Clone)]
+pub struct HoldBoard(SharedStats<COUNT>);
+
+impl Default for HoldBoard {
+    fn default() -> HoldBoard {
+        HoldBoard(SharedStats::new(MAX_CORES))
+    }
+}
+
+impl HoldBoard {
+    /// Publishes a core's holds. One that is replaced keeps its age.
+    pub fn publish_holds(&self, core: CoreId, holds: &Holds, now_ns: u64) {
+        debug_assert!(holds.0.iter().all(|hold| {
+            matches!(hold.scope, super::Scope::Check) || CAUSES.iter().any(|it| it.source == Source::Hold(hold.reason))
+        }));
+        self.update(core, |source, since| match source {
+            Source::Hold(reason) if !holds.has(reason) => 0,
+            Source::Hold(_) if since == 0 => now_ns.max(1),
+            _ => since,
+        });
+    }
+
+    /// Publishes since when a core's shard is locked and its replies are withheld, and when it will publish again.
+    pub fn publish_waits(&self, core: CoreId, locked: Option<u64>, withheld: Option<u64>, now_ns: u64, next_ns: u64) {
+        let notable = |since: Option<u64>| since.filter(|since| since + NOTABLE_NS <= now_ns).unwrap_or(0);
+        self.update(core, |source, since| match source {
+            Source::Hold(_) => since,
+            Source::ShardLock => notable(locked),
+            Source::Commit => notable(withheld),
+            Source::Tick => next_ns,
+        });
+    }
+
+    fn update(&self, core: CoreId, since: impl Fn(Source, u64) -> u64) {
+        let row = self.0.see(core.index());
+        self.0.show(core.index(), std::array::from_fn(|index| since(CAUSES[index].source, row[index])));
+    }
+
+    /// Returns the holds of the first `cores` cores.
+    pub fn active(&self, cores: usize, now_ns: u64) -> Vec<ActiveHold> {
+        let rows = Vec::from_iter((0..cores).map(|core| self.0.see(core)));
+        let summarize = |(index, cause): (usize, &'static Cause)| {
+            let ages = rows.iter().filter(|row| row[index] != 0).map(|row| now_ns.saturating_sub(row[index]));
+            let ages = ages.filter(|age| cause.source != Source::Tick || *age >= NOTABLE_NS);
+            Some(ActiveHold { cause, age_ms: ages.clone().max()? / 1_000_000, cores: ages.count() })
+        };
+        CAUSES.iter().enumerate().filter_map(summarize).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::plane::holds::{Hold, Scope};
+
+    const SECOND: u64 = 1_000_000_000;
+
+    fn active(board: &HoldBoard, seconds: u64) -> Vec<(&'static str, u64, usize)> {
+        board.active(2, seconds * SECOND).iter().map(|hold| (hold.cause.name, hold.age_ms, hold.cores)).collect()
+    }
+
+    #[test]
+    fn reports_the_oldest_core() {
+        let board = HoldBoard::default();
+        let holds = Holds(vec![Hold { reason: Reason::Eviction, scope: Scope::Writes, until: u64::MAX }]);
+        for (core, second) in [(0, 1), (1, 2), (0, 3)] {
+            board.publish_holds(CoreId(core), &holds, second * SECOND);
+        }
+        assert_eq!(active(&board, 4), [("eviction", 3000, 2)]);
+        board.publish_holds(CoreId(0), &Holds::default(), 4 * SECOND);
+        assert_eq!(active(&board, 4), [("eviction", 2000, 1)]);
+    }
+
+    #[test]
+    fn reports_only_long_waits() {
+        let board = HoldBoard::default();
+        board.publish_waits(CoreId(0), Some(SECOND), Some(3 * SECOND), 3 * SECOND, 4 * SECOND);
+        assert_eq!(active(&board, 4), [("shard_lock", 3000, 1)]);
+        assert_eq!(active(&board, 6), [("shard_lock", 5000, 1), ("unresponsive_core", 2000, 1)]);
+    }
+}
