@@ -6,6 +6,7 @@
 use crate::data::plane::message::{ClientListener, ListenerKind};
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::io::Errno;
+use rustix::process::{Resource, getrlimit};
 use socket2::Socket;
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
@@ -13,6 +14,15 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 /// Maximum consecutive accepts per listener. Turns are long during a connection storm, and an overflow of the listen
 /// backlog costs a client a second.
 const AT_ONCE: usize = 512;
+
+/// Descriptors that data cores leave free for snapshots, the AOF, nodes.conf and the server log.
+pub const SPARE_DESCRIPTORS: u64 = 32;
+
+/// Returns whether a new socket has taken a spare descriptor, and must be closed. The kernel assigns the lowest free number, so
+/// this holds whatever else has used up the rest.
+pub(crate) fn is_spare(fd: &impl AsRawFd) -> bool {
+    getrlimit(Resource::Nofile).current.is_some_and(|limit| fd.as_raw_fd() as u64 + SPARE_DESCRIPTORS >= limit)
+}
 
 /// A set of listeners behind one pollable descriptor.
 pub struct Acceptor {

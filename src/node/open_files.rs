@@ -4,9 +4,23 @@
 //! clients and says so. The same for locked memory, which the rings need.
 
 use super::config::{Caller, Config};
+use crate::cores::acceptor::SPARE_DESCRIPTORS;
+use std::io;
+use std::num::NonZero;
+use std::sync::LazyLock;
 
-/// Files a node needs beside its clients'. Source: Redis 7.0 `CONFIG_MIN_RESERVED_FDS`, and room for rings and queues.
+/// Descriptors of the bus core and the background threads: listeners, wakers, the AOF and replication links.
 pub const RESERVED: u64 = 64;
+
+/// Descriptors of a data core: its ring (two with epoll), acceptor, wake socket, two wakers and CPU claim.
+const PER_CORE: u64 = 7;
+/// The HTTP endpoint's connections, and those of its workers to the node.
+const HTTP: u64 = 160;
+/// Requested in addition if the hard limit allows, for the proxy, MIGRATE and later changes of the configuration.
+const OUTGOING: u64 = 65_536;
+
+/// First read at startup, before the thread is pinned.
+static CPUS: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallelism().map_or(1, NonZero::get));
 
 /// Files for the links of the cluster bus: two for each other node of the largest cluster that is recommended.
 const BUS_LINKS: u64 = 2 * 1000;
@@ -44,24 +58,42 @@ fn raise_address_space() {
     }
 }
 
+/// Returns the descriptors that are not available to clients under a limit of `allowed`.
+fn reserved(config: &Config, allowed: u64) -> u64 {
+    let cores = config.data_cores(*CPUS) as u64;
+    let core_ports = [false, true].into_iter().filter_map(|tls| config.core_port_base(tls)).count();
+    // The bus core and the accepting core each have a descriptor for a listener.
+    let listeners = 2 * (core_ports * config.addresses("bind").len()) as u64;
+    let links = if config.flag("cluster-enabled") { BUS_LINKS } else { 0 };
+    let http = if config.number::<u16>("http-port") != 0 { HTTP } else { 0 };
+    let elastic = links.min(allowed / BUS_SHARE) + http.min(allowed / BUS_SHARE);
+    RESERVED + SPARE_DESCRIPTORS + cores * (PER_CORE + listeners) + elastic
+}
+
+fn needed(config: &Config) -> u64 {
+    config.number::<u64>("maxclients") + reserved(config, u64::MAX)
+}
+
+/// Raises the limit for the configuration as far as possible. Returns the limit, and the number of clients that it allows.
+pub(crate) fn make_room(config: &Config) -> io::Result<(u64, u64)> {
+    let (needed, (soft, hard)) = (needed(config), rlimit::Resource::NOFILE.get()?);
+    // Exceeding the hard limit takes privilege.
+    let targets = [(needed + OUTGOING).min(hard.max(needed)), needed.min(hard)];
+    let is_set = |limit: &u64| *limit > soft && rlimit::Resource::NOFILE.set(*limit, hard.max(*limit)).is_ok();
+    let allowed = targets.into_iter().find(is_set).unwrap_or(soft);
+    if soft < needed && allowed > soft {
+        log::info!("Increased maximum number of open files to {allowed} (it was originally set to {soft}).");
+    }
+    Ok((allowed, allowed.saturating_sub(reserved(config, allowed)).max(1)))
+}
+
 /// Raises the limit for `maxclients`, or lowers `maxclients` to what the limit allows.
 pub fn adjust(config: &mut Config) {
-    let wanted: u64 = config.number("maxclients");
-    let links = if config.flag("cluster-enabled") { BUS_LINKS } else { 0 };
-    let needed = wanted + RESERVED + links;
-    let Ok((soft, hard)) = rlimit::Resource::NOFILE.get() else { return };
-    if soft >= needed {
-        return;
-    }
-    // Beyond the hard limit only with privilege.
-    let raised = rlimit::Resource::NOFILE.set(needed, hard.max(needed)).is_ok()
-        || rlimit::Resource::NOFILE.set(needed.min(hard), hard).is_ok() && hard >= needed;
-    if raised {
-        log::info!("Increased maximum number of open files to {needed} (it was originally set to {soft}).");
-        return;
-    }
-    let allowed = rlimit::Resource::NOFILE.get().map_or(soft, |(soft, _)| soft);
-    let clients = allowed.saturating_sub(RESERVED + links.min(allowed / BUS_SHARE)).max(1);
+    let (wanted, needed) = (config.number::<u64>("maxclients"), needed(config));
+    let (allowed, clients) = match make_room(config) {
+        Ok(room) => room,
+        Err(error) => return log::warn!("Cannot read the limit of open files: {error}"),
+    };
     if clients >= wanted {
         return;
     }

@@ -1,6 +1,7 @@
 //! Accepts or rejects new connections, and assigns them to cores.
 
 use super::{ACCEPT_TOKEN, DataCore};
+use crate::cores::acceptor::is_spare;
 use crate::cores::sockets::client_of;
 use crate::data::plane::Plane;
 use crate::data::plane::message::{Ends, ListenerKind, Message, NewClient, ThreadId};
@@ -8,6 +9,8 @@ use crate::ring::Socket;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
+
+const FULL: &str = "-ERR max number of clients reached\r\n";
 
 impl DataCore {
     /// Starts accepting once loading has finished, or is slow enough that clients should get LOADING errors.
@@ -22,7 +25,16 @@ impl DataCore {
     /// Accepts pending connections.
     pub(super) fn accept_pending(&mut self) {
         let mut new = Vec::new();
-        match self.acceptor.open(|fd, kind| new.push((fd, kind))) {
+        let rejected = &mut self.plane.stats.counters.rejected_connections;
+        let on_accept = |fd, kind| {
+            if is_spare(&fd) {
+                // Close it before the next accept, or a burst would take all spare descriptors.
+                *rejected += 1;
+                return refuse(describe(fd, kind), FULL);
+            }
+            new.push((fd, kind));
+        };
+        match self.acceptor.open(on_accept) {
             Ok(()) => self.ring.watch(self.acceptor.raw_fd(), ACCEPT_TOKEN),
             Err(error) => {
                 // Retry on the next tick. Connections stay in the listen backlog.
@@ -78,7 +90,7 @@ impl DataCore {
 
     fn refuse_as_full(&mut self, new: NewClient) {
         self.plane.stats.counters.rejected_connections += 1;
-        refuse(new, "-ERR max number of clients reached\r\n");
+        refuse(new, FULL);
     }
 
     /// Registers a descriptor with the ring. On failure, closes the socket and returns false.

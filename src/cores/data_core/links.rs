@@ -2,6 +2,7 @@
 
 use super::DataCore;
 use super::admission::prepare;
+use crate::cores::acceptor::is_spare;
 use crate::cores::sockets::shrink_buffers;
 use crate::data::plane::links::{LinkId, Order};
 use crate::ring::{Completion, Socket};
@@ -72,6 +73,9 @@ impl DataCore {
         let session = self.plane.settings.proxy.tls.then(|| self.secure.identity.connect()).transpose();
         let session = session.map_err(|error| io::Error::other(error.to_string()))?;
         let stream = socket2::Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), None)?;
+        if is_spare(&stream) {
+            return Err(io::Error::other("too many open files: raise ulimit -n"));
+        }
         if self.links.tiny_io {
             shrink_buffers(&stream)?;
         }

@@ -13,6 +13,7 @@ use crate::data::plane::message::Message;
 use crate::data::plane::message::query::{BusCommand, Query};
 use crate::node::config::cluster::cluster_options;
 use crate::node::config::{Caller, Changes, Config, reply_help, set_failed};
+use crate::node::open_files;
 use crate::node::start_error::StartError;
 use crate::resp::Error;
 use crate::slot::owner::OwnerMap;
@@ -68,6 +69,13 @@ impl Controller {
         }
         if let (Some(name), Some(cluster)) = (changes.names().next(), self.cluster()) {
             cluster.check(cluster_options(&self.config, self.owners.clone())).map_err(rejected(name))?;
+        }
+        if changes.contains("maxclients") {
+            let (_, most) = open_files::make_room(&self.config).map_err(rejected("maxclients"))?;
+            if most < self.config.number("maxclients") {
+                let text = "The operating system is not able to handle the specified number of clients, try with";
+                return Err(set_failed(b"maxclients", &format!("{text} {most}")));
+            }
         }
         let identity = Identity::default();
         let tls = changes.of_tls().filter(|_| self.config.uses_tls());
