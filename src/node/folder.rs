@@ -26,3 +26,17 @@ pub fn sync_file(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()?;
     path.parent().map_or(Ok(()), sync)
 }
+
+/// Turns the error for a missing file into `None`. Any other error does not prove that the file is missing.
+pub(crate) fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Like [`Path::is_file`], but fails if that cannot be determined.
+pub(crate) fn is_file(path: &Path) -> Result<bool, String> {
+    let found = if_exists(path.metadata()).map_err(|error| format!("Cannot access {}: {error}", path.display()))?;
+    Ok(found.is_some_and(|found| found.is_file()))
+}

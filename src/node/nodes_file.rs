@@ -95,7 +95,8 @@ impl NodesFile {
             prepared: None,
         };
         // Without a text the node is to be new: somebody has taken its file away.
-        let text = (!text.is_empty()).then(|| file.left_behind().unwrap_or(text));
+        let text = (!text.is_empty()).then(|| file.left_behind().map(|newer| newer.unwrap_or(text))).transpose();
+        let text = text.map_err(|error| NodesFileError::Read(file.beside("new").display().to_string(), error))?;
         Ok((NodesFile { text: text.clone().unwrap_or_default(), ..file }, text))
     }
 
@@ -200,12 +201,13 @@ impl NodesFile {
     }
 
     /// The newer text of a process that was killed before the disk had it, unless somebody has edited nodes.conf since.
-    fn left_behind(&self) -> Option<String> {
-        let modified = |file: &File| file.metadata().and_then(|metadata| metadata.modified()).ok();
-        let mut newer = File::open(self.beside("new")).ok()?;
-        let mut text = String::new();
-        newer.read_to_string(&mut text).ok()?;
-        (modified(&newer)? >= modified(&self.locked)? && is_whole(&text)).then_some(text)
+    fn left_behind(&self) -> io::Result<Option<String>> {
+        let modified = |file: &File| file.metadata().and_then(|metadata| metadata.modified());
+        let Some(mut newer) = folder::if_exists(File::open(self.beside("new")))? else { return Ok(None) };
+        let mut bytes = Vec::new();
+        newer.read_to_end(&mut bytes)?;
+        let is_newer = modified(&newer)? >= modified(&self.locked)?;
+        Ok(String::from_utf8(bytes).ok().filter(|text| is_newer && is_whole(text)))
     }
 
     fn sync_directory(&self) -> io::Result<()> {
@@ -383,7 +385,7 @@ mod tests {
         assert!(!file.overwrite(NEW), "nodes.conf itself is never written into");
         file.write(NEW).unwrap();
         assert!(!file.overwrite(&NEW.repeat(100)) && file.overwrite(OLD));
-        assert_eq!(file.left_behind().unwrap().trim_end(), OLD.trim_end());
+        assert_eq!(file.left_behind().unwrap().unwrap().trim_end(), OLD.trim_end());
         file.sync().unwrap();
         assert_eq!(fs::read_to_string(directory.conf()).unwrap(), OLD);
     }
@@ -395,12 +397,12 @@ mod tests {
         save(&mut file, OLD);
         assert!(!file.fill(NEW));
         file.prepare().unwrap();
-        assert_eq!(file.left_behind(), None);
+        assert_eq!(file.left_behind().unwrap(), None);
         file.sync().unwrap();
         assert_eq!(fs::read_dir(&directory.0).unwrap().count(), 1);
         file.prepare().unwrap();
         assert!(file.fill(NEW) && !file.overwrite(OLD));
-        assert_eq!(file.left_behind().unwrap().trim_end(), NEW.trim_end());
+        assert_eq!(file.left_behind().unwrap().unwrap().trim_end(), NEW.trim_end());
         file.sync().unwrap();
         assert_eq!(fs::read_to_string(directory.conf()).unwrap().trim_end(), NEW.trim_end());
     }

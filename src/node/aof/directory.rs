@@ -67,7 +67,8 @@ impl Names {
     /// Frees a name for a new file at the node's start. What has it so far may be all that is left of a log without its manifest.
     fn set_aside(&self, name: &str) -> Outcome<()> {
         let (path, kept) = (self.path(name), format!("{name}.unlisted"));
-        if fs::metadata(&path).is_ok_and(|found| found.len() > 0) {
+        let found = wrong(folder::if_exists(fs::metadata(&path)), format_args!("Cannot access the AOF file {name}"))?;
+        if found.is_some_and(|found| found.len() > 0) {
             wrong(fs::rename(&path, self.path(&kept)), format_args!("Can't rename the append-only file {name}"))?;
             log::warn!("AOF file {name} is not in the manifest and was not loaded. Renamed it to {kept}");
         }
@@ -127,8 +128,8 @@ impl Directory {
         let (old, manifest) = (self.names.old(), &self.manifest);
         let begun = manifest.incr.is_empty()
             && manifest.base.as_ref().is_some_and(|base| base.name == self.names.file)
-            && !self.names.path(&self.names.file).exists();
-        if !old.is_file() || !manifest.is_empty() && !begun {
+            && !folder::is_file(&self.names.path(&self.names.file))?;
+        if !manifest.is_empty() && !begun || !folder::is_file(&old)? {
             return Ok(());
         }
         self.names.make_folder()?;
@@ -161,7 +162,7 @@ impl Directory {
 
     /// Returns whether there is a log, or the single file of Redis before 7.0.
     pub fn has_log(&self) -> bool {
-        !self.manifest.is_empty() || self.names.old().is_file()
+        !self.manifest.is_empty() || folder::is_file(&self.names.old()) != Ok(false)
     }
 
     /// Returns whether the log has no files.

@@ -1,33 +1,37 @@
 //! The files that an `include` line names: one path, or all that match a pattern, in order.
 
 use crate::base::glob;
+use crate::node::folder;
+use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
 /// The files to read for `pattern`. A plain path is given back as it is, whether it exists or not; a
 /// pattern may match none. A relative pattern starts at `dir`, whose own name is never treated as a pattern.
-pub fn files(dir: &Path, pattern: &Path) -> Vec<PathBuf> {
+pub fn files(dir: &Path, pattern: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = vec![dir.to_path_buf()];
     for component in pattern.components() {
-        found = found.into_iter().flat_map(|path| step(path, component)).collect();
+        found = found.into_iter().map(|path| step(path, component)).collect::<io::Result<Vec<_>>>()?.concat();
     }
-    found
+    Ok(found)
 }
 
 /// The paths that `path` leads to by `component`, sorted by name.
-fn step(path: PathBuf, component: Component<'_>) -> Vec<PathBuf> {
+fn step(path: PathBuf, component: Component<'_>) -> io::Result<Vec<PathBuf>> {
     let part = component.as_os_str().as_bytes();
     if !part.iter().any(|byte| matches!(byte, b'*' | b'?' | b'[')) {
-        return vec![path.join(component)];
+        return Ok(vec![path.join(component)]);
     }
-    let Ok(entries) = std::fs::read_dir(&path) else { return Vec::new() };
+    let Some(entries) = folder::if_exists(std::fs::read_dir(&path))? else { return Ok(Vec::new()) };
     let mut matching: Vec<PathBuf> = entries
-        .filter_map(|entry| Some(entry.ok()?.file_name()))
+        .collect::<io::Result<Vec<_>>>()?
+        .iter()
+        .map(|entry| entry.file_name())
         .filter(|name| matches(part, name.as_bytes()))
         .map(|name| path.join(name))
         .collect();
     matching.sort();
-    matching
+    Ok(matching)
 }
 
 /// Hidden files match only a pattern that begins with a dot, as in a shell.

@@ -132,7 +132,8 @@ impl Loader<'_> {
             return Err(ConfigError::new(format!("Includes are nested more than {MAX_DEPTH} deep")));
         }
         let pattern = Path::new(std::ffi::OsStr::from_bytes(pattern));
-        for path in include::files(self.config.dir(), pattern).into_iter().filter(|path| !path.is_dir()) {
+        let paths = include::files(self.config.dir(), pattern).map_err(|error| cannot_open(pattern, &error))?;
+        for path in paths.into_iter().filter(|path| !path.is_dir()) {
             let text = text_file::read_config(&path).map_err(|error| cannot_open(&path, &error))?;
             self.depth += 1;
             self.text(&text).map_err(|mut error| {

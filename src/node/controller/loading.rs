@@ -168,6 +168,7 @@ impl Controller {
         let facts = self.loading.resumption().as_ref().map(|(facts, _)| facts);
         let offset = facts.and_then(|facts| u64::try_from(facts.replication_offset?).ok()).unwrap_or(0);
         let interrupted = interrupted_imports(&self.config, facts.and_then(|facts| facts.imports.as_deref()));
+        let interrupted = interrupted.unwrap_or_else(|reason| self.fatal(&reason));
         let new_name = || self.replication.new_name();
         self.migrations.imports.recover(&mut slots, &interrupted, &driver.cluster, new_name, &mut self.cores, outgoing);
         self.with_cluster(outgoing, |cluster| cluster.adopt_loaded(slots, now()));

@@ -176,8 +176,8 @@ impl Controller {
         let cores = owners.cores().count();
         Controller {
             replication: replication::create(&config, owners.clone(), resources.registry, resources.random),
-            // A missing AOF is created by the same path that loads one.
-            loading: LoadState::new(config.flag("appendonly") || snapshot_path(&config).exists()),
+            // A missing AOF is created by the same path that loads one. The loader also reports an inaccessible file.
+            loading: LoadState::new(config.flag("appendonly") || snapshot_path(&config).try_exists().unwrap_or(true)),
             config,
             users,
             cluster: resources.cluster,

@@ -211,9 +211,7 @@ impl Thread {
             Task::Adopt(directory) => {
                 self.directory = *directory;
                 self.base = self.directory.base_size();
-                // It may have been cut at its last whole command.
-                self.size = self.file.as_ref().and_then(|file| file.metadata().ok()).map_or(0, |found| found.len());
-                self.synced = self.size;
+                self.measure_file();
             }
             Task::Renamed(old, new) => self.directory.names.follow_rename(&old, &new),
             Task::Collect(collects) => {
@@ -244,6 +242,17 @@ impl Thread {
                 }
             }
             Task::End => self.close(),
+        }
+    }
+
+    /// Reads the file's size again, because loading may have truncated it to its last complete command.
+    fn measure_file(&mut self) {
+        match self.file.as_ref().map_or(Ok(0), |file| file.metadata().map(|found| found.len())) {
+            Ok(size) => (self.size, self.synced) = (size, size),
+            Err(error) => {
+                log::warn!("Cannot read the size of the AOF file, so it will be rewritten: {error}");
+                self.tell(Event::Damaged);
+            }
         }
     }
 
@@ -454,6 +463,9 @@ impl Thread {
 
     fn close(&mut self) {
         self.flush(true);
+        if !self.buffer.is_empty() {
+            log::warn!("Closing the AOF without its last {} bytes, which could not be written", self.buffer.len());
+        }
         if let Some(file) = self.file.take()
             && let Err(error) = file.sync_data()
         {

@@ -16,6 +16,7 @@ use crate::node::config::Config;
 use crate::node::controller::windows::FROM_DISK;
 use crate::node::controller::windows::target;
 use crate::node::controller::{FanOut, Handled, Requester, Then, log_names, seconds, snapshot_path};
+use crate::node::folder;
 use crate::node::snapshot_file::{Read, SnapshotReader};
 use crate::replication::stream_splitter::Window;
 use crate::resp::Error;
@@ -392,7 +393,7 @@ impl LoadState {
 /// overwrite it with an empty one at shutdown.
 fn seed_aof_from_rdb(config: &Config) -> Result<(), String> {
     let (mut directory, path) = (Directory::open(log_names(config))?, snapshot_path(config));
-    if directory.has_log() || !path.is_file() {
+    if directory.has_log() || !folder::is_file(&path)? {
         return Ok(());
     }
     log::warn!("Found an RDB file but no AOF: using the RDB file as the AOF base");

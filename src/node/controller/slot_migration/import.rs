@@ -21,6 +21,7 @@ use crate::data::plane::registry::Registry;
 use crate::node::config::Config;
 use crate::node::controller::windows::spread;
 use crate::node::controller::{AofState, ClusterDriver, FOR_SLOTS, FanOut, Then, now};
+use crate::node::folder;
 use crate::replication::LinkId;
 use crate::resp::Error;
 use crate::slot::Slot;
@@ -295,9 +296,12 @@ fn imports_file(config: &Config) -> PathBuf {
 }
 
 /// Returns the slots that the imports file or the loaded snapshot lists as importing.
-pub fn interrupted_imports(config: &Config, in_snapshot: Option<&str>) -> SlotSet {
-    let file = fs::read_to_string(imports_file(config)).unwrap_or_default();
-    read_slots(&file).chain(read_slots(in_snapshot.unwrap_or_default())).collect()
+pub fn interrupted_imports(config: &Config, in_snapshot: Option<&str>) -> Result<SlotSet, String> {
+    let path = imports_file(config);
+    let file =
+        folder::if_exists(fs::read(&path)).map_err(|error| format!("Cannot read {}: {error}", path.display()))?;
+    let text = String::from_utf8_lossy(file.as_deref().unwrap_or_default());
+    Ok(read_slots(&text).chain(read_slots(in_snapshot.unwrap_or_default())).collect())
 }
 
 /// Parses the display format of [`SlotSet`].
