@@ -135,8 +135,18 @@ impl Users {
         }
         if users.get(DEFAULT).is_none() {
             users.put(User::default_user(b""));
+            users.keep_authentication_of(self);
         }
         Ok(users)
+    }
+
+    /// Restores the default user of `before` if clients would otherwise no longer have to authenticate. Returns whether it did.
+    pub fn keep_authentication_of(&mut self, before: &Users) -> bool {
+        let opens = self.default_user().is_open() && !before.default_user().is_open();
+        if opens {
+            self.put(User::clone(before.default_user()));
+        }
+        opens
     }
 
     fn read_line(&mut self, place: &str, number: usize, line: &[u8], all_channels: bool, errors: &mut String) {

@@ -238,7 +238,7 @@ impl Config {
                 by_reason.entry(reason).or_default().push(row.name);
             }
         }
-        by_reason.into_iter().map(|(reason, names)| no_effect(&names, reason)).collect()
+        by_reason.into_iter().map(|(reason, names)| no_effect(&names, reason)).chain(self.password_warning()).collect()
     }
 
     /// Gives a text parameter the value that follows from others.

@@ -47,7 +47,21 @@ impl Config {
                     .to_owned(),
             );
         }
-        self.users_of_file(&users).map_err(|errors| format!("Aborting Redis startup because of ACL errors: {errors}"))
+        // As in Redis, `requirepass` does not apply. See `password_warning`.
+        self.users_of_file(&Users::new(b""))
+            .map_err(|errors| format!("Aborting Redis startup because of ACL errors: {errors}"))
+    }
+
+    /// Returns a warning if a node that starts with this configuration needs no password despite `requirepass`.
+    pub(crate) fn password_warning(&self) -> Option<String> {
+        if self.text("requirepass").is_empty() || !self.initial_users().is_ok_and(|it| it.default_user().is_open()) {
+            return None;
+        }
+        let (source, fix) = match self.path("aclfile") {
+            Some(_) => ("aclfile", "Give the user 'default' a password in that file"),
+            None => ("the line 'user default'", "Replace nopass with a password in that line"),
+        };
+        Some(format!("WARNING: {source} overrides requirepass at startup, so clients need no password. {fix}."))
     }
 
     /// The users that the ACL file defines, in the place of `users`; or all that is wrong with it.

@@ -44,6 +44,10 @@ impl Controller {
                 }
                 self.reconfigured(outgoing);
                 if changes.contains("requirepass") {
+                    // CONFIG REWRITE updates `user` lines, but not the ACL file.
+                    if let Some(warning) = self.config.path("aclfile").and_then(|_| self.config.password_warning()) {
+                        log::warn!("{warning}");
+                    }
                     Arc::make_mut(&mut self.users).set_default_password(self.config.text("requirepass"));
                     self.cores.ask_all(&Query::AdoptUsers(self.users.clone(), None), Then::Nothing, outgoing);
                 }
@@ -122,7 +126,14 @@ impl Controller {
             }
         }
         if self.config.path("aclfile").is_some() {
-            let users = load_users(&self.users, &self.config);
+            let mut users = load_users(&self.users, &self.config);
+            // The signal may be meant for the certificates, and the file may predate CONFIG SET requirepass.
+            if users.as_mut().is_ok_and(|users| users.keep_authentication_of(&self.users)) {
+                log::warn!(
+                    "SIGUSR1: the default user is unchanged, because the ACL file would remove authentication. Run ACL SAVE \
+                     to update the file, or ACL LOAD to apply it."
+                );
+            }
             match users.map(|users| self.set_users(users, None, Then::Nothing, outgoing)) {
                 Ok(()) => log::warn!("SIGUSR1: the users were read again"),
                 Err(error) => log::warn!("SIGUSR1: the users stay as they were: {error}"),
