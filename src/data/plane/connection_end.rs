@@ -99,10 +99,15 @@ impl Plane {
         self.output.closing.push(client.reference);
     }
 
+    /// Returns whether a client is blocked on a key or on replicas.
+    pub(super) fn may_wait_forever(&self, at: ClientSlot) -> bool {
+        self.clients[at].waiting.is_some() || self.proxy.is_blocked(at) || self.clients[at].waits_for_replicas()
+    }
+
     /// Returns whether a closing client has no work or output left.
     pub fn may_close(&self, at: ClientSlot) -> bool {
         let client = &self.clients[at];
-        if client.ended && (client.waiting.is_some() || self.proxy.is_blocked(at) || client.waits_for_replicas()) {
+        if client.ended && self.may_wait_forever(at) {
             return true;
         }
         let session_over = client.session.closing && client.stall != Some(StallReason::Answer);

@@ -226,8 +226,8 @@ impl Plane {
             if may_time_out && now.saturating_sub(session.activity.active) > timeout {
                 log::debug!("Closing idle client");
                 self.close(reference.index);
-            } else {
-                self.enforce_output_limit(reference.index, 0);
+            } else if !self.enforce_output_limit(reference.index, 0) {
+                self.read_while_blocked(reference.index);
             }
             self.memory.clients.measure([reference], &mut self.clients);
         }

@@ -201,7 +201,8 @@ impl Plane {
     /// Applies backpressure to a stalled client, or closes one that exceeds `client-query-buffer-limit`.
     pub(super) fn limit_input(&mut self, at: ClientSlot) {
         let client = &mut self.clients[at];
-        let waiting = client.stall.is_some();
+        // See `read_while_blocked`. Requiring two ticks keeps backpressure on a pipeline of short waits.
+        let waiting = client.stall.is_some() && client.reading.blocked_ticks < 2;
         if client.input_bytes() as u64 > self.settings.client_query_buffer_limit {
             self.stats.counters.query_buffer_limit_disconnections += 1;
             client.log_long_input(self.now.unix_ms);

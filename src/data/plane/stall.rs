@@ -23,7 +23,7 @@ impl Plane {
         if client.stall != Some(reason) {
             return;
         }
-        client.stall = None;
+        (client.stall, client.reading.blocked_ticks) = (None, 0);
         if client.session.closing {
             return;
         }
@@ -44,6 +44,15 @@ impl Plane {
         };
         if queue.len() <= most {
             self.release(client.index, *reason, bump);
+        }
+    }
+
+    /// Resumes reading from a client that stays blocked, up to `client-query-buffer-limit`. Its EOF is queued behind its input, so
+    /// it would otherwise outlive its connection, and consume the element that it waits for.
+    pub(crate) fn read_while_blocked(&mut self, at: ClientSlot) {
+        if self.clients[at].reading.is_paused && self.may_wait_forever(at) {
+            self.clients[at].reading.blocked_ticks += 1;
+            self.limit_input(at);
         }
     }
 

@@ -96,6 +96,8 @@ pub struct Reading {
     pub bytes: usize,
     /// Whether reading is paused.
     pub is_paused: bool,
+    /// The ticks that found reading paused during the current blocking command.
+    pub blocked_ticks: u8,
 }
 
 /// A client's hops since it last had none in flight.
