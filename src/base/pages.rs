@@ -2,7 +2,7 @@
 //!
 //! It reads as zeroes at first, and again where [`Pages::release`] has given memory back. Under miri,
 //! which has no lazily filled mappings, it is a small vector.
-#![allow(unsafe_code)] // For MADV_DONTNEED, which memmap2 can't offer as safe for mappings in general.
+#![allow(unsafe_code)] // For system calls, and MADV_DONTNEED, which memmap2 can't offer as safe for mappings in general.
 
 use std::io;
 use std::ops::{Deref, DerefMut, Range};
@@ -11,6 +11,15 @@ use std::ops::{Deref, DerefMut, Range};
 pub fn page_size() -> usize {
     // SAFETY: `sysconf` has no preconditions.
     usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).expect("Linux reports its page size")
+}
+
+/// Disables transparent huge pages for this process. The kernel would otherwise collapse sparse heap regions into huge pages,
+/// which makes released memory resident again.
+pub fn disable_huge_pages() -> io::Result<()> {
+    let (on, unused): (libc::c_ulong, libc::c_ulong) = (1, 0);
+    // SAFETY: this operation takes only integers.
+    let result = unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, on, unused, unused, unused) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// Returns whether unused address space counts against a limit: `ulimit -v`, or strict overcommit.

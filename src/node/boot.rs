@@ -54,6 +54,7 @@ pub fn run(config: Config) -> Result<(), StartError> {
     greeting::tell_starter(&config);
     service::go_to_background(&config)?;
     let drain = node_log::init(&config)?;
+    config.apply_huge_pages();
     let result = start(config, drain, title);
     if let Err(error) = &result {
         node_log::last_words(&error.to_string());

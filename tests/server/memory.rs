@@ -1,5 +1,6 @@
 //! Memory has a bound, and keys with a deadline go at it.
 
+mod host;
 mod resident;
 
 use crate::common::{Node, eventually};

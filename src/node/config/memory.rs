@@ -2,6 +2,7 @@
 
 use super::Config;
 use super::value::Value;
+use crate::base::pages;
 use crate::contract::settings::DefragSettings;
 use std::path::Path;
 use std::sync::LazyLock;
@@ -66,6 +67,18 @@ impl Config {
     /// Returns a warning if `maxmemory` does not protect the process from its cgroup's limit.
     pub fn memory_warning(&self) -> Option<String> {
         limit_warning(self.maxmemory(), cgroup_limit()?)
+    }
+
+    /// Applies `disable-thp` to this process.
+    pub(crate) fn apply_huge_pages(&self) {
+        if self.flag("disable-thp")
+            && let Err(error) = pages::disable_huge_pages()
+        {
+            log::warn!(
+                "Cannot disable transparent huge pages: {error}. RSS can exceed maxmemory unless \
+                 /sys/kernel/mm/transparent_hugepage/enabled is madvise or never."
+            );
+        }
     }
 
     pub(super) fn defrag(&self) -> DefragSettings {

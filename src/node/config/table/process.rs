@@ -51,7 +51,7 @@ pub(super) const ROWS: &[Directive] = &[
         "0 200 800",
         "OOM scores of a primary and a replica; the third value is unused.",
     ),
-    flag("disable-thp", "yes", "Turn transparent huge pages off for this process.").immutable().without_effect(NO_FORK),
+    flag("disable-thp", "yes", "Turn transparent huge pages off for this process.").immutable(),
     text("ignore-warnings", "", "Startup warnings to ignore.")
         .without_effect("Redis's only such warning concerns fork, which coreslot does not use"),
     number("io-threads", 1, 128, "1", "Number of Redis I/O threads.").without_effect(OWN_THREADS),
