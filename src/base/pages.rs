@@ -13,6 +13,16 @@ pub fn page_size() -> usize {
     usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).expect("Linux reports its page size")
 }
 
+/// Returns the machine's RAM in bytes without reading /proc.
+pub fn total_ram() -> Option<u64> {
+    // SAFETY: `sysinfo` consists of integers, so zeroes are valid, and the call writes only to it.
+    let (result, info) = unsafe {
+        let mut info: libc::sysinfo = std::mem::zeroed();
+        (libc::sysinfo(&raw mut info), info)
+    };
+    (result == 0).then(|| info.totalram * u64::from(info.mem_unit))
+}
+
 /// Disables transparent huge pages for this process. The kernel would otherwise collapse sparse heap regions into huge pages,
 /// which makes released memory resident again.
 pub fn disable_huge_pages() -> io::Result<()> {

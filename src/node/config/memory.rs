@@ -10,19 +10,28 @@ use std::sync::LazyLock;
 /// A higher `maxmemory`, as a percentage of the cgroup limit, leaves too little for fragmentation and buffers.
 const SAFE_PERCENT: u64 = 80;
 
-/// Returns the machine's RAM in bytes.
+/// The memberships to assume without /proc: the root of each cgroup version, where a container sees its own limit.
+const ROOT_CGROUPS: &str = "0::/\n1:memory:/";
+
+/// Returns the machine's RAM in bytes, or 0 if it is unknown.
 pub fn physical_memory() -> u64 {
     static BYTES: LazyLock<u64> = LazyLock::new(|| {
-        read(Path::new("/proc/meminfo")).split_whitespace().nth(1).and_then(|kib| kib.parse().ok()).unwrap_or(0) * 1024
+        // The file comes first, because LXC puts the container's limit there.
+        let kib = read(Path::new("/proc/meminfo")).split_whitespace().nth(1).and_then(|kib| kib.parse::<u64>().ok());
+        kib.map(|kib| kib * 1024).or_else(pages::total_ram).unwrap_or(0)
     });
     *BYTES
 }
 
 /// Returns the cgroup memory limit at startup, if it is below the machine's RAM.
 pub fn cgroup_limit() -> Option<u64> {
-    static LIMIT: LazyLock<Option<u64>> =
-        LazyLock::new(|| lowest_limit(&read(Path::new("/proc/self/cgroup")), Path::new("/sys/fs/cgroup")));
-    LIMIT.filter(|limit| *limit < physical_memory())
+    static LIMIT: LazyLock<Option<u64>> = LazyLock::new(|| {
+        let own = read(Path::new("/proc/self/cgroup"));
+        lowest_limit(if own.is_empty() { ROOT_CGROUPS } else { &own }, Path::new("/sys/fs/cgroup"))
+    });
+    // Version 1 reports "no limit" as almost 2^63.
+    let ceiling = if physical_memory() == 0 { 1 << 62 } else { physical_memory() };
+    LIMIT.filter(|limit| *limit < ceiling)
 }
 
 fn read(path: &Path) -> String {
@@ -64,8 +73,13 @@ impl Config {
         }
     }
 
-    /// Returns a warning if `maxmemory` does not protect the process from its cgroup's limit.
+    /// Returns a warning if `maxmemory` has no effect, or does not protect the process from its cgroup's limit.
     pub fn memory_warning(&self) -> Option<String> {
+        if matches!(self.value("maxmemory"), Value::Percent(1..)) && self.maxmemory() == 0 {
+            return Some(
+                "The size of RAM is unknown, so a maxmemory percentage sets no limit. Set it in bytes.".into(),
+            );
+        }
         limit_warning(self.maxmemory(), cgroup_limit()?)
     }
 
@@ -109,6 +123,7 @@ mod tests {
         }
         let limits = ["0::/pod/app\n", "3:cpu:/pod\n4:memory:/docker/abc\n0::/\n", "0::/other\n", ""];
         assert_eq!(limits.map(|text| lowest_limit(text, mount.path())), [Some(500), Some(70), None, None]);
+        assert_eq!(lowest_limit(ROOT_CGROUPS, mount.path()), Some(70));
     }
 
     #[test]

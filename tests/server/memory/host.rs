@@ -18,3 +18,17 @@ fn huge_pages_are_disabled_by_default() {
         assert_eq!(huge_page_state(info(&node, "process_id")), expected, "{args:?}");
     }
 }
+
+#[test]
+fn percentage_limit_applies_without_meminfo() {
+    let hidden = ["unshare", "-rm", "sh", "-c", r#"mount --bind /dev/null /proc/meminfo && exec "$0" "$@""#];
+    if !std::process::Command::new(hidden[0]).args(&hidden[1..]).arg("true").status().unwrap().success() {
+        return eprintln!("skipped: this host does not allow mount namespaces");
+    }
+    for cores in ["1", "3"] {
+        let node = Node::spawn_under(&hidden, &["--data-cores", cores, "--maxmemory", "75%"]).ready();
+        let limits = ["cgroup_memory_limit", "total_system_memory"].map(|field| info(&node, field));
+        let limit = limits.into_iter().find(|bytes| *bytes > 0).expect("the size of RAM is known");
+        assert_eq!(info(&node, "maxmemory"), limit / 100 * 75);
+    }
+}
