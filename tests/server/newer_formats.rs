@@ -1,6 +1,7 @@
 //! Snapshots of newer versions of Redis and Valkey are read as those wrote them. `scripts/check/record-samples` made the samples.
 
 mod compact_hashes;
+mod slot_imports;
 mod stream_state;
 
 use crate::common::client::{Client, Raw, encode};

@@ -49,6 +49,8 @@ mod opcode {
     pub const HASH_TEMPLATE: u8 = 242;
     /// What modules have attached to the next key.
     pub const KEY_META: u8 = 243;
+    /// An unfinished atomic slot import (Valkey 9).
+    pub const SLOT_IMPORT: u8 = 243;
     /// How many keys of a slot follow, and how many of them have deadlines: a hint.
     pub const SLOT_INFO: u8 = 244;
     pub const FUNCTION2: u8 = 245;

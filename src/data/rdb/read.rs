@@ -12,10 +12,13 @@ use super::value::{Builder, Built};
 use super::version::{HEADER, Version};
 use super::{Error, kind, module_name, opcode};
 use crate::base::ids::Db;
+use crate::base::limits::SLOTS;
 use crate::contract::settings::EncodingLimits;
 use crate::data::key::KeyHasher;
 use crate::data::types::EncodingConfig;
 use crate::data::types::value::Object;
+use crate::slot::Slot;
+use crate::slot::set::SlotSet;
 
 /// Read bytes that are kept in the buffer before the others are moved down.
 const KEPT: usize = 64 * 1024;
@@ -78,6 +81,8 @@ pub struct Reader {
     version: Version,
     state: State,
     templates: Templates,
+    /// The slots of all import records so far.
+    imports: Box<SlotSet>,
     db: Db,
     /// What was said about the next key.
     deadline: Option<u64>,
@@ -114,6 +119,7 @@ impl Reader {
             version: Version(0),
             state: State::Header,
             templates: Templates::default(),
+            imports: Box::default(),
             db: Db(0),
             deadline: None,
             idle: None,
@@ -247,6 +253,7 @@ impl Reader {
                 let error = Error::Corrupt("The RDB file contains what modules have attached to keys");
                 self.pass_or(error, &[Part::Each(&[Part::Bytes(4), Part::Marked])])?;
             }
+            opcode::SLOT_IMPORT if self.version.is_valkey() => return self.slot_import(input).map(Some),
             opcode::HASH_TEMPLATE if !self.version.is_valkey() => self.templates.define(input)?,
             opcode::SLOT_INFO => _ = (input.length()?, input.length()?, input.length()?),
             opcode::DEADLINE_SECONDS => {
@@ -276,6 +283,21 @@ impl Reader {
             }
         }
         Ok(None)
+    }
+
+    /// Reads a job name and its slot ranges. Returns the auxiliary field in which coreslot records the same.
+    fn slot_import(&mut self, input: &mut Input<'_>) -> Result<Item, Fault> {
+        input.string()?;
+        let mut total = 0;
+        for _ in 0..input.length()? {
+            let (first, last) = (input.length()?, input.length()?);
+            if first > last || last >= SLOTS as u64 || total + (last - first) >= SLOTS as u64 {
+                return Err(Error::Corrupt("invalid slot range in a slot import record").into());
+            }
+            total += last - first + 1;
+            (first as u16..=last as u16).filter_map(Slot::new).for_each(|slot| _ = self.imports.insert(slot));
+        }
+        Ok(Item::Aux(b"slot-imports".to_vec(), self.imports.to_string().into_bytes()))
     }
 
     /// Returns what is to be done with a value in the form `kind`.
