@@ -1,5 +1,7 @@
 //! Hosts without io_uring, or with tight resource limits.
 
+mod glibc;
+
 use crate::common::{Node, eventually};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};

@@ -78,7 +78,8 @@ extern "C" fn handle(signal: c_int, info: *mut libc::siginfo_t, context: *mut c_
         let is_fault = (*info).si_code > 0;
         let origin = if is_fault { (*info).si_addr() as usize } else { (*info).si_pid() as usize };
         let (instruction, stack) = registers(&(*context.cast::<libc::ucontext_t>()).uc_mcontext);
-        let thread = libc::gettid() as usize;
+        // glibc has no `gettid` wrapper before 2.30.
+        let thread = libc::syscall(libc::SYS_gettid) as usize;
         Crash { signal: signal as usize, thread, is_fault: is_fault.into(), origin, instruction, stack }
     };
     if let Some(state) = HANDLER.get() {
