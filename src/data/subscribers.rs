@@ -76,6 +76,24 @@ impl Subscribers {
         self.sizes.add(index, change.into());
     }
 
+    /// Returns the number of distinct patterns with subscribers.
+    pub fn patterns(&self) -> usize {
+        self.names_in(PATTERNS)
+    }
+
+    /// Returns the numbers of distinct channels, patterns and shard channels with subscribers.
+    pub fn counts(&self) -> (usize, usize, usize) {
+        let channels = |first| (first..first + TABLES).map(|index| self.names_in(index)).sum();
+        (channels(0), self.patterns(), channels(TABLES))
+    }
+
+    fn names_in(&self, index: usize) -> usize {
+        match self.sizes.get(index) {
+            0 => 0,
+            _ => self.tables[index].read().unwrap_or_else(PoisonError::into_inner).len(),
+        }
+    }
+
     /// Returns who gets a message on `channel`.
     pub fn of(&self, channel: &[u8], sharded: bool) -> Receivers {
         let mut receivers = Receivers::default();

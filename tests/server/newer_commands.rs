@@ -2,6 +2,7 @@
 //! they leave to replicas and to the append-only file, which older servers understand.
 
 mod notifications;
+mod pubsub_counts;
 
 use crate::common::differential::words;
 use crate::common::{Node, eventually};

@@ -72,7 +72,8 @@ impl Plane {
             trackers: self.push.invalidations.client_count() as u64,
             peak_bytes: self.memory.usage.peak(),
             store: self.stats.store.clone(),
-            pubsub: self.push.pubsub.counts(),
+            // Reports are summed, and a channel counts once however many cores have its subscribers.
+            pubsub: if self.core().0 == 0 { self.options.common.subscribers.counts() } else { (0, 0, 0) },
             commands: if commands { self.stats.commands.clone() } else { CommandStats::new(0) },
             errors: self.stats.errors.clone(),
             node: NodeReport::default(),

@@ -30,7 +30,7 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("pubsub|shardchannels", |plane, at, request| channels(plane, at, request, Kind::Shard)),
     ("pubsub|numsub", |plane, at, request| subscribers(plane, at, request, Kind::Channel)),
     ("pubsub|shardnumsub", |plane, at, request| subscribers(plane, at, request, Kind::Shard)),
-    ("pubsub|numpat", |plane, at, request| channels(plane, at, request, Kind::Pattern)),
+    ("pubsub|numpat", numpat),
     ("pubsub|help", |plane, at, _| plane.respond(at, |reply| help::write(reply, "PUBSUB", HELP))),
 ];
 
@@ -50,7 +50,11 @@ fn unsubscribe(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, kind: K
     Ok(Flow::Done)
 }
 
-/// Lists channels, or counts patterns.
+fn numpat(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
+    let patterns = plane.options.common.subscribers.patterns();
+    plane.respond(at, |reply| reply.int(patterns as i64))
+}
+
 fn channels(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, kind: Kind) -> Done {
     if request.args.len() > 3 {
         return Err(help::syntax_error(request.args));
@@ -59,10 +63,7 @@ fn channels(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, kind: Kind
     let list = move |plane: &mut Plane| plane.push.pubsub.names(kind, pattern.as_deref());
     plane.on_cores(at, plane.data_cores(), list, move |plane, names| {
         let names = BTreeSet::from_iter(names.into_iter().flatten());
-        plane.respond(
-            at,
-            |reply| if kind == Kind::Pattern { reply.int(names.len() as i64) } else { reply.bulks(&names) },
-        )
+        plane.respond(at, |reply| reply.bulks(&names))
     })
 }
 
