@@ -1,6 +1,7 @@
 //! Commands of Redis and Valkey versions after 7.0: with several cores, in transactions and scripts, in a cluster, and what
 //! they leave to replicas and to the append-only file, which older servers understand.
 
+mod cluster_scan;
 mod notifications;
 mod pubsub_counts;
 

@@ -87,7 +87,7 @@ pub fn keys(store: &Store, db: Db, pattern: &[u8], now: u64) -> KeyBatch {
 }
 
 /// Returns the slot of all keys that match, if a hash tag precedes the first special character.
-pub(super) fn slot_of_pattern(pattern: &[u8]) -> Option<usize> {
+pub(crate) fn slot_of_pattern(pattern: &[u8]) -> Option<usize> {
     let literal = pattern.split(|byte| b"*?[\\".contains(byte)).next()?;
     let tag = &literal[memchr::memchr(b'{', literal)? + 1..];
     (memchr::memchr(b'}', tag)? > 0).then(|| Slot::of_key(literal).index())

@@ -5,7 +5,7 @@ use super::scan::write;
 use crate::base::ids::{ClientSlot, CoreId};
 use crate::base::limits::SLOTS;
 use crate::base::number::parse_i64;
-use crate::data::command::keyspace::{FlushMode, KeyBatch, ScanOptions, parse_slot};
+use crate::data::command::keyspace::{FlushMode, KeyBatch, ScanOptions, parse_slot, slot_of_pattern};
 use crate::data::key::KeyHasher;
 use crate::data::plane::Plane;
 use crate::data::plane::commands::scan::ScanPart;
@@ -44,17 +44,25 @@ fn clusterscan(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done
         }
     }
     let options = ScanOptions::parse(&words)?;
+    // SLOT, or a hash tag in the pattern, confines the scan to one slot. If they disagree, it is past the last one.
+    let wanted = match (only.map(Slot::index), options.pattern.and_then(slot_of_pattern)) {
+        (Some(named), Some(tagged)) if named != tagged => Some(SLOTS),
+        (named, tagged) => named.or(tagged),
+    };
     let fingerprint = scan_fingerprint(plane.options.hasher);
     let Some(cursor) = Cursor::parse(request.args[1], &fingerprint)? else {
-        return write_found(plane, at, only.map_or(0, Slot::index), &KeyBatch::default());
+        return write_found(plane, at, wanted.unwrap_or(0), &KeyBatch::default());
     };
     if only.is_some_and(|only| only != cursor.slot) {
         return Err(Error::new("ERR Cursor slot mismatch with SLOT argument"));
     }
     let readonly = plane.clients[at].session.slot_access();
     plane.routes.service(cursor.slot, readonly, &plane.topology)?;
+    if let Some(wanted) = wanted.filter(|wanted| *wanted != cursor.slot.index()) {
+        return write_found(plane, at, if wanted > cursor.slot.index() { wanted } else { SLOTS }, &KeyBatch::default());
+    }
     let part = ScanPart::new(plane.clients[at].session.db, cursor.place, &options);
-    let steps = if only.is_some() { 0 } else { STEPS };
+    let steps = if wanted.is_some() { 0 } else { STEPS };
     scan_on(plane, at, part, steps, KeyBatch::default())
 }
 
