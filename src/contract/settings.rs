@@ -168,6 +168,10 @@ pub struct Settings {
     pub lazyfree_eviction: bool,
     /// Sizes of compact encodings.
     pub encodings: EncodingLimits,
+    /// The most members of a set that SSCAN returns in one reply, whatever its COUNT.
+    pub small_set_entries: usize,
+    /// The longest member of such a set, in bytes.
+    pub small_set_value: usize,
     /// The events that are announced.
     pub notify: Class,
     /// Commands slower than this many microseconds are logged; negative: none.
@@ -362,6 +366,8 @@ impl Default for Settings {
             lazyfree_expire: false,
             lazyfree_eviction: false,
             encodings: EncodingLimits::default(),
+            small_set_entries: 128,
+            small_set_value: 64,
             notify: Class::default(),
             slowlog_log_slower_than: 10_000,
             slowlog_max_len: 128,

@@ -4,6 +4,7 @@
 mod cluster_scan;
 mod notifications;
 mod pubsub_counts;
+mod small_scans;
 
 use crate::common::differential::words;
 use crate::common::{Node, eventually};

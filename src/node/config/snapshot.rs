@@ -45,6 +45,8 @@ impl Config {
             lazyfree_expire: self.flag("lazyfree-lazy-expire"),
             lazyfree_eviction: self.flag("lazyfree-lazy-eviction"),
             encodings: self.encodings(),
+            small_set_entries: self.number("set-max-listpack-entries"),
+            small_set_value: self.number("set-max-listpack-value"),
             notify: self.notify(),
             slowlog_log_slower_than: self.number("slowlog-log-slower-than"),
             slowlog_max_len: self.number("slowlog-max-len"),

@@ -33,6 +33,16 @@ pub const HANDLERS: &[(&str, Handler)] = &[
 ];
 
 /// `SSCAN key cursor [MATCH pattern] [COUNT count]`
+///
+/// A set that Redis 7.2 would keep in a listpack is returned whole, as clients expect.
 pub fn sscan(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    super::scan::scan(exec, args, |set: &Set, cursor, visit| set.scan(cursor, |member| visit(member, None)))
+    let (entries, bytes) = (exec.settings.small_set_entries, exec.settings.small_set_value);
+    super::scan::scan(exec, args, |set: &Set, cursor, visit| {
+        let digits = &mut itoa::Buffer::new();
+        if cursor == 0 && set.len() <= entries && set.iter().all(|member| member.text(digits).len() <= bytes) {
+            set.iter().for_each(|member| visit(member.text(digits), None));
+            return 0;
+        }
+        set.scan(cursor, |member| visit(member, None))
+    })
 }

@@ -41,11 +41,7 @@ pub(super) const ROWS: &[Directive] = &[
         "100",
         "Default number of idempotent IDs that a stream keeps per producer.",
     ),
-    newer(
-        "set-max-listpack-entries",
-        "128",
-        "Maximum members in a listpack-encoded set. Sets do not use that encoding.",
-    ),
-    newer("set-max-listpack-value", "64", "Maximum member size in a listpack-encoded set."),
+    number("set-max-listpack-entries", 0, LONG, "128", "Maximum members in a set that SSCAN returns in one reply."),
+    memory("set-max-listpack-value", 0, LONG, "64", "Maximum member size in a set that SSCAN returns in one reply."),
     newer("locale-collate", "", "The locale for comparing strings. SORT ALPHA and Lua always compare bytes."),
 ];
