@@ -17,6 +17,7 @@ mod value;
 use crate::common::Node;
 use call::Call;
 use grammar::{Command, Grammar};
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 use value::Value;
@@ -101,4 +102,22 @@ fn command_docs_lists_every_option_of_the_data_commands() {
         .filter_map(|(command, token)| Some((command.name.clone(), token?)));
     let missing: Vec<_> = options.filter(|(name, token)| !ours[name].tokens.contains(token)).collect();
     assert!(missing.is_empty(), "{missing:?}");
+}
+
+#[test]
+fn routing_tips_and_key_positions_are_those_of_both_newer_references() {
+    let routing = |node: Node| {
+        let reply = server::ask(&mut node.connect(), &["COMMAND"]);
+        let commands = reply.items().iter().flat_map(|command| command.items()[9].items().iter().chain([command]));
+        BTreeMap::from_iter(commands.map(Value::items).map(|info| {
+            let policies = BTreeSet::from_iter(info[7].texts().filter(|tip| tip.contains("_policy:")));
+            (info[0].text().to_owned(), (policies, info[3..6].to_vec()))
+        }))
+    };
+    let ours = routing(Node::start(&[]));
+    for reference in &REFERENCES[..2] {
+        let mut theirs = routing(start_reference(reference, &[]));
+        theirs.retain(|name, theirs| ours.get(name).is_some_and(|ours| ours != theirs));
+        assert!(theirs.is_empty(), "{reference} has {theirs:?}");
+    }
 }

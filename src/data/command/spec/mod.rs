@@ -5,6 +5,7 @@
 //! arguments; [`introspect`] answers COMMAND. Constant data and pure functions, owned by no thread.
 //!
 //! The facts are those of Redis 7.0.15, which tells them by COMMAND INFO and COMMAND DOCS.
+//! Routing tips are those of current Redis and Valkey, because clients act on them.
 
 pub mod doc;
 mod docs;

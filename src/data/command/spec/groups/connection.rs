@@ -28,7 +28,9 @@ pub(crate) const ROWS: &[Row] = &[
         row("client|setinfo", 4, NOSCRIPT | LOADING | STALE)
             .acl(acl::CONNECTION)
             .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
-        row("client|setname", 3, NOSCRIPT | LOADING | STALE).acl(acl::CONNECTION),
+        row("client|setname", 3, NOSCRIPT | LOADING | STALE)
+            .acl(acl::CONNECTION)
+            .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
         row("client|tracking", -3, NOSCRIPT | LOADING | STALE).acl(acl::CONNECTION),
         row("client|trackinginfo", 2, NOSCRIPT | LOADING | STALE).acl(acl::CONNECTION),
         row("client|unblock", -3, ADMIN | NOSCRIPT | LOADING | STALE).acl(acl::CONNECTION),

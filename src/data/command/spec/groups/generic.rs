@@ -41,15 +41,19 @@ pub(crate) const ROWS: &[Row] = &[
     row("pexpireat", -3, WRITE | FAST).acl(acl::KEYSPACE).keys(&[at(1, RW | UPDATE)]),
     row("pexpiretime", 2, READONLY | FAST).acl(acl::KEYSPACE).keys(&[at(1, RO | ACCESS)]),
     row("pttl", 2, READONLY | FAST).acl(acl::KEYSPACE).keys(&[at(1, RO | ACCESS)]).tips(&["nondeterministic_output"]),
-    row("randomkey", 1, READONLY | TOUCHES_ARBITRARY_KEYS)
-        .acl(acl::KEYSPACE)
-        .tips(&["request_policy:all_shards", "nondeterministic_output"]),
+    row("randomkey", 1, READONLY | TOUCHES_ARBITRARY_KEYS).acl(acl::KEYSPACE).tips(&[
+        "request_policy:all_shards",
+        "response_policy:special",
+        "nondeterministic_output",
+    ]),
     row("rename", 3, WRITE).acl(acl::KEYSPACE).keys(&[at(1, RW | ACCESS | DELETE), at(2, OW | UPDATE)]),
     row("renamenx", 3, WRITE | FAST).acl(acl::KEYSPACE).keys(&[at(1, RW | ACCESS | DELETE), at(2, OW | INSERT)]),
     row("restore", -4, WRITE | DENYOOM).acl(acl::KEYSPACE | acl::DANGEROUS).keys(&[at(1, OW | UPDATE)]),
-    row("scan", -2, READONLY | TOUCHES_ARBITRARY_KEYS)
-        .acl(acl::KEYSPACE)
-        .tips(&["nondeterministic_output", "request_policy:special"]),
+    row("scan", -2, READONLY | TOUCHES_ARBITRARY_KEYS).acl(acl::KEYSPACE).tips(&[
+        "nondeterministic_output",
+        "request_policy:special",
+        "response_policy:special",
+    ]),
     row("sort", -2, WRITE | DENYOOM)
         .acl(acl::SET | acl::SORTEDSET | acl::LIST | acl::DANGEROUS)
         .keys(&[

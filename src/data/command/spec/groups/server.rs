@@ -11,7 +11,8 @@ use crate::data::command::spec::row::{Row, at, container, row};
 pub(crate) const ROWS: &[Row] = &[
     container("acl").subcommands(&[
         row("acl|cat", -2, NOSCRIPT | LOADING | STALE),
-        row("acl|deluser", -3, ADMIN | NOSCRIPT | LOADING | STALE),
+        row("acl|deluser", -3, ADMIN | NOSCRIPT | LOADING | STALE)
+            .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
         row("acl|dryrun", -4, ADMIN | NOSCRIPT | LOADING | STALE),
         row("acl|genpass", -2, NOSCRIPT | LOADING | STALE),
         row("acl|getuser", 3, ADMIN | NOSCRIPT | LOADING | STALE),
@@ -19,8 +20,10 @@ pub(crate) const ROWS: &[Row] = &[
         row("acl|list", 2, ADMIN | NOSCRIPT | LOADING | STALE),
         row("acl|load", 2, ADMIN | NOSCRIPT | LOADING | STALE),
         row("acl|log", -2, ADMIN | NOSCRIPT | LOADING | STALE),
-        row("acl|save", 2, ADMIN | NOSCRIPT | LOADING | STALE),
-        row("acl|setuser", -3, ADMIN | NOSCRIPT | LOADING | STALE),
+        row("acl|save", 2, ADMIN | NOSCRIPT | LOADING | STALE)
+            .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+        row("acl|setuser", -3, ADMIN | NOSCRIPT | LOADING | STALE)
+            .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
         row("acl|users", 2, ADMIN | NOSCRIPT | LOADING | STALE),
         row("acl|whoami", 2, NOSCRIPT | LOADING | STALE),
     ]),
@@ -50,8 +53,10 @@ pub(crate) const ROWS: &[Row] = &[
     container("config").subcommands(&[
         row("config|get", -3, ADMIN | NOSCRIPT | LOADING | STALE),
         row("config|help", 2, LOADING | STALE),
-        row("config|resetstat", 2, ADMIN | NOSCRIPT | LOADING | STALE),
-        row("config|rewrite", 2, ADMIN | NOSCRIPT | LOADING | STALE),
+        row("config|resetstat", 2, ADMIN | NOSCRIPT | LOADING | STALE)
+            .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+        row("config|rewrite", 2, ADMIN | NOSCRIPT | LOADING | STALE)
+            .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
         row("config|set", -4, ADMIN | NOSCRIPT | LOADING | STALE)
             .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
     ]),
@@ -111,7 +116,7 @@ pub(crate) const ROWS: &[Row] = &[
             "response_policy:special",
         ]),
         row("latency|reset", -2, ADMIN | NOSCRIPT | LOADING | STALE)
-            .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+            .tips(&["request_policy:all_nodes", "response_policy:agg_sum"]),
     ]),
     row("lolwut", -1, READONLY | FAST),
     container("memory").subcommands(&[

@@ -37,10 +37,7 @@ pub(crate) const ROWS: &[Row] = &[
         .acl(acl::STRING)
         .keys(&[counted(1, OW | UPDATE).every(2)])
         .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"]),
-    row("msetnx", -3, WRITE | DENYOOM)
-        .acl(acl::STRING)
-        .keys(&[range(1, -1, 2, OW | INSERT)])
-        .tips(&["request_policy:multi_shard", "response_policy:agg_min"]),
+    row("msetnx", -3, WRITE | DENYOOM).acl(acl::STRING).keys(&[range(1, -1, 2, OW | INSERT)]),
     row("psetex", 4, WRITE | DENYOOM).acl(acl::STRING).keys(&[at(1, OW | UPDATE)]),
     row("set", -3, WRITE | DENYOOM)
         .acl(acl::STRING)
