@@ -196,6 +196,7 @@ impl Log {
 
     /// Adds what is logged from now on to `unit`, until [`suspend`](Log::suspend) or [`end`](Log::end).
     pub fn resume(&mut self, unit: Unit) {
+        debug_assert!(self.unit.is_none(), "units do not nest");
         self.unit = Some(unit);
     }
 

@@ -1,6 +1,8 @@
 //! Several data cores are one server: all of them work, whatever the node serves, and who acts because of something that he
 //! has seen finds it done.
 
+mod atomic_scripts;
+
 use crate::common::client::{Client, encode};
 use crate::common::{Node, eventually};
 use coreslot::base::ids::CoreId;

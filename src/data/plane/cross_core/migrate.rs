@@ -33,7 +33,6 @@ use crate::data::plane::Plane;
 use crate::data::plane::client::SCRIPT_CLIENT;
 use crate::data::plane::message::{Message, ThreadId};
 use crate::data::plane::request::{Done, Flow, Request, SessionHandler, StallReason, borrowed};
-use crate::data::plane::scripts::job::Caller;
 use crate::data::plane::shard_lock::Purpose;
 use crate::data::write_log::Unit;
 use crate::resp::Error;
@@ -143,15 +142,10 @@ impl Plane {
     }
 
     fn unit_of(&mut self, at: ClientSlot) -> Option<&mut Unit> {
-        let mut owner = self.clients.at(at)?.reference;
-        if let Some(job) = self.scripts.job.as_mut().filter(|_| at == SCRIPT_CLIENT) {
-            match job.caller {
-                Caller::Client(caller) if job.script.in_transaction => owner = caller,
-                _ => return job.unit.as_mut(),
-            }
+        match at {
+            SCRIPT_CLIENT => self.scripts.job.as_mut()?.unit.as_mut(),
+            _ => Some(&mut self.clients.at_mut(at)?.session.multi.as_mut()?.unit),
         }
-        let transaction = self.clients.get_mut(owner)?.session.multi.as_mut();
-        transaction.map(|transaction| &mut transaction.unit)
     }
 
     /// Deletes the keys that the target has.

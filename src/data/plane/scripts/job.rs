@@ -110,7 +110,7 @@ pub(crate) struct Job {
     pub(crate) began_ms: u64,
     /// The calling command, saved for FUNCTION STATS or on suspension.
     pub(crate) args: Vec<Vec<u8>>,
-    /// Its log unit while suspended.
+    /// Its log unit, or that of its transaction, while it is suspended.
     pub(crate) unit: Option<Unit>,
     /// The conditions that rejected writes when it or its transaction started.
     pub(crate) write_checks: WriteChecks,

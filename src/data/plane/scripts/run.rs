@@ -98,7 +98,11 @@ impl Plane {
         let call = Call { caller, args: request.args, command, db, proto, slot_access, run_as, shards, debugging };
         let (reply, failed) = match self.begin_script(call) {
             Ok(Some(ended)) => (ended.reply, ended.failed),
-            Ok(None) => return Flow::Wait,
+            Ok(None) => {
+                // `finish_script` counts it.
+                request.outcome.set(Outcome::Later);
+                return Flow::Wait;
+            }
             Err((_, error)) => {
                 let debug_output = debugging.map_or_else(Vec::new, |_| debugger::no_session());
                 ([debug_output, self.stats.error_reply(&error)].concat(), true)
@@ -334,9 +338,7 @@ impl Plane {
     /// Suspends the script with its shards locked.
     fn suspend(&mut self) -> Option<Ended> {
         let job = self.scripts.job_mut();
-        if !job.script.in_transaction {
-            job.unit = Some(self.replication.log.suspend());
-        }
+        job.unit = Some(self.replication.log.suspend());
         if !self.cross_core.lock.is_locked() {
             job.locked = true;
             self.lock_own_shard(Holder::Script);
@@ -417,11 +419,14 @@ impl Plane {
     }
 
     pub(crate) fn resume_script(&mut self, step: Step, bump: &Bump) {
-        match self.run_until_suspended(step) {
-            Some(ended) if ended.job.progress.busy => self.busy_script_done(ended, bump),
-            Some(ended) => self.finish_script(ended, bump),
-            None => {}
+        let Some(ended) = self.run_until_suspended(step) else { return };
+        if ended.job.script.in_transaction {
+            match ended.job.caller.client() {
+                Some(client) => self.clients[client.index].transaction().unit = self.replication.log.suspend(),
+                None => self.replication.log.end_unit(),
+            }
         }
+        if ended.job.progress.busy { self.busy_script_done(ended, bump) } else { self.finish_script(ended, bump) }
     }
 }
 
