@@ -52,7 +52,13 @@ impl Plane {
     pub fn take_link_output(&mut self, link: LinkId) -> Vec<u8> {
         if link.is_of_migrate() {
             let (hasher, now) = (self.options.hasher, self.now.unix_ms);
-            self.cross_core.migrations.take_output(link, &mut self.stores, hasher, &self.settings, now)
+            let take = |plane: &mut Plane| {
+                plane.cross_core.migrations.take_output(link, &mut plane.stores, hasher, &plane.settings, now)
+            };
+            match self.cross_core.migrations.atomic_client_of(link) {
+                Some(client) => self.on_behalf_of(client.index, take),
+                None => take(self),
+            }
         } else {
             self.proxy.links.take_output(link)
         }

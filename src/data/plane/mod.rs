@@ -328,7 +328,8 @@ impl Plane {
     /// Panics if the subsystems disagree. The order checker calls this after every turn, and debug builds on every tick.
     pub fn check_invariants(&mut self) {
         let (core, work) = (self.core(), &self.cross_core);
-        work.lock.check_invariants(core.into(), self.stores.at(core).is_some());
+        work.lock.check_invariants(core.into(), self.stores.at(core).is_some() || self.stores.is_home_withdrawn());
+        assert!(!self.replication.log.is_in_unit(), "suspended work takes its log unit with it");
         work.blocked.check_invariants(&self.clients);
         self.push.pubsub.check_invariants(&self.clients);
         self.push.invalidations.check_invariants(&self.clients);

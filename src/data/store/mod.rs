@@ -54,7 +54,7 @@ pub use defrag::HeapCursor;
 pub use eviction::{Rank, Victim};
 pub use scan::{Stretch, cursor_at, slot_of_cursor};
 pub use snapshot::{Progress, Step};
-pub use stores::Stores;
+pub use stores::{Stores, Withdrawn};
 pub use write::DetachedValue;
 
 use super::key::KeyHasher;

@@ -14,6 +14,20 @@ pub struct Stores {
     here: Vec<Option<Box<Store>>>,
     /// How many of them are other cores'.
     lent: usize,
+    /// Whether this core's own store is in a [`Withdrawn`].
+    is_home_withdrawn: bool,
+}
+
+/// The stores of a suspended script or transaction. They are inaccessible until [`Stores::restore`] takes them back.
+#[derive(Default)]
+#[must_use = "dropping it drops the data"]
+pub struct Withdrawn(Vec<(CoreId, Box<Store>)>);
+
+impl Withdrawn {
+    /// Returns the cores that own the stores.
+    pub fn cores(&self) -> Vec<CoreId> {
+        self.0.iter().map(|(core, _)| *core).collect()
+    }
 }
 
 impl Stores {
@@ -21,7 +35,7 @@ impl Stores {
     pub fn new(home: CoreId, owners: OwnerMap, cores: usize, store: Store) -> Stores {
         let mut here: Vec<_> = (0..cores).map(|_| None).collect();
         here[home.index()] = Some(Box::new(store));
-        Stores { home, owners, here, lent: 0 }
+        Stores { home, owners, here, lent: 0, is_home_withdrawn: false }
     }
 
     /// The store of a process that has one core.
@@ -113,6 +127,31 @@ impl Stores {
         let before = self.here[core.index()].replace(store);
         debug_assert!(before.is_none(), "each core has one store");
         self.lent += usize::from(core != self.home);
+    }
+
+    /// Moves the stores of `cores` that are here into `withdrawn`.
+    pub fn withdraw(&mut self, cores: impl IntoIterator<Item = CoreId>, withdrawn: &mut Withdrawn) {
+        for core in cores {
+            let Some(store) = self.take(core) else { continue };
+            self.is_home_withdrawn |= core == self.home;
+            withdrawn.0.push((core, store));
+        }
+    }
+
+    /// Takes back the stores in `withdrawn`. Returns whether there were any.
+    #[inline]
+    pub fn restore(&mut self, withdrawn: &mut Withdrawn) -> bool {
+        let has_stores = !withdrawn.0.is_empty();
+        while let Some((core, store)) = withdrawn.0.pop() {
+            self.is_home_withdrawn &= core != self.home;
+            self.put(core, store);
+        }
+        has_stores
+    }
+
+    /// Returns whether this core's own store is withdrawn.
+    pub fn is_home_withdrawn(&self) -> bool {
+        self.is_home_withdrawn
     }
 
     /// Returns whether stores of other cores are here.

@@ -1,6 +1,8 @@
 //! A script is atomic, also when it runs for several time slices.
 
+use crate::common::client::encode;
 use crate::common::{Node, eventually};
+use std::time::Duration;
 
 /// Runs for several time slices.
 const WORK: &str = "for i = 1, 400000 do end";
@@ -32,5 +34,37 @@ fn a_long_script_in_a_transaction_reaches_the_replica_and_the_aof_in_order() {
         assert!(primary.terminate().success());
         primary.restart(&args);
         assert!(primary.connect().run("LRANGE list 0 -1").strings() == expected, "the AOF differs");
+    }
+}
+
+#[test]
+fn no_key_is_evicted_during_a_script() {
+    for cores in ["1", "3"] {
+        let node = Node::start(&["--data-cores", cores, "--maxmemory", "8mb", "--maxmemory-policy", "allkeys-lru"]);
+        let (mut client, mut others) = (node.connect(), [(); 6].map(|()| node.connect()));
+        let script = format!(
+            "for i = 1, 20 do redis.call('setrange', 'k' .. i, 1000000, 'x') end for j = 1, 30 do {WORK} end \
+             local found = 0 for i = 1, 20 do found = found + redis.call('exists', 'k' .. i) end return found"
+        );
+        client.send(&encode(&["EVAL", &script, "0"]));
+        while !client.is_readable_within(Duration::from_millis(1)) {
+            // Queueing a command enforces the limit, and needs no shard.
+            for other in &mut others {
+                ["MULTI", "SET other 1", "DISCARD"].into_iter().for_each(|line| _ = other.run(line));
+            }
+        }
+        assert_eq!(client.reply(), ":20\r\n");
+    }
+}
+
+#[test]
+fn no_key_expires_during_a_script() {
+    for cores in ["1", "3"] {
+        let node = Node::start(&["--data-cores", cores]);
+        let script = format!(
+            "redis.call('set', 'k', 1, 'px', 1) for j = 1, 10 do {WORK} end \
+             return {{redis.call('randomkey'), #redis.call('keys', '*'), redis.call('exists', 'k')}}"
+        );
+        assert_eq!(node.connect().call(&["EVAL", &script, "0"]), "*3\r\n$1\r\nk\r\n:1\r\n:1\r\n");
     }
 }

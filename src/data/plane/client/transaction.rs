@@ -4,6 +4,7 @@ use crate::base::ids::{CoreId, Db};
 use crate::data::acl::User;
 use crate::data::command::spec::flag;
 use crate::data::plane::request::Command;
+use crate::data::store::Withdrawn;
 use crate::data::write_log::Unit;
 use crate::resp::Error;
 use crate::slot::Slot;
@@ -43,6 +44,8 @@ pub struct Transaction {
     pub exec_name: Option<Vec<u8>>,
     /// What it has logged so far, while it executes.
     pub unit: Unit,
+    /// Its stores, while it is suspended.
+    pub(crate) stores: Withdrawn,
     /// Replies to its next commands, which the bus core has executed together with an earlier one.
     replies: VecDeque<Vec<u8>>,
     /// Published messages that must not appear inside the EXEC reply.

@@ -30,11 +30,9 @@ use crate::base::ids::{ClientSlot, CoreId, Db};
 use crate::base::notify::Class;
 use crate::data::exec::Event;
 use crate::data::plane::Plane;
-use crate::data::plane::client::SCRIPT_CLIENT;
 use crate::data::plane::message::{Message, ThreadId};
 use crate::data::plane::request::{Done, Flow, Request, SessionHandler, StallReason, borrowed};
 use crate::data::plane::shard_lock::Purpose;
-use crate::data::write_log::Unit;
 use crate::resp::Error;
 use args::MigrateArgs;
 use bumpalo::Bump;
@@ -117,7 +115,7 @@ impl Plane {
         let (at, is_demoted) = (issuer.client.index, self.role.state().replica && !issuer.on_replica);
         match issuer.is_part {
             _ if is_demoted || moved.is_empty() => {}
-            true => self.in_unit_of(at, |plane| plane.delete_moved(issuer.db, &moved)),
+            true => self.on_behalf_of(at, |plane| plane.delete_moved(issuer.db, &moved)),
             false => self.delete_moved(issuer.db, &moved),
         }
         if !cores.is_empty() {
@@ -128,24 +126,6 @@ impl Plane {
             self.resume_client(at, bump);
         }
         self.serve_ready(bump);
-    }
-
-    /// Runs `work` within the log unit of the client's script or transaction.
-    fn in_unit_of(&mut self, at: ClientSlot, work: impl FnOnce(&mut Plane)) {
-        let Some(unit) = self.unit_of(at).map(std::mem::take) else { return work(self) };
-        self.replication.log.resume(unit);
-        work(self);
-        let unit = self.replication.log.suspend();
-        if let Some(place) = self.unit_of(at) {
-            *place = unit;
-        }
-    }
-
-    fn unit_of(&mut self, at: ClientSlot) -> Option<&mut Unit> {
-        match at {
-            SCRIPT_CLIENT => self.scripts.job.as_mut()?.unit.as_mut(),
-            _ => Some(&mut self.clients.at_mut(at)?.session.multi.as_mut()?.unit),
-        }
     }
 
     /// Deletes the keys that the target has.

@@ -11,6 +11,7 @@ pub mod query;
 pub mod quiesce;
 pub mod round;
 mod slot_changes;
+mod suspension;
 pub mod transaction;
 
 #[cfg(test)]

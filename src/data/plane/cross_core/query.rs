@@ -202,7 +202,7 @@ impl Plane {
         }
         let at = pending.client.index;
         let answers = pending.answers.into_iter().flatten().collect();
-        if self.resume(at, |plane| (pending.next)(plane, answers)) != Flow::Wait {
+        if self.on_behalf_of(at, |plane| plane.resume(at, |plane| (pending.next)(plane, answers))) != Flow::Wait {
             self.resume_client(at, bump);
         }
     }

@@ -115,6 +115,7 @@ impl Plane {
         let client = self.transaction_of(query).and_then(|client| self.clients.get_mut(client));
         let Some(transaction) = client.and_then(|client| client.session.multi.as_deref_mut()) else { return };
         transaction.is_unlocked = true;
+        self.stores.restore(&mut transaction.stores);
         let (cores, unit) = (transaction.running.clone().unwrap_or_default(), std::mem::take(&mut transaction.unit));
         self.cross_core.quiesce.transaction = None;
         self.replication.log.end(unit);

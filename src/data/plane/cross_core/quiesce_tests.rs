@@ -410,3 +410,28 @@ proptest! {
         prop_assert_eq!(parts[0], parts[1]);
     }
 }
+
+#[test]
+fn suspended_work_leaves_no_store_to_evict_from() {
+    for (cores, middle) in
+        [1, 3].into_iter().flat_map(|cores| [(cores, format!("EVAL {WORK} 0")), (cores, "CONFIG GET x".into())])
+    {
+        let settings =
+            Settings { maxmemory: 8 << 20, maxmemory_policy: EvictionPolicy::AllKeysLru, ..Settings::default() };
+        let mut node = Node::slow(cores, 7, settings);
+        node.unanswered = Some(Vec::new());
+        let (client, other) = (node.connect(0), node.connect(0));
+        node.send(client, &lines(&["MULTI", "SETRANGE b 9000000 x", &middle, "STRLEN b", "EXEC"]));
+        while !node.planes[0].is_in_atomic_work() {
+            node.turn();
+        }
+        assert_eq!(node.planes[0].stores.iter_mut().count(), 0);
+        node.send(other, &lines(&["MULTI", "SET c 1", "DISCARD"]));
+        for (core, number) in node.unanswered.take().unwrap() {
+            node.bus_says(ThreadId(core as u16), Message::Answer(number, Answer::Reply(Ok(b"+OK\r\n".to_vec()))));
+        }
+        node.settle();
+        assert!(node.take_replies(client).ends_with(b":9000001\r\n"), "{middle} on {cores} cores");
+        node.assert_at_rest();
+    }
+}

@@ -294,6 +294,7 @@ impl Plane {
         self.replication.log.resume(std::mem::take(&mut transaction.unit));
         let now = std::mem::replace(&mut self.now.unix_ms, transaction.began_ms);
         self.cross_core.quiesce.set_suspended(None);
+        self.restore_stores(at);
         let flow = self.execute_transaction(at, bump);
         self.now.unix_ms = now;
         let unit = self.replication.log.suspend();
@@ -301,6 +302,8 @@ impl Plane {
             transaction.unit = unit;
         }
         if flow == Flow::Wait {
+            let transaction = self.clients[at].transaction();
+            self.stores.withdraw(transaction.running.iter().flatten().copied(), &mut transaction.stores);
             self.cross_core.quiesce.set_suspended(Some(self.clients[at].reference));
         } else {
             if let Some(spelling) = self.clients[at].session.multi.as_mut().and_then(|multi| multi.exec_name.take()) {
@@ -366,7 +369,8 @@ impl Plane {
     /// Ends the transaction and releases its locks.
     pub(crate) fn end_transaction(&mut self, at: ClientSlot) {
         let client = &mut self.clients[at];
-        if let Some(transaction) = client.take_transaction() {
+        if let Some(mut transaction) = client.take_transaction() {
+            self.stores.restore(&mut transaction.stores);
             if !transaction.messages.is_empty() {
                 self.output.replies.push_message(client, &transaction.messages);
             }

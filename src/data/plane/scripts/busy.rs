@@ -151,7 +151,8 @@ impl Plane {
     }
 
     /// Starts the final handshake for this core's busy script.
-    pub(crate) fn busy_script_done(&mut self, ended: Ended, bump: &Bump) {
+    pub(crate) fn busy_script_done(&mut self, mut ended: Ended, bump: &Bump) {
+        ended.job.withdraw(&mut self.stores);
         self.scripts.busy.ending = Some((ended, self.options.cores - 1));
         self.announce_script_status(BusyStatus::Ending, bump);
     }

@@ -17,6 +17,7 @@ use crate::data::plane::request::{Command, Flow, Outcome, Request, Run, borrowed
 use crate::data::plane::scripts::job::Job;
 use crate::data::plane::scripts::late_lock::{restart_reply, slots_of};
 use crate::data::route::SlotAccess;
+use crate::data::script::reach::concerns_all_keys;
 use crate::resp::{Error, Proto};
 use crate::slot::Slot;
 use bumpalo::Bump;
@@ -84,7 +85,13 @@ impl Plane {
             }
             Run::Session(handler) | Run::Node(handler) => {
                 let at = self.script_client(proto);
+                // No key may expire during a script, also not in SCAN or RANDOMKEY.
+                let now = self.now.unix_ms;
+                if !self.replication.applying && concerns_all_keys(command.spec) {
+                    self.now.unix_ms = self.scripts.job().began_ms;
+                }
                 let flow = self.session(at, &request, *handler);
+                self.now.unix_ms = now;
                 let job = self.scripts.job_mut();
                 // SELECT holds for the rest of the script.
                 job.db = self.clients[at].session.db;

@@ -13,7 +13,8 @@ use crate::data::plane::request::{Command, Run};
 use crate::data::route::SlotAccess;
 use crate::data::script::known::Sha;
 use crate::data::script::registration::{Defined, Flags};
-use crate::data::store::DetachedValue;
+use crate::data::store::{DetachedValue, Stores, Withdrawn};
+use crate::data::subscribers::cores_in;
 use crate::data::write_log::Unit;
 use crate::mesh::shared_stats::HeldPermit;
 use crate::resp::{Error, Proto};
@@ -84,6 +85,10 @@ pub(crate) struct Job {
     pub(crate) caller: Caller,
     /// The shards locked for it.
     pub(crate) cores: Vec<CoreId>,
+    /// One bit for each shard that it may use: those, its transaction's and this core's.
+    pub(crate) held: u128,
+    /// Their stores, while it is suspended.
+    pub(crate) stores: Withdrawn,
     /// Counts it as in flight, also across a restart.
     pub(crate) pass: Pass,
     /// Whether it locked the local shard when it suspended.
@@ -164,6 +169,18 @@ impl Job {
     /// Returns whether its flags let it use keys of several slots.
     pub(crate) fn may_cross_slots(&self) -> bool {
         self.script.flags.any(Flags::COMPATIBLE) || self.script.flags.any(Flags::ALLOW_CROSS_SLOT)
+    }
+
+    /// Records that it may use these shards.
+    pub(crate) fn hold(&mut self, cores: &[CoreId]) {
+        cores.iter().for_each(|core| self.held |= 1 << core.0);
+    }
+
+    /// Takes its stores out of the reach of other work. Those of a replicated script belong to its batch.
+    pub(crate) fn withdraw(&mut self, stores: &mut Stores) {
+        if !matches!(self.caller, Caller::Primary) {
+            stores.withdraw(cores_in(self.held), &mut self.stores);
+        }
     }
 
     pub(crate) fn priority(&self) -> Priority {

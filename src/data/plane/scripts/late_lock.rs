@@ -127,6 +127,7 @@ impl Plane {
     pub(crate) fn late_lock_granted(&mut self, cores: &[CoreId], bump: &Bump) {
         let job = self.scripts.job_mut();
         job.progress.late_lock = None;
+        job.hold(cores);
         let client = job.caller.client().filter(|_| job.script.in_transaction).and_then(|it| self.clients.get_mut(it));
         let of_transaction = client.and_then(|client| client.session.multi.as_mut()?.running.as_mut());
         of_transaction.unwrap_or(&mut job.cores).extend(cores);

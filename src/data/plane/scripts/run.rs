@@ -6,7 +6,8 @@
 //! - The time slice ends. The shard is locked, and `continue_script` runs each turn.
 //! - The script finishes. It replies and releases its locks.
 //!
-//! A suspended script keeps exclusive access to its shards. After `busy-reply-threshold`, other clients get BUSY.
+//! A suspended script takes its stores with it (`cross_core/suspension.rs`).
+//! After `busy-reply-threshold`, other clients get BUSY.
 //! Commands that need a connection, such as PUBLISH, run on a pseudo-client.
 //!
 //! Invariant: there is a job exactly while the engine runs a script.
@@ -225,6 +226,8 @@ impl Plane {
         let reach =
             if may_lock_late { self.scripts.confinement.initial_reach(name.bytes(), keys) } else { Reach::Known };
         let job = Job {
+            held: self.shards_of(&call),
+            stores: Default::default(),
             caller: call.caller,
             cores: call.shards.cores,
             pass: call.shards.pass.unwrap_or_else(|| self.cross_core.gate.enter()),
@@ -266,6 +269,13 @@ impl Plane {
             self.scripts.job_mut().args = owned(call.args);
         }
         Ok(ended)
+    }
+
+    /// Returns one bit for each shard that a script starts with.
+    fn shards_of(&self, call: &Call<'_>) -> u128 {
+        let transaction = call.caller.client().and_then(|client| self.clients[client.index].session.multi.as_ref());
+        let cores = transaction.and_then(|transaction| transaction.running.as_ref()).unwrap_or(&call.shards.cores);
+        cores.iter().fold(1 << self.core().0, |held, core| held | 1 << core.0)
     }
 
     /// Returns the calling client, and whether its reads are tracked.
@@ -343,6 +353,7 @@ impl Plane {
             job.locked = true;
             self.lock_own_shard(Holder::Script);
         }
+        self.scripts.job_mut().withdraw(&mut self.stores);
         None
     }
 
@@ -359,6 +370,9 @@ impl Plane {
     /// Completes a script that was suspended.
     pub(crate) fn finish_script(&mut self, ended: Ended, bump: &Bump) {
         let Ended { mut job, reply, failed } = ended;
+        if self.stores.restore(&mut job.stores) {
+            self.sync_store();
+        }
         self.answer_early_kills();
         if !job.progress.restarts {
             self.count_script(job.command, job.began_ns, failed);
@@ -419,6 +433,7 @@ impl Plane {
     }
 
     pub(crate) fn resume_script(&mut self, step: Step, bump: &Bump) {
+        self.restore_stores(SCRIPT_CLIENT);
         let Some(ended) = self.run_until_suspended(step) else { return };
         if ended.job.script.in_transaction {
             match ended.job.caller.client() {

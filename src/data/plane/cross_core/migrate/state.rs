@@ -251,6 +251,12 @@ impl Migrations {
         Finished { issuer, moved: moved.collect(), cores, error: transfer.refusal.or(failure) }
     }
 
+    /// Returns the client whose script or transaction uses a link.
+    pub(crate) fn atomic_client_of(&mut self, link: LinkId) -> Option<ClientRef> {
+        let issuer = of_link(&mut self.pending, link)?.1.issuer;
+        issuer.is_part.then_some(issuer.client)
+    }
+
     /// Serializes the next chunk of keys, uncompressed because compressing is slower than sending.
     pub(crate) fn take_output(
         &mut self,

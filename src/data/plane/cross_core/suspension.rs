@@ -1,0 +1,49 @@
+//! Scripts and transactions that continue in a later turn.
+//!
+//! Suspended work takes its stores and its log unit with it. Eviction, other clients and messages therefore find those stores
+//! absent, exactly as if another core had locked them, and cannot change or log anything in the middle of the work.
+
+use crate::base::ids::ClientSlot;
+use crate::data::plane::Plane;
+use crate::data::plane::client::SCRIPT_CLIENT;
+use crate::data::plane::client::table::Clients;
+use crate::data::plane::scripts::Scripts;
+use crate::data::store::Withdrawn;
+use crate::data::write_log::Unit;
+
+impl Plane {
+    /// Runs a step of a client's asynchronous command, with the stores and the log unit of its script or transaction, if any.
+    pub(crate) fn on_behalf_of<R>(&mut self, at: ClientSlot, step: impl FnOnce(&mut Plane) -> R) -> R {
+        let Some((stores, unit)) = suspended(&mut self.scripts, &mut self.clients, at) else { return step(self) };
+        let cores = stores.cores();
+        self.replication.log.resume(std::mem::take(unit));
+        self.restore_stores(at);
+        let result = step(self);
+        let (stores, unit) = suspended(&mut self.scripts, &mut self.clients, at).expect("a step does not end its work");
+        *unit = self.replication.log.suspend();
+        self.stores.withdraw(cores, stores);
+        result
+    }
+
+    /// Makes the stores of a client's script or transaction accessible, and applies what changed while they were not.
+    pub(crate) fn restore_stores(&mut self, at: ClientSlot) {
+        if suspended(&mut self.scripts, &mut self.clients, at).is_some_and(|(stores, _)| self.stores.restore(stores)) {
+            self.sync_store();
+            let prefixes = self.push.invalidations.every_prefix();
+            self.stores.iter_mut().for_each(|(_, store)| store.set_heard_prefixes(prefixes));
+        }
+    }
+}
+
+fn suspended<'a>(
+    scripts: &'a mut Scripts,
+    clients: &'a mut Clients,
+    at: ClientSlot,
+) -> Option<(&'a mut Withdrawn, &'a mut Unit)> {
+    if at == SCRIPT_CLIENT {
+        let job = scripts.job.as_deref_mut()?;
+        return Some((&mut job.stores, job.unit.as_mut()?));
+    }
+    let transaction = clients.at_mut(at).filter(|client| client.is_in_exec())?.transaction();
+    Some((&mut transaction.stores, &mut transaction.unit))
+}
