@@ -68,3 +68,30 @@ fn no_key_expires_during_a_script() {
         assert_eq!(node.connect().call(&["EVAL", &script, "0"]), "*3\r\n$1\r\nk\r\n:1\r\n:1\r\n");
     }
 }
+
+/// Runs concurrent scripts that increment a counter before and after one of `calls`. Each must do both.
+fn assert_never_interrupted(header: &str, calls: &[&str]) {
+    for cores in ["1", "3"] {
+        let node = Node::start_cluster(&["--data-cores", cores]);
+        let mut clients = [(); 16].map(|()| node.connect());
+        for round in 0..12 {
+            for (number, client) in clients.iter_mut().enumerate() {
+                let script = format!(
+                    "{header}redis.call('incr', KEYS[1]) {WORK} if ARGV[2] == '1' then {} end \
+                     return redis.call('incr', KEYS[1]) -- {} {number}",
+                    calls[number % calls.len()],
+                    round / 2
+                );
+                // Each script first runs without the call, so that it looks confined.
+                let (key, other, calls) = (format!("c{number}"), format!("c{}", number + round), round % 2);
+                client.send(&encode(&["EVAL", &script, "1", &key, &other, &calls.to_string()]));
+            }
+            clients.iter_mut().for_each(|client| assert_eq!(client.reply().text(), format!(":{}\r\n", 2 * round + 2)));
+        }
+    }
+}
+
+#[test]
+fn scripts_with_undeclared_keys_are_not_interrupted() {
+    assert_never_interrupted("", &["redis.call('get', ARGV[1])", ""]);
+}

@@ -31,7 +31,7 @@ use crate::data::plane::Plane;
 use crate::data::plane::message::script::LateLock;
 use crate::data::plane::message::{Message, Notice};
 use crate::data::plane::request::{Command, Request, Run};
-use crate::data::plane::scripts::job::{Job, Reach};
+use crate::data::plane::scripts::job::{Caller, Job, Reach};
 use crate::data::plane::shard_lock::Holder;
 use crate::data::plane::shard_lock::Purpose;
 use crate::data::script::Step;
@@ -57,7 +57,7 @@ impl Plane {
             return false;
         }
         let job = self.scripts.job_mut();
-        if job.needs_permit(command) && self.stores.iter_mut().count() < self.options.cores {
+        if job.needs_permit(command) && (job.held.count_ones() as usize) < self.options.cores {
             job.progress.permit = self.options.common.script_permit.try_take();
             if job.progress.permit.is_none() {
                 if waited < PERMIT_TURNS {
@@ -72,16 +72,24 @@ impl Plane {
         true
     }
 
-    /// Returns whether a script's command needs a shard that this core does not hold.
+    /// Returns whether a script's command needs a shard that the script does not hold.
     fn lacks_stores(&mut self, request: &Request<'_>, command: &Command) -> bool {
         if matches!(command.run, Run::Node(_)) && concerns_all_keys(command.spec) {
             return !self.cores_away().is_empty();
         }
-        slots_of(request, command).iter().any(|slot| self.stores.at(self.routes.owners().of(*slot)).is_none())
+        slots_of(request, command).iter().any(|slot| !self.script_holds(self.routes.owners().of(*slot)))
     }
 
     fn cores_away(&mut self) -> Vec<CoreId> {
-        self.all_cores().into_iter().filter(|core| self.stores.at(*core).is_none()).collect()
+        self.all_cores().into_iter().filter(|core| !self.script_holds(*core)).collect()
+    }
+
+    /// Returns whether the script may use a shard. Its store can also be here for another lock request, and leave at any time.
+    fn script_holds(&mut self, core: CoreId) -> bool {
+        match self.scripts.job() {
+            Job { caller: Caller::Primary, .. } => self.stores.at(core).is_some(),
+            job => job.held & 1 << core.0 != 0,
+        }
     }
 
     /// Requests all missing shards at once, because a second late lock could be denied after the script has written.

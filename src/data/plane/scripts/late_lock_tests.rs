@@ -1,7 +1,7 @@
 //! Concurrent scripts that use undeclared keys of other cores, in cluster mode.
 
 use crate::contract::settings::Settings;
-use crate::data::plane::testing::{Connection, Node, encode, replies};
+use crate::data::plane::testing::{Connection, Node, encode, encode_words, replies};
 use proptest::prelude::*;
 use proptest::sample::select;
 
@@ -113,7 +113,7 @@ proptest! {
                 let reply = reply.strip_prefix("*1\r\n").unwrap_or(&reply);
                 let fine = [":0\r\n", "$5\r\nmoved\r\n", "+OK\r\n", "+QUEUED\r\n", "$-1\r\n"].contains(&reply);
                 let value = reply.starts_with('$');
-                prop_assert!(fine || value || reply.starts_with("-TRYAGAIN Script"), "{}", reply);
+                prop_assert!(fine || value, "{}", reply);
             }
         }
         let client = node.connect(0);
@@ -166,4 +166,34 @@ fn a_script_that_builds_keys_in_its_slot_sends_no_message_to_another_core() {
     plane.received(at, &encode(call), &bumpalo::Bump::new());
     assert!(plane.outbox.is_empty());
     assert_eq!(plane.output.replies.bytes, b":2\r\n");
+}
+
+/// Runs scripts that write, work for several turns, make one of `calls` and write again. None may fail.
+fn assert_never_interrupted(header: &str, calls: &[&str]) {
+    for seed in 0..60 {
+        let cores = 2 + seed as usize % 3;
+        let mut node = Node::slow(cores, seed, Settings { cluster_enabled: true, ..Settings::default() });
+        let clients: Vec<Connection> = (0..8).map(|number| node.connect(number % cores)).collect();
+        for (number, client) in clients.iter().cycle().take(24).enumerate() {
+            let (variant, key, other) = (node.draw(6), KEYS[node.draw(6)], KEYS[node.draw(6)]);
+            let script = format!(
+                "{header}redis.call('incr', KEYS[1]) for i = 1, 9000 do end if ARGV[2] == 'true' then {} end \
+                 return redis.call('decr', KEYS[1]) -- {variant}",
+                calls[variant % calls.len()]
+            );
+            // The first runs skip the call, so that the script looks confined.
+            node.post(*client, encode_words(&["EVAL", &script, "1", key, other, &(number > 7).to_string()]), false);
+            (0..node.draw(8)).for_each(|_| _ = node.turn());
+        }
+        node.settle();
+        node.assert_at_rest();
+        for client in clients {
+            assert_eq!(replies(&node.take_replies(client)), [":0\r\n"; 3], "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn a_script_does_not_rely_on_stores_locked_for_other_work() {
+    assert_never_interrupted("", &["assert(redis.call('get', ARGV[1]) ~= '2')", ""]);
 }
