@@ -1,57 +1,113 @@
-//! Whether the text of a script shows that it uses no keys but those in `KEYS`, whichever of its branches it takes.
+//! Static analysis of the shards that a script can need, whichever branches it takes.
 //!
-//! It does if each call names its command, and has `KEYS[..]` wherever that takes a key, or a variable that is never given
-//! anything else. In doubt it does not: that costs such a script time, and nothing else.
+//! The analysis is conservative: a script that it rejects is only slower, but one that it wrongly accepts could fail after a write.
 
 use crate::base::limits;
 use crate::data::command::spec::{self, Spec, acl};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
-/// A name, a number, a text with its quotes, or one sign.
+/// A name, a number, a string with its quotes, or an operator.
 type Token<'a> = &'a [u8];
 
-/// For each variable, whether all that it is ever given is a named key.
+/// For each variable, whether it is only ever assigned a declared key.
 type Variables<'a> = HashMap<Token<'a>, bool>;
 
-/// Returns whether a script keeps to the keys that it names.
+/// Stand-ins for arguments that are not literals. Literals with a backslash count as unknown, so none equals these.
+const KEY: &[u8] = b"\\key";
+const UNKNOWN: &[u8] = b"\\";
+
+/// Returns whether a script uses only its declared keys: each call names its command, and has `KEYS[..]`, or a variable that is
+/// never assigned anything else, wherever that takes a key.
 pub fn keeps_to_keys(body: &[u8]) -> bool {
     if body.len() > limits::JUDGED_SCRIPT {
         return false;
     }
     let tokens = split(body);
     let variables = find_variables(&tokens);
-    (0..tokens.len()).all(|at| match (&tokens[..at], &tokens[at..]) {
-        (_, [b"redis" | b"server", b".", b"call" | b"pcall", rest @ ..]) => names_its_keys(rest, &variables),
-        (_, [b"redis" | b"server", b".", ..]) => true,
-        (_, [b"KEYS", b"[", ..])
-        | ([.., b"#"] | [.., b"ipairs" | b"pairs" | b"unpack" | b"getn", b"("], [b"KEYS", ..]) => {
-            !variables.contains_key(&b"KEYS"[..])
-        }
-        (_, [b"redis" | b"server" | b"KEYS" | b"_G" | b"load" | b"loadstring" | b"getfenv" | b"setfenv", ..]) => false,
-        _ => true,
-    })
+    let is_builtin = |name: Token<'_>| !variables.contains_key(name);
+    let only_reads_keys = |at: usize| match (&tokens[..at], &tokens[at + 1..]) {
+        (_, [b"[", ..]) | ([.., b"#"], _) => true,
+        ([.., b"in", name @ (b"ipairs" | b"pairs"), b"("], [b")", b"do", ..]) => is_builtin(name),
+        ([.., before, b"table", b".", b"getn", b"("], _) => is_builtin(b"table") && *before != b".",
+        ([.., before, b"unpack", b"("], _) => is_builtin(b"unpack") && !matches!(*before, b"." | b":"),
+        _ => false,
+    };
+    // `_VERSION` is the only global that is a valid key without being assigned.
+    is_builtin(b"KEYS")
+        && is_builtin(b"_VERSION")
+        && (0..tokens.len()).filter(|at| tokens[*at] == b"KEYS").all(only_reads_keys)
+        && all_calls(&tokens, |call| arguments(call, &variables).is_some_and(|args| uses_declared_keys(&args)))
 }
+
+/// Returns whether a script or library calls no command that [`concerns_all_keys`].
+pub fn avoids_whole_keyspace(body: &[u8]) -> bool {
+    let is_narrow = |args: Vec<&[u8]>| spec::lookup(&args).is_some_and(|spec| !concerns_all_keys(spec));
+    body.len() <= limits::JUDGED_SCRIPT * LIBRARY_FACTOR
+        && all_calls(&split(body), |call| command_name(call).is_some_and(is_narrow))
+}
+
+/// How many times longer a text may be for [`avoids_whole_keyspace`], which takes linear time.
+const LIBRARY_FACTOR: usize = 16;
 
 /// Returns whether a command without keys depends on all keys of the node.
 pub fn concerns_all_keys(spec: &Spec) -> bool {
-    spec.categories() & acl::KEYSPACE != 0 || spec.full_name().starts_with("cluster|")
+    match spec.full_name().strip_prefix("cluster|") {
+        Some("keyslot" | "myid" | "myshardid" | "info" | "nodes" | "slots" | "shards" | "links" | "help") => false,
+        Some(_) => true,
+        None => spec.categories() & acl::KEYSPACE != 0 && !spec.has_keys(),
+    }
 }
 
-/// Returns whether the call whose arguments come next has named keys wherever its command takes one.
-fn names_its_keys(tokens: &[Token<'_>], variables: &Variables<'_>) -> bool {
-    const KEY: &[u8] = b"\0key";
-    const UNKNOWN: &[u8] = b"\0";
-    let Some((inside, _)) = enclosed(tokens) else { return false };
+/// Returns whether every use of `redis.call`, `redis.pcall` or a local alias of them is followed by tokens that `accepts`.
+fn all_calls<'a>(tokens: &[Token<'a>], accepts: impl Fn(&[Token<'a>]) -> bool) -> bool {
+    let (mut aliases, mut rest) = (HashSet::new(), tokens);
+    loop {
+        rest = match rest {
+            [] => return true,
+            [b"local", alias, b"=", b"redis" | b"server", b".", b"call" | b"pcall", after @ ..]
+                if ends_expression(after) =>
+            {
+                aliases.insert(*alias);
+                after
+            }
+            [b"redis" | b"server", b".", b"call" | b"pcall", after @ ..] if !accepts(after) => return false,
+            [b"redis" | b"server", b".", _, after @ ..] => after,
+            [b"redis" | b"server" | b"_G" | b"load" | b"loadstring" | b"getfenv" | b"setfenv", ..] => return false,
+            [name, after @ ..] if aliases.contains(name) && !accepts(after) => return false,
+            [_, after @ ..] => after,
+        };
+    }
+}
+
+/// Returns the value of a number, or of a string without escapes.
+fn literal(token: Token<'_>) -> Option<&[u8]> {
+    match token {
+        [b'\'' | b'"', text @ .., _] if !text.contains(&b'\\') => Some(text),
+        _ => token.iter().all(u8::is_ascii_digit).then_some(token),
+    }
+}
+
+/// Returns the first two arguments of the call that comes next, which select its command.
+fn command_name<'a>(tokens: &[Token<'a>]) -> Option<Vec<&'a [u8]>> {
+    match tokens {
+        [b"(", name, b",", second, b"," | b")", ..] => Some(vec![literal(name)?, literal(second).unwrap_or(UNKNOWN)]),
+        [b"(", name, b"," | b")", ..] => Some(vec![literal(name)?, UNKNOWN]),
+        _ => None,
+    }
+}
+
+/// Returns the arguments of the call that comes next.
+fn arguments<'a>(tokens: &[Token<'a>], variables: &Variables<'_>) -> Option<Vec<&'a [u8]>> {
+    let (inside, _) = enclosed(tokens).filter(|_| tokens[0] == b"(")?;
     let mut depth = 0;
     let is_separator = |token: &Token<'_>| {
         depth += nesting(token);
         depth == 0 && *token == b","
     };
-    let mut words: Vec<&[u8]> = (inside.split(is_separator))
+    let mut args: Vec<&[u8]> = (inside.split(is_separator))
         .map(|argument| match argument {
-            [[b'\'' | b'"', text @ .., _]] => text,
-            [number @ [b'0'..=b'9', ..]] => *number,
             [name] if variables.get(name) == Some(&true) => KEY,
+            [token] => literal(token).unwrap_or(UNKNOWN),
             [b"unpack", b"(", b"KEYS", b")" | b",", ..]
                 if enclosed(&argument[1..]).is_some_and(|(_, rest)| rest.is_empty()) =>
             {
@@ -61,38 +117,47 @@ fn names_its_keys(tokens: &[Token<'_>], variables: &Variables<'_>) -> bool {
             _ => UNKNOWN,
         })
         .collect();
-    // A call or `...` in the last place is any number of arguments.
-    if let ([.., b")" | b"."], Some(last)) = (inside, words.last().copied()) {
-        words.extend([last; 4]);
+    // A call or `...` in the last position yields any number of arguments.
+    if matches!(inside, [.., b")" | b"}" | b"..."])
+        || matches!(inside, [.., before, last] if is_string(last) && !matches!(*before, b"," | b".."))
+    {
+        args.extend([*args.last()?; 4]);
     }
-    let Some(spec) = spec::lookup(&words).filter(|spec| !spec.reaches_any_key(&words)) else { return false };
-    let keys = spec.key_indexes(&words);
-    match keys.is_empty() {
-        true => !spec.has_keys() && !concerns_all_keys(spec),
-        false => keys.iter().all(|at| words[*at] == KEY) && !(spec.has_movable_keys() && words.contains(&UNKNOWN)),
-    }
+    Some(args)
 }
 
-/// Finds all that is given a value: by `=`, by a loop, or as a parameter. Scopes are not told apart.
+fn uses_declared_keys(args: &[&[u8]]) -> bool {
+    let Some(spec) = spec::lookup(args).filter(|spec| !spec.reaches_any_key(args)) else { return false };
+    if !spec.has_keys() {
+        return !concerns_all_keys(spec);
+    }
+    let keys = spec.key_indexes(args);
+    !keys.is_empty() && keys.iter().all(|at| args[*at] == KEY) && !(spec.has_movable_keys() && args.contains(&UNKNOWN))
+}
+
+/// Finds all assignments: by `=`, by a loop, or to a parameter. Scopes are ignored.
 fn find_variables<'a>(tokens: &[Token<'a>]) -> Variables<'a> {
     let mut variables = Variables::new();
-    let mut give = |name: Token<'a>, is_key: bool| *variables.entry(name).or_insert(true) &= is_key;
+    let mut assign = |name: Token<'a>, is_key: bool| *variables.entry(name).or_insert(true) &= is_key;
     for at in 0..tokens.len() {
         match &tokens[at..] {
             [b"=", values @ ..] => {
-                let mut values = Some(values);
-                for name in targets(&tokens[..at]) {
+                let (names, are_plain) = targets(&tokens[..at]);
+                // A numeric loop starts at the value, and then leaves it.
+                let mut values = (are_plain && !matches!(tokens[..at], [.., b"for", _])).then_some(values);
+                for name in names {
                     let rest = values.and_then(skip_key);
-                    give(name, rest.is_some());
+                    assign(name, rest.is_some());
                     values = rest.and_then(|rest| rest.strip_prefix(&[&b","[..]]));
                 }
             }
             [b"in", source @ ..] => {
                 let of_keys = matches!(source, [b"ipairs" | b"pairs", b"(", b"KEYS", b")", b"do", ..]);
-                (0..).zip(targets(&tokens[..at])).for_each(|(place, name)| give(name, of_keys && place == 1));
+                (0..).zip(targets(&tokens[..at]).0).for_each(|(position, name)| assign(name, of_keys && position == 1));
             }
             [b"function", head @ ..] => {
-                head.iter().take_while(|token| **token != b")").for_each(|name| give(name, false))
+                head.iter().take_while(|token| **token != b")").for_each(|name| assign(name, false));
+                assign(b"self", false);
             }
             _ => {}
         }
@@ -100,15 +165,17 @@ fn find_variables<'a>(tokens: &[Token<'a>]) -> Variables<'a> {
     variables
 }
 
-/// Returns what is given values by the `=` or `in` that follows these tokens; of `a[1]` and `a.b` that is `a`.
-fn targets<'a>(tokens: &[Token<'a>]) -> Vec<Token<'a>> {
-    let (mut names, mut depth) = (Vec::new(), 0);
+/// Returns the variables assigned by the `=` or `in` that follows these tokens; for `a[1]` and `a.b` that is `a`. Also returns
+/// whether all targets are plain names. Otherwise the list may have too many.
+fn targets<'a>(tokens: &[Token<'a>]) -> (Vec<Token<'a>>, bool) {
+    let (mut names, mut depth, mut are_plain) = (Vec::new(), 0, true);
     for (at, token) in tokens.iter().enumerate().rev() {
         depth += nesting(token);
         if depth > 0 || depth == 0 && *token == b"=" {
             break;
         }
-        if depth == 0 && is_word(&token[0]) && !matches!(tokens[..at], [.., b"."]) {
+        are_plain &= is_word(&token[0]) || *token == b",";
+        if depth == 0 && is_word(&token[0]) && !matches!(tokens[..at], [.., b"." | b":"]) {
             names.push(*token);
             if !matches!(tokens[..at], [.., b","]) {
                 break;
@@ -116,17 +183,26 @@ fn targets<'a>(tokens: &[Token<'a>]) -> Vec<Token<'a>> {
         }
     }
     names.reverse();
-    names
+    (names, are_plain)
 }
 
 /// Returns what follows, if the expression that comes next is `KEYS[..]` and no more.
 fn skip_key<'t, 'a>(tokens: &'t [Token<'a>]) -> Option<&'t [Token<'a>]> {
     let (_, rest) = enclosed(tokens.strip_prefix(&[&b"KEYS"[..]])?)?;
-    match rest {
-        [] | [b"," | b";", ..] => Some(rest),
-        [b"and" | b"or", ..] => None,
-        [next, ..] => is_word(&next[0]).then_some(rest),
+    ends_expression(rest).then_some(rest)
+}
+
+/// Returns whether these tokens cannot continue the expression before them.
+fn ends_expression(tokens: &[Token<'_>]) -> bool {
+    match tokens {
+        [] | [b"," | b";", ..] => true,
+        [b"and" | b"or", ..] => false,
+        [next, ..] => is_word(&next[0]),
     }
+}
+
+fn is_string(token: Token<'_>) -> bool {
+    matches!(token, [b'\'' | b'"', ..] | [b'[', _, ..])
 }
 
 /// Returns what is in the brackets that come next, and what follows them.
@@ -151,9 +227,12 @@ fn is_word(byte: &u8) -> bool {
     byte.is_ascii_alphanumeric() || *byte == b'_'
 }
 
-/// Splits Lua into tokens, and leaves comments out.
+/// Splits Lua into tokens, without comments and the `#!` line.
 fn split(mut text: &[u8]) -> Vec<Token<'_>> {
     let mut tokens = Vec::new();
+    if text.starts_with(b"#!") {
+        text = &text[memchr::memchr(b'\n', text).unwrap_or(text.len())..];
+    }
     loop {
         text = text.trim_ascii_start();
         let len = match text {
@@ -168,7 +247,12 @@ fn split(mut text: &[u8]) -> Vec<Token<'_>> {
                 }
                 text.len().min(end + 1)
             }
-            [b'=' | b'~' | b'<' | b'>', b'=', ..] => 2,
+            [b'.', b'.', b'.', ..] => 3,
+            [b'=' | b'~' | b'<' | b'>', b'=', ..] | [b'.', b'.', ..] => 2,
+            [b'0'..=b'9', ..] => {
+                let digits = text.iter().take_while(|byte| matches!(byte, b'0'..=b'9' | b'.')).count();
+                digits + text[digits..].iter().take_while(|byte| is_word(byte)).count()
+            }
             _ => long_text_len(text).unwrap_or_else(|| text.iter().take_while(|byte| is_word(byte)).count().max(1)),
         };
         tokens.extend(Some(&text[..len]).filter(|token| !token.starts_with(b"--")));
@@ -192,6 +276,7 @@ mod tests {
     fn locks_queues_and_rate_limits_keep_to_their_keys() {
         for script in [
             "return 1",
+            "local call = redis.call call('incr', KEYS[1]) call('spublish', 'c', call('cluster', 'keyslot', ARGV[1]))",
             "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call(\"DEL\", KEYS[1]) end",
             "local key, now = KEYS[1], ARGV[1]\nlocal due = redis.call('zrange', key, '-inf', now, 'byscore')\nredis.call('zrem', key, due[1])",
             "local a = KEYS[1] local b = KEYS[#KEYS]; if a ~= b then server.pcall('lmove', a, b, 'left', 'right') end",
@@ -201,6 +286,21 @@ mod tests {
             "-- redis.call('get', 'a')\n--[==[ ]] \n redis.call(x) ]==] return 'it\\'s redis' .. [[KEYS]]",
         ] {
             assert!(keeps_to_keys(script.as_bytes()), "{script}");
+        }
+    }
+
+    #[test]
+    fn keyspace_wide_commands_are_found_in_any_branch() {
+        for (script, avoids) in [
+            ("redis.call('del', keys[1] .. 'x') redis.call('xgroup', 'create', keys[1], args[1], '$')", true),
+            ("local call = redis.call call('time') call('cluster', 'keyslot', 'a')", true),
+            ("if args[1] then redis.pcall('DBSIZE') end", false),
+            ("local call = redis.call call('scan', 0)", false),
+            ("redis.call('cluster', args[1], 1)", false),
+            ("redis.call('get' and 'keys', '*')", false),
+            ("redis.call(args[1])", false),
+        ] {
+            assert_eq!(avoids_whole_keyspace(script.as_bytes()), avoids, "{script}");
         }
     }
 
@@ -226,6 +326,16 @@ mod tests {
             "KEYS[2] = 'a' redis.call('get', KEYS[2])",
             "table.insert(KEYS, 'a') redis.call('get', KEYS[2])",
             "loadstring(ARGV[1])()",
+            "local k=KEYS[1] local x=1. k=ARGV[1] redis.call('get', k)",
+            "local k = KEYS[1] local x = ... k = ARGV[1] redis.call('get', k)",
+            "local k = KEYS[1] k, t:f().x = ARGV[1], 1 redis.call('get', k)",
+            "(t).x, k = KEYS[1], ARGV[1] redis.call('get', k)",
+            "for k = KEYS[1], 9 do redis.call('get', k) end",
+            "local _, keys = ipairs(KEYS) keys[1] = 'a' redis.call('get', KEYS[1])",
+            "local function unpack() return 'a' end redis.call('get', unpack(KEYS))",
+            "redis.call('mset', KEYS[1], unpack{1, 'a', 2})",
+            "redis.call('sort', KEYS[1], 'st\\111re', 'a')",
+            "local call = redis.call pcall(call, 'get', 'a')",
         ] {
             assert!(!keeps_to_keys(script.as_bytes()), "{script}");
             // No text ends the node, wherever it breaks off.

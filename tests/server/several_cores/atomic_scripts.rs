@@ -95,3 +95,9 @@ fn assert_never_interrupted(header: &str, calls: &[&str]) {
 fn scripts_with_undeclared_keys_are_not_interrupted() {
     assert_never_interrupted("", &["redis.call('get', ARGV[1])", ""]);
 }
+
+#[test]
+fn scripts_that_only_look_confined_are_not_interrupted() {
+    assert_never_interrupted("#!lua\n", &["redis.call('cluster', 'keyslot', 'a')", "redis.call('dbsize')"]);
+    assert_never_interrupted("", &["local k=KEYS[1] local x=1. k=ARGV[1] redis.call('get', k)"]);
+}

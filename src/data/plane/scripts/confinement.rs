@@ -4,8 +4,9 @@ use crate::base::bytes::to_lower;
 use crate::base::limits;
 use crate::data::plane::request::CommandLine;
 use crate::data::plane::scripts::job::{Job, Reach};
+use crate::data::plane::scripts::runtime::Runtime;
 use crate::data::script::known::Known;
-use crate::data::script::reach::keeps_to_keys;
+use crate::data::script::reach::{avoids_whole_keyspace, keeps_to_keys};
 use std::collections::HashSet;
 
 /// A bounded cache of script and function names. Losing an entry only costs time.
@@ -72,17 +73,26 @@ impl Confinement {
     }
 
     /// Classifies a finished script. Returns whether it has just been found to be confined.
-    pub fn classify(&mut self, job: &Job, known: &Known) -> bool {
-        let is_proven =
-            || !job.script.is_function && known.find(job.name()).is_some_and(|it| keeps_to_keys(&it.1.body));
+    pub fn classify(&mut self, job: &Job, runtime: &Runtime) -> bool {
         match job.progress.reach {
             Reach::Known => {}
             Reach::Named(_) if job.progress.restarts => {}
-            Reach::Named(_) if !job.may_cross_slots() || is_proven() => return self.confined.insert(job.name()),
-            _ => _ = job.may_cross_slots() && self.unconfined.insert(job.name()),
+            Reach::Named(_) if is_provably_confined(job, runtime) => return self.confined.insert(job.name()),
+            _ => _ = self.unconfined.insert(job.name()),
         }
         false
     }
+}
+
+/// Returns whether no branch of a script needs another shard. Flags confine its keys, but not commands such as DBSIZE.
+fn is_provably_confined(job: &Job, runtime: &Runtime) -> bool {
+    if job.script.is_function {
+        let mut libraries = runtime.libraries().libraries.values();
+        let library = libraries.find(|library| library.functions.iter().any(|name| name == job.name()));
+        return !job.may_cross_slots() && library.is_some_and(|library| avoids_whole_keyspace(&library.code));
+    }
+    let proves = if job.may_cross_slots() { keeps_to_keys } else { avoids_whole_keyspace };
+    runtime.known.find(job.name()).is_some_and(|(_, script)| proves(&script.body))
 }
 
 #[cfg(test)]

@@ -16,12 +16,9 @@
 //! loser restarts with all shards locked, which is possible only before its first write. These rules ensure that at
 //! most one script that may need more shards has written:
 //! - A script that has needed a late lock before is *multi-core*, and locks all shards up front.
-//! - A script confined to its slot, by its flags or by [static analysis](crate::data::script::reach), needs nothing.
+//! - A script that [static analysis](crate::data::script::reach) confines to its slot needs nothing.
 //! - Any other takes the node's single *permit* before its first write. This needs no messages, and delays only such
 //!   scripts. If the permit stays taken, it locks all shards instead, because the holder may be waiting for this one.
-//!
-//! The exception is a script confined by its flags that writes and then, for the first time, reads the whole keyspace
-//! (`DBSIZE`, `KEYS`). If it must yield, that call fails and its writes remain.
 //!
 //! There is no deadlock: a late lock waits only for running work or another late lock. The request that closes a cycle
 //! sends a recall to a waiting holder, and one of the two yields.
@@ -77,7 +74,9 @@ impl Plane {
         if matches!(command.run, Run::Node(_)) && concerns_all_keys(command.spec) {
             return !self.cores_away().is_empty();
         }
+        // A shard channel has a slot, but needs no store.
         slots_of(request, command).iter().any(|slot| !self.script_holds(self.routes.owners().of(*slot)))
+            && command.spec.has_keys()
     }
 
     fn cores_away(&mut self) -> Vec<CoreId> {

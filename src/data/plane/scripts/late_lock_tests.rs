@@ -197,3 +197,8 @@ fn assert_never_interrupted(header: &str, calls: &[&str]) {
 fn a_script_does_not_rely_on_stores_locked_for_other_work() {
     assert_never_interrupted("", &["assert(redis.call('get', ARGV[1]) ~= '2')", ""]);
 }
+
+#[test]
+fn flags_do_not_confine_keyspace_wide_commands() {
+    assert_never_interrupted("#!lua\n", &["redis.call('dbsize')", "redis.call('spublish', ARGV[1], 'x')"]);
+}

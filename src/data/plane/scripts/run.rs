@@ -331,7 +331,7 @@ impl Plane {
         let mut job = self.scripts.job.take().expect("a script is running");
         job.progress.permit = None;
         let debug_output = self.end_session(&mut job);
-        if self.scripts.confinement.classify(&job, &self.scripts.runtime.known) {
+        if self.scripts.confinement.classify(&job, &self.scripts.runtime) {
             self.outbox.broadcast(|| Notice::ScriptReach(job.name().into(), true));
         }
         if !job.script.in_transaction {
