@@ -101,3 +101,36 @@ fn scripts_that_only_look_confined_are_not_interrupted() {
     assert_never_interrupted("#!lua\n", &["redis.call('cluster', 'keyslot', 'a')", "redis.call('dbsize')"]);
     assert_never_interrupted("", &["local k=KEYS[1] local x=1. k=ARGV[1] redis.call('get', k)"]);
 }
+
+#[test]
+fn a_script_on_a_replica_does_not_see_the_flush_of_a_full_sync() {
+    for cores in ["1", "3"] {
+        let args = [
+            "--cluster-enabled",
+            "yes",
+            "--data-cores",
+            cores,
+            "--repl-diskless-sync-delay",
+            "0",
+            "--enable-debug-command",
+            "yes",
+        ];
+        let (primary, replica) = (Node::start(&args), Node::start(&args));
+        Node::form_cluster(&[&primary, &replica], 1);
+        let (mut writer, mut reader) = (primary.connect(), replica.connect());
+        writer.run("SET b value");
+        reader.run(&format!("CLUSTER REPLICATE {}", primary.id()));
+        reader.run("READONLY");
+        eventually("the replica has the key", || reader.run("GET b").contains("value"));
+        assert_eq!(writer.run("DEBUG CHANGE-REPL-ID"), "+OK\r\n");
+        writer.run("CLIENT KILL TYPE replica");
+        let mut number = 0;
+        eventually("the second full sync has finished", || {
+            number += 1;
+            let script = format!("for j = 1, 100 do {WORK} end return redis.call('get', ARGV[1]) -- {number}");
+            let reply = reader.call(&["EVAL", &script, "1", "a", "b"]);
+            assert!(reply.contains("value") || reply.starts_with(b"-LOADING"), "{reply:?}");
+            writer.run("INFO stats").contains("sync_full:2") && reader.run("INFO").contains("master_link_status:up")
+        });
+    }
+}

@@ -59,9 +59,10 @@ impl Plane {
         let (state, current) = (&self.cross_core.quiesce, &self.role.state());
         let has_earlier = !state.changes.is_empty();
         match query {
-            // Only the way in which writes are logged matters.
+            // What matters is how writes are logged, and that a load empties shards which a script may yet lock.
             Query::SetState(next) => {
-                let differs = (next.replica, next.log) != (current.replica, current.log);
+                let differs = (next.replica, next.log) != (current.replica, current.log)
+                    || next.loading && !current.loading && self.scripts.has_store();
                 self.is_in_atomic_work() && !state.changes_role && (differs || has_earlier)
             }
             Query::Adopt(_, Some(_)) | Query::Pause(Some(_)) => self.is_in_atomic_work(),

@@ -5,7 +5,7 @@ use crate::contract::node_state::{NodeState, PausedClients};
 use crate::contract::settings::{EvictionPolicy, Settings};
 use crate::data::command::testing::START;
 use crate::data::plane::Plane;
-use crate::data::plane::message::query::{Answer, Pause, Query};
+use crate::data::plane::message::query::{Answer, Pause, Query, StoreQuery};
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::plane::testing::{Connection, Node, encode, replies};
 use proptest::prelude::*;
@@ -434,4 +434,28 @@ fn suspended_work_leaves_no_store_to_evict_from() {
         assert!(node.take_replies(client).ends_with(b":9000001\r\n"), "{middle} on {cores} cores");
         node.assert_at_rest();
     }
+}
+
+#[test]
+fn a_script_reads_the_old_data_or_gets_loading() {
+    let mut seen = std::collections::BTreeSet::new();
+    for seed in 0..100 {
+        let mut node = Node::slow(3, seed, Settings { cluster_enabled: true, ..Settings::default() });
+        let clients = [(0, "a b"), (1, "b c"), (2, "c a")].map(|(core, keys)| (node.connect(core), keys));
+        ["a", "b", "c"].into_iter().for_each(|key| _ = node.call(clients[0].0, &format!("SET {key} 1")));
+        for (client, keys) in clients {
+            let script = "for\ti=1,20000\tdo\tend\treturn\tredis.call('get',ARGV[1])";
+            node.post(client, encode(&format!("EVAL {script} 1 {keys}")), false);
+        }
+        (0..seed / 2).for_each(|_| _ = node.turn());
+        ask_all(&mut node, &Query::SetState(Arc::new(NodeState { loading: true, ..NodeState::default() })));
+        while !node.planes.iter().all(|plane| plane.role.state().loading) {
+            node.turn();
+        }
+        ask_all(&mut node, &Query::Store(StoreQuery::Flush));
+        node.settle();
+        let replies = clients.into_iter().flat_map(|(client, _)| replies(&node.take_replies(client)));
+        seen.extend(replies.map(|reply| reply.split(' ').next().unwrap().to_owned()));
+    }
+    assert_eq!(Vec::from_iter(seen), ["$1\r\n1\r\n", "-LOADING"]);
 }

@@ -138,7 +138,10 @@ impl Plane {
         let args: &[&[u8]] =
             bump.alloc_slice_fill_iter(batch.args(bump).iter().map(|arg| &*bump.alloc_slice_copy(arg)));
         let command = self.registry.by_id(entry.command);
-        if let Err(error) = self.admit_hop(&entry, command, args) {
+        // A load may have begun while a restarted script waited for its locks.
+        let admitted =
+            if self.role.state().loading { Err(Error::Loading) } else { self.admit_hop(&entry, command, args) };
+        if let Err(error) = admitted {
             let reply = self.stats.rejection(entry.command, &error);
             self.return_script_batch(from, batch, &reply, bump);
             return Flow::Done;
