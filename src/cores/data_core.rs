@@ -377,7 +377,9 @@ impl DataCore {
 
     fn send_in_mid_turn(&mut self) -> io::Result<()> {
         self.hand_over();
-        self.flush(Wait::Poll)
+        self.flush(Wait::Poll)?;
+        self.plane.read_clocks();
+        Ok(())
     }
 
     /// Delays subsequent replies until this core's server log lines are written.

@@ -2,6 +2,7 @@
 //! has seen finds it done.
 
 mod atomic_scripts;
+mod effect_order;
 
 use crate::common::client::{Client, encode};
 use crate::common::{Node, eventually};

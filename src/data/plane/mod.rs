@@ -90,7 +90,7 @@ use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::SeedableRng;
 use std::sync::Arc;
 
-/// The time of a turn.
+/// The time of the next command. It is read at the start of a turn, and again after work that may have been slow.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Now {
     /// Unix time in milliseconds.
@@ -208,7 +208,8 @@ impl Plane {
             proxy: proxy::Proxy::default(),
             push: Push::new(options.core, options.cores, options.common.subscribers.clone()),
             memory: MemoryLimits::new(&options.common, options.core, options.cores),
-            stats: Stats::new(options.common.log_numbers.clone(), options.clock, options.cpu_clock),
+            stats: Stats::new(options.common.log_numbers.clone(), options.clock, options.cpu_clock)
+                .with_wall_clock(options.wall_clock),
             cron: cron::Cron::default(),
             relocations: Default::default(),
             settings,
@@ -223,6 +224,11 @@ impl Plane {
     /// This core.
     pub fn core(&self) -> CoreId {
         self.options.core
+    }
+
+    /// Reads the clocks after work that was not timed.
+    pub fn read_clocks(&mut self) {
+        self.stats.lap(&mut self.now);
     }
 
     /// Returns all data cores, including this one.

@@ -41,6 +41,7 @@ pub struct Stats {
     settings: Arc<Settings>,
     clock: fn() -> u64,
     cpu_clock: fn() -> u64,
+    wall_clock: fn() -> u64,
     times_each_command: bool,
     is_profiling: bool,
     notable_reply: usize,
@@ -69,6 +70,7 @@ impl Stats {
             settings: Arc::default(),
             clock,
             cpu_clock,
+            wall_clock: || 0,
             times_each_command: false,
             is_profiling: false,
             notable_reply: 0,
@@ -76,6 +78,11 @@ impl Stats {
             hotkeys: None,
             census: Census::default(),
         }
+    }
+
+    /// Sets the Unix time in microseconds with which [`lap`](Self::lap) keeps `now` current.
+    pub fn with_wall_clock(self, wall_clock: fn() -> u64) -> Stats {
+        Stats { wall_clock, ..self }
     }
 
     /// Installs new settings.
@@ -112,11 +119,18 @@ impl Stats {
         reply_bytes >= self.notable_reply
     }
 
-    /// Reads the clock into `now`. Returns the nanoseconds since the previous reading.
+    /// Reads the clocks into `now`. Returns the nanoseconds since the previous reading.
     #[inline(always)]
     pub fn lap(&self, now: &mut Now) -> u64 {
-        let before = std::mem::replace(&mut now.mono_ns, (self.clock)());
-        now.mono_ns.saturating_sub(before)
+        let mono_ns = (self.clock)();
+        now.unix_ms = self.unix_time_at(mono_ns, *now);
+        mono_ns.saturating_sub(std::mem::replace(&mut now.mono_ns, mono_ns))
+    }
+
+    /// Returns the Unix time in milliseconds. Reads the wall clock only if `mono_ns` is in a later quarter millisecond than `last`.
+    #[inline(always)]
+    pub fn unix_time_at(&self, mono_ns: u64, last: Now) -> u64 {
+        if (mono_ns ^ last.mono_ns) >> 18 == 0 { last.unix_ms } else { last.unix_ms.max((self.wall_clock)() / 1000) }
     }
 
     /// Counts `calls` of a command that took `each_ns`.

@@ -129,7 +129,7 @@ impl Plane {
             self.stats.sampler.note(|| Some(client.reference), &requests[..count]);
         }
         if client.reading.bytes > UNTIMED_INPUT {
-            self.now.mono_ns = (self.options.clock)();
+            self.read_clocks();
         }
         count
     }
@@ -242,6 +242,7 @@ impl Plane {
             outcomes.push((entry.command, self.execute_hop(from, entry, command, args, &mut replies, bump)));
             if alone && self.effects.block.is_none() {
                 let took = (self.options.clock)().saturating_sub(began) / 1000;
+                self.now.unix_ms = self.stats.unix_time_at(began + took * 1000, self.now);
                 slow.extend(self.stats.is_slow(took).then_some((ends.len(), took)));
                 let attached = self.effects.attachment.as_ref().map_or(0, |string| string.len() + 2);
                 self.stats.note_cost(command, args, began, replies.len() - ends.last().unwrap_or(&0) + attached);

@@ -226,6 +226,7 @@ impl Plane {
             }
         }
         if !keeps_locks {
+            self.now.unix_ms = self.stats.unix_time_at((self.options.clock)(), self.now);
             self.unlock_shards(&cores);
             self.serve_ready(bump);
         }

@@ -234,6 +234,7 @@ impl Plane {
             return self.scripts.early_kills.push((from, number, query));
         }
         let answer = self.answer(&query);
+        self.read_clocks();
         if let Query::AdoptUsers(_, asked_by) = query
             && self.uses_old_permissions(asked_by)
         {

@@ -292,11 +292,11 @@ impl Plane {
             return self.lock_shards(cores, Purpose::Transaction(self.clients[at].reference), bump);
         }
         self.replication.log.resume(std::mem::take(&mut transaction.unit));
-        let now = std::mem::replace(&mut self.now.unix_ms, transaction.began_ms);
+        let (before, began_ms) = (self.now, transaction.began_ms);
         self.cross_core.quiesce.set_suspended(None);
         self.restore_stores(at);
-        let flow = self.execute_transaction(at, bump);
-        self.now.unix_ms = now;
+        let flow = self.execute_transaction(at, began_ms, bump);
+        self.now.unix_ms = self.stats.unix_time_at(self.now.mono_ns, before);
         let unit = self.replication.log.suspend();
         if let Some(transaction) = &mut self.clients[at].session.multi {
             transaction.unit = unit;
@@ -316,7 +316,7 @@ impl Plane {
     }
 
     /// Executes queued commands until one waits. Quick ones are timed together, as in a pipeline.
-    fn execute_transaction(&mut self, at: ClientSlot, bump: &Bump) -> Flow {
+    fn execute_transaction(&mut self, at: ClientSlot, began_ms: u64, bump: &Bump) -> Flow {
         let mut untimed = ArrayVec::<Request<'_>, TIMED_TOGETHER>::new();
         while let Some((command, args)) = self.clients[at].session.multi.as_mut().and_then(|it| it.commands.pop(bump)) {
             let is_alone = self.stats.times_each_command() || !command.quick;
@@ -324,6 +324,8 @@ impl Plane {
                 self.record_time(at, &untimed);
                 untimed.clear();
             }
+            // No key expires during a transaction.
+            self.now.unix_ms = began_ms;
             let request = self.request(Some(command), args, bump);
             // The node may have been demoted while the locks were released.
             let client = &mut self.clients[at];

@@ -146,8 +146,8 @@ impl Plane {
             self.return_script_batch(from, batch, &reply, bump);
             return Flow::Done;
         }
-        let began = (self.options.clock)();
-        self.now.mono_ns = began;
+        self.read_clocks();
+        let began = self.now.mono_ns;
         let run_as = batch.run_as.take();
         let call = Call::new(Caller::Batch(from, batch), (command, args), entry.db, entry.proto);
         let call = Call { run_as, slot_access: entry.slot_access, shards, ..call };
@@ -173,8 +173,8 @@ impl Plane {
     }
 
     pub(crate) fn count_script(&mut self, command: u16, began_ns: u64, failed: bool) {
-        let now = (self.options.clock)();
-        self.now.mono_ns = now;
+        self.read_clocks();
+        let now = self.now.mono_ns;
         self.stats.count(command, 1, now.saturating_sub(began_ns), failed);
         let microseconds = now.saturating_sub(began_ns) / 1000;
         if SlowLog::is_slow(microseconds, &self.settings) {

@@ -1,0 +1,40 @@
+//! Effects are seen in the order of their commands: expiry times, writes, published messages and invalidations.
+
+use crate::common::client::{Client, encode};
+use crate::common::{Node, eventually};
+
+fn pipeline(lines: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<u8> {
+    lines.into_iter().flat_map(|line| encode(&Vec::from_iter(line.as_ref().split(' ')))).collect()
+}
+
+fn unix_ms(client: &mut Client) -> i64 {
+    let time: Vec<i64> = client.run("TIME").strings().iter().map(|part| part.parse().unwrap()).collect();
+    time[0] * 1000 + time[1] / 1000
+}
+
+#[test]
+fn a_ttl_starts_after_the_slow_command_before_it() {
+    for cores in ["1", "3"] {
+        let node = Node::start(&["--data-cores", cores, "--slowlog-log-slower-than", "1000"]);
+        let mut client = node.connect();
+        // One tag for each core.
+        for tag in ["a", "b", "c"] {
+            client.run(&format!(
+                "RPUSH {tag} {}",
+                Vec::from_iter((0..20_000).map(|n| (n * 7919 % 20_000).to_string())).join(" ")
+            ));
+            let (sort, set) = (format!("SORT {tag} STORE {{{tag}}}sorted"), format!("SET {{{tag}}}lock A PX 600000"));
+            for lines in [vec![&*sort, &set], vec!["MULTI", &sort, "EXEC", &set]] {
+                client.run("SLOWLOG RESET");
+                let before = unix_ms(&mut client);
+                client.send(&pipeline(&lines));
+                lines.iter().for_each(|_| _ = client.reply());
+                let started = client.run(&format!("PEXPIRETIME {{{tag}}}lock")).int() - 600_000;
+                let log = client.run("SLOWLOG GET").text();
+                let entry = &log[..log.find("SORT").expect("SORT is slow")];
+                let sort_us: i64 = entry.rsplit(':').next().unwrap().lines().next().unwrap().parse().unwrap();
+                assert!(started >= before + sort_us / 1000 - 1, "{lines:?}: {started} < {before} + {sort_us} us");
+            }
+        }
+    }
+}
