@@ -202,3 +202,24 @@ fn several_cores_answer_as_one_thread_would() {
     wrong.sort_by_key(String::len);
     assert!(wrong.is_empty(), "{} of {}:\n{}", wrong.len(), last - first, wrong[..wrong.len().min(3)].join("\n"));
 }
+
+#[test]
+fn a_wake_up_on_several_cores_does_not_split_a_round() {
+    for seed in 0..150 {
+        let cores = 2 + seed as usize % 3;
+        let mut node = Node::new(cores, seed, Settings::default());
+        let [writer, reader, consumer, producer] = [(); 4].map(|()| node.draw(cores)).map(|core| node.connect(core));
+        for round in 0..8 {
+            node.post(consumer, encode("BRPOP l0 l1 l2 l3 0"), false);
+            (0..node.draw(40)).for_each(|_| _ = node.turn());
+            node.post(producer, encode(&format!("LPUSH l{} job", round % 4)), false);
+            node.post(writer, STRINGS.iter().flat_map(|key| encode(&format!("INCR {key}"))).collect(), false);
+            node.post(reader, encode("MGET s0 s1 s2 s3"), false);
+            node.settle();
+            let reply = String::from_utf8(node.take_replies(reader)).unwrap().replace("$-1", "0");
+            let counters = reply.lines().filter_map(|line| line.parse::<u32>().ok());
+            assert!(counters.rev().is_sorted(), "seed {seed}: {reply:?}");
+        }
+        node.assert_at_rest();
+    }
+}

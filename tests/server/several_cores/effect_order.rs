@@ -38,3 +38,23 @@ fn a_ttl_starts_after_the_slow_command_before_it() {
         }
     }
 }
+
+#[test]
+fn a_pipeline_is_seen_in_order_while_multi_core_waiters_are_woken() {
+    for cores in ["1", "3"] {
+        let node = Node::start(&["--data-cores", cores]);
+        let [mut writer, mut reader, mut consumer, mut producer] = [(); 4].map(|()| node.connect());
+        writer.run("MSET c0 0 c1 0 c2 0 c3 0 c4 0 c5 0 c6 0 c7 0");
+        for round in 0..500 {
+            consumer.begin("BRPOP q0 q1 q2 q3 0");
+            reader.run("MGET q0 q1 q2 q3");
+            reader.begin("MGET c0 c1 c2 c3 c4 c5 c6 c7");
+            producer.begin(&format!("LPUSH q{} job", round % 4));
+            writer.send(&pipeline((0..8).map(|number| format!("INCR c{number}"))));
+            let counters: Vec<u32> = reader.reply().strings().iter().map(|it| it.parse().unwrap()).collect();
+            assert!(counters.iter().rev().is_sorted(), "{counters:?}");
+            assert_eq!((producer.reply().int(), consumer.reply().strings().len()), (1, 2));
+            (0..8).for_each(|_| _ = writer.reply());
+        }
+    }
+}

@@ -1,19 +1,20 @@
 //! Shared counts of the slots that have multi-core waiters.
 
+use crate::base::limits;
 use crate::data::plane::message::hop::Waiting;
 use crate::mesh::shared_stats::Counts;
 use crate::slot::Slot;
 
-/// Slots are hashed into this many counters. An extra one holds the total.
-const GROUPS: usize = 1024;
+/// The counter after those of the slots holds the total.
+const TOTAL: usize = limits::SLOTS;
 
-/// A counting filter over slots, shared by all cores.
+/// One counter per slot, shared by all cores.
 #[derive(Clone)]
 pub struct AwaitedSlots(Counts);
 
 impl Default for AwaitedSlots {
     fn default() -> AwaitedSlots {
-        AwaitedSlots(Counts::new(GROUPS + 1))
+        AwaitedSlots(Counts::new(TOTAL + 1))
     }
 }
 
@@ -21,14 +22,14 @@ impl AwaitedSlots {
     /// Adds (1) or removes (-1) a waiter if it is multi-core.
     pub fn count(&self, waiting: &Waiting, change: i64) {
         if waiting.cores.len() > 1 {
-            let groups = waiting.slots.iter().map(|slot| slot.index() % GROUPS);
-            groups.chain([GROUPS]).for_each(|group| self.0.add(group, change));
+            let slots = waiting.slots.iter().map(|slot| slot.index());
+            slots.chain([TOTAL]).for_each(|slot| self.0.add(slot, change));
         }
     }
 
     /// Returns whether `slot`, or any slot if `None`, may have a multi-core waiter.
     #[inline]
     pub fn may_have(&self, slot: Option<Slot>) -> bool {
-        self.0.get(GROUPS) > 0 && slot.is_none_or(|slot| self.0.get(slot.index() % GROUPS) > 0)
+        self.0.get(TOTAL) > 0 && slot.is_none_or(|slot| self.0.get(slot.index()) > 0)
     }
 }

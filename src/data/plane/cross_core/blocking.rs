@@ -14,7 +14,8 @@
 //! Ready keys are served in FIFO order after the command, transaction or script that signaled them, before any other
 //! access to the store. A command that finds nothing keeps its position. To guarantee this for multi-core waiters, a
 //! write to one of their keys locks all shards (`wakes_multi_core`), and serves the waiters before it unlocks and
-//! replies. Keys signaled by replication or expiry are parked until all shards are locked for them.
+//! replies. Keys signaled by replication or expiry are parked until all shards are locked for them. So are those of a write
+//! that was already in flight when the waiter blocked, which is equivalent to the waiter arriving after it.
 //!
 //! Invariants: a client blocks on at most one command and runs no other meanwhile. Every queued command has a live
 //! client or a `Cancel` in flight.
@@ -109,9 +110,22 @@ impl Plane {
             {
                 // The turn's arena would grow with the number of waiters times the number of writes.
                 let bump = if bump.allocated_bytes() < limits::KEEP_ARENA / 4 { bump } else { &Bump::new() };
-                self.run_again(&waiter, &key, &mut position, bump);
+                if !(waiter.is_multi_core() && self.serve_from_parked_key(&waiter, &key, bump)) {
+                    self.run_again(&waiter, &key, &mut position, bump);
+                }
             }
         }
+    }
+
+    /// Offers a waiter the parked keys that it lists before `woken`, as if it had just arrived. Returns whether it was served.
+    fn serve_from_parked_key(&mut self, waiter: &Arc<Waiter>, woken: &Key<'_>, bump: &Bump) -> bool {
+        waiter.keys.iter().take_while(|bytes| ***bytes != *woken.bytes).any(|bytes| {
+            let key = self.options.hasher.key(bytes);
+            self.stores.of(key.slot).is_parked(waiter.db, &key) && {
+                self.run_again(waiter, &key, &mut wakeups::Position::default(), bump);
+                !self.stores.of(key.slot).has_waiter(&waiter.id)
+            }
+        })
     }
 
     /// Reruns a command woken by `key`, and replies unless it blocks again.

@@ -10,12 +10,12 @@ use crate::data::origin::Origin;
 use crate::data::plane::Plane;
 use crate::data::plane::client::PendingReply;
 use crate::data::plane::execute::Call;
-use crate::data::plane::holds::Reason;
 use crate::data::plane::message::hop::{HopBatch, HopCommand};
 use crate::data::plane::message::{Message, ThreadId};
 use crate::data::plane::push::tracking::reads;
 use crate::data::plane::request::{Command, Flow, Outcome, Request, Run, StallReason};
 use crate::data::plane::scripts::job::LockedShards;
+use crate::data::plane::scripts::late_lock::slots_of;
 use crate::data::plane::shard_lock::Holder;
 use crate::data::plane::shard_lock::Purpose;
 use crate::data::plane::wakeups;
@@ -38,8 +38,10 @@ impl Plane {
         }
         let tracks = !client.fast_path && self.clients[at].session.tracks_reads();
         let Some(key) = &request.key else { return Flow::Retry(StallReason::Drain) };
-        let slot = (command.single_key > 0).then_some(key.slot);
-        let may_wake = command.spec.is(flag::WRITE) && self.options.common.awaited.may_have(slot);
+        let awaited = &self.options.common.awaited;
+        let may_wake = command.spec.is(flag::WRITE)
+            && awaited.may_have(None)
+            && slots_of(request, command).into_iter().any(|slot| awaited.may_have(Some(slot)));
         let client = &mut self.clients[at];
         let Some(order) = self.cross_core.round.add(client, core, may_wake) else {
             return Flow::Retry(StallReason::Drain);
@@ -60,9 +62,9 @@ impl Plane {
             tracks,
             slot_access,
         };
-        // Scripts and NO-TOUCH change how the receiver runs a batch, so they get their own. A script may write.
+        // Scripts, NO-TOUCH and wake-ups change how the receiver runs a batch, so they get their own. A script may write.
         let is_script = matches!(command.run, Run::Script);
-        let is_alone = is_script || slot_access.no_touch;
+        let is_alone = is_script || slot_access.no_touch || may_wake;
         let (run_as, grant) =
             (is_script.then(|| self.clients[at].run_as(self.now.unix_ms)).flatten(), self.grant_to_block(&entry));
         if is_alone {
@@ -73,7 +75,7 @@ impl Plane {
         batch.grants.extend(grant);
         batch.push(entry, request.args);
         if is_alone {
-            (batch.run_as, batch.flags) = (run_as, flag::MAY_REPLICATE);
+            (batch.run_as, batch.flags, batch.may_wake) = (run_as, flag::MAY_REPLICATE, may_wake);
             self.outbox.flush_batch(core);
         }
         if command.spec.is(flag::BLOCKING) { Flow::Blocked } else { Flow::Done }
@@ -199,6 +201,14 @@ impl Plane {
             self.execute_script_batch(from, batch, LockedShards::default(), bump);
             return self.replication.log.set_place(None);
         }
+        if let [entry] = batch.commands.as_slice()
+            && batch.may_wake
+            && let spec = self.registry.by_id(entry.command).spec
+            && wakeups::wakes_multi_core(&mut self.stores, self.options.hasher, entry.db, spec, batch.args(bump))
+        {
+            self.lock_shards(self.all_cores(), Purpose::Batch(from, batch), bump);
+            return;
+        }
         if batch.commands.len() == 1 && batch.commands[0].slot_access.no_touch {
             self.pause_access_clocks(true);
             self.run_batch(from, batch, &[], bump);
@@ -207,8 +217,7 @@ impl Plane {
         self.run_batch(from, batch, &[], bump);
     }
 
-    /// Executes the rest of a batch, stopping at a command that needs all shards unless they are `held`. Sends the
-    /// batch back when it is done or its replies are large.
+    /// Executes the rest of a batch, for which the shards `held` may be locked. Sends it back when it is done or its replies are large.
     pub(crate) fn run_batch(&mut self, from: ThreadId, mut batch: Box<HopBatch>, held: &[CoreId], bump: &Bump) {
         let mut replies = std::mem::take(&mut batch.replies);
         let mut ends = std::mem::take(&mut batch.ends);
@@ -223,17 +232,10 @@ impl Plane {
         }
         let done = ends.len();
         let mut first = batch.commands[..done].iter().map(|entry| entry.argc as usize).sum();
-        // No multi-core waiter can appear meanwhile, because that needs the shard lock.
-        let (mut wakes, may_wake) = (false, held.is_empty() && self.holds.has(Reason::MultiCoreWaiter));
         for entry in &batch.commands[done..] {
             let last = first + entry.argc as usize;
             let args = &args[first..last];
             let command = self.registry.by_id(entry.command);
-            wakes = may_wake
-                && wakeups::wakes_multi_core(&mut self.stores, self.options.hasher, entry.db, command.spec, args);
-            if wakes {
-                break;
-            }
             let alone = self.stats.times_each_command() || !command.quick;
             let began = if alone { (self.options.clock)() } else { 0 };
             if self.replication.log.is_on() {
@@ -270,11 +272,6 @@ impl Plane {
         self.stats.count_all(&outcomes, |(command, outcome)| (Some(*command), *outcome), &mut self.now);
         (batch.replies, batch.ends, batch.attachments) = (replies, ends, attachments);
         (batch.deferred, batch.slow) = (deferred, slow);
-        if wakes {
-            self.cross_core.batch_awaits_locks = true;
-            self.lock_shards(self.all_cores(), Purpose::Batch(from, batch), bump);
-            return;
-        }
         self.send_back(from, batch, bump);
     }
 
@@ -376,7 +373,7 @@ impl Plane {
         let mut allowed = Box::<HopBatch>::default();
         (allowed.is_rest, allowed.allowed_by, allowed.pass) = (true, self.access.version(), batch.pass.clone());
         (allowed.in_round, allowed.share, allowed.stamp) = (batch.in_round, batch.share, batch.stamp);
-        allowed.has_begun = batch.has_begun;
+        (allowed.has_begun, allowed.may_wake) = (batch.has_begun, batch.may_wake);
         let args = batch.args(bump);
         let mut first = 0;
         for entry in &batch.commands {

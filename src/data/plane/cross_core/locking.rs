@@ -220,10 +220,7 @@ impl Plane {
                 self.stats.stop_timer(self.clients.at_mut(client.index), 0, self.now);
             }
             Purpose::Wake(key) => key.unpark(&mut self.stores, self.options.hasher),
-            Purpose::Batch(from, batch) => {
-                self.cross_core.batch_awaits_locks = false;
-                self.run_batch(from, batch, &cores, bump);
-            }
+            Purpose::Batch(from, batch) => self.run_batch(from, batch, &cores, bump),
         }
         if !keeps_locks {
             self.now.unix_ms = self.stats.unix_time_at((self.options.clock)(), self.now);

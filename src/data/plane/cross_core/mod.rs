@@ -38,8 +38,6 @@ pub struct CrossCore {
     pub(crate) lock: shard_lock::ShardLock,
     /// This core's requests for shard locks.
     pub(crate) requests: shard_lock::LockRequests<(shard_lock::Purpose, Pass)>,
-    /// Whether one of them is for the rest of a batch. Later batches may be from the same clients, and have to wait.
-    batch_awaits_locks: bool,
     /// Batches, lock requests and scripts in flight, and the threads that wait for them.
     pub(crate) gate: Gate<(ThreadId, QueryId)>,
     /// The order of this turn's hops.
@@ -71,16 +69,16 @@ impl CrossCore {
         self.lock.defer(Stalled { from, stamp: self.stamp, message });
     }
 
-    /// Returns whether the shard is free, and no batch is half executed. Its rest arrives soon, unless it waits for locks itself.
+    /// Returns whether the shard is free, and no batch is half executed. Its rest arrives soon.
     fn is_between_batches(&self) -> bool {
-        !self.lock.is_locked() && (self.unfinished.is_empty() || self.batch_awaits_locks)
+        !self.lock.is_locked() && self.unfinished.is_empty()
     }
 
     /// Returns whether a local command has to wait: the shard is locked, or it would overtake a deferred message that its client
     /// may know of.
     #[inline]
     pub(crate) fn blocks(&self, spec: &Spec, args: &[&[u8]]) -> bool {
-        if self.lock.is_locked() || self.batch_awaits_locks {
+        if self.lock.is_locked() {
             return true;
         }
         self.lock.is_contended() && {

@@ -16,7 +16,7 @@
 //! (`locking/catch_up.rs`). The log records the same order (`replication/sequencer.rs`).
 //!
 //! A write that may wake a multi-core waiter affects all of the waiter's cores, so it is never in flight with its
-//! client's commands for other cores.
+//! client's commands for other cores, nor with later ones. It can then wait for shard locks without delaying any round.
 
 use crate::base::ids::CoreId;
 use crate::contract::log::Share;
@@ -56,7 +56,7 @@ impl Round {
         Some(self.commands)
     }
 
-    /// Like `join`, for any hop. One that `may_wake` a multi-core waiter never joins hops to other cores.
+    /// Like `join`, for any hop. One that `may_wake` a multi-core waiter joins no hops to other cores, and none follow it.
     #[inline(always)]
     pub(super) fn add(&mut self, client: &mut Client, core: CoreId, may_wake: bool) -> Option<u32> {
         if !client.has_hops() {
@@ -65,7 +65,11 @@ impl Round {
         if may_wake {
             client.hops.turn = Hops::NEVER;
         }
-        self.join(&mut client.hops, core)
+        let order = self.join(&mut client.hops, core)?;
+        if may_wake {
+            client.hops.seal();
+        }
+        Some(order)
     }
 
     /// Ends the turn. Returns whether its batches are a round, and marks them if so.

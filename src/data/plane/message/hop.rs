@@ -75,6 +75,8 @@ pub struct HopBatch {
     pub(crate) pass: Option<crate::base::gate::Pass>,
     /// The union of the commands' flags.
     pub(crate) flags: u32,
+    /// Whether its only command may wake a multi-core waiter. That client sends nothing more until the reply.
+    pub(crate) may_wake: bool,
     /// Whether it belongs to a round.
     pub(crate) in_round: bool,
     /// Its share of the round in the log, if the round writes on several cores.
@@ -137,7 +139,7 @@ impl HopBatch {
         self.replies.shrink_to(KEEP);
         self.run_as = None;
         self.grants.clear();
-        (self.is_rest, self.has_begun) = (false, false);
+        (self.is_rest, self.has_begun, self.may_wake) = (false, false, false);
         (self.flags, self.in_round, self.share, self.stamp) = (0, false, None, None);
     }
 

@@ -168,7 +168,7 @@ const DENIED: &str = "TRYAGAIN Script attempted to access keys that another scri
                       scripts should name the keys they use";
 
 /// Returns the slot of each key of a call. The request has already hashed a single key.
-pub(super) fn slots_of(request: &Request<'_>, command: &Command) -> SmallVec<[Slot; 8]> {
+pub(crate) fn slots_of(request: &Request<'_>, command: &Command) -> SmallVec<[Slot; 8]> {
     match request.key {
         Some(key) if command.is_simple => SmallVec::from_slice(&[key.slot]),
         _ => command.spec.keys_in(request.args).into_iter().map(Slot::of_key).collect(),

@@ -29,7 +29,7 @@ pub(crate) enum Purpose {
     RunningScript,
     /// The script of another core's client.
     ScriptBatch(ThreadId, Box<HopBatch>),
-    /// The rest of a batch whose next command wakes a multi-core waiter.
+    /// A batch whose only command wakes a multi-core waiter.
     Batch(ThreadId, Box<HopBatch>),
 }
 

@@ -301,6 +301,11 @@ impl Store {
         }
     }
 
+    /// Returns whether the queue of `key` is parked.
+    pub fn is_parked(&mut self, db: Db, key: &Key<'_>) -> bool {
+        self.waits.find(db, key).is_some_and(|awaited| matches!(awaited.state, State::StalledKey(_)))
+    }
+
     /// Ends what [`park`](Store::park) began: the key is ready again.
     pub fn unpark(&mut self, db: Db, key: &Key<'_>, place: u64) {
         let Some(awaited) = self.waits.find(db, key).filter(|awaited| awaited.state == State::StalledKey(place)) else {

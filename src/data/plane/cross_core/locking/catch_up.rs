@@ -25,8 +25,8 @@ impl Plane {
     /// Runs a request that holds all its shards, after they have caught up.
     pub(super) fn catch_up_and_run(&mut self, number: BorrowId, bump: &Bump) -> Flow {
         let (home, requests) = (self.core(), &mut self.cross_core.requests);
-        // A running script cannot wait, and deferred messages may themselves be waiting for a batch.
-        let can_wait = !matches!(requests.get(number), Some((_, (Purpose::RunningScript | Purpose::Batch(..), _))));
+        // A running script cannot wait.
+        let can_wait = !matches!(requests.get(number), Some((_, (Purpose::RunningScript, _))));
         let Some((cut, mut earlier)) = requests.start_catch_up(number, home).filter(|_| can_wait) else {
             return self.run_locked(number, bump);
         };
@@ -52,7 +52,7 @@ impl Plane {
         let (holder, later) = (lock.suspend(), lock.take_deferred(|_| true));
         self.sync_store();
         self.replay(due, bump);
-        let is_done = !self.cross_core.lock.is_contended() && !self.waits_for_cores();
+        let is_done = !self.cross_core.lock.is_contended() && !self.scripts.is_ending();
         later.into_iter().for_each(|message| self.cross_core.lock.defer(message));
         if is_done {
             self.lock_own_shard(holder);

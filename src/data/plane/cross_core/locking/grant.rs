@@ -98,12 +98,12 @@ impl Plane {
 
     /// Returns whether commands from other threads have to be deferred.
     pub(crate) fn must_stall(&self) -> bool {
-        self.cross_core.lock.is_contended() || self.holds.has_backpressure() || self.waits_for_cores()
+        self.cross_core.lock.is_contended() || self.holds.has_backpressure() || self.scripts.is_ending()
     }
 
     /// Returns whether work that waited for the shard can run now. Work that is still held does not count, or the core would spin.
     pub(crate) fn has_runnable_waiters(&self) -> bool {
-        let is_available = || !self.holds.has_backpressure() && !self.waits_for_cores();
+        let is_available = || !self.holds.has_backpressure() && !self.scripts.is_ending();
         let can_resume = |client: &ClientRef| match self.clients.get(*client).and_then(|client| client.stall) {
             Some(StallReason::Pause) => !self.holds.is_paused(),
             Some(StallReason::Store) => is_available(),
@@ -119,10 +119,5 @@ impl Plane {
                     || self.input.stalled_clients.iter().any(can_resume)
             }
         }
-    }
-
-    /// Returns whether a batch waits for locks, or a busy script waits for other cores to acknowledge its end.
-    pub(super) fn waits_for_cores(&self) -> bool {
-        self.cross_core.batch_awaits_locks || self.scripts.is_ending()
     }
 }
