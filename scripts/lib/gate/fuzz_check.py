@@ -1,0 +1,47 @@
+"""Type-checks the fuzz targets. Run by `scripts/test lints`, after clippy.
+
+Checking the fuzz package as a whole would compile jemalloc, libFuzzer and most dependencies again, because its features and
+flags differ. So only this crate is checked again, with `--cfg fuzzing`, and rustc is called directly for each target.
+"""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+
+from lib.node import ROOT, target_dir
+
+FUZZ = ROOT / "fuzz"
+
+
+def cargo_check(*args: str, **env: str) -> dict[str, str]:
+    """Returns the metadata file of each checked crate, by name."""
+    command = ["cargo", "check", "--message-format=json-render-diagnostics", f"--target-dir={target_dir()}", *args]
+    done = subprocess.run(command, cwd=ROOT, env=os.environ | env, stdout=subprocess.PIPE)
+    if done.returncode:
+        sys.exit(done.returncode)
+    artifacts = [message for message in map(json.loads, done.stdout.splitlines()) if "filenames" in message]
+    return {it["target"]["name"]: it["filenames"][0] for it in artifacts if it["filenames"][0].endswith(".rmeta")}
+
+
+def main() -> None:
+    shutil.copy(ROOT / "Cargo.lock", FUZZ)
+    # Naming a library stops the build script from compiling one. Nothing is linked.
+    crates = cargo_check(f"--manifest-path={FUZZ}/Cargo.toml", "-plibfuzzer-sys", CUSTOM_LIBFUZZER_PATH="/dev/null")
+    # With an example, the dependencies have the features of `clippy --all-targets`.
+    wrapper = str(Path(__file__).with_name("rustc-fuzzing"))
+    crates |= cargo_check("--locked", "--lib", "--example=floor", RUSTC_WORKSPACE_WRAPPER=wrapper)
+
+    manifest = tomllib.loads((FUZZ / "Cargo.toml").read_text())
+    names = [name.replace("-", "_") for name in manifest["dependencies"]]
+    rustc = ["rustc", f"--edition={manifest['package']['edition']}", "--cfg=fuzzing", "--emit=metadata", "-Dwarnings"]
+    rustc += [f"--out-dir={target_dir()}/fuzz-check", *(f"--extern={name}={crates[name]}" for name in names)]
+    rustc += {f"-Ldependency={Path(file).parent}" for file in crates.values()}
+    sys.exit(sum(subprocess.run([*rustc, FUZZ / target["path"]]).returncode != 0 for target in manifest["bin"]))
+
+
+if __name__ == "__main__":
+    main()
