@@ -22,6 +22,8 @@ from lib.node import ROOT, target_dir
 
 VERSION = "7.0.15"
 MAX_CONCURRENT_RUNS = 16
+# Marks an unpacked suite. Change it along with the edits made while unpacking, so that older copies are replaced.
+READY = "ready.2"
 # What makes the suite's certificates.
 CERTIFICATES = "utils/gen-test-certs.sh"
 COLOUR = re.compile(r"\x1b\[[0-9;]*m")
@@ -153,7 +155,7 @@ def claim_folder(name: str) -> Path:
 def suite_folder() -> Path:
     """The suite, ready to run, in target/redis-suite; unpacked on first use."""
     folder = claim_folder("redis-suite")
-    if not ((folder / "ready").exists() and (folder / CERTIFICATES).exists()):
+    if not (folder / READY).exists():
         shutil.rmtree(folder, ignore_errors=True)
         with tempfile.TemporaryDirectory() as work:
             source = Path(os.environ["REDIS_SUITE"]) if os.environ.get("REDIS_SUITE") else None
@@ -167,13 +169,10 @@ def suite_folder() -> Path:
                 shutil.copy(source / name, folder / name)
         for name in ("src", "tests/tmp", "tests/cluster/tmp"):
             (folder / name).mkdir()
-        # Functions come with scripting: a server without them is one without functions to flush.
-        server = folder / "tests/support/server.tcl"
-        server.write_text(server.read_text().replace("    r function flush\n", "    catch {r function flush}\n"))
         # Redis 7.0 has two files about migrating slots switched off, as not stable. Here they run.
         for unit in (folder / "tests/cluster/tests").glob("*.tcl"):
             unit.write_text(re.sub(r"^if \{false\} \{$", "if {true} {", unit.read_text(), flags=re.M))
-        (folder / "ready").touch()
+        (folder / READY).touch()
     report_dead_servers(folder)
     fix_races(folder)
     # "CONFIG sanity" only knows Redis's immutable directives. Patched on every run, because the list grows.
