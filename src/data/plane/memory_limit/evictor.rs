@@ -1,7 +1,7 @@
 //! Enforces the node-wide `maxmemory` on one core, from its own usage and what the others publish ([`usage`](super::usage)).
 //!
 //! Above the limit, a core evicts its own keys until another core's are clearly colder. It then asks that core to evict, and
-//! its writes wait for the answer. If no core can evict, writes fail.
+//! its writes wait for the answer. Writes fail only if the current usage shows no core with evictable keys.
 //!
 //! The node can exceed the limit by what each core allocates in one turn. A core answers at once, so there is no deadlock.
 
@@ -13,6 +13,8 @@ use crate::data::store::{Rank, Store, Stores};
 
 /// Eviction steps that one write may take. A large value can displace thousands of small keys.
 const MAX_STEPS: usize = 256;
+
+const _: () = assert!(limits::MAX_CORES <= u128::BITS as usize);
 
 /// The node's memory as one core sees it.
 pub struct Memory<'a> {
@@ -64,14 +66,14 @@ impl Memory<'_> {
         if self.settings.maxmemory == 0 { 0 } else { total.saturating_sub(self.settings.maxmemory) }
     }
 
-    /// Returns the coldest core that can be asked to evict, other than `core`.
-    fn coldest_except(&mut self, core: CoreId) -> Option<(Rank, CoreId)> {
-        match self.usage.others().coldest {
-            Some((_, coldest)) if coldest == core => {
-                self.usage.of_others().filter(|(other, _)| *other != core).filter_map(|(_, usage)| usage.coldest).min()
-            }
-            coldest => coldest,
+    /// Returns the coldest core with evictable keys, other than `core` and those in the bit set `excluded`.
+    fn coldest_except(&mut self, core: CoreId, excluded: u128) -> Option<(Rank, CoreId)> {
+        if excluded == 0 && core == self.stores.home_core() {
+            return self.usage.others().coldest;
         }
+        // This includes the home core, whose store a command on other shards has not locked.
+        let candidates = self.usage.cores_except(core).filter(|other| excluded & 1 << other.0 == 0);
+        candidates.filter_map(|other| self.usage.of(other).coldest).min()
     }
 
     /// Frees and evicts for a bounded number of steps, while `rival` is not colder. Returns false if it ran out of such keys
@@ -98,19 +100,25 @@ impl Memory<'_> {
         true
     }
 
-    /// Evicts for `asker`, a little more than needed so that it does not ask again soon. Returns whether anything has changed.
+    /// Evicts for `asker`, a little more than needed so that it does not ask again soon. Returns false if asking again is
+    /// futile, because the keys that this core publishes as evictable are not.
     pub fn donate(&mut self, asker: CoreId, may_evict: bool) -> bool {
         self.usage.look();
         let (home, rival) = (self.stores.home_core(), self.usage.of(asker).coldest.map(|(rank, _)| rank));
         if !may_evict {
-            return self.exceeded_budget(home).is_none();
+            // The pause is about to end, or to reach the asker.
+            return true;
         }
         rival.into_iter().for_each(|rival| self.stores.home_mut().limit_eviction_debt(rival));
         let target = self.budget(home).saturating_sub((self.settings.maxmemory / 256).min(limits::ROOM_AHEAD));
         let published = self.usage.of(home).coldest.map(|(rank, _)| rank);
-        self.shrink(home, target, rival)
-            || self.exceeded_budget(home).is_none()
-            || self.stores.home().eviction_rank(self.settings.maxmemory_policy) != published
+        if self.shrink(home, target, rival) || self.exceeded_budget(home).is_none() {
+            return true;
+        }
+        let (store, policy) = (self.stores.home_mut(), self.settings.maxmemory_policy);
+        let rank = store.eviction_rank(policy);
+        // With an unchanged rank, each core finds the other colder. One eviction guarantees progress.
+        rank.is_none() || rank != published || store.evict_one(policy, self.settings.maxmemory_samples, self.now)
     }
 }
 
@@ -118,11 +126,12 @@ impl Memory<'_> {
 #[derive(Default)]
 pub struct Evictor {
     is_due: bool,
-    /// The core to ask, and whether its answer is outstanding.
+    /// The core to ask.
     request: Option<CoreId>,
-    is_waiting: bool,
-    /// Whether the last answer was negative.
-    was_denied: bool,
+    /// The core whose answer is outstanding.
+    awaited: Option<CoreId>,
+    /// One bit for each core that has found no victim since the last tick.
+    exhausted: u128,
     /// The lowest excess since the limit was set. The background work removes that much, and writes evict whatever they add.
     backlog: u64,
     limit: u64,
@@ -164,12 +173,22 @@ impl Evictor {
     /// Returns false if this core cannot continue. It has then asked another one, if there is any.
     fn step(&mut self, memory: &mut Memory<'_>, core: CoreId) -> bool {
         let Some(budget) = memory.exceeded_budget(core) else { return true };
-        let (rank, donor) = memory.coldest_except(core).filter(|_| !self.was_denied).unzip();
-        let can_continue = memory.shrink(core, budget, rank);
-        if !can_continue && !self.is_waiting {
-            (self.request, self.is_waiting) = (donor, donor.is_some());
+        let (rank, mut donor) = memory.coldest_except(core, self.exhausted).unzip();
+        if memory.shrink(core, budget, rank) {
+            return true;
         }
-        can_continue
+        if donor.is_none() {
+            // A write must not fail because of the usage that was cached at the start of the turn.
+            memory.usage.look();
+            donor = memory.coldest_except(core, self.exhausted).map(|(_, donor)| donor);
+            if memory.exceeded_budget(core).is_none() {
+                return true;
+            }
+        }
+        if self.awaited.is_none() {
+            (self.request, self.awaited) = (donor, donor);
+        }
+        false
     }
 
     /// Returns whether eviction has made up for all writes.
@@ -188,12 +207,13 @@ impl Evictor {
 
     /// Returns whether an answer is outstanding.
     pub fn is_waiting(&self) -> bool {
-        self.is_waiting
+        self.awaited.is_some()
     }
 
     /// Records an answer. If `writes_wait` and eviction has not caught up with them, continues.
     pub fn answered(&mut self, memory: &mut Memory<'_>, has_helped: bool, writes_wait: bool) {
-        (self.is_waiting, self.was_denied) = (false, !has_helped);
+        debug_assert!(self.is_waiting(), "each request has one answer");
+        self.exhausted |= self.awaited.take().map_or(0, |donor| u128::from(!has_helped) << donor.0);
         memory.usage.look();
         let home = memory.stores.home_core();
         if writes_wait && !self.keeps_up(memory, home) {
@@ -203,7 +223,7 @@ impl Evictor {
 
     /// Allows asking other cores again, and takes samples so that the published rank is current.
     pub fn tick(&mut self, memory: &mut Memory<'_>) {
-        self.was_denied = false;
+        self.exhausted = 0;
         let Settings { maxmemory, maxmemory_policy, maxmemory_samples, .. } = *memory.settings;
         if let Some(store) = memory.stores.at(memory.stores.home_core()).filter(|_| maxmemory > 0) {
             store.next_victim(maxmemory_policy, maxmemory_samples, memory.now);
@@ -221,7 +241,7 @@ mod tests {
     use crate::data::store::{Deadline, StoreOptions};
 
     #[test]
-    fn an_empty_core_asks_the_coldest_and_stops_after_a_denial() {
+    fn empty_core_asks_every_core_coldest_first() {
         let shared = SharedState::default();
         for (core, keys) in [(1, 9 << 20), (2, 1 << 20)] {
             let coldest = Some((Rank { warmth: keys, turnover: 0 }, CoreId(core)));
@@ -233,9 +253,9 @@ mod tests {
         let memory =
             &mut Memory { stores, usage: &mut NodeUsage::new(&shared, CoreId(0), 3), settings, clients: 0, now: 1 };
         let mut evictor = Evictor::default();
-        for has_helped in [true, false] {
+        for (donor, has_helped) in [(2, true), (2, false), (1, false)] {
             assert!(!evictor.make_room(memory, CoreId(0)));
-            assert_eq!((evictor.take_request(), evictor.is_waiting()), (Some(CoreId(2)), true));
+            assert_eq!((evictor.take_request(), evictor.is_waiting()), (Some(CoreId(donor)), true));
             evictor.answered(memory, has_helped, true);
         }
         assert!(!evictor.make_room(memory, CoreId(0)) && !evictor.is_waiting());

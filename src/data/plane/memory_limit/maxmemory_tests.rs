@@ -4,7 +4,7 @@ use crate::base::ids::{CoreId, Db, QueryId};
 use crate::contract::settings::{EvictionPolicy, Settings};
 use crate::data::plane::message::query::Query;
 use crate::data::plane::message::{Message, ThreadId};
-use crate::data::plane::testing::{Connection, Node};
+use crate::data::plane::testing::{Connection, Node, encode};
 use crate::slot::Slot;
 use std::sync::Arc;
 
@@ -142,4 +142,37 @@ fn a_new_limit_closes_no_more_clients_than_it_must_wherever_they_are() {
         let left: u64 = node.planes.iter().map(|plane| plane.memory.clients.total()).sum();
         assert!(left <= limit && left + 120_000 > limit, "{order:?}: {left}");
     }
+}
+
+#[test]
+fn concurrent_writes_of_mixed_sizes_never_fail() {
+    use EvictionPolicy::*;
+    for (seed, maxmemory_policy) in (0..12).zip([AllKeysLru, AllKeysLfu, AllKeysRandom].into_iter().cycle()) {
+        let mut node = Node::new(3, seed, Settings { maxmemory: 1 << 20, maxmemory_policy, ..Settings::default() });
+        let clients = [0, 1, 2].map(|core| node.connect(core));
+        for round in 0..100 {
+            for client in clients {
+                let value = "v".repeat([10, 30_000, 200_000][node.draw(3)]);
+                let command = ["SET", "MSET other 1"][node.draw(2)];
+                let line = format!("{command} key:{} {value}", node.draw(1000));
+                node.post(client, encode(&line), false);
+            }
+            node.settle();
+            clients.iter().for_each(|client| assert_eq!(node.take_replies(*client), b"+OK\r\n", "{seed}, {round}"));
+        }
+        node.assert_at_rest();
+    }
+}
+
+#[test]
+fn write_to_other_shards_evicts_from_the_home_core() {
+    let mut node = node(3, 300_000, EvictionPolicy::VolatileLru);
+    let (client, value) = (node.connect(0), "v".repeat(VALUE));
+    keys(0, 3).take(200).for_each(|key| _ = node.call(client, &format!("SET {key} {value} EX 1000")));
+    let writes =
+        keys(1, 3).zip(keys(2, 3)).take(20).flat_map(|(a, b)| encode(&format!("MSET {a} {value} {b} {value}")));
+    node.send(client, &Vec::from_iter(writes));
+    node.settle();
+    assert_eq!(String::from_utf8_lossy(&node.take_replies(client)), "+OK\r\n".repeat(20));
+    node.assert_at_rest();
 }

@@ -62,12 +62,16 @@ impl SharedState {
     /// Publishes a store's size on behalf of its halted core.
     pub(crate) fn correct_keys(&self, core: usize, bytes: u64) {
         let mut metrics = self.taken.see(core);
-        metrics[0] = bytes;
+        // It may have received evictable keys.
+        metrics[0] = (0..MAX_CORES).fold(bytes, |word, other| word | self.taken.see(other)[0] & EVICTABLE);
         self.taken.show(core, metrics);
     }
 }
 
-const FIELDS: usize = 7;
+const FIELDS: usize = 6;
+
+/// Marks a store size as including evictable keys. They share a word so that no reader sees one without the other.
+const EVICTABLE: u64 = 1 << 63;
 
 /// A core's memory usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -125,7 +129,8 @@ impl NodeUsage {
 
     /// Returns the usage published by `core`.
     pub fn of(&self, core: CoreId) -> Usage {
-        let [keys, clients, largest_client, evictable, warmth, turnover, _] = self.board.see(core.index());
+        let [keys, clients, largest_client, warmth, turnover, _] = self.board.see(core.index());
+        let (keys, evictable) = (keys & !EVICTABLE, keys & EVICTABLE);
         Usage { keys, clients, largest_client, coldest: (evictable > 0).then_some((Rank { warmth, turnover }, core)) }
     }
 
@@ -155,7 +160,8 @@ impl NodeUsage {
 
     pub(super) fn show(&mut self, taken: Usage) {
         self.others = None;
-        if taken != self.shown {
+        // `correct_keys` also writes to the board.
+        if taken != self.shown || taken != self.of(self.core) {
             self.shown = taken;
             self.publish();
         }
@@ -173,7 +179,7 @@ impl NodeUsage {
     fn publish(&self) {
         let Usage { keys, clients, largest_client, coldest } = self.shown;
         let Rank { warmth, turnover } = coldest.map(|(rank, _)| rank).unwrap_or_default();
-        let report = [keys, clients, largest_client, u64::from(coldest.is_some()), warmth, turnover, self.noted];
+        let report = [keys | coldest.map_or(0, |_| EVICTABLE), clients, largest_client, warmth, turnover, self.noted];
         self.board.show(self.core.index(), report);
     }
 
