@@ -4,7 +4,7 @@
 //! and a random key is found without asking each table.
 
 use super::expiry_index::ExpiryIndex;
-use super::fields::Names;
+use super::names::Names;
 use super::table::{FULL, PLACES, Place, SlotTable};
 use crate::base::chunks::Chunks;
 use crate::base::limits::SLOTS;

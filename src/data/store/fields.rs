@@ -3,77 +3,17 @@
 //! A database keeps the names of the hashes with field TTLs, ordered by the time of their next check. Dropping a slot leaves its
 //! names there. A sweep drops such names, and continues while they are more than a tenth of what it sees.
 
+use super::names::Names;
 use super::{Handle, Removed, Store};
-use crate::base::heap::rounded;
 use crate::base::ids::Db;
 use crate::data::key::Key;
-use crate::data::types::dict::Dict;
-use crate::data::types::hash::{Hash, expiring::Expiring, expiring::Moment};
+use crate::data::types::hash::{Hash, expiring::Expiring};
 use crate::data::types::value::Value;
-use std::collections::BTreeSet;
 
-/// Keys looked at between two decisions, about.
+/// Approximate number of fields that a command checks.
 const STRETCH: usize = 64;
 /// The walk ends when at most one in this many had something to delete.
 const ACCEPTED: usize = 10;
-
-/// Bytes of an entry of the queue, without its name.
-const QUEUE_ENTRY: usize = 48;
-
-/// The hashes with field TTLs.
-pub struct Names {
-    /// The time of each one's next check. `queue` has the same pairs.
-    names: Dict<Moment>,
-    queue: BTreeSet<(u64, Box<[u8]>)>,
-    queue_bytes: usize,
-    /// The position of the sweep.
-    cursor: u64,
-}
-
-impl Names {
-    /// Bytes it has on the heap.
-    pub fn bytes(&self) -> usize {
-        if self.names.is_empty() { 0 } else { self.names.heap_bytes() + self.queue_bytes }
-    }
-
-    /// Frees about `budget` names. Returns whether any are left.
-    pub fn release(&mut self, budget: usize) -> bool {
-        self.names.release(budget) | (0..budget).all(|_| self.queue.pop_last().is_some())
-    }
-
-    fn set(&mut self, name: &[u8], time: Option<u64>) {
-        let (old, bytes) = (self.names.get(name), QUEUE_ENTRY + rounded(name.len()));
-        if old == time {
-            return;
-        }
-        if let Some(old) = old {
-            self.queue.remove(&(old, name.into()));
-            self.queue_bytes -= bytes;
-        }
-        if let Some(time) = time {
-            self.names.insert(name, time);
-            self.queue.insert((time, name.into()));
-            self.queue_bytes += bytes;
-        } else {
-            self.names.remove(name);
-        }
-    }
-
-    fn due(&self, now: u64) -> Option<Box<[u8]>> {
-        self.queue.first().filter(|(time, _)| *time <= now).map(|(_, name)| name.clone())
-    }
-
-    /// The next stretch of them.
-    fn next(&mut self) -> Vec<Box<[u8]>> {
-        let mut found: Vec<Box<[u8]>> = Vec::new();
-        loop {
-            self.cursor = self.names.scan(self.cursor, |name, _| found.push(name.into()));
-            if self.cursor == 0 || found.len() >= STRETCH {
-                return found;
-            }
-        }
-    }
-}
 
 impl Store {
     /// Records that a field of the hash `name` got a TTL. The next cycle looks up when.
@@ -83,19 +23,12 @@ impl Store {
 
     #[cold]
     fn schedule_fields(&mut self, db: Db, name: &[u8], time: Option<u64>) {
-        let empty =
-            || Box::new(Names { names: Dict::new(self.hasher), queue: BTreeSet::new(), queue_bytes: 0, cursor: 0 });
-        let index = &mut self.databases[db.index()].expiring;
-        let names = index.get_or_insert_with(empty);
-        let before = names.bytes();
-        names.set(name, time);
-        self.used.bookkeeping = self.used.bookkeeping + names.bytes() - before;
-        index.take_if(|names| names.names.is_empty());
+        Names::schedule(&mut self.databases[db.index()].expiring, name, time, self.hasher, &mut self.used.bookkeeping);
     }
 
     /// Returns how many hashes have fields with deadlines. One in a dropped slot counts until the walk has come to it.
     pub fn expiring_len(&self, db: Db) -> usize {
-        self.databases[db.index()].expiring.as_ref().map_or(0, |names| names.names.len())
+        self.databases[db.index()].expiring.as_ref().map_or(0, |names| names.count())
     }
 
     /// Notes that the key `name` has no fields with deadlines any more.
@@ -135,7 +68,7 @@ impl Store {
 
     /// Drops some names of deleted hashes. Returns whether there were many.
     fn sweep_names(&mut self, db: Db) -> bool {
-        let Some(mut names) = self.databases[db.index()].expiring.as_mut().map(|names| names.next()) else {
+        let Some(mut names) = self.databases[db.index()].expiring.as_mut().map(|names| names.sweep()) else {
             return false;
         };
         let seen = names.len();

@@ -36,6 +36,7 @@ mod hidden;
 mod keyspace;
 mod lookahead;
 mod lookup;
+mod names;
 mod scan;
 mod snapshot;
 mod stores;

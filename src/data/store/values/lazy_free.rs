@@ -6,7 +6,7 @@ use crate::base::chunks::Chunks;
 use crate::base::ids::Db;
 use crate::base::limits;
 use crate::data::rdb::frozen::Frozen;
-use crate::data::store::fields::Names;
+use crate::data::store::names::Names;
 use crate::data::store::table::SlotTable;
 use crate::data::store::values::object_table::ObjectTable;
 use crate::data::store::{Slab, Store};

@@ -1,0 +1,90 @@
+//! An index of the keys whose values have parts that expire.
+
+use crate::base::heap::rounded;
+use crate::data::key::KeyHasher;
+use crate::data::types::dict::Dict;
+use crate::data::types::hash::expiring::Moment;
+use std::collections::BTreeSet;
+
+/// Approximate number of names in one step of a sweep.
+const SWEEP_STEP: usize = 64;
+
+/// Bytes of an entry of the queue, without its name.
+const QUEUE_ENTRY: usize = 48;
+
+/// Key names, each with the time of its next check.
+pub struct Names {
+    /// The time of each one's next check. `queue` has the same pairs.
+    names: Dict<Moment>,
+    queue: BTreeSet<(u64, Box<[u8]>)>,
+    queue_bytes: usize,
+    /// The position of the sweep.
+    cursor: u64,
+}
+
+impl Names {
+    /// Sets or clears the time of a name, and updates `used`. An index exists only while it has names.
+    pub fn schedule(
+        index: &mut Option<Box<Names>>,
+        name: &[u8],
+        time: Option<u64>,
+        hasher: KeyHasher,
+        used: &mut usize,
+    ) {
+        let empty = || Box::new(Names { names: Dict::new(hasher), queue: BTreeSet::new(), queue_bytes: 0, cursor: 0 });
+        let names = index.get_or_insert_with(empty);
+        let before = names.bytes();
+        names.set(name, time);
+        *used = *used + names.bytes() - before;
+        index.take_if(|names| names.names.is_empty());
+    }
+
+    /// Returns the number of names.
+    pub fn count(&self) -> usize {
+        self.names.len()
+    }
+
+    /// Bytes it has on the heap.
+    pub fn bytes(&self) -> usize {
+        if self.names.is_empty() { 0 } else { self.names.heap_bytes() + self.queue_bytes }
+    }
+
+    /// Frees about `budget` names. Returns whether any are left.
+    pub fn release(&mut self, budget: usize) -> bool {
+        self.names.release(budget) | (0..budget).all(|_| self.queue.pop_last().is_some())
+    }
+
+    fn set(&mut self, name: &[u8], time: Option<u64>) {
+        let (old, bytes) = (self.names.get(name), QUEUE_ENTRY + rounded(name.len()));
+        if old == time {
+            return;
+        }
+        if let Some(old) = old {
+            self.queue.remove(&(old, name.into()));
+            self.queue_bytes -= bytes;
+        }
+        if let Some(time) = time {
+            self.names.insert(name, time);
+            self.queue.insert((time, name.into()));
+            self.queue_bytes += bytes;
+        } else {
+            self.names.remove(name);
+        }
+    }
+
+    /// Returns a name whose time has come.
+    pub fn due(&self, now: u64) -> Option<Box<[u8]>> {
+        self.queue.first().filter(|(time, _)| *time <= now).map(|(_, name)| name.clone())
+    }
+
+    /// Returns the next names of the sweep.
+    pub fn sweep(&mut self) -> Vec<Box<[u8]>> {
+        let mut found: Vec<Box<[u8]>> = Vec::new();
+        loop {
+            self.cursor = self.names.scan(self.cursor, |name, _| found.push(name.into()));
+            if self.cursor == 0 || found.len() >= SWEEP_STEP {
+                return found;
+            }
+        }
+    }
+}
