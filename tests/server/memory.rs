@@ -1,6 +1,7 @@
 //! Memory has a bound, and keys with a deadline go at it.
 
 mod host;
+mod reclaimed;
 mod resident;
 
 use crate::common::{Node, eventually};

@@ -195,7 +195,7 @@ impl Plane {
             let (store, budget) = (self.stores.home_mut(), limits::EXPIRE_PER_TURN * effort);
             self.cron.more_to_expire = !self.cron.keeps_expired
                 && !paused
-                && (store.expire_some(now, budget) | store.expire_fields(now, budget));
+                && (store.expire_some(now, budget) | store.expire_fields(now, budget) | store.expire_iids(now, budget));
             let took = (self.options.clock)().saturating_sub(started) / 1_000_000;
             self.stats.latency.record("expire-cycle", took, self.settings.latency_monitor_threshold, now);
         }

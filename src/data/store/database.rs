@@ -29,6 +29,8 @@ pub struct Database {
     pub volatile: ExpiryIndex,
     /// Keys of which fields may have deadlines.
     pub expiring: Option<Box<Names>>,
+    /// Streams with idempotent IDs.
+    pub idempotent: Option<Box<Names>>,
     len: usize,
     /// Milliseconds that keys with deadlines have left, on average: an estimate that expiry keeps.
     pub average_ttl: u64,
@@ -42,7 +44,7 @@ impl Database {
 
     /// Bytes that grow with the keys, beside the arena. The array of tables does not, and no eviction frees it.
     pub fn bookkeeping(&self) -> usize {
-        self.volatile.bytes() + self.expiring.as_ref().map_or(0, |names| names.bytes())
+        self.volatile.bytes() + self.expiring.iter().chain(&self.idempotent).map(|names| names.bytes()).sum::<usize>()
     }
 
     /// The table that has the keys of `slot` with `hash`; `None`: there is none.

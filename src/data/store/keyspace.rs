@@ -122,6 +122,7 @@ impl Store {
         let mut old = std::mem::take(&mut self.databases[db.index()]);
         self.used.bookkeeping -= old.bookkeeping();
         self.lazy_free.free_names_later(old.expiring.take());
+        self.lazy_free.free_names_later(old.idempotent.take());
         // Whatever was to be freed of it is no longer in a list of volatile keys either.
         self.lazy_free.unlist(db);
         self.snapshot_unlist(db);
@@ -135,6 +136,7 @@ impl Store {
         self.lazy_free.forget_doomed();
         for database in &mut self.databases {
             self.lazy_free.free_names_later(database.expiring.take());
+            self.lazy_free.free_names_later(database.idempotent.take());
             let (tables, volatile) = std::mem::take(database).dissolve();
             self.lazy_free.free_list_later(volatile);
             self.lazy_free.free_tables_later(tables);

@@ -33,6 +33,7 @@ mod expiry;
 mod expiry_index;
 mod fields;
 mod hidden;
+mod idempotent_ids;
 mod keyspace;
 mod lookahead;
 mod lookup;

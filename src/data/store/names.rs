@@ -39,6 +39,11 @@ impl Names {
         index.take_if(|names| names.names.is_empty());
     }
 
+    /// Returns the time of a name.
+    pub fn time_of(&self, name: &[u8]) -> Option<u64> {
+        self.names.get(name)
+    }
+
     /// Returns the number of names.
     pub fn count(&self) -> usize {
         self.names.len()

@@ -60,8 +60,10 @@ impl Store {
     /// Moves an entry; returns its handle in the other store.
     fn give_entry(&mut self, db: Db, handle: u32, to: &mut Store) -> u32 {
         let header = self.header(Handle(handle));
-        if matches!(self.value(Handle(handle)), Value::Hash(hash) if hash.expiring().is_some()) {
-            to.note_expiring(db, self.key_of(Handle(handle)));
+        match self.value(Handle(handle)) {
+            Value::Hash(hash) if hash.expiring().is_some() => to.note_expiring(db, self.key_of(Handle(handle))),
+            Value::Stream(stream) => to.schedule_iids(db, self.key_of(Handle(handle)), stream.next_iid_expiry()),
+            _ => {}
         }
         let moved = to.arena.allocate(header.class());
         let cell = &mut to.arena.memory_mut()[offset(moved)..][..header.size()];

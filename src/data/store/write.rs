@@ -288,6 +288,8 @@ impl Store {
                     if hash.expiring().is_some() {
                         self.note_expiring(db, key.bytes);
                     }
+                } else if let Object::Stream(stream) = &object {
+                    self.schedule_iids(db, key.bytes, stream.next_iid_expiry());
                 }
                 self.used.heap += object.heap_bytes();
                 let number = self.objects.insert(object).to_le_bytes();
@@ -368,6 +370,10 @@ impl Store {
         if self.databases[db.index()].expiring.is_some() && self.kind(Handle(handle)) == Kind::Hash {
             let key: Box<[u8]> = self.key_of(Handle(handle)).into();
             self.forget_expiring(db, &key);
+        }
+        if self.databases[db.index()].idempotent.is_some() && self.kind(Handle(handle)) == Kind::Stream {
+            let key: Box<[u8]> = self.key_of(Handle(handle)).into();
+            self.set_iid_check(db, &key, None);
         }
         if self.snapshot.is_some() {
             self.before_unlink(db, slot, handle);

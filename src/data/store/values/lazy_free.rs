@@ -33,7 +33,7 @@ pub struct LazyFree {
     objects: Vec<Object>,
     /// What a snapshot had of large values.
     frozen: Vec<Frozen>,
-    /// Indexes of field TTLs of flushed databases.
+    /// Indexes of field TTLs and idempotent IDs of flushed databases.
     names: Vec<Names>,
     /// How many of the large objects were freed so far.
     freed: u64,
@@ -99,7 +99,7 @@ impl LazyFree {
         self.frozen.extend(frozen);
     }
 
-    /// Queues an index of field TTLs.
+    /// Queues an index of field TTLs or idempotent IDs.
     pub fn free_names_later(&mut self, names: Option<Box<Names>>) {
         self.names.extend(names.map(|names| *names));
     }

@@ -1,9 +1,9 @@
 //! Duplicate detection for `XADD IDMP`: the idempotent IDs (IIDs) that each producer has sent recently.
 //!
-//! An IID's age is that of its entry's ID. Lookups ignore expired IIDs, and XADD frees a few at a time. The maps are
+//! An IID's age is that of its entry's ID. Lookups ignore expired IIDs, which XADD and active expiry free. The maps are
 //! copy-on-write, so a snapshot's copy takes constant time.
 
-use super::Id;
+use super::{Id, Stream};
 use crate::base::shared_map::SharedMap;
 use crate::contract::settings::IdempotencyLimits;
 use std::ops::Bound;
@@ -52,6 +52,14 @@ pub struct Idempotency {
     pub added: u64,
     /// Duplicates ever detected.
     pub duplicates: u64,
+}
+
+impl Stream {
+    /// Returns the Unix time in milliseconds at which its oldest IID expires.
+    pub fn next_iid_expiry(&self) -> Option<u64> {
+        let state = self.idempotency.as_ref()?;
+        state.by_age.first().map(|((id, _), ())| state.expiry_of(*id))
+    }
 }
 
 impl Idempotency {
@@ -143,7 +151,11 @@ impl Idempotency {
     }
 
     fn is_expired(&self, id: Id, now: u64) -> bool {
-        id.ms.saturating_add(self.limits.seconds * 1000) <= now
+        self.expiry_of(id) <= now
+    }
+
+    fn expiry_of(&self, id: Id) -> u64 {
+        id.ms.saturating_add(self.limits.seconds * 1000)
     }
 
     /// Changes a producer, creating or removing it as needed.
