@@ -143,6 +143,7 @@ impl Plane {
             self.outbox.broadcast(|| Notice::Readers(size));
         }
         self.check_clients();
+        self.memory.trackers.retire(&self.clients);
         self.cron.more_to_expire = true;
         self.cron.more_to_free = true;
         self.with_evictor(|evictor, memory| evictor.tick(memory));
@@ -200,7 +201,8 @@ impl Plane {
             self.stats.latency.record("expire-cycle", took, self.settings.latency_monitor_threshold, now);
         }
         if self.cron.more_to_free {
-            self.cron.more_to_free = self.stores.home_mut().reclaim(limits::RECLAIM_PER_TURN);
+            let store = self.stores.home_mut();
+            self.cron.more_to_free = store.reclaim(limits::RECLAIM_PER_TURN) || self.memory.trackers.sweep(store);
         }
         self.propagate_removed();
         self.cron.more_to_expire |= self.serve_timers();

@@ -387,7 +387,12 @@ impl Store {
     /// databases until it is freed, so [`reclaim`](Store::reclaim) before evicting. O(1).
     pub fn used_bytes(&self) -> usize {
         let slabs = self.objects.overhead() + self.long_keys.overhead();
-        self.arena.live() + self.arena.overhead() + slabs + self.used.heap + self.used.bookkeeping
+        self.arena.live()
+            + self.arena.overhead()
+            + slabs
+            + self.used.heap
+            + self.used.bookkeeping
+            + self.tracking.bytes()
     }
 
     /// Returns whether the core's address space for keys and short values (32 GiB, or what the system granted) is used up but

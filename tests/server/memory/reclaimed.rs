@@ -1,6 +1,7 @@
 //! Memory that clients can grow without adding keys is counted and reclaimed.
 
 use super::{MIB, info};
+use crate::common::client::Client;
 use crate::common::{Node, eventually};
 
 #[test]
@@ -21,5 +22,45 @@ fn idle_streams_free_expired_idempotent_ids() {
         }
         let [.., result] = ["MULTI", "XLEN s1", "EXEC"].map(|line| client.run(line));
         assert_eq!(result, "*1\r\n:40\r\n");
+    }
+}
+
+/// Returns a client that tracks `count` missing keys of 2 KB.
+fn tracking_client(node: &Node, count: usize) -> Client {
+    let mut client = node.connect();
+    assert_eq!(client.run("CLIENT TRACKING ON"), "+OK\r\n");
+    for start in (0..count).step_by(50) {
+        let keys = String::from_iter((start..start + 50).map(|i| format!(" {i:02000}")));
+        assert_eq!(client.run(&format!("EXISTS{keys}")).int(), 0);
+    }
+    client
+}
+
+#[test]
+fn tracking_entries_are_counted_until_their_client_closes() {
+    for cores in ["1", "3"] {
+        let node = Node::start(&["--data-cores", cores]);
+        let (mut stays, leaves) = (tracking_client(&node, 50), tracking_client(&node, 2000));
+        assert!(info(&node, "used_memory") > 4_000_000);
+        stays.run("CLIENT TRACKING OFF");
+        drop(leaves);
+        eventually("its entries are removed", || info(&node, "tracking_total_items") == 50);
+        assert!(info(&node, "used_memory") < MIB);
+        stays.run("HELLO 3");
+        stays.run("CLIENT TRACKING ON");
+        node.connect().run(&format!("SET {:02000} v", 7));
+        assert!(stays.reply().contains("invalidate"));
+    }
+}
+
+#[test]
+fn tracking_entries_give_way_at_the_limit() {
+    for cores in ["1", "3"] {
+        let node = Node::start(&["--data-cores", cores, "--maxmemory", "6mb", "--maxmemory-policy", "allkeys-lru"]);
+        node.connect().run("MSET a 1 b 2 c 3");
+        let mut client = tracking_client(&node, 5000);
+        eventually("the table fits", || info(&node, "tracking_total_keys") < 3100);
+        assert_eq!(client.run("SET d 4"), "+OK\r\n");
+        assert_eq!(client.run("DBSIZE").int(), 4);
     }
 }

@@ -14,6 +14,12 @@ use crate::data::store::{Rank, Store, Stores};
 /// Eviction steps that one write may take. A large value can displace thousands of small keys.
 const MAX_STEPS: usize = 256;
 
+/// At the limit, the tracking tables keep this fraction of `maxmemory`. The excess is invalidated before keys are evicted.
+const TRACKING_DIVISOR: u64 = 4;
+
+/// The minimum of such an allowance, in bytes.
+const MIN_ALLOWANCE: u64 = 1 << 20;
+
 const _: () = assert!(limits::MAX_CORES <= u128::BITS as usize);
 
 /// The node's memory as one core sees it.
@@ -81,6 +87,8 @@ impl Memory<'_> {
     pub fn shrink(&mut self, core: CoreId, target: u64, rival: Option<Rank>) -> bool {
         let Some(store) = self.stores.at(core) else { return true };
         let (policy, samples) = (self.settings.maxmemory_policy, self.settings.maxmemory_samples);
+        let tracking_allowance =
+            (self.settings.maxmemory / TRACKING_DIVISOR / self.usage.cores as u64).max(MIN_ALLOWANCE);
         let fits = |store: &Store| store.used_bytes() as u64 <= target && !store.is_nearly_full();
         for _ in 0..limits::EVICT_PER_COMMAND {
             if fits(store) {
@@ -88,6 +96,10 @@ impl Memory<'_> {
             }
             // Deleted values, and those that only a snapshot needs, go before live keys.
             if store.reclaim(limits::RECLAIM_PER_TURN) || fits(store) || store.snapshot_give_way() {
+                continue;
+            }
+            if store.tracking_bytes() as u64 > tracking_allowance {
+                store.forget_readers(1);
                 continue;
             }
             match store.next_victim(policy, samples, self.now) {

@@ -176,3 +176,19 @@ fn write_to_other_shards_evicts_from_the_home_core() {
     assert_eq!(String::from_utf8_lossy(&node.take_replies(client)), "+OK\r\n".repeat(20));
     node.assert_at_rest();
 }
+
+#[test]
+fn reads_in_flight_of_a_closed_client_leave_no_tracking_entries() {
+    for seed in 0..10 {
+        let mut node = Node::new(3, seed, Settings::default());
+        let (client, empty) = (node.connect(0), used(&node));
+        node.call(client, "CLIENT TRACKING ON");
+        node.send(client, &Vec::from_iter((0..30).flat_map(|key| encode(&format!("GET {key}")))));
+        node.disconnect(client);
+        for _ in 0..3 {
+            node.pass(100);
+            node.settle();
+        }
+        assert!(node.planes.iter().all(|plane| plane.stores.home().read_counts() == (0, 0)) && used(&node) == empty);
+    }
+}

@@ -5,6 +5,7 @@ pub mod client_eviction;
 pub mod defragmenter;
 pub mod evictor;
 pub mod maxmemory;
+mod trackers;
 pub mod usage;
 
 #[cfg(test)]
@@ -20,6 +21,7 @@ pub struct MemoryLimits {
     pub(crate) usage: usage::NodeUsage,
     pub(crate) evictor: evictor::Evictor,
     pub(crate) defragmenter: defragmenter::Defragmenter,
+    pub(crate) trackers: trackers::Trackers,
     /// Whether all clients were measured in this turn.
     has_measured_clients: bool,
 }
@@ -32,6 +34,7 @@ impl MemoryLimits {
             usage: usage::NodeUsage::new(shared, core, cores),
             evictor: evictor::Evictor::default(),
             defragmenter: defragmenter::Defragmenter::new(shared.heap.clone()),
+            trackers: trackers::Trackers::new(core, shared.trackers.clone()),
             has_measured_clients: false,
         }
     }

@@ -4,6 +4,7 @@
 //! can therefore exceed a limit by one turn's allocations.
 
 use super::defragmenter::HeapGauge;
+use super::trackers::Connected;
 use crate::base::ids::CoreId;
 use crate::base::limits::MAX_CORES;
 use crate::data::plane::Plane;
@@ -36,6 +37,7 @@ pub struct SharedState {
     pub holds: HoldBoard,
     /// The state of the heap.
     pub heap: HeapGauge,
+    pub(super) trackers: Connected,
     /// Memory usage per core.
     taken: SharedStats<FIELDS>,
 }
@@ -53,6 +55,7 @@ impl Default for SharedState {
             heap: HeapGauge::default(),
             subscribers: Subscribers::default(),
             clients: Counts::new(MAX_CORES),
+            trackers: Connected::default(),
             taken: SharedStats::new(MAX_CORES),
         }
     }

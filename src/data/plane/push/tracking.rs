@@ -274,9 +274,10 @@ impl Session {
 }
 
 impl Plane {
-    /// Disables tracking. The client's read records are dropped lazily, when their keys change.
+    /// Disables tracking. The client's read records are dropped when their keys change, or after it disconnects.
     pub(crate) fn stop_tracking(&mut self, at: ClientSlot) {
         let Some(tracking) = self.push.invalidations.set_tracking(&mut self.clients[at], None) else { return };
+        self.memory.trackers.stopped(self.clients[at].reference);
         if let Mode::Broadcast(_) = tracking.mode {
             let prefixes = self.push.invalidations.own_prefixes(&self.clients);
             self.outbox.broadcast(|| Notice::TrackPrefixes(prefixes.clone()));
@@ -337,6 +338,7 @@ impl Plane {
         let broadcasts = matches!(mode, Mode::Broadcast(_));
         let tracking = Box::new(Tracking { mode, redirect, no_loop });
         self.push.invalidations.set_tracking(&mut self.clients[at], Some(tracking));
+        self.memory.trackers.started(self.clients[at].reference);
         if !broadcasts {
             return self.ok(at);
         }

@@ -1,9 +1,10 @@
 //! Which clients have read which keys, for client-side caching: they are told when such a key changes, once.
 //!
 //! The table belongs to the store, so it is where the keys are, also when the store is lent. A key stands for itself in
-//! every database, as in Redis. Clients that are gone, or track no more, are left in it: whoever is to tell them notices.
+//! every database, as in Redis. A background sweep removes the clients that have disconnected.
 //! Who wants to hear of every key that begins with some prefix is not known here, only the prefixes are.
 
+use crate::base::heap::rounded;
 use crate::data::origin::Origin;
 use crate::slot::Slot;
 use indexmap::IndexMap;
@@ -14,6 +15,15 @@ pub type Prefixes = Arc<[Box<[u8]>]>;
 
 /// Keys of a table that is no longer needed which are freed in one step.
 const FREED: usize = 1000;
+
+/// Approximate number of entries that one step of the sweep checks.
+const SWEPT: usize = 512;
+
+/// Returns the approximate bytes of a key and its readers.
+fn entry_bytes(key: &[u8], readers: &Vec<Origin>) -> usize {
+    const TABLE_ENTRY: usize = 80;
+    TABLE_ENTRY + rounded(key.len()) + readers.capacity() * size_of::<Origin>()
+}
 
 /// For each key who has read it, ascending.
 type Readers = IndexMap<Box<[u8]>, Vec<Origin>>;
@@ -27,6 +37,10 @@ pub struct Tracking {
     keys: usize,
     /// Clients in the table, each as often as it is there.
     items: usize,
+    /// The sum of [`entry_bytes`].
+    bytes: usize,
+    /// The position of the sweep: the indexes of a table and of a key in it.
+    cursor: (usize, usize),
     prefixes: Prefixes,
     changes: Changes,
     /// Tables of keys that were all deleted, to be freed in small steps.
@@ -81,6 +95,12 @@ impl Tracking {
         (self.keys, self.items)
     }
 
+    /// Returns the approximate bytes of the table.
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     fn remember(&mut self, key: &[u8], reader: Origin) {
         let table = self.readers.entry(Slot::of_key(key)).or_default();
         let readers = match table.get_mut(key) {
@@ -89,7 +109,9 @@ impl Tracking {
         };
         self.keys += usize::from(readers.is_empty());
         if let Err(place) = readers.binary_search(&reader) {
+            self.bytes -= if readers.is_empty() { 0 } else { entry_bytes(key, readers) };
             readers.insert(place, reader);
+            self.bytes += entry_bytes(key, readers);
             self.items += 1;
         }
     }
@@ -100,9 +122,42 @@ impl Tracking {
         let readers = table.swap_remove(key)?;
         if table.is_empty() {
             self.readers.swap_remove_index(place);
+        } else if table.len() < table.capacity() / 8 {
+            table.shrink_to(2 * table.len());
         }
+        self.bytes -= entry_bytes(key, &readers);
         (self.keys, self.items) = (self.keys - 1, self.items - readers.len());
         Some(readers)
+    }
+
+    /// Removes disconnected readers from the next entries. Returns whether they were more than a tenth.
+    fn sweep(&mut self, is_connected: impl Fn(&Origin) -> bool) -> bool {
+        let (mut seen, before) = (0, self.items);
+        while seen < SWEPT {
+            let Some((_, table)) = self.readers.get_index_mut(self.cursor.0) else {
+                self.cursor = (0, 0);
+                break;
+            };
+            let Some((key, readers)) = table.get_index_mut(self.cursor.1) else {
+                self.cursor = (self.cursor.0 + 1, 0);
+                continue;
+            };
+            let (count, bytes) = (readers.len(), entry_bytes(key, readers));
+            readers.retain(&is_connected);
+            readers.shrink_to(4 * readers.len());
+            seen += count;
+            self.items -= count - readers.len();
+            self.bytes -= bytes - entry_bytes(key, readers);
+            if readers.is_empty() {
+                // Another key takes its index.
+                let key = key.clone();
+                self.forget(&key);
+            } else {
+                self.cursor.1 += 1;
+            }
+        }
+        debug_assert!(self.keys > 0 || (self.items, self.bytes) == (0, 0));
+        (before - self.items) * 10 > seen
     }
 
     /// Gives the readers of a slot to a table that has none of them.
@@ -111,6 +166,8 @@ impl Tracking {
         let items: usize = table.values().map(Vec::len).sum();
         (self.keys, self.items) = (self.keys - table.len(), self.items - items);
         (to.keys, to.items) = (to.keys + table.len(), to.items + items);
+        let bytes: usize = table.iter().map(|(key, readers)| entry_bytes(key, readers)).sum();
+        (self.bytes, to.bytes) = (self.bytes - bytes, to.bytes + bytes);
         to.readers.insert(slot, table);
     }
 
@@ -125,7 +182,7 @@ impl Tracking {
 
     /// Notes that every key may have changed.
     pub fn all_changed(&mut self) {
-        (self.keys, self.items) = (0, 0);
+        (self.keys, self.items, self.bytes) = (0, 0, 0);
         self.changes.keys.clear();
         self.changes.all = true;
         self.old.extend(std::mem::take(&mut self.readers).into_values());
@@ -157,6 +214,18 @@ impl crate::data::store::Store {
     /// Returns how many keys have readers, and how many readers they have.
     pub fn read_counts(&self) -> (usize, usize) {
         self.tracking.counts()
+    }
+
+    /// Returns the tracking table's part of [`used_bytes`](Self::used_bytes).
+    pub fn tracking_bytes(&self) -> usize {
+        self.tracking.bytes
+    }
+
+    /// Takes one step of removing disconnected readers. Returns whether another step is worthwhile.
+    pub fn sweep_readers(&mut self, is_connected: impl Fn(&Origin) -> bool) -> bool {
+        let has_more = self.tracking.sweep(is_connected);
+        self.refresh_observed();
+        has_more
     }
 
     /// Forgets who has read some keys, drawn by lot, and has their readers told.

@@ -1,0 +1,54 @@
+//! The clients that may have entries in the stores' tracking tables. Every core sweeps its table against this set.
+//!
+//! A client is added before its first tracked read, and removed after it has left its core. So a sweep never drops a needed
+//! entry, and also finds those that arrive late, from a command in flight or with a slot.
+
+use crate::base::ids::{ClientRef, CoreId};
+use crate::data::origin::Origin;
+use crate::data::plane::client::table::Clients;
+use crate::data::store::Store;
+use std::collections::BTreeSet;
+use std::sync::{Arc, PoisonError, RwLock};
+
+/// The set, shared by all cores.
+pub(super) type Connected = Arc<RwLock<BTreeSet<Origin>>>;
+
+/// One core's access to the set.
+pub(crate) struct Trackers {
+    core: CoreId,
+    connected: Connected,
+    /// This core's members that have stopped tracking. They keep their entries while they can turn it on again.
+    stopped: BTreeSet<ClientRef>,
+}
+
+impl Trackers {
+    pub(super) fn new(core: CoreId, connected: Connected) -> Trackers {
+        Trackers { core, connected, stopped: BTreeSet::new() }
+    }
+
+    /// Records that a client has turned tracking on.
+    pub fn started(&mut self, client: ClientRef) {
+        self.stopped.remove(&client);
+        self.connected.write().unwrap_or_else(PoisonError::into_inner).insert(Origin { core: self.core, client });
+    }
+
+    /// Records that a client has turned tracking off, or is closing.
+    pub fn stopped(&mut self, client: ClientRef) {
+        self.stopped.insert(client);
+    }
+
+    /// Removes the clients that have left this core.
+    pub fn retire(&mut self, clients: &Clients) {
+        for client in self.stopped.extract_if(.., |client| clients.get(*client).is_none()) {
+            self.connected.write().unwrap_or_else(PoisonError::into_inner).remove(&Origin { core: self.core, client });
+        }
+    }
+
+    /// Takes one step of the sweep. Returns whether another step is worthwhile.
+    pub fn sweep(&self, store: &mut Store) -> bool {
+        store.tracking_bytes() > 0 && {
+            let connected = self.connected.read().unwrap_or_else(PoisonError::into_inner);
+            store.sweep_readers(|reader| connected.contains(reader))
+        }
+    }
+}
