@@ -3,6 +3,7 @@
 mod host;
 mod reclaimed;
 mod resident;
+mod scripts;
 
 use crate::common::{Node, eventually};
 

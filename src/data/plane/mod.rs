@@ -203,7 +203,7 @@ impl Plane {
             access: Access::new(options.common.denial_numbers.clone()),
             role: Role::default(),
             cross_core: CrossCore::new(options.common.awaited.clone()),
-            scripts: Scripts::new(options.clock),
+            scripts: Scripts::new(options.clock).sharing(options.common.scripts.clone()),
             replication: Replication::new(options.core, options.cores),
             proxy: proxy::Proxy::default(),
             push: Push::new(options.core, options.cores, options.common.subscribers.clone()),

@@ -29,6 +29,7 @@ pub struct Libraries {
     pub libraries: BTreeMap<Vec<u8>, Library>,
     /// By name in lower case: functions are called in any case.
     functions: HashMap<Vec<u8>, Rc<Defined>>,
+    code_bytes: usize,
 }
 
 /// What FUNCTION RESTORE does with what is there already.
@@ -51,6 +52,12 @@ impl Libraries {
     /// Returns how many functions there are.
     pub fn count(&self) -> usize {
         self.functions.len()
+    }
+
+    /// Returns the approximate bytes outside the interpreter.
+    pub fn bytes(&self) -> usize {
+        const PER_FUNCTION: usize = 256;
+        self.code_bytes + self.count() * PER_FUNCTION
     }
 
     /// Loads a library; its name.
@@ -77,6 +84,7 @@ impl Libraries {
             return Err(Error::Bytes([b"ERR Function ", &*known.name, b" already exists"].concat()));
         }
         self.delete(&name);
+        self.code_bytes += code.len();
         let functions = defined.iter().map(|function| function.name.clone()).collect();
         self.libraries.insert(name.clone(), Library { code: code.into(), functions });
         self.functions
@@ -87,6 +95,7 @@ impl Libraries {
     /// Deletes a library; whether there was one.
     pub fn delete(&mut self, name: &[u8]) -> bool {
         let Some(library) = self.libraries.remove(name) else { return false };
+        self.code_bytes -= library.code.len();
         library.functions.iter().for_each(|function| drop(self.functions.remove(&function.to_ascii_lowercase())));
         true
     }

@@ -1,32 +1,48 @@
-//! The scripts that a core knows, by their SHA-1, and what their first line says about them.
+//! One core's view of the script cache: the node's shared texts, and a bounded set of compiled forms.
+//!
+//! Running a compiled script puts its text back if it was evicted, so that it can then be called on every core.
 
 use super::engine::Engine;
 use super::native::SCRIPT_SOURCE;
+use super::texts::{Gauge, Texts};
 use crate::data::script::registration::{Flags, Kept};
 use crate::resp::Error;
 use hashbrown::HashMap;
+use std::borrow::Cow;
 use std::sync::Arc;
 
-/// A script's SHA-1, in 40 lower-case hex digits.
-pub type Sha = [u8; 40];
+pub use super::texts::{Script, Sha};
 
-/// One script.
-pub struct Script {
-    /// Its text.
-    pub body: Arc<[u8]>,
-    /// What it says of itself.
-    pub flags: Flags,
-    /// It, compiled, once it was needed.
-    function: Option<Kept>,
+/// The total [`Compiled::weight`] that a core keeps.
+const MAX_WEIGHT: usize = 2 << 20;
+
+struct Compiled {
+    script: Script,
+    function: Kept,
+    /// `Known::uses` at its last use.
+    used: u64,
+    /// The version of the texts at its last use.
+    version: Option<u64>,
 }
 
-/// All of them.
+impl Compiled {
+    /// Approximates its size. The cap keeps a few very large scripts from displacing each other on every call.
+    fn weight(&self) -> usize {
+        (self.script.body.len() + 512).min(MAX_WEIGHT / 16)
+    }
+}
+
+/// The cached scripts.
 #[derive(Default)]
 pub struct Known {
-    scripts: HashMap<Sha, Script>,
-    bytes: usize,
-    /// Their names by their texts: EVAL finds one much sooner than it could compute it.
+    texts: Texts,
+    compiled: HashMap<Sha, Compiled>,
+    /// The keys of `compiled` by text. For EVAL, a lookup is much faster than SHA-1.
     names: HashMap<Arc<[u8]>, Sha>,
+    weight: usize,
+    uses: u64,
+    /// `compiled` is valid while [`Gauge::Flushes`] has this value.
+    flushes: u64,
 }
 
 /// The SHA-1 of a script's text.
@@ -37,36 +53,47 @@ pub fn sha_of(body: &[u8]) -> Sha {
 }
 
 impl Known {
+    /// Creates a view of a node's texts.
+    pub(crate) fn new(texts: Texts) -> Known {
+        Known { texts, ..Known::default() }
+    }
+
+    pub(crate) fn texts(&self) -> &Texts {
+        &self.texts
+    }
+
     /// Returns how many there are.
     pub fn len(&self) -> usize {
-        self.scripts.len()
+        self.texts.count()
     }
 
     /// Returns whether there are none.
     pub fn is_empty(&self) -> bool {
-        self.scripts.is_empty()
+        self.len() == 0
     }
 
     /// Returns their texts.
     pub fn bodies(&self) -> impl Iterator<Item = Arc<[u8]>> {
-        self.scripts.values().map(|script| script.body.clone())
+        self.texts.bodies().into_iter()
     }
 
     /// Bytes they take, about.
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.texts.gauge(Gauge::Bytes) as usize
     }
 
-    /// Returns whether it knows the script of this SHA-1, in any case.
+    /// Returns whether every core can run the script with this SHA-1, in either case.
     pub fn has(&self, sha: &[u8]) -> bool {
-        self.find(sha).is_some()
+        normalized(sha).is_some_and(|sha| self.texts.get(&sha).is_some())
     }
 
-    /// The script of this SHA-1, in any case.
-    pub fn find(&self, sha: &[u8]) -> Option<(Sha, &Script)> {
-        let mut sha: Sha = sha.try_into().ok()?;
-        sha.make_ascii_lowercase();
-        self.scripts.get(&sha).map(|script| (sha, script))
+    /// Returns the script with this SHA-1, in either case.
+    pub fn find(&self, sha: &[u8]) -> Option<(Sha, Cow<'_, Script>)> {
+        let sha = normalized(sha)?;
+        match self.compiled.get(&sha).filter(|_| self.is_current()) {
+            Some(compiled) => Some((sha, Cow::Borrowed(&compiled.script))),
+            None => Some((sha, Cow::Owned(self.texts.get(&sha)?))),
+        }
     }
 
     /// Returns the SHA-1 of a script's text.
@@ -74,58 +101,110 @@ impl Known {
         self.names.get(body).copied().unwrap_or_else(|| sha_of(body))
     }
 
-    /// Takes a script in that another core has compiled.
+    /// Caches a text without compiling it.
     pub fn learn(&mut self, body: Arc<[u8]>) {
         if let Ok((flags, _)) = shebang(&body) {
-            self.insert(sha_of(&body), Script { body, flags, function: None });
+            self.texts.put(sha_of(&body), &Script { body, flags }, false, self.texts.gauge(Gauge::Flushes));
         }
     }
 
-    /// Compiles a script and takes it in. Returns whether it is new, too.
+    /// Compiles and caches a script. Also returns whether it is new.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// If it does not compile.
     pub fn load(&mut self, engine: &Engine, body: &[u8]) -> Result<(Sha, bool), Error> {
+        self.forget_flushed();
         if let Some(sha) = self.names.get(body) {
             return Ok((*sha, false));
         }
-        let sha = sha_of(body);
-        let (flags, start) = shebang(body)?;
-        let function = compile(engine, &body[start..])?;
-        self.insert(sha, Script { body: body.into(), flags, function: Some(function) });
-        Ok((sha, true))
+        let (sha, (flags, _)) = (sha_of(body), shebang(body)?);
+        let cached = self.texts.get(&sha);
+        let is_new = cached.is_none();
+        self.insert(engine, sha, cached.unwrap_or_else(|| Script { body: body.into(), flags }))?;
+        Ok((sha, is_new))
     }
 
-    /// A script ready to run.
+    /// Exempts a script that was just loaded from eviction.
+    pub(crate) fn pin(&mut self, sha: &Sha) {
+        self.texts.put(*sha, &self.compiled[sha].script, true, self.flushes);
+    }
+
+    /// Returns a script ready to run.
     ///
     /// # Errors
-    /// When it can't be compiled here, though it could be elsewhere: there is no memory.
+    /// If it is not cached, or does not compile.
     pub fn function(&mut self, engine: &Engine, sha: &Sha) -> Result<(Kept, Flags), Error> {
-        let Some(script) = self.scripts.get_mut(sha) else {
-            return Err(Error::new("NOSCRIPT No matching script. Please use EVAL."));
-        };
-        let function = match &mut script.function {
-            Some(function) => function,
-            none => {
-                let (_, start) = shebang(&script.body)?;
-                none.insert(compile(engine, &script.body[start..])?)
-            }
-        };
-        Ok((function.clone(), script.flags))
+        self.forget_flushed();
+        self.loaded_function(engine, sha)
     }
 
-    /// Drops the compiled functions, which belong to an interpreter that is being replaced.
+    /// Like `function`, but after `load` it succeeds even if another core has flushed the cache since.
+    pub(crate) fn loaded_function(&mut self, engine: &Engine, sha: &Sha) -> Result<(Kept, Flags), Error> {
+        let Some(compiled) = self.compiled.get_mut(sha) else {
+            let script = self.texts.get(sha).ok_or(Error::new("NOSCRIPT No matching script. Please use EVAL."))?;
+            return self.insert(engine, *sha, script);
+        };
+        self.uses += 1;
+        compiled.used = self.uses;
+        if compiled.version != Some(self.texts.gauge(Gauge::Version)) {
+            compiled.version = self.texts.put(*sha, &compiled.script, false, self.flushes);
+        }
+        Ok((compiled.function.clone(), compiled.script.flags))
+    }
+
+    /// Drops this core's compiled forms.
     pub fn forget_compiled(&mut self) {
-        self.scripts.values_mut().for_each(|script| script.function = None);
+        (self.compiled, self.names, self.weight) = Default::default();
+        self.flushes = self.texts.gauge(Gauge::Flushes);
     }
 
-    fn insert(&mut self, sha: Sha, script: Script) {
-        let bytes = script.body.len() + size_of::<Script>() + size_of::<Sha>() + size_of::<(Arc<[u8]>, Sha)>();
-        self.names.insert(script.body.clone(), sha);
-        if self.scripts.insert(sha, script).is_none() {
-            self.bytes += bytes;
+    fn is_current(&self) -> bool {
+        self.flushes == self.texts.gauge(Gauge::Flushes)
+    }
+
+    fn forget_flushed(&mut self) {
+        if !self.is_current() {
+            self.forget_compiled();
         }
     }
+
+    fn insert(&mut self, engine: &Engine, sha: Sha, script: Script) -> Result<(Kept, Flags), Error> {
+        if self.weight >= MAX_WEIGHT {
+            self.drop_least_used();
+            engine.collect_some();
+        }
+        let (flags, start) = shebang(&script.body)?;
+        let function = compile(engine, &script.body[start..])?;
+        self.uses += 1;
+        self.names.insert(script.body.clone(), sha);
+        let version = self.texts.put(sha, &script, false, self.flushes);
+        let compiled = Compiled { script, function: function.clone(), used: self.uses, version };
+        self.weight += compiled.weight();
+        // Two texts can have the same SHA-1.
+        self.weight -= self.compiled.insert(sha, compiled).map_or(0, |replaced| replaced.weight());
+        Ok((function, flags))
+    }
+
+    /// Frees an eighth of the capacity, which amortizes the sorting.
+    fn drop_least_used(&mut self) {
+        let mut order = Vec::from_iter(self.compiled.iter().map(|(sha, compiled)| (compiled.used, *sha)));
+        order.sort_unstable_by_key(|(used, _)| *used);
+        for (_, sha) in order {
+            if self.weight <= MAX_WEIGHT / 8 * 7 {
+                break;
+            }
+            let compiled = self.compiled.remove(&sha).expect("it was just listed");
+            self.weight -= compiled.weight();
+        }
+        self.names.retain(|_, sha| self.compiled.contains_key(sha));
+        debug_assert_eq!(self.weight, self.compiled.values().map(Compiled::weight).sum::<usize>());
+    }
+}
+
+fn normalized(sha: &[u8]) -> Option<Sha> {
+    let mut sha: Sha = sha.try_into().ok()?;
+    sha.make_ascii_lowercase();
+    Some(sha)
 }
 
 fn compile(engine: &Engine, text: &[u8]) -> Result<Kept, Error> {
@@ -176,6 +255,29 @@ mod tests {
         assert_eq!(flags("#!perl\n"), Err("ERR Unexpected engine in script shebang: perl".into()));
         assert_eq!(flags("#!lua badger=1\n"), Err("ERR Unknown lua shebang option: badger=1".into()));
         assert_eq!(flags("#!lua flags=x\n"), Err("ERR Unexpected flag in script shebang: x".into()));
+    }
+
+    #[test]
+    fn eviction_drops_the_least_recently_used_unpinned_text() {
+        let (engine, texts) = (Engine::new(|| 0, false).unwrap(), Texts::default());
+        let (mut known, other) = (Known::new(texts.clone()), Known::new(texts.clone()));
+        let shas = [0, 1, 2, 3].map(|n| known.load(&engine, format!("return {n}").as_bytes()).unwrap().0);
+        known.pin(&shas[0]);
+        known.function(&engine, &shas[1]).unwrap();
+        while texts.evict_one(0) {}
+        assert_eq!(shas.map(|sha| other.has(&sha)), [true, true, false, false]);
+        known.function(&engine, &shas[2]).unwrap();
+        assert!(other.has(&shas[2]), "running a script caches it again");
+    }
+
+    #[test]
+    fn concurrent_flush_neither_fails_eval_nor_is_undone() {
+        let (engine, mut known) = (Engine::new(|| 0, false).unwrap(), Known::default());
+        let (sha, _) = known.load(&engine, b"return 1").unwrap();
+        known.texts().flush();
+        known.pin(&sha);
+        assert!(known.loaded_function(&engine, &sha).is_ok());
+        assert!(known.find(&sha).is_none() && known.function(&engine, &sha).is_err() && known.bytes() == 0);
     }
 
     #[test]

@@ -30,5 +30,6 @@ pub mod native;
 pub mod reach;
 pub mod registration;
 mod stack;
+pub(crate) mod texts;
 
 pub use engine::{Engine, Invocation, Outcome, Step};

@@ -37,7 +37,8 @@ struct Sums {
 
 impl Sums {
     fn of(report: &StatsReport) -> Sums {
-        let (scripts, interpreters) = (report.scripts.bytes, report.scripts.interpreter_bytes);
+        let (scripts, interpreters) =
+            (report.scripts.bytes + report.scripts.library_bytes, report.scripts.interpreter_bytes);
         let (log, node) = (report.saves.log.buffer, &report.node);
         let exempt = node.stream_bytes + log + report.store.snapshot_bytes + node.migration_bytes.iter().sum::<u64>();
         let overhead = report.census.bytes + exempt + node.link_bytes + scripts;
@@ -108,16 +109,16 @@ pub fn info(out: &mut String, node: &NodeState, report: &StatsReport) {
     both(out, "used_memory_scripts", scripts);
     both(out, "maxmemory", maxmemory);
     field(out, "used_memory_vm_eval", of_scripts);
-    field(out, "used_memory_scripts_eval", scripts);
+    field(out, "used_memory_scripts_eval", report.scripts.bytes);
     field(out, "number_of_cached_scripts", report.scripts.scripts);
     field(out, "number_of_functions", report.scripts.functions);
     field(out, "number_of_libraries", report.scripts.libraries);
     field(out, "used_memory_vm_functions", of_functions);
-    field(out, "used_memory_functions", 0);
+    field(out, "used_memory_functions", report.scripts.library_bytes);
     field(out, "maxmemory_policy", policy_name(node.settings.maxmemory_policy));
     field(out, "mem_fragmentation_ratio", format!("{:.2}", sums.fragmentation()));
     field(out, "mem_fragmentation_bytes", sums.fragmented_bytes());
-    // `maxmemory` is for data and clients.
+    // `maxmemory` is for data, scripts and clients.
     field(out, "mem_not_counted_for_evict", sums.exempt);
     field(out, "mem_replication_backlog", report.node.backlog_bytes);
     field(out, "mem_total_replication_buffers", report.node.stream_bytes);
@@ -181,7 +182,7 @@ fn malloc_stats(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
 fn memory_stats(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     reply_from_report(plane, at, plane.all_threads(), false, |report, reply| {
         let sums = Sums::of(report);
-        let Sums { used, peak, allocated, resident, scripts, overhead, .. } = sums;
+        let Sums { used, peak, allocated, resident, overhead, .. } = sums;
         let keys = report.store.databases.iter().map(|database| database.keys).sum::<u64>();
         let before = [
             ("peak.allocated", peak),
@@ -192,8 +193,8 @@ fn memory_stats(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
             ("clients.normal", report.census.bytes),
             ("cluster.links", report.node.link_bytes),
             ("aof.buffer", report.saves.log.buffer),
-            ("lua.caches", scripts),
-            ("functions.caches", 0),
+            ("lua.caches", report.scripts.bytes),
+            ("functions.caches", report.scripts.library_bytes),
             ("overhead.total", overhead),
             ("keys.count", keys),
         ];

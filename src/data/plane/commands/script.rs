@@ -1,4 +1,4 @@
-//! SCRIPT subcommands. Every core caches every script, so changes go to all cores.
+//! SCRIPT subcommands.
 
 use crate::base::ids::ClientSlot;
 use crate::data::command::help;
@@ -32,12 +32,8 @@ fn exists(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 }
 
 fn load(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    let body = request.args[2].to_vec();
-    let compile = move |plane: &mut Plane| plane.scripts.runtime.load(&body, &plane.settings);
-    plane.on_cores(at, plane.data_cores(), compile, move |plane, mut results| {
-        let sha = results.swap_remove(0)?;
-        plane.respond(at, |reply| reply.bulk(&sha))
-    })
+    let sha = plane.scripts.runtime.load(request.args[2], &plane.settings)?;
+    plane.respond(at, |reply| reply.bulk(&sha))
 }
 
 fn show(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
@@ -52,6 +48,7 @@ fn flush(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         [_, _, mode] if mode.eq_ignore_ascii_case(b"sync") || mode.eq_ignore_ascii_case(b"async") => {}
         _ => return Err(Error::new("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
     }
+    plane.scripts.runtime.known.texts().flush();
     plane.update_cores(at, |plane| plane.scripts.flush())
 }
 

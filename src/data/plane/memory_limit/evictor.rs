@@ -9,6 +9,7 @@ use super::usage::NodeUsage;
 use crate::base::ids::CoreId;
 use crate::base::limits;
 use crate::contract::settings::Settings;
+use crate::data::script::texts::Gauge;
 use crate::data::store::{Rank, Store, Stores};
 
 /// Eviction steps that one write may take. A large value can displace thousands of small keys.
@@ -16,6 +17,9 @@ const MAX_STEPS: usize = 256;
 
 /// At the limit, the tracking tables keep this fraction of `maxmemory`. The excess is invalidated before keys are evicted.
 const TRACKING_DIVISOR: u64 = 4;
+
+/// The same for the texts of EVAL. A cache is always at its limit, and must still keep the scripts that it uses.
+const SCRIPT_DIVISOR: u64 = 16;
 
 /// The minimum of such an allowance, in bytes.
 const MIN_ALLOWANCE: u64 = 1 << 20;
@@ -64,7 +68,7 @@ impl Memory<'_> {
             let keys: u64 = self.usage.cores_except(core).map(size).sum();
             keys + self.usage.of_others().map(|(_, usage)| usage.clients).sum::<u64>()
         };
-        others + self.clients
+        others + self.clients + self.usage.scripts.used_bytes()
     }
 
     fn excess(&mut self, core: CoreId) -> u64 {
@@ -80,6 +84,16 @@ impl Memory<'_> {
         // This includes the home core, whose store a command on other shards has not locked.
         let candidates = self.usage.cores_except(core).filter(|other| excluded & 1 << other.0 == 0);
         candidates.filter_map(|other| self.usage.of(other).coldest).min()
+    }
+
+    /// Drops a bounded number of EVAL texts while the node is above its limit. Returns whether it dropped any.
+    pub(super) fn evict_scripts(&mut self, core: CoreId) -> bool {
+        let allowance = (self.settings.maxmemory / SCRIPT_DIVISOR).max(MIN_ALLOWANCE);
+        self.usage.scripts.gauge(Gauge::EvictableBytes) > allowance
+            && (0..limits::EVICT_PER_COMMAND)
+                .take_while(|_| self.excess(core) > 0 && self.usage.scripts.evict_one(allowance))
+                .count()
+                > 0
     }
 
     /// Frees and evicts for a bounded number of steps, while `rival` is not colder. Returns false if it ran out of such keys
@@ -184,6 +198,9 @@ impl Evictor {
 
     /// Returns false if this core cannot continue. It has then asked another one, if there is any.
     fn step(&mut self, memory: &mut Memory<'_>, core: CoreId) -> bool {
+        if memory.evict_scripts(core) {
+            return true;
+        }
         let Some(budget) = memory.exceeded_budget(core) else { return true };
         let (rank, mut donor) = memory.coldest_except(core, self.exhausted).unzip();
         if memory.shrink(core, budget, rank) {

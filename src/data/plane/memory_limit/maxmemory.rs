@@ -55,6 +55,9 @@ impl Plane {
         // The command itself may exceed the limit.
         self.evict_soon();
         if self.role.ignores_maxmemory() {
+            // A replica's keys are up to its primary, but its scripts are not.
+            let home = self.core();
+            self.evictor().1.evict_scripts(home);
             return true;
         }
         if self.is_nearly_full(cores)

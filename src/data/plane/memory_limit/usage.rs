@@ -10,6 +10,7 @@ use crate::base::limits::MAX_CORES;
 use crate::data::plane::Plane;
 use crate::data::plane::client::awaited::AwaitedSlots;
 use crate::data::plane::holds::board::HoldBoard;
+use crate::data::script::texts::Texts;
 use crate::data::store::Rank;
 use crate::data::subscribers::Subscribers;
 use crate::mesh::shared_stats::Counts;
@@ -37,6 +38,7 @@ pub struct SharedState {
     pub holds: HoldBoard,
     /// The state of the heap.
     pub heap: HeapGauge,
+    pub(crate) scripts: Texts,
     pub(super) trackers: Connected,
     /// Memory usage per core.
     taken: SharedStats<FIELDS>,
@@ -55,6 +57,7 @@ impl Default for SharedState {
             heap: HeapGauge::default(),
             subscribers: Subscribers::default(),
             clients: Counts::new(MAX_CORES),
+            scripts: Texts::default(),
             trackers: Connected::default(),
             taken: SharedStats::new(MAX_CORES),
         }
@@ -112,6 +115,7 @@ impl Add for Usage {
 /// One core's view of the published usage.
 pub struct NodeUsage {
     board: SharedStats<FIELDS>,
+    pub(super) scripts: Texts,
     core: CoreId,
     /// How many cores there are.
     pub(crate) cores: usize,
@@ -126,8 +130,8 @@ pub struct NodeUsage {
 impl NodeUsage {
     /// Creates the view for `core`.
     pub fn new(common: &SharedState, core: CoreId, cores: usize) -> NodeUsage {
-        let board = common.taken.clone();
-        NodeUsage { board, core, cores, shown: Usage::default(), noted: 0, peak: 0, others: None }
+        let (board, scripts) = (common.taken.clone(), common.scripts.clone());
+        NodeUsage { board, scripts, core, cores, shown: Usage::default(), noted: 0, peak: 0, others: None }
     }
 
     /// Returns the usage published by `core`.

@@ -260,8 +260,7 @@ impl StatsReport {
         self.census.add(other.census);
         self.local_ttls += other.local_ttls;
         self.migrate_connections += other.migrate_connections;
-        // Each core has its own interpreter with the same scripts. Report the largest.
-        self.scripts.bytes += other.scripts.bytes;
+        // The script cache is shared, but each core has its own interpreter. Report the largest.
         self.scripts.interpreter_bytes = self.scripts.interpreter_bytes.max(other.scripts.interpreter_bytes);
         self.trackers += other.trackers;
         self.peak_bytes = self.peak_bytes.max(other.peak_bytes);
@@ -349,6 +348,8 @@ pub struct ScriptFacts {
     pub scripts: u64,
     /// Bytes of their texts.
     pub bytes: u64,
+    /// Bytes of the node's function libraries.
+    pub library_bytes: u64,
     /// Bytes of its interpreter.
     pub interpreter_bytes: u64,
     /// Libraries of functions.

@@ -6,7 +6,6 @@ use crate::base::ids::{ClientRef, ClientSlot};
 use crate::data::plane::Plane;
 use crate::data::plane::cross_core::transaction::WATCH_INSIDE_MULTI;
 use crate::data::plane::holds::Reason;
-use crate::data::plane::message::Notice;
 use crate::data::plane::push::pubsub::admit_subscriber;
 use crate::data::plane::request::{Command, Flow, Request, StallReason};
 use crate::resp::Error;
@@ -31,10 +30,7 @@ impl Plane {
             Effect::Close(client) if self.clients.get(client).is_some() => self.close(client.index),
             Effect::Close(_) => {}
             Effect::CountError(error) => self.stats.count_error(&error),
-            Effect::CacheScript(body) => {
-                self.outbox.broadcast(|| Notice::Script(body.clone()));
-                self.scripts.runtime.known.learn(body);
-            }
+            Effect::CacheScript(body) => self.scripts.runtime.known.learn(body),
         }
     }
 

@@ -49,8 +49,7 @@ impl Plane {
     fn initial_state(&self) -> InitialState {
         let (users, version, state) = (self.access.users().clone(), self.access.version(), self.role.state().clone());
         let (pauses, hotkeys) = (Vec::from_iter(self.holds.node_pauses()), self.stats.hotkeys_plan());
-        let (scripts, functions) =
-            (Vec::from_iter(self.scripts.runtime.known.bodies()), self.scripts.runtime.sources());
+        let functions = self.scripts.runtime.sources();
         let (monitors, prefixes) =
             (self.push.monitors.cores.clone(), self.push.invalidations.prefixes_by_core().to_vec());
         let debug = [self.cron.paused, self.cron.keeps_expired, self.scripts.allows_noscript];
@@ -60,7 +59,6 @@ impl Plane {
             pauses.into_iter().for_each(|hold| plane.holds.insert(hold));
             [plane.cron.paused, plane.cron.keeps_expired, plane.scripts.allows_noscript] = debug;
             monitors.into_iter().for_each(|core| plane.monitored_by(core, true));
-            scripts.into_iter().for_each(|body| plane.scripts.runtime.known.learn(body));
             functions.into_iter().for_each(|it| plane.scripts.follow(Change::Load(it.into(), false), &plane.settings));
             for (core, prefixes) in (0..).map(CoreId).zip(prefixes) {
                 plane.push.invalidations.set_prefixes(&mut plane.stores, core, prefixes);

@@ -26,6 +26,8 @@ use crate::data::plane::message::query::Query;
 use crate::data::plane::message::script::Change;
 use crate::data::plane::request::CommandLine;
 use crate::data::plane::scripts::job::Job;
+use crate::data::script::known::Known;
+use crate::data::script::texts::Texts;
 use crate::resp::Error;
 use bumpalo::Bump;
 
@@ -66,6 +68,12 @@ impl Scripts {
         }
     }
 
+    /// Uses the script cache that the node's cores share.
+    pub(crate) fn sharing(mut self, texts: Texts) -> Scripts {
+        self.runtime.known = Known::new(texts);
+        self
+    }
+
     /// Returns whether a script is ready for another time slice.
     pub fn wants_time(&self) -> bool {
         self.job
@@ -99,9 +107,10 @@ impl Scripts {
         !settings.cluster_enabled || self.confinement.is_multi_core(call, &self.runtime.known)
     }
 
-    /// SCRIPT FLUSH. A running script is unaffected.
+    /// Frees this core's part of a flushed script cache. A running script is unaffected.
     pub(crate) fn flush(&mut self) {
-        (self.runtime.known, self.confinement) = Default::default();
+        self.confinement = Default::default();
+        self.runtime.known.forget_compiled();
         self.runtime.release_engine();
     }
 

@@ -36,7 +36,6 @@ use crate::data::write_log::Unit;
 use crate::resp::{Error, Reply};
 use crate::slot::Slot;
 use bumpalo::Bump;
-use std::sync::Arc;
 
 /// The commands that run scripts.
 pub const COMMANDS: &[&str] = &["eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro"];
@@ -207,8 +206,9 @@ impl Plane {
 
     /// Starts a script. Returns its result unless it suspends.
     pub(crate) fn begin_script(&mut self, call: Call<'_>) -> Result<Option<Ended>, (Caller, Error)> {
-        let share = |body: Arc<[u8]>| self.outbox.broadcast(|| Notice::Script(body.clone()));
-        let prepared = match self.scripts.runtime.prepare((call.command, call.args), &self.settings, share) {
+        // A primary or an AOF cannot resend a script after NOSCRIPT.
+        let pin = self.replication.applying;
+        let prepared = match self.scripts.runtime.prepare((call.command, call.args), &self.settings, pin) {
             Ok(prepared) => prepared,
             Err(error) => return Err((call.caller, error)),
         };

@@ -12,8 +12,8 @@ use crate::data::script::Engine;
 use crate::data::script::functions::{Libraries, Policy};
 use crate::data::script::known::{Known, Sha, shebang};
 use crate::data::script::registration::{Flags, Kept};
+use crate::data::script::texts::Gauge;
 use crate::resp::Error;
-use std::sync::Arc;
 
 /// A resolved script and its arguments.
 pub(crate) struct Prepared<'a> {
@@ -89,18 +89,20 @@ impl Runtime {
         Ok((self.engine.as_deref().expect("created above"), &mut self.known, &mut self.libraries))
     }
 
-    /// Compiles a script. Returns its SHA-1.
+    /// Compiles a script, and caches it until SCRIPT FLUSH. Returns its SHA-1.
     pub(crate) fn load(&mut self, body: &[u8], settings: &Settings) -> Result<Sha, Error> {
         let (engine, known, _) = self.open(settings)?;
-        Ok(known.load(engine, body)?.0)
+        let (sha, _) = known.load(engine, body)?;
+        known.pin(&sha);
+        Ok(sha)
     }
 
-    /// Finds the script that a command calls, and calls `on_new` if that added it to the cache.
+    /// Finds the script that a command calls. With `pin`, the text of an EVAL is never evicted.
     pub(crate) fn prepare<'a>(
         &mut self,
         (command, args): CommandLine<'a>,
         settings: &Settings,
-        on_new: impl FnOnce(Arc<[u8]>),
+        pin: bool,
     ) -> Result<Prepared<'a>, Error> {
         let (name, (engine, known, libraries)) = (command.spec.full_name(), self.open(settings)?);
         let (read_only, is_function) = (name.ends_with("_ro"), name.starts_with("fcall"));
@@ -114,19 +116,28 @@ impl Runtime {
             return Err(Error::new(NO_SCRIPT));
         }
         let (keys, argv) = split_arguments(args, Error::NotAnInteger)?;
-        let (sha, is_new) = match name.starts_with("evalsha") {
-            true => (known.find(args[1]).ok_or(Error::new(NO_SCRIPT))?.0, false),
-            false => known.load(engine, args[1])?,
+        let (sha, (function, flags)) = if name.starts_with("evalsha") {
+            let (sha, _) = known.find(args[1]).ok_or(Error::new(NO_SCRIPT))?;
+            (sha, known.function(engine, &sha)?)
+        } else {
+            let (sha, _) = known.load(engine, args[1])?;
+            if pin {
+                known.pin(&sha);
+            }
+            (sha, known.loaded_function(engine, &sha)?)
         };
-        let (function, flags) = known.function(engine, &sha)?;
-        if is_new {
-            on_new(args[1].into());
-        }
         Ok(Prepared { function, flags, name: Name::Script(sha), keys, argv, read_only, is_function })
     }
 
     /// Changes the libraries. Returns the name of a loaded one.
     pub(super) fn change(&mut self, change: &Change, settings: &Settings) -> Result<Vec<u8>, Error> {
+        let before = self.libraries.bytes();
+        let result = self.apply(change, settings);
+        self.known.texts().resize_libraries(before, self.libraries.bytes());
+        result
+    }
+
+    fn apply(&mut self, change: &Change, settings: &Settings) -> Result<Vec<u8>, Error> {
         if let Change::Flush = change {
             self.libraries = Libraries::default();
             self.release_engine();
@@ -149,6 +160,7 @@ impl Runtime {
         let Some(engine) = self.engine.as_ref().filter(|engine| !engine.is_running()) else { return };
         let unused = self.known.is_empty() && self.libraries.libraries.is_empty();
         if unused && engine.memory() <= limits::SCRIPT_MEMORY_TO_CLOSE {
+            self.known.forget_compiled();
             self.engine = None;
         } else {
             engine.collect_forgotten();
@@ -184,6 +196,7 @@ impl Runtime {
         ScriptFacts {
             scripts: self.known.len() as u64,
             bytes: self.known.bytes() as u64,
+            library_bytes: self.known.texts().gauge(Gauge::LibraryBytes),
             interpreter_bytes: self.engine.as_ref().map_or(0, |engine| engine.memory()) as u64,
             libraries: self.libraries.libraries.len() as u64,
             functions: self.libraries.count() as u64,

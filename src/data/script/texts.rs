@@ -1,0 +1,159 @@
+//! The texts of a node's cached scripts, stored once for all cores.
+//!
+//! A core takes the lock only for a script that it has not compiled, or has not run since the set of texts last changed.
+
+use super::registration::Flags;
+use crate::base::heap::rounded_arc;
+use crate::mesh::shared_stats::Counts;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// A script's SHA-1, in 40 lower-case hex digits.
+pub type Sha = [u8; 40];
+
+/// Approximate bytes of a script's index entries.
+const INDEX_BYTES: usize = 200;
+
+/// One script.
+#[derive(Clone)]
+pub struct Script {
+    /// Its text.
+    pub body: Arc<[u8]>,
+    /// The flags of its shebang line.
+    pub flags: Flags,
+}
+
+impl Script {
+    fn bytes(&self) -> i64 {
+        (rounded_arc(self.body.len()) + INDEX_BYTES) as i64
+    }
+}
+
+/// The values that are read without the lock.
+#[derive(Clone, Copy)]
+pub(crate) enum Gauge {
+    /// Bytes of all scripts.
+    Bytes,
+    /// Bytes of those that are not pinned.
+    EvictableBytes,
+    /// Bytes of the function libraries, summed over the cores.
+    LibraryBytes,
+    /// How often the set of scripts has changed.
+    Version,
+    /// How often it was flushed.
+    Flushes,
+}
+
+#[derive(Default)]
+struct Table {
+    /// Each with its key in `by_use`, unless it is pinned.
+    scripts: BTreeMap<Sha, (Script, Option<u64>)>,
+    by_use: BTreeMap<u64, Sha>,
+}
+
+/// A handle to the texts.
+#[derive(Clone)]
+pub(crate) struct Texts {
+    table: Arc<Mutex<Table>>,
+    gauges: Counts,
+}
+
+impl Default for Texts {
+    fn default() -> Texts {
+        Texts { table: Arc::default(), gauges: Counts::new(Gauge::Flushes as usize + 1) }
+    }
+}
+
+impl Texts {
+    fn lock(&self) -> MutexGuard<'_, Table> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    #[inline]
+    pub fn gauge(&self, gauge: Gauge) -> u64 {
+        self.gauges.get(gauge as usize)
+    }
+
+    fn add(&self, gauge: Gauge, change: i64) {
+        self.gauges.add(gauge as usize, change);
+    }
+
+    /// Returns the bytes that count towards `maxmemory`.
+    #[inline]
+    pub fn used_bytes(&self) -> u64 {
+        self.gauge(Gauge::Bytes) + self.gauge(Gauge::LibraryBytes)
+    }
+
+    /// Records a change in the size of one core's libraries.
+    pub fn resize_libraries(&self, before: usize, after: usize) {
+        self.add(Gauge::LibraryBytes, after as i64 - before as i64);
+    }
+
+    pub fn count(&self) -> usize {
+        self.lock().scripts.len()
+    }
+
+    pub fn bodies(&self) -> Vec<Arc<[u8]>> {
+        self.lock().scripts.values().map(|(script, _)| script.body.clone()).collect()
+    }
+
+    pub fn get(&self, sha: &Sha) -> Option<Script> {
+        self.lock().scripts.get(sha).map(|(script, _)| script.clone())
+    }
+
+    /// Adds a script, or marks it as the most recently used. Returns a version in which it is present.
+    ///
+    /// Does nothing if [`Gauge::Flushes`] is no longer `flushes`: the caller's command then precedes that flush.
+    pub fn put(&self, sha: Sha, script: &Script, pin: bool, flushes: u64) -> Option<u64> {
+        let Table { scripts, by_use } = &mut *self.lock();
+        if flushes != self.gauge(Gauge::Flushes) {
+            return None;
+        }
+        let newest = by_use.last_key_value().map_or(0, |(last, _)| last + 1);
+        let (_, used) = scripts.entry(sha).or_insert_with(|| {
+            self.record_change(script.bytes());
+            (script.clone(), Some(newest))
+        });
+        if let Some(previous) = used.take() {
+            by_use.remove(&previous);
+            if pin {
+                self.add(Gauge::EvictableBytes, -script.bytes());
+            } else {
+                by_use.insert(*used.insert(newest), sha);
+            }
+        }
+        Some(self.gauge(Gauge::Version))
+    }
+
+    fn record_change(&self, evictable_bytes: i64) {
+        self.add(Gauge::Bytes, evictable_bytes);
+        self.add(Gauge::EvictableBytes, evictable_bytes);
+        self.add(Gauge::Version, 1);
+    }
+
+    /// Drops the least recently used script if the unpinned ones exceed `allowance` bytes, but never the last of them.
+    /// Returns whether it did.
+    pub fn evict_one(&self, allowance: u64) -> bool {
+        if self.gauge(Gauge::EvictableBytes) <= allowance {
+            return false;
+        }
+        let Table { scripts, by_use } = &mut *self.lock();
+        if by_use.len() < 2 {
+            return false;
+        }
+        let (script, _) = by_use.pop_first().and_then(|(_, sha)| scripts.remove(&sha)).expect("both maps have it");
+        self.record_change(-script.bytes());
+        true
+    }
+
+    /// Drops all scripts, which also invalidates the compiled forms of every core.
+    pub fn flush(&self) {
+        let mut table = self.lock();
+        let _freed_after_unlock = std::mem::take(&mut *table);
+        for gauge in [Gauge::Bytes, Gauge::EvictableBytes] {
+            self.add(gauge, -(self.gauge(gauge) as i64));
+        }
+        self.add(Gauge::Flushes, 1);
+        drop(table);
+    }
+}

@@ -1,0 +1,70 @@
+//! The memory of scripts and functions.
+
+use super::{MIB, info};
+use crate::common::client::Client;
+use crate::common::{Node, eventually};
+
+/// Returns a text of about 8 KB.
+fn script(number: i64) -> String {
+    format!("local text = '{number:08000}' return {number}")
+}
+
+fn evaluate(client: &mut Client, numbers: std::ops::Range<i64>) {
+    numbers.for_each(|n| assert_eq!(client.call(&["EVAL_RO", &script(n), "1", &n.to_string()]).int(), n));
+}
+
+fn sha(number: i64) -> String {
+    sha1_smol::Sha1::from(script(number)).digest().to_string()
+}
+
+#[test]
+fn texts_are_kept_once_and_evicted_only_under_pressure() {
+    for cores in ["1", "3"] {
+        let node = Node::start_cluster(&["--data-cores", cores]);
+        let mut client = node.connect();
+        client.call(&["SCRIPT", "LOAD", &script(0)]);
+        evaluate(&mut client, 0..1000);
+        assert_eq!(info(&node, "number_of_cached_scripts"), 1000);
+        assert!((8_000_000..9_000_000).contains(&info(&node, "used_memory_scripts")));
+        assert!(info(&node, "used_memory_lua") < 6 * MIB);
+        assert_eq!(client.run(&format!("EVALSHA {} 1 a", sha(1))).int(), 1);
+
+        client.run("CONFIG SET maxmemory 4mb");
+        for key in 0..20 {
+            assert_eq!(client.call(&["SET", &key.to_string(), &"x".repeat(100_000)]), "+OK\r\n");
+        }
+        eventually("scripts make room", || info(&node, "used_memory_scripts") < 2_300_000);
+        assert_eq!(client.call(&["SCRIPT", "EXISTS", &sha(0), &sha(1), &sha(2)]), "*3\r\n:1\r\n:1\r\n:0\r\n");
+        for key in ["a", "b", "c"] {
+            assert_eq!(client.call(&["EVALSHA", &sha(0), "1", key]).int(), 0);
+        }
+    }
+}
+
+#[test]
+fn eval_texts_do_not_displace_keys_or_fill_a_replica() {
+    for cores in ["1", "3"] {
+        let args = ["--data-cores", cores, "--maxmemory", "2mb", "--maxmemory-policy", "allkeys-lru"];
+        let primary = Node::start(&[&args[..], &["--repl-diskless-sync-delay", "0"]].concat());
+        let replica = Node::start(&[&args[..], &["--replicaof", &format!("127.0.0.1 {}", primary.port())]].concat());
+        primary.connect().run("MSET a 1 b 2 c 3");
+        eventually("the replica has the keys", || replica.connect().run("DBSIZE") == ":3\r\n");
+        for node in [&primary, &replica] {
+            evaluate(&mut node.connect(), 0..350);
+            assert!(info(node, "used_memory_scripts") < 2 * MIB + 50_000);
+            assert_eq!(node.connect().run("DBSIZE").int(), 3);
+        }
+    }
+}
+
+#[test]
+fn function_libraries_count_towards_the_limit() {
+    for cores in ["1", "3"] {
+        let node = Node::start(&["--data-cores", cores, "--maxmemory", "1mb"]);
+        let mut client = node.connect();
+        let library = |n| format!("#!lua name=l{n}\nredis.register_function('f{n}', function() {} end)", script(n));
+        assert!((0..200).any(|n| client.call(&["FUNCTION", "LOAD", &library(n)]).starts_with(b"-OOM")));
+        client.run("FUNCTION FLUSH");
+        eventually("they are freed", || info(&node, "used_memory_functions") == 0);
+    }
+}
