@@ -142,6 +142,7 @@ impl Plane {
         if let Some(size) = self.push.invalidations.take_size_change() {
             self.outbox.broadcast(|| Notice::Readers(size));
         }
+        self.scripts.reclaim();
         self.check_clients();
         self.memory.trackers.retire(&self.clients);
         self.cron.more_to_expire = true;

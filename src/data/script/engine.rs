@@ -21,6 +21,12 @@ use std::rc::Rc;
 /// Steps of garbage collection at once; each goes through some kilobytes.
 const GC_STEPS: usize = 8;
 
+/// The growth of the Lua heap, in bytes, that starts a background collection.
+const IDLE_GC_BYTES: usize = 1 << 20;
+
+/// Calls of [`Engine::collect_some`] in one step of it.
+const IDLE_GC_CALLS: usize = 64;
+
 /// A script on its way.
 type Running = Coroutine<Resume, Suspend, Outcome, DefaultStack>;
 
@@ -98,6 +104,12 @@ pub struct Engine {
     /// Memory for its reply.
     spare: Vec<u8>,
     runs: u32,
+    /// The lowest heap size since the last background collection.
+    settled_bytes: usize,
+    /// The cycles that the current one still needs.
+    idle_cycles: u8,
+    /// The heap size after its last cycle.
+    cycle_bytes: usize,
     deprecated: bool,
 }
 
@@ -135,6 +147,9 @@ impl Engine {
             stack: None,
             spare: Vec::new(),
             runs: 0,
+            settled_bytes: 0,
+            idle_cycles: 0,
+            cycle_bytes: 0,
             deprecated,
             lua,
         };
@@ -322,6 +337,22 @@ impl Engine {
     pub fn collect_some(&self) -> bool {
         self.lua.expire_registry_values();
         (0..GC_STEPS).any(|_| self.lua.gc_step().unwrap_or(true))
+    }
+
+    /// Takes a step of collection if the heap has grown. Lua itself collects only while scripts allocate.
+    pub(crate) fn collect_idle(&mut self) {
+        self.settled_bytes = self.settled_bytes.min(self.memory());
+        if self.idle_cycles == 0 && self.memory() > self.settled_bytes + IDLE_GC_BYTES {
+            // The cycle in progress keeps what it has already marked.
+            self.idle_cycles = 2;
+        }
+        if self.idle_cycles > 0 && (0..IDLE_GC_CALLS).any(|_| self.collect_some()) {
+            // Each cycle only halves Lua's string table and concatenation buffer, so continue while the heap shrinks.
+            let has_shrunk =
+                self.memory() + IDLE_GC_BYTES / 4 < std::mem::replace(&mut self.cycle_bytes, self.lua.used_memory());
+            self.idle_cycles = (self.idle_cycles - 1).max(has_shrunk.into());
+            self.settled_bytes = self.memory();
+        }
     }
 
     /// Collects what was just forgotten, if that does not take long: on this core perhaps no script runs any more.

@@ -68,3 +68,13 @@ fn function_libraries_count_towards_the_limit() {
         eventually("they are freed", || info(&node, "used_memory_functions") == 0);
     }
 }
+
+#[test]
+fn idle_interpreter_collects_its_garbage() {
+    for cores in ["1", "3"] {
+        let node = Node::start(&["--data-cores", cores, "--hz", "100"]);
+        let script = "local t, s = {}, ('x'):rep(1e4) for i = 1, 1000 do t[i] = s .. i end return #t";
+        assert_eq!(node.connect().call(&["EVAL", script, "0"]).int(), 1000);
+        eventually("the garbage is freed", || info(&node, "used_memory_lua") < MIB);
+    }
+}

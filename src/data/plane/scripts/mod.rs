@@ -18,6 +18,7 @@ mod exploit_tests;
 mod late_lock_tests;
 
 use crate::base::ids::QueryId;
+use crate::base::limits;
 use crate::contract::settings::Settings;
 use crate::data::plane::client::Client;
 use crate::data::plane::client::table::Clients;
@@ -112,6 +113,14 @@ impl Scripts {
         self.confinement = Default::default();
         self.runtime.known.forget_compiled();
         self.runtime.release_engine();
+    }
+
+    /// Releases memory that finished scripts have left. Called on every tick.
+    pub(crate) fn reclaim(&mut self) {
+        self.runtime.collect_idle();
+        if self.bump.allocated_bytes() > limits::KEEP_ARENA {
+            self.bump = Bump::new();
+        }
     }
 
     /// Changes the libraries of this core.

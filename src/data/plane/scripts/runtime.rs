@@ -167,6 +167,11 @@ impl Runtime {
         }
     }
 
+    /// Takes a step of garbage collection if no script is running.
+    pub(super) fn collect_idle(&mut self) {
+        self.engine.iter_mut().filter(|engine| !engine.is_running()).for_each(|engine| engine.collect_idle());
+    }
+
     /// Returns a known script's declared flags, if any.
     pub(crate) fn declared_flags(&self, args: &[&[u8]], command: &Command) -> Option<Flags> {
         let name = command.spec.full_name();
