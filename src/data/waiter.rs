@@ -59,6 +59,13 @@ pub struct Waiter {
 }
 
 impl Waiter {
+    /// Returns the approximate bytes of a command that waits for `keys`.
+    pub(crate) fn bytes(args: &[&[u8]], keys: &[Box<[u8]>]) -> usize {
+        const QUEUE: usize = 320;
+        let queues: usize = keys.iter().map(|key| QUEUE + 2 * key.len()).sum();
+        size_of::<Waiter>() + size_of_val(args) + args.iter().map(|arg| arg.len()).sum::<usize>() + queues
+    }
+
     /// Returns whether it needs the stores of several cores.
     pub fn is_multi_core(&self) -> bool {
         self.cores.len() > 1

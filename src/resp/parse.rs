@@ -96,6 +96,11 @@ impl ParseState {
         self.partial.is_some()
     }
 
+    /// Returns the bytes that hold the argument positions of an incomplete command.
+    pub fn heap_bytes(&self) -> usize {
+        self.partial.as_ref().map_or(0, |partial| size_of_val(&partial.spans[..]))
+    }
+
     /// Returns where the argument that is being received will lie, if it is a large one.
     pub fn large_argument(&self) -> Option<Span> {
         match self.partial.as_deref()?.cursor {

@@ -64,3 +64,19 @@ fn tracking_entries_give_way_at_the_limit() {
         assert_eq!(client.run("DBSIZE").int(), 4);
     }
 }
+
+#[test]
+fn blocked_and_incomplete_commands_count_as_client_memory() {
+    let names = String::from_iter((0..5000).map(|i| format!(" {i}")));
+    let incomplete = format!("*100000\r\n{}", "$0\r\n\r\n".repeat(60_000));
+    for cores in ["1", "3"] {
+        let node = Node::start(&["--data-cores", cores]);
+        for input in [&format!("BLPOP{names} 0\r\n"), &format!("SUBSCRIBE{names}\r\n"), &incomplete] {
+            let mut client = node.connect();
+            client.send(input.as_bytes());
+            eventually("it is counted", || info(&node, "mem_clients_normal") > MIB);
+            drop(client);
+            eventually("it is released", || info(&node, "mem_clients_normal") < MIB / 8);
+        }
+    }
+}

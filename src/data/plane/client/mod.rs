@@ -269,7 +269,8 @@ impl Client {
     pub fn memory(&self) -> usize {
         let session = &self.session;
         let queued = session.multi.as_ref().map_or(0, |transaction| transaction.bytes);
-        let watched: usize = session.watches.iter().map(|watch| size_of_val(watch) + watch.key.len()).sum();
+        // The store has a second entry for each.
+        let watched: usize = session.watches.iter().map(|watch| 2 * (size_of_val(watch) + watch.key.len())).sum();
         let subscribed = session.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.memory());
         let prefixes = match session.tracking.as_deref().map(|tracking| &tracking.mode) {
             // Stored per client, per core and node-wide.
@@ -278,12 +279,14 @@ impl Client {
             }
             _ => 0,
         };
-        let input = self.input_bytes() + self.reading.bytes;
+        let input = self.input_bytes() + self.reading.bytes + self.parse.heap_bytes();
         let library = session.library.as_deref();
         let library = library.map_or(0, |library| size_of_val(library) + library.name.len() + library.version.len());
         size_of_val(self)
             + library
             + session.name.len()
+            + session.login.password.as_ref().map_or(0, |password| password.len())
+            + self.waiting.as_ref().map_or(0, |waiting| waiting.bytes)
             + input
             + self.output_bytes()
             + queued

@@ -49,7 +49,8 @@ impl Subscriptions {
 
     /// Returns their approximate memory usage in bytes.
     pub fn memory(&self) -> usize {
-        const EACH: usize = 64;
+        // Its entries in the client's set, the core's table and the node's directory.
+        const EACH: usize = 256;
         let all = self.channels.iter().chain(&self.patterns).chain(&self.shards);
         all.map(|channel| channel.len() + EACH).sum()
     }

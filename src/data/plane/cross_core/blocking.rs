@@ -57,8 +57,9 @@ impl Plane {
         let slots: Vec<Slot> = command.spec.keys_in(args).into_iter().map(Slot::of_key).collect();
         let Block { deadline, timeout_reply, keys, on_deletion, cohort, again, retry_at } = block;
         let (cores, is_timed) = (self.routes.owners().of_all(&slots), retry_at.is_some());
+        let bytes = Waiter::bytes(args, &keys);
         let waiting =
-            Waiting { number: id.number, cores: cores.clone(), slots: slots.clone(), deadline, timeout_reply };
+            Waiting { number: id.number, cores: cores.clone(), slots: slots.clone(), deadline, timeout_reply, bytes };
         let args = again.unwrap_or_else(|| args.iter().map(|arg| Box::from(*arg)).collect());
         let (place, command) = (self.options.common.waiters.take(), command.id());
         let waiter =

@@ -196,6 +196,8 @@ pub struct Waiting {
     pub(crate) slots: Vec<Slot>,
     pub(crate) deadline: Option<u64>,
     pub(crate) timeout_reply: TimeoutReply,
+    /// Approximate bytes of its arguments and its entries in the queues of its keys.
+    pub(crate) bytes: usize,
 }
 
 /// The ACL identity of a script. Omitted for unrestricted users.

@@ -101,7 +101,8 @@ mod tests {
         let mut blocked = BlockedClients::new(awaited.clone());
         let [late, early] = [Some(20), Some(10)].map(|deadline| {
             let (client, cores) = (clients.connect(), vec![CoreId(0), CoreId(1)]);
-            let waiting = Waiting { number: 0, cores, slots: vec![], deadline, timeout_reply: TimeoutReply::NullArray };
+            let waiting =
+                Waiting { number: 0, cores, slots: vec![], deadline, timeout_reply: TimeoutReply::NullArray, bytes: 0 };
             blocked.insert(&mut clients[client.index], waiting);
             client
         });
