@@ -24,6 +24,11 @@ pub struct HeapStats {
     pub dirty: u64,
 }
 
+/// Returns whether a hash table is worth shrinking. The ratio keeps the rehash short, and rare under churn.
+pub const fn is_sparse(len: usize, capacity: usize) -> bool {
+    capacity > 256 && len < capacity / 64
+}
+
 /// Returns the bytes that the allocator takes for an `Arc` of `size` bytes.
 pub const fn rounded_arc(size: usize) -> usize {
     rounded(2 * size_of::<usize>() + size)

@@ -5,6 +5,7 @@
 //! subscribers usually takes no lock; any other takes a read lock.
 
 use crate::base::glob::{self, Case};
+use crate::base::heap;
 use crate::base::ids::CoreId;
 use crate::base::limits::MAX_CORES;
 use crate::mesh::shared_stats::Counts;
@@ -72,6 +73,9 @@ impl Subscribers {
         cores.extend(Some((core, before.saturating_add_signed(change))).filter(|(_, count)| *count > 0));
         if cores.is_empty() {
             table.remove(name);
+            if heap::is_sparse(table.len(), table.capacity()) {
+                table.shrink_to_fit();
+            }
         }
         self.sizes.add(index, change.into());
     }

@@ -12,7 +12,7 @@ const GROUPING_MS: u64 = 60_000;
 /// How many entries are looked at for one that is alike. Source: Redis 7.0 `addACLLogEntry`.
 const LOOKED_AT: usize = 10;
 
-/// The longest object that is kept whole.
+/// The longest object, user name or client description that is kept whole.
 const MAX_OBJECT: usize = 4096;
 
 /// What was denied.
@@ -90,6 +90,9 @@ impl DenialLog {
 
     fn add(&mut self, mut entry: Entry, limit: usize, new_id: impl FnOnce(&Entry) -> u64) {
         entry.object.truncate(MAX_OBJECT);
+        entry.object.shrink_to_fit();
+        entry.user = entry.user[..entry.user.len().min(MAX_OBJECT)].into();
+        entry.client = entry.client[..entry.client.floor_char_boundary(MAX_OBJECT)].into();
         let alike = self.newest_first.iter().take(LOOKED_AT).position(|known| known.is_like(&entry));
         if let Some(known) = alike.and_then(|place| self.newest_first.remove(place)) {
             entry.count += known.count;

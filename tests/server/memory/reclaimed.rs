@@ -80,3 +80,12 @@ fn blocked_and_incomplete_commands_count_as_client_memory() {
         }
     }
 }
+
+#[test]
+fn acl_log_truncates_long_names() {
+    let node = Node::start(&[]);
+    let (mut client, name) = (node.connect(), "n".repeat(100_000));
+    client.call(&["CLIENT", "SETNAME", &name]);
+    assert!(client.call(&["AUTH", &name, "password"]).starts_with(b"-WRONGPASS"));
+    assert!((8000..10_000).contains(&client.run("ACL LOG").len()));
+}

@@ -1,6 +1,7 @@
 //! The subscriptions of one core's clients, and delivery to them.
 
 use crate::base::glob::{self, Case};
+use crate::base::heap;
 use crate::base::ids::{ClientSlot, CoreId};
 use crate::base::limits;
 use crate::contract::publications::Published;
@@ -155,6 +156,9 @@ impl PubSub {
         let table = &mut self.tables[kind as usize];
         if table.get_mut(name).is_some_and(|subscribers| subscribers.remove(&at) && subscribers.is_empty()) {
             table.remove(name);
+            if heap::is_sparse(table.len(), table.capacity()) {
+                table.shrink_to_fit();
+            }
         }
         self.count(kind, name, -1);
     }

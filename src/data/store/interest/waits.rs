@@ -6,6 +6,7 @@
 //!
 //! [`blocking`]: crate::data::plane::cross_core::blocking
 
+use crate::base::heap;
 use crate::base::ids::Db;
 use crate::data::key::Key;
 use crate::data::store::Store;
@@ -250,6 +251,9 @@ impl Store {
         self.waits.multi_core -= usize::from(waiter.is_multi_core());
         for bytes in &waiter.keys {
             self.waits.dequeue(waiter.place, &waiter, &self.hasher.key(bytes));
+        }
+        if heap::is_sparse(self.waits.keys.len(), self.waits.keys.capacity()) {
+            self.waits.keys.shrink_to_fit(|awaited| awaited.hash);
         }
         Some(waiter)
     }

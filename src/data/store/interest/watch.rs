@@ -4,6 +4,7 @@
 //! there. So a key that expires changes for those who saw it alive, without anybody doing anything; and one that had
 //! already expired does not change when it is deleted at last, as in Redis 7.
 
+use crate::base::heap;
 use crate::base::ids::Db;
 use crate::data::key::Key;
 use hashbrown::HashTable;
@@ -57,6 +58,9 @@ impl Watches {
                 entry.remove();
             }
         }
+        if heap::is_sparse(self.0.len(), self.0.capacity()) {
+            self.0.shrink_to_fit(|watch| watch.hash);
+        }
     }
 
     /// Gives the keys that `goes` says yes to, with their watchers, to a table that has none of them.
@@ -97,5 +101,19 @@ impl Watches {
 impl Watch {
     fn is(&self, db: Db, key: &Key<'_>) -> bool {
         self.db == db && *self.key == *key.bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::key::KeyHasher;
+
+    #[test]
+    fn table_shrinks_after_its_watchers_leave() {
+        let (mut watches, hasher) = (Watches::default(), KeyHasher::new(1));
+        (0..1000_u32).for_each(|key| _ = watches.add(Db(0), &hasher.key(&key.to_le_bytes())));
+        (0..1000_u32).for_each(|key| watches.remove(Db(0), &hasher.key(&key.to_le_bytes())));
+        assert!(watches.0.capacity() <= 256);
     }
 }
