@@ -23,3 +23,4 @@ pub mod shared_map;
 pub mod shared_vec;
 pub mod text_file;
 pub mod user_data;
+pub mod version;

@@ -2,7 +2,7 @@
 //! persistence and passwords, which an operator wants to know before the day on which they matter.
 
 use super::config::Config;
-use crate::base::limits;
+use crate::base::{limits, version};
 use crate::data::acl::Users;
 use std::path::PathBuf;
 
@@ -11,9 +11,10 @@ pub fn log(config: &Config, users: &Users, cores: usize, cpus: usize) {
     let port = config.main_port();
     let mode = if config.flag("cluster-enabled") { "cluster" } else { "standalone" };
     log::warn!(
-        "coreslot {} (Redis {} compatible), {mode} mode, port {port}, data cores: {cores}, PID: {}",
-        env!("CARGO_PKG_VERSION"),
+        "coreslot {} (Redis {} compatible), {mode} mode, port {port}, data cores: {cores}, commit: {}, PID: {}",
+        version::VERSION,
         limits::REDIS_VERSION,
+        version::commit(),
         std::process::id()
     );
     config.warnings().iter().for_each(|warning| log::warn!("{warning}"));

@@ -10,6 +10,7 @@ use super::directive::Meaning;
 use super::error::ConfigError;
 use super::{Config, manual, reference, table};
 use crate::base::text_file;
+use crate::base::version::{VERSION, git_dirty, git_sha1};
 use crate::resp::quote::quote;
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
@@ -92,7 +93,8 @@ pub fn parse(args: impl IntoIterator<Item = OsString>, input: impl Read) -> Resu
 
 /// The version as redis-server tells it, so that programs that look for `v=` find it, and our own.
 pub fn version() -> String {
-    format!("Redis server v=7.0.15 sha=00000000:0 malloc=slots bits=64 build=coreslot-{}\n", env!("CARGO_PKG_VERSION"))
+    let (sha, dirty) = (git_sha1(), git_dirty());
+    format!("Redis server v=7.0.15 sha={sha}:{dirty} malloc=slots bits=64 build=coreslot-{VERSION}\n")
 }
 
 /// One directive on the command line: its name, and its values as the rest of a line.

@@ -306,6 +306,8 @@ fn add_identity<'i>(metrics: &mut Metrics, get: &impl Fn(&str) -> &'i str) {
     let more = ["process_id", "master_replid", "coreslot_version"];
     let labels: Vec<(&str, &str)> = names.into_iter().chain(more).map(|name| (name, get(name))).collect();
     metrics.add("instance_info", Gauge, "Role, version and identity of the node.", &labels, 1);
+    let build = [("version", get("coreslot_version")), ("commit", get("coreslot_commit"))];
+    metrics.add("coreslot_build_info", Gauge, "The version and commit of the binary.", &build, 1);
     metrics.add(
         "coreslot_io_backend_info",
         Gauge,

@@ -159,7 +159,7 @@ impl Crash {
             format!("fault at address {origin:#x}")
         };
         let location = locate(instruction).unwrap_or_else(|| format!("{instruction:#x}"));
-        let (thread, version) = (thread.trim_end(), env!("CARGO_PKG_VERSION"));
+        let (thread, version) = (thread.trim_end(), crate::base::version::describe());
         format!("{HEADLINE}{signal} ({name}), {cause}, thread '{thread}', instruction {location}, version {version}")
     }
 }

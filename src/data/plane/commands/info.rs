@@ -2,6 +2,7 @@
 
 use crate::base::ids::Db;
 use crate::base::limits::REDIS_VERSION;
+use crate::base::version;
 use crate::contract::topology::NO_NODE;
 use crate::data::acl::Reason;
 use crate::data::command::spec;
@@ -77,11 +78,12 @@ fn server(out: &mut String, node: &NodeState, report: &StatsReport) {
     let facts = &node.facts;
     let uptime = (node.unix_us / 1000).saturating_sub(facts.started) / 1000;
     field(out, "redis_version", REDIS_VERSION);
-    field(out, "redis_git_sha1", "00000000");
-    field(out, "redis_git_dirty", 0);
-    field(out, "redis_build_id", "c0de5107");
+    field(out, "redis_git_sha1", version::git_sha1());
+    field(out, "redis_git_dirty", version::git_dirty());
+    field(out, "redis_build_id", version::build_id());
     field(out, "redis_mode", if node.settings.cluster_enabled { "cluster" } else { "standalone" });
-    field(out, "coreslot_version", env!("CARGO_PKG_VERSION"));
+    field(out, "coreslot_version", version::VERSION);
+    field(out, "coreslot_commit", version::commit());
     field(out, "os", &facts.os);
     field(out, "arch_bits", 64);
     field(out, "monotonic_clock", "POSIX clock_gettime");
