@@ -45,6 +45,8 @@ pub struct NodeState {
     pub replica: bool,
     /// A replica's: where its primary is, `host:port`.
     pub primary: Option<String>,
+    /// Whether FAILOVER has demoted this node, and `primary` has yet to accept its new role.
+    pub handing_over: bool,
     /// A replica's: whether it is connected to its primary and has its data.
     pub link_up: bool,
     /// Whether the data is being loaded or replaced by a snapshot, and nothing is to be answered from the old.

@@ -114,6 +114,7 @@ impl Replication {
     /// The other node is the primary now.
     pub(super) fn end_failover(&mut self) {
         if self.failover.take().is_some() {
+            self.stand();
             self.actions.push(Action::HoldWrites(false));
         }
     }

@@ -447,6 +447,7 @@ impl Replication {
             log: self.upstream.is_none() && self.is_logging() && !self.disk.loading || self.disk.logs,
             replica: self.upstream.is_some(),
             primary: self.upstream.as_ref().map(|upstream| format!("{}:{}", upstream.host(), upstream.port())),
+            handing_over: self.is_handing_over(),
             link_up: self.upstream.as_ref().is_some_and(Upstream::is_up),
             loading: loads || self.disk.loading,
             loading_beside: self.upstream.as_ref().is_some_and(Upstream::is_loading_beside),

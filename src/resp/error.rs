@@ -56,6 +56,9 @@ pub enum Error {
     /// Writing is refused because the node copies another.
     #[error("READONLY You can't write against a read only replica.")]
     ReadOnly,
+    /// A standalone replica refers the client to its primary, `host:port`.
+    #[error("REDIRECT {0}")]
+    Redirect(Box<str>),
     /// The data is being loaded.
     #[error("LOADING Redis is loading the dataset in memory")]
     Loading,

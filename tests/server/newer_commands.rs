@@ -4,6 +4,7 @@
 mod cluster_scan;
 mod notifications;
 mod pubsub_counts;
+mod redirect;
 mod small_scans;
 
 use crate::common::differential::words;

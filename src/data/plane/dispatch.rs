@@ -303,6 +303,9 @@ impl Plane {
             return Ok(()); // EXEC sends the redirect.
         }
         if self.role.is_restricted() {
+            if self.is_redirected(at, request, command) {
+                return self.role.redirection().map_or(Ok(()), Err); // Otherwise it is paused.
+            }
             self.role.admit(&self.clients[at].session, command, self.scripts.is_busy(), self.now)?;
         }
         admit_subscriber(&self.clients[at].session, command)
@@ -481,7 +484,14 @@ impl Plane {
     pub(super) fn paused(&self, at: ClientSlot, request: &Request<'_>, command: &Command) -> bool {
         self.holds.pauses(only_slot(request, command), || {
             self.scripts.runtime.flags_of(&self.clients[at].session, request.args, command)
-        })
+        }) || self.is_redirected(at, request, command)
+    }
+
+    /// Returns whether the client wants this command redirected to the primary.
+    #[inline]
+    fn is_redirected(&self, at: ClientSlot, request: &Request<'_>, command: &Command) -> bool {
+        let session = &self.clients[at].session;
+        self.role.redirects(session, || self.scripts.runtime.flags_of(session, request.args, command))
     }
 
     /// Rechecks a delayed command, because a role or ACL change may have been acknowledged meanwhile. Commands of a
@@ -494,7 +504,8 @@ impl Plane {
         self.clients[at].session.require_login(command.spec)?;
         if self.role.state().restricts() {
             // A full resync may have discarded the data.
-            self.role.admit_in_state(
+            self.role.admit_again(
+                &self.clients[at].session,
                 command,
                 self.scripts.runtime.flags_of(&self.clients[at].session, request.args, command),
                 self.scripts.is_busy(),

@@ -4,7 +4,7 @@ use crate::contract::ack_policy::AckPolicy;
 use crate::contract::node_state::{DiskError, NodeState};
 use crate::contract::settings::{Fsync, Settings};
 use crate::contract::topology::{NO_NODE, Topology};
-use crate::data::command::spec::{Spec, flag};
+use crate::data::command::spec::flag;
 use crate::data::plane::Now;
 use crate::data::plane::client::session::Session;
 use crate::data::plane::client::transaction::WriteChecks;
@@ -110,12 +110,12 @@ impl Role {
         if !self.state.restricts() {
             return Ok(());
         }
-        self.admit_to_replica(session, command.spec, flags, now)?;
+        self.admit_to_replica(session, flags, now)?;
         self.admit_in_state(command, if self.state.defers_writes() { flags & !flag::WRITE } else { flags }, is_busy)
     }
 
-    /// Enforces the client's replica lag bound and CAPA REDIRECT.
-    fn admit_to_replica(&self, session: &Session, spec: &Spec, flags: u32, now: Now) -> Result<(), Error> {
+    /// Enforces the client's replica lag bound.
+    fn admit_to_replica(&self, session: &Session, flags: u32, now: Now) -> Result<(), Error> {
         let lag_ms = (now.mono_ns / 1_000_000).saturating_sub(self.caught_up_at_ms);
         if self.state.replica
             && flags & flag::READONLY != 0
@@ -125,14 +125,38 @@ impl Role {
                 "MASTERDOWN This replica may be further behind than the connection allows, or has no availability-zone",
             ));
         }
-        let Some(primary) = self.state.primary.as_ref().filter(|_| session.library().redirects) else {
-            return Ok(());
-        };
-        let reads = flags & flag::READONLY != 0 && !session.readonly;
-        if self.settings.cluster_enabled || !(flags & flag::WRITE != 0 || reads && spec.has_keys()) {
-            return Ok(());
+        Ok(())
+    }
+
+    /// Returns whether CAPA REDIRECT applies to a command with these effective flags.
+    #[inline]
+    pub(crate) fn redirects(&self, session: &Session, flags: impl FnOnce() -> u32) -> bool {
+        let for_primary = if session.readonly { flag::WRITE } else { flag::WRITE | flag::READONLY };
+        self.state.primary.is_some()
+            && !self.settings.cluster_enabled
+            && session.library().redirects
+            && flags() & for_primary != 0
+    }
+
+    /// Returns the reply to such a command. While roles are changing there is none, and the command waits: the other
+    /// node might redirect it back.
+    pub(crate) fn redirection(&self) -> Option<Error> {
+        let is_settled = !self.state.handing_over && !self.state.defers_writes();
+        self.state.primary.as_deref().filter(|_| is_settled).map(|primary| Error::Redirect(primary.into()))
+    }
+
+    /// Rechecks a command that was admitted before a change of state, and can no longer wait.
+    pub(crate) fn admit_again(
+        &self,
+        session: &Session,
+        command: &Command,
+        flags: u32,
+        is_busy: bool,
+    ) -> Result<(), Error> {
+        match self.redirects(session, || flags).then(|| self.redirection()).flatten() {
+            Some(error) => Err(error),
+            None => self.admit_in_state(command, flags, is_busy),
         }
-        Err(Error::new(format!("REDIRECT {primary}")))
     }
 
     /// Returns whether clients' writes are refused because this node is a replica.

@@ -29,9 +29,21 @@ pub struct Wakeups {
     parked: Vec<ParkedKey>,
     /// Counts commands that ran on several shards, to order their ready keys.
     commands: u64,
+    /// The next queue position when the node last became a replica.
+    demoted_at: u64,
 }
 
 impl Wakeups {
+    /// Records that the node became a replica when `place` was the next queue position.
+    pub fn mark_demotion(&mut self, place: u64) {
+        self.demoted_at = place;
+    }
+
+    /// Returns whether a command blocked before that.
+    pub fn predates_demotion(&self, waiter: &Waiter) -> bool {
+        waiter.place < self.demoted_at
+    }
+
     /// Orders the keys that the next command makes ready after those that are ready now.
     #[cold]
     pub fn begin_command(&mut self, stores: &mut Stores) {

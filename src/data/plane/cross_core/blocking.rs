@@ -133,6 +133,13 @@ impl Plane {
     fn run_again(&mut self, waiter: &Arc<Waiter>, key: &Key<'_>, position: &mut wakeups::Position, bump: &Bump) {
         let command = self.registry.by_id(waiter.command);
         let Run::Keyed(handler) = &command.run else { return };
+        // The new primary's writes can overtake the cancellation. A pop here would make this replica diverge.
+        if self.role.state().replica
+            && command.spec.is(flag::WRITE)
+            && self.cross_core.wakeups.predates_demotion(waiter)
+        {
+            return;
+        }
         let args = bump.alloc_slice_fill_iter(waiter.args.iter().map(|arg| &**arg));
         if let Err(denied) = self.access.recheck(waiter.grant, command.spec, args) {
             wakeups::dequeue(&mut self.stores, waiter);
@@ -317,16 +324,29 @@ impl Plane {
     }
 
     /// Unblocks and closes clients waiting for keys or replicas when the node becomes a replica, as Redis does.
+    /// Clients with CAPA REDIRECT keep waiting for keys until the new primary is ready.
     pub(crate) fn unblock_all(&mut self) {
         let error =
             Error::new("UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)");
         for client in self.cross_core.blocked.to_vec() {
-            self.unblock_with(client.index, &error);
-            self.close_after_reply(client.index);
+            if !self.role.redirects(&self.clients[client.index].session, || flag::WRITE) {
+                self.unblock_with(client.index, &error);
+                self.close_after_reply(client.index);
+            }
         }
         for client in self.clients.references() {
             if self.end_wait_for_bus(client.index, Some(error.clone())) {
                 self.close_after_reply(client.index);
+            }
+        }
+    }
+
+    /// Redirects the blocked commands to which CAPA REDIRECT applies.
+    pub(crate) fn redirect_to_primary(&mut self, error: &Error) {
+        for client in self.cross_core.blocked.to_vec() {
+            let session = &self.clients[client.index].session;
+            if self.role.redirects(session, || session.activity.last.map_or(flag::WRITE, |command| command.flags())) {
+                self.unblock_with(client.index, error);
             }
         }
     }

@@ -115,8 +115,11 @@ fn exec(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     Ok(plane.lock_for_exec(at, cores, request.bump))
 }
 
-/// Wraps `error` in EXECABORT.
+/// Wraps `error` in EXECABORT, unless it is a redirect, which the client has to recognize.
 fn aborted(error: &Error) -> Error {
+    if matches!(error, Error::Redirect(_)) {
+        return error.clone();
+    }
     Error::new(format!("EXECABORT Transaction discarded because of: {}", error.to_string().trim_start_matches("ERR ")))
 }
 
@@ -278,7 +281,8 @@ impl Plane {
     fn admit_exec_again(&self, at: ClientSlot) -> Result<(), Error> {
         let exec = self.registry.find(&[b"exec"]).filter(|_| self.role.state().restricts());
         let allowed = exec.map(|exec| {
-            self.role.admit_in_state(exec, self.clients[at].session.flags_in_effect(exec), self.scripts.is_busy())
+            let session = &self.clients[at].session;
+            self.role.admit_again(session, exec, session.flags_in_effect(exec), self.scripts.is_busy())
         });
         allowed.unwrap_or(Ok(())).map_err(|error| aborted(&error))
     }

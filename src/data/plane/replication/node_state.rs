@@ -19,10 +19,15 @@ impl Plane {
             self.flush_log();
         }
         let demoted = node_state.replica && !self.role.state().replica;
+        let was_redirecting = self.role.redirection().is_some();
         self.role.set_state(node_state);
         self.apply_state();
         if demoted {
+            self.cross_core.wakeups.mark_demotion(self.options.common.waiters.take());
             self.unblock_all();
+        }
+        if !was_redirecting && let Some(error) = self.role.redirection() {
+            self.redirect_to_primary(&error);
         }
     }
 

@@ -100,3 +100,22 @@ fn a_replica_that_comes_in_the_midst_of_a_transaction_waits_for_its_end() {
     assert!(departs(&node));
     assert!(node.take_replies(replica).is_empty());
 }
+
+#[test]
+fn a_client_that_awaits_its_redirect_pops_nothing() {
+    for (home, other) in [(0, 1), (1, 0)] {
+        let mut node = Node::new(2, 1, Settings { replica_read_only: false, ..Settings::default() });
+        let (popper, pusher) = (node.connect(home.into()), node.connect(other.into()));
+        node.call(popper, "CLIENT CAPA redirect");
+        assert_eq!(node.call(popper, "BLPOP a 0"), "");
+        let replica = NodeState { replica: true, primary: Some("host:1".into()), ..NodeState::default() };
+        (0..2).for_each(|core| tell(&mut node, core, NodeState { handing_over: true, ..replica.clone() }));
+        tell(&mut node, other, replica.clone());
+        assert_eq!(node.call(pusher, "RPUSH a job"), ":1\r\n");
+        assert_eq!(node.take_replies(popper), b"");
+        tell(&mut node, home, replica);
+        assert_eq!(node.take_replies(popper), b"-REDIRECT host:1\r\n");
+        assert_eq!(node.call(pusher, "LLEN a"), ":1\r\n");
+        node.assert_at_rest();
+    }
+}
