@@ -49,7 +49,7 @@ def parse_output(text: str) -> Verdicts:
                 rest, in_test = re.subn(r" in tests/\S+\.tcl$", "", rest)
                 rest = rest if in_test else f"(aborted) {rest}"
             elif verdict == "ignore" and ": " in rest:
-                rest = rest.rpartition(": ")[0]
+                rest = rest.rpartition(": ")[0].removesuffix(": Tag")
             elif verdict in ("exception", "TIMEOUT"):
                 verdict, rest = "err", f"({verdict}) {rest}"
             last = unique(results, rest)

@@ -1,4 +1,4 @@
-"""Tests of result counting, the retry policy and the isolation of runs. Run by `scripts/test harness`."""
+"""Tests of result counting, exemptions, the retry policy and the isolation of runs. Run by `scripts/test harness`."""
 
 import os
 import re
@@ -10,6 +10,7 @@ from pathlib import Path
 from unittest import mock
 
 from lib.gate import results, retry
+from lib.gate.exemptions import Exemption, contains, stale
 from lib.gate.results import Result
 from lib.gate.retry import Attempt, Rule
 from lib.suite_source import claim_folder
@@ -52,6 +53,48 @@ class Comparison(GateTest):
                 node = common | {("unit", test): (verdict, "") for test, verdict in ran.items()}
                 both = suite["comparable"]([suite["Unit"]("unit", **options)], node, common | {("unit", "x = 1"): ("ok", "")})
                 self.assertEqual(suite["compare"]("own", *both, False, []), failures)
+
+
+class Exemptions(GateTest):
+    EXEMPTION = Exemption("/TTL", "reason", "fails", messages=["Expected '<...>' to match '*a*'"])
+    FAILURE = "Expected '12' to\nmatch '*a*' (context)"
+
+    def test_only_the_listed_failure_is_excused(self) -> None:
+        self.assertTrue(self.EXEMPTION.excuses("TTL", "err", self.FAILURE))
+        for test, details in (
+            ("GET", self.FAILURE),
+            ("(aborted) TTL", self.FAILURE),
+            ("TTL", "Expected '12' to match 'banana'"),
+            ("TTL", f"I/O error reading reply\n    while executing\n{self.FAILURE}"),
+        ):
+            self.assertFalse(self.EXEMPTION.excuses(test, "err", details), details)
+
+    def test_an_exemption_is_stale_if_its_tests_pass_or_are_gone(self) -> None:
+        for verdicts, expected in (
+            ({"TTL": "ok"}, [1, 0]),
+            ({"GET": "ok"}, [1, 1]),
+            ({"TTL": "ok", "PTTL": "err"}, [0, 0]),
+            ({"TTL": "ignore"}, [0, 0]),
+            ({"(timeout)": "err"}, [0, 0]),
+        ):
+            run = {test: (verdict, "") for test, verdict in verdicts.items()}
+            found = [len(stale([it], run)) for it in (self.EXEMPTION, Exemption("TTL", "intermittent: a race"))]
+            self.assertEqual(found, expected, verdicts)
+
+    def test_another_failure_or_a_pass_fails_the_run(self) -> None:
+        suite = runpy.run_path(str(SCRIPTS / "check/redis-suite"))
+        units = [suite["Unit"]("unit", exemptions=[self.EXEMPTION])]
+        for result, failures in ((("err", self.FAILURE), 0), (("err", "I/O error"), 1), (("ok", ""), 1)):
+            node = suite["apply_exemptions"](units, "own", 3, {("unit", "TTL"): result})
+            self.assertEqual(suite["compare"]("own", node, {("unit", "TTL"): ("ok", "")}, False, []), failures)
+
+    def test_every_listed_test_that_runs_has_a_specific_message(self) -> None:
+        redis = runpy.run_path(str(SCRIPTS / "check/redis-suite"))["read_selection"]()
+        valkey = runpy.run_path(str(SCRIPTS / "check/valkey-suite"))["read_lists"]().values()
+        for exemption in [it for unit in redis for it in unit.exemptions] + [it for unit in valkey for it in unit.entries]:
+            self.assertEqual(bool(exemption.messages), exemption.runs, exemption)
+            for failure in ("I/O error reading reply", "Expected 'foo' to be equal to 'bar'"):
+                self.assertFalse(any(contains(failure, message) for message in exemption.messages), exemption)
 
 
 class Counting(GateTest):
