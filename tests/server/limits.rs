@@ -1,9 +1,37 @@
 //! What one client can do to a node is bounded: its connections, its silence, its unread replies, its values.
 
-use crate::common::{Node, client::encode, eventually};
+mod descriptors;
+mod disconnects;
+mod holds;
+
+use crate::common::client::{Client, encode};
+use crate::common::{Node, eventually};
 use std::process::Command;
 
 const MIB: usize = 1024 * 1024;
+
+/// Runs `test` with the arguments for 1 and 3 data cores on each I/O backend.
+fn on_each_setup(test: impl Fn(&[&str]) + Sync) {
+    std::thread::scope(|scope| {
+        for (cores, backend) in [("1", "auto"), ("3", "auto"), ("1", "epoll"), ("3", "epoll")] {
+            let (thread, test) = (std::thread::Builder::new().name(format!("{cores} cores, {backend}")), &test);
+            let args = ["--data-cores", cores, "--io-backend", backend, "--pin-cores", "no"];
+            thread.spawn_scoped(scope, move || test(&args)).unwrap();
+        }
+    });
+}
+
+/// Returns a numeric field of INFO.
+fn info(client: &mut Client, name: &str) -> u64 {
+    let text = client.run("INFO everything").text();
+    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.parse().ok()).expect(name)
+}
+
+/// Changes a resource limit of the client's node.
+fn set_limit(client: &mut Client, limit: &str) {
+    let pid = info(client, "process_id").to_string();
+    assert!(Command::new("prlimit").args(["--pid", &pid, limit]).status().unwrap().success());
+}
 
 #[test]
 fn clients_beyond_maxclients_are_told_and_closed() {

@@ -1,7 +1,7 @@
 //! Signals that must not end a node, as a terminal that closes sends SIGHUP, and the one that reloads files.
 
 use crate::common::secure::Certificates;
-use crate::common::{Node, eventually};
+use crate::common::{Node, eventually, program};
 use std::fs;
 use std::process::{Child, Command, Stdio};
 
@@ -49,6 +49,31 @@ fn sigusr1_reads_users_and_certificates_again_and_keeps_them_if_it_can_not() {
     assert!(files.greet(node.tls_port(), Some("client")).is_err(), "the stranger is shown now");
     fs::write(files.path("node.crt"), "nonsense").unwrap();
     reload("SIGUSR1: the certificates stay as they were: ");
+}
+
+#[test]
+fn a_reload_never_removes_authentication() {
+    const WARNING: &str = "aclfile overrides requirepass";
+    for (cores, default) in [("1", ""), ("3", ""), ("3", "user default on nopass ~* &* +@all\n")] {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, default).unwrap();
+        let args = ["--data-cores", cores, "--aclfile", file.path().to_str().unwrap(), "--requirepass", "old"];
+        let check = || Command::new(program()).args(args).arg("--check-config").output().unwrap().stdout;
+        let node = Node::start(&args);
+        assert!(node.log().contains(WARNING) && String::from_utf8_lossy(&check()).contains(WARNING));
+        let is_open = || !node.connect().run("SET a 1").contains("NOAUTH");
+        let mut admin = node.connect();
+        admin.run("CONFIG SET requirepass secret");
+        fs::write(&file, format!("{default}user alice on >pw\n")).unwrap();
+        node.signal("USR1");
+        eventually("the file is loaded", || admin.run("ACL USERS").contains("alice"));
+        assert!(!is_open());
+        assert_eq!(admin.run("AUTH secret"), "+OK\r\n");
+        assert_eq!(admin.run("ACL LOAD"), "+OK\r\n");
+        assert_eq!(is_open(), !default.is_empty(), "only an explicit nopass opens the node");
+        admin.run("ACL SAVE");
+        assert_eq!(String::from_utf8_lossy(&check()).contains(WARNING), is_open());
+    }
 }
 
 #[test]
