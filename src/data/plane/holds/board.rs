@@ -90,7 +90,8 @@ impl HoldBoard {
         }));
         self.update(core, |source, since| match source {
             Source::Hold(reason) if !holds.has(reason) => 0,
-            Source::Hold(_) if since == 0 => now_ns.max(1),
+            // A new core has no time yet, so its holds appear with its first tick.
+            Source::Hold(_) if since == 0 => now_ns,
             _ => since,
         });
     }
