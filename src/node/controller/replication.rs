@@ -193,10 +193,7 @@ impl Controller {
                 self.connect_stream(link, host, port, outgoing);
             }
             Action::Send(link, bytes) => outgoing.send_stream(link, bytes),
-            Action::SendKept(link, from, count) => match self.spooled.read(from, count) {
-                Ok(bytes) => outgoing.streams.push(StreamCommand::Send(link, bytes)),
-                Err(error) => log::warn!("Reading the spooled snapshot for a replica failed: {error}"),
-            },
+            Action::SendKept(link, from, count) => self.send_spooled(link, from, count, outgoing),
             Action::Keep(bytes) => {
                 if let Err(error) = self.spooled.append(&bytes, self.config.dir()) {
                     log::warn!("Spooling the snapshot for a replica failed: {error}");
@@ -239,6 +236,19 @@ impl Controller {
                 self.waits.reply(ticket, &format!("*2\r\n:{}\r\n:{count}\r\n", u8::from(own)), outgoing);
             }
             Action::SyncLog(offset) => self.cores.drain(&[], Then::SyncLog(offset), outgoing),
+        }
+    }
+
+    /// Sends a part of the spooled snapshot. On an error, disconnects the replica, which would otherwise wait for that part.
+    fn send_spooled(&mut self, link: LinkId, from: u64, count: usize, outgoing: &mut Outgoing) {
+        match self.spooled.read(from, count) {
+            Ok(bytes) => outgoing.streams.push(StreamCommand::Send(link, bytes)),
+            Err(error) => {
+                log::warn!("Reading the spooled snapshot for a replica failed: {error}");
+                outgoing.streams.push(StreamCommand::Close(link));
+                self.connections.remove(link);
+                self.replication.closed(link, "its snapshot could not be spooled");
+            }
         }
     }
 

@@ -118,19 +118,28 @@ pub fn spool(config: &Config, is_aof_off: bool) -> Spool {
 
 /// A primary's snapshot in a temporary file, for replicas that need its length first.
 #[derive(Default)]
-pub struct SpooledSnapshot(Option<File>);
+pub struct SpooledSnapshot {
+    file: Option<File>,
+    /// Whether a part is missing, so that nothing may be read.
+    has_failed: bool,
+}
 
 impl SpooledSnapshot {
     pub fn append(&mut self, bytes: &[u8], dir: &Path) -> io::Result<()> {
-        match &mut self.0 {
+        let result = match &mut self.file {
+            _ if self.has_failed => Ok(()),
             Some(file) => file.write_all(bytes),
-            None => self.0.insert(tempfile::tempfile_in(dir)?).write_all(bytes),
-        }
+            None => tempfile::tempfile_in(dir).and_then(|file| self.file.insert(file).write_all(bytes)),
+        };
+        result.inspect_err(|_| (self.file, self.has_failed) = (None, true))
     }
 
     pub fn read(&self, from: u64, count: usize) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; count];
-        self.0.as_ref().ok_or(io::ErrorKind::NotFound)?.read_exact_at(&mut bytes, from)?;
+        self.file
+            .as_ref()
+            .ok_or_else(|| io::Error::other("it could not be written"))?
+            .read_exact_at(&mut bytes, from)?;
         Ok(bytes)
     }
 }
