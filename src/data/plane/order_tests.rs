@@ -140,6 +140,10 @@ fn play(seed: u64) -> Result<(), String> {
             let keys: Vec<Key> = STRINGS.into_iter().chain(LISTS).filter(|_| chance.below(4) == 0).collect();
             node.reassign(&keys);
         }
+        if seed % 4 == 2 {
+            // Cores learn of it at different times.
+            node.planes.iter_mut().for_each(|plane| plane.set_aof_backpressure(chance.below(2) == 0));
+        }
         if patient && clients[place].is_pending() {
             continue;
         }
@@ -165,6 +169,7 @@ fn play(seed: u64) -> Result<(), String> {
             clients.iter_mut().for_each(|client| client.read(&mut node, now));
         }
     }
+    node.planes.iter_mut().for_each(|plane| plane.set_aof_backpressure(false));
     node.settle();
     clients.append(&mut gone);
     let mut last = Client::new(node.connect(chance.below(cores)));
