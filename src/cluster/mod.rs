@@ -199,6 +199,8 @@ impl Cluster {
         #[cfg(debug_assertions)]
         self.check_invariants();
         self.check_suspension(now);
+        // Precedes the other pings of this tick, which would look unanswered.
+        self.failover.reports.tick(&mut self.view, &mut self.bus, now);
         self.gossip_tick(now);
         self.lease_tick(now);
         self.failover_tick(now);

@@ -80,6 +80,7 @@ pub struct Node {
     /// Whether its last packet had `cluster_state:fail`.
     pub reports_down: bool,
     pub crash: CrashEvidence,
+    pub sync: SyncEvidence,
     /// Its last reply whose age is known.
     pub reply: Reply,
     /// When a FAIL message about it arrived that is not verified yet.
@@ -119,6 +120,20 @@ pub struct CrashEvidence {
     pub(super) has_closed: bool,
     /// The witnesses that are still connected to it.
     pub(super) connected: Vec<NodeId>,
+}
+
+/// What this node knows about a peer's replication stream. Only `failover/in_sync.rs` writes it.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SyncEvidence {
+    /// A primary's last offset on the inbound and on the outbound link. The links can overtake each other.
+    pub(super) announced: Option<u64>,
+    pub(super) replied: Option<u64>,
+    /// Whether this primary went down while a candidate was not in sync. Its return then ends the failover.
+    pub(super) is_awaited: bool,
+    /// Whether this replica has been silent since its primary restarted.
+    pub(super) missed_restart: bool,
+    /// This node's own offset in its last report to this voter.
+    pub(super) sent: u64,
 }
 
 /// A pong. Any other packet may have waited in a TCP buffer for an unknown time.
@@ -230,6 +245,7 @@ impl Node {
             is_within_timeout: false,
             reports_down: false,
             crash: CrashEvidence::default(),
+            sync: SyncEvidence::default(),
             reply: Reply::default(),
             fail_received: None,
             failed_at: None,

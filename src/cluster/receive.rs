@@ -1,6 +1,7 @@
 //! Routes received packets to the subsystems.
 
 use super::claims::{Claim, announce_successor, check_conflicts, may_be_reordered, resolve_epoch_collision};
+use super::failover::in_sync;
 use super::failover::manual::Mode;
 use super::gossip::Incoming;
 use super::nodes::NodeIx;
@@ -110,6 +111,7 @@ impl Cluster {
     /// Applies the header fields common to all packets.
     fn apply_header(&mut self, sender: NodeIx, incoming: &Incoming<'_>) {
         self.bus.header_received(&mut self.view, sender, incoming);
+        in_sync::header_received(&mut self.view, sender, incoming.link, incoming.header);
         if self.failover.header_received(&mut self.view, sender, incoming.header) {
             self.run_election(incoming.now);
         }
@@ -163,6 +165,9 @@ impl Cluster {
         let Some(sender) = sender else { return (kind == GossipKind::Meet).then_some(()) };
         if kind == GossipKind::Ping {
             self.bus.links.update_address(&mut self.view, sender, incoming);
+        }
+        if kind == GossipKind::Pong && link.is_inbound() && self.view.must_confirm_report(sender) {
+            self.bus.ping_if_idle(&mut self.view, sender, now);
         }
         self.view.apply_flags(sender, header);
         if is_fresh || !may_be_reordered(&self.view, &self.migration, sender, header) {

@@ -39,6 +39,18 @@ impl Cluster {
     pub fn replication(&mut self, replication: Replication) {
         self.view.replication = replication;
         self.view.nodes[self.view.me].replication_offset = replication.offset;
+        self.failover.link.update(&self.view, self.bus.links.last_ping());
+    }
+
+    /// Returns whether to call [`report_offset`](Self::report_offset) if a replica's stream stops early, at `offset`.
+    pub fn must_report_beyond(&self, offset: u64) -> bool {
+        self.failover.reports.admits(&self.view, offset)
+    }
+
+    /// Reports this primary's offset immediately, so that no replica with less is elected before the node timeout.
+    pub fn report_offset(&mut self, now: Now) -> Vec<Action> {
+        self.failover.reports.report_now(&mut self.view, &mut self.bus, now);
+        self.settle(now)
     }
 
     /// Takes the latest monotonic time up to which this replica is known to have all writes.
@@ -156,6 +168,8 @@ impl Cluster {
         if self.failover.manual_tick(&mut self.view, &mut self.bus, now) {
             self.run_election(now);
         }
+        self.failover.link.tick(&mut self.view, &mut self.bus, now);
+        self.failover.vote_deferred(&mut self.view, &mut self.bus, &self.lease, now);
         self.migration.sync_tick(&mut self.view, &mut self.bus, now);
         self.failover.advance(&mut self.view, &mut self.bus, now);
         if self.view.myself().is_replica() {

@@ -82,6 +82,10 @@ impl Replication {
         if !is_steady || !self.node_state.log || self.logs_for_slots || !self.actions.is_empty() {
             return None;
         }
+        // The bus core must see the first write that a disconnected replica misses.
+        if self.stream.is_active() && self.disconnected_at == Some(self.stream.end()) {
+            return None;
+        }
         let (offset, mut needed, mut replicas) = (self.stream.end(), self.kept_for_reconnects(), Vec::new());
         for replica in &self.replicas {
             match replica.has_caught_up(offset) {

@@ -162,6 +162,8 @@ pub struct Replication {
     links: u64,
     /// The offset from which disconnected replicas would continue, and until when it is kept.
     resume: Option<(u64, u64)>,
+    /// The offset at which an online replica last disconnected.
+    disconnected_at: Option<u64>,
     /// Since when there is no replica.
     alone_since: u64,
     /// What this node's own disk means for the data cores.
@@ -261,6 +263,7 @@ impl Replication {
             states_unconfirmed: 0,
             links: 0,
             resume: None,
+            disconnected_at: None,
             alone_since: 0,
             loads_since: None,
             disk: NodeState::of_start().disk,

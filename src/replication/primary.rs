@@ -351,6 +351,9 @@ impl Replication {
         let Some(at) = self.replicas.iter().position(|replica| replica.link == link) else { return };
         let replica = self.replicas.remove(at);
         self.await_reconnect(&replica);
+        if replica.is_online() {
+            self.disconnected_at = Some(self.stream.end());
+        }
         log::info!("Connection with replica {} lost: {reason}", replica.name());
         if self.replicas.is_empty() {
             self.alone_since = self.now;
@@ -439,6 +442,13 @@ impl Replication {
     /// Replicas that get the stream.
     pub fn online_replicas(&self) -> usize {
         self.replicas.iter().filter(|replica| replica.state == State::Online).count()
+    }
+
+    /// Returns the highest offset at which a full or closed socket has cut a replica's stream short.
+    pub fn interrupted_at(&self) -> Option<u64> {
+        let online = self.replicas.iter().filter(|replica| replica.is_online());
+        let sent = online.map(|replica| replica.place.saturating_sub(replica.in_flight as u64));
+        sent.chain(self.disconnected_at).filter(|offset| *offset < self.stream.end()).max()
     }
 
     /// Replicas that have not acknowledged all of the stream.

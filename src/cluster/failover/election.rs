@@ -39,7 +39,7 @@ struct Attempt {
 
 #[derive(Debug)]
 enum Stage {
-    /// `until` is a monotonic time, or `u64::MAX` while yielding to a sibling.
+    /// `until` is a monotonic time, or `u64::MAX` while yielding to a sibling or not in sync.
     Waiting { until: u64 },
     /// Votes were requested in `epoch`.
     Requesting { epoch: u64, at: Now, voters: BTreeSet<NodeId> },
@@ -62,6 +62,11 @@ pub enum Blocker {
     Delay,
     #[error("Another replica may have acknowledged more writes: waiting for its offset, promotion or failure.")]
     Sibling,
+    #[error(
+        "This replica may lack writes of its primary: waiting for the primary to return, or for the node timeout. \
+         CLUSTER FAILOVER FORCE promotes it now."
+    )]
+    NotInSync,
     #[error("Failover attempt expired.")]
     Expired,
     #[error("Waiting for votes, but majority still not reached.")]
@@ -106,6 +111,14 @@ impl Election {
         attempt.stage = Stage::Requesting { epoch, at: now, voters: BTreeSet::new() };
         view.own.is_candidate = true;
         Ok(Step::RequestVotes(epoch))
+    }
+
+    /// Suspends the timer while this replica is not in sync.
+    pub fn await_sync(&mut self) -> Blocker {
+        if let Some(Attempt { stage: Stage::Waiting { until }, .. }) = &mut self.attempt {
+            *until = u64::MAX;
+        }
+        Blocker::NotInSync
     }
 
     /// Starts the delay of a new attempt. Returns whether it is a retry.
@@ -179,7 +192,7 @@ impl Election {
         self.last_logged = Some((blocker, now));
         let failed_at = view.nodes[primary].failed_at;
         let usual = view.options.node_timeout_ms.saturating_add(SILENT_MS);
-        if failed_at.is_none_or(|at| now.since(at) >= usual) {
+        if blocker == Blocker::NotInSync || failed_at.is_none_or(|at| now.since(at) >= usual) {
             log::warn!("Currently unable to failover: {blocker}");
         }
     }

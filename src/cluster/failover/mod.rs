@@ -16,6 +16,7 @@ pub(super) mod comparison;
 mod delay;
 mod election;
 mod eligibility;
+pub(super) mod in_sync;
 pub(super) mod manual;
 mod orphans;
 pub mod step_down;
@@ -39,6 +40,8 @@ pub(super) struct Failover {
     pub manual: manual::ManualFailover,
     pub fence: eligibility::Fence,
     pub comparison: comparison::OffsetComparison,
+    pub link: in_sync::LinkWatch,
+    pub reports: in_sync::OffsetReports,
     pub orphans: orphans::Orphans,
 }
 
@@ -79,7 +82,11 @@ impl Failover {
             election.withdraw(view);
             return false;
         };
-        match election.poll(view, primary, now) {
+        let step = match self.link.must_wait(view, primary, now) {
+            true => Err(election.await_sync()),
+            false => election.poll(view, primary, now),
+        };
+        match step {
             Ok(Step::Schedule) => {
                 let (jitter, last_ping) = (bus.random.next_u64(), bus.links.last_ping());
                 // On a retry, a pong releases earlier votes and corrects voters that have the wrong role for this node.
@@ -139,6 +146,17 @@ impl Failover {
         if header.current_epoch == view.epochs.current {
             self.election.record_request(view, sender, now);
         }
+        self.vote(view, bus, lease, sender, header, now);
+    }
+
+    /// Answers a vote request that no longer has to wait for the node timeout.
+    pub fn vote_deferred(&mut self, view: &mut View, bus: &mut Bus, lease: &Lease, now: Now) {
+        if let Some((candidate, header)) = self.voter.take_deferred(view, now) {
+            self.vote(view, bus, lease, candidate, &header, now);
+        }
+    }
+
+    fn vote(&mut self, view: &mut View, bus: &mut Bus, lease: &Lease, sender: NodeIx, header: &Header, now: Now) {
         let candidate = view.nodes[sender].to_string();
         match self.voter.vote(view, lease, sender, header, now) {
             Ok(()) => {

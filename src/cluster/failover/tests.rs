@@ -242,16 +242,39 @@ fn a_replica_with_old_or_no_data_does_not_stand() {
         (Replication { data_missing: true, primary_silent_ms: Some(0), ..Replication::default() }, 0, false),
         (Replication { offset: 0, primary_silent_ms: Some(0), ..Replication::default() }, 10, true),
         (Replication { offset: 9, primary_silent_ms: None, ..Replication::default() }, 10, false),
-        (Replication { offset: 9, primary_silent_ms: Some(175_001), ..Replication::default() }, 10, false),
-        (Replication { offset: 9, primary_silent_ms: Some(175_000), ..Replication::default() }, 10, true),
+        (Replication { offset: 9, primary_silent_ms: Some(21_001), ..Replication::default() }, 10, false),
+        (Replication { offset: 9, primary_silent_ms: Some(21_000), ..Replication::default() }, 10, true),
         (Replication { offset: 0, primary_silent_ms: None, ..Replication::default() }, 0, true),
     ];
     for (data, factor, stands) in cases {
-        let mut network = three_shards(Options { replica_validity_factor: factor, ..Options::default() });
+        let mut network =
+            three_shards(Options { replica_validity_factor: factor, node_timeout_ms: 1000, ..Options::default() });
         network.members[3].cluster.replication(data);
         network.set(0, Machine::Dead);
         network.run(1000);
+        assert!(!is_primary(&network, 3), "elected before the node timeout: {data:?}");
+        network.run(500);
         assert_eq!(is_primary(&network, 3), stands, "{data:?}");
+    }
+}
+
+#[test]
+fn only_a_replica_that_missed_an_immediate_report_waits() {
+    for (offset, is_elected) in [(199, false), (200, true)] {
+        let mut network = three_shards(Options::default());
+        tell(&mut network, 0, 200, 0);
+        tell(&mut network, 3, offset, 0);
+        network.set(3, Machine::Stopped);
+        let primary = &mut network.members[0].cluster;
+        assert!(primary.must_report_beyond(199));
+        let actions = primary.report_offset(network.now);
+        assert!(!primary.must_report_beyond(199) && primary.must_report_beyond(200));
+        network.act(0, actions);
+        network.run(1);
+        network.set(3, Machine::Up);
+        network.set(0, Machine::Dead);
+        network.run(1000);
+        assert_eq!(is_primary(&network, 3), is_elected);
     }
 }
 

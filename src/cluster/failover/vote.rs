@@ -3,8 +3,10 @@
 //! - A primary that may have been replaced does not vote. If its successor also voted, one epoch could have two winners.
 //! - A candidate that retries in a later epoch may receive the vote again.
 //! - A candidate that withdraws releases its voters.
+//! - A candidate that is not in sync gets the vote only after the node timeout.
 
 use super::eligibility::may_be_freshest;
+use super::in_sync::must_defer_vote;
 use crate::cluster::lease::Lease;
 use crate::cluster::nodes::{Node, NodeIx};
 use crate::cluster::now::Now;
@@ -18,6 +20,8 @@ use std::collections::BTreeSet;
 #[derive(Debug, Default)]
 pub struct Voter {
     ballots: Vec<Ballot>,
+    /// The last request from a candidate that was not in sync. Redis would repeat it only after four node timeouts.
+    deferred: Option<Header>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -53,6 +57,8 @@ pub enum Denial {
     Leased(u64),
     #[error("another replica may have acknowledged more")]
     NotFreshest,
+    #[error("it may lack writes of its master, which can return until the node timeout")]
+    NotInSync,
     #[error("I am not connected to it")]
     NoLink,
 }
@@ -97,7 +103,12 @@ impl Voter {
             if !may_be_freshest(view, sender, primary) {
                 return Err(Denial::NotFreshest);
             }
+            if must_defer_vote(view, sender, primary, now) {
+                self.deferred = Some(header.clone());
+                return Err(Denial::NotInSync);
+            }
         }
+        let candidate = &view.nodes[sender];
         if candidate.link.is_none() {
             return Err(Denial::NoLink);
         }
@@ -107,6 +118,21 @@ impl Voter {
         self.ballots.retain(|ballot| ballot.primary != primary && now.since(ballot.at) < keep);
         self.ballots.push(Ballot { primary, candidate, epoch: view.epochs.current, at: now });
         Ok(())
+    }
+
+    /// Returns the deferred request once it is due. Drops it if it is obsolete, or if a sibling has more data.
+    pub fn take_deferred(&mut self, view: &mut View, now: Now) -> Option<(NodeIx, Header)> {
+        let header = self.deferred.take().filter(|header| header.current_epoch == view.epochs.current)?;
+        let candidate = view.find_peer(header.sender)?;
+        let primary = view.nodes[candidate].replicaof.filter(|primary| view.nodes[*primary].has_failed())?;
+        if must_defer_vote(view, candidate, primary, now) {
+            self.deferred = Some(header);
+            return None;
+        }
+        let node = &view.nodes[candidate];
+        let is_ahead = |sibling: &Node| sibling.is_electable() && sibling.replication_offset > node.replication_offset;
+        let is_best = !view.nodes.replicas_of(primary).any(|(_, sibling)| is_ahead(sibling));
+        (is_best && (node.is_foreign() || node.terms().is_candidate)).then_some((candidate, header))
     }
 
     /// Returns whether an outstanding vote could still replace `primary`.

@@ -62,7 +62,7 @@ impl Bus {
         let pong_is_old = view.nodes[node].pong_received.is_none_or(|pong| now.since(pong) > interval);
         // Only a direct pong clears FAIL.
         let may_be_back = view.nodes[node].has_failed() && !holds_failure(view, node, now);
-        if view.is_idle(node) && (pong_is_old || may_be_back) {
+        if view.is_idle(node) && (pong_is_old || may_be_back || view.must_confirm_restart(node)) {
             self.ping(view, node, now);
         }
         self.inquiry.check_overdue(view, node, now);

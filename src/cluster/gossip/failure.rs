@@ -202,6 +202,7 @@ pub fn holds_failure(view: &View, node: NodeIx, now: Now) -> bool {
     let undo_after = view.options.node_timeout_ms.saturating_mul(UNDO_TIMEOUTS);
     uses_redis_rules(view)
         && view.is_voter(node)
+        && !view.nodes[node].sync.is_awaited
         && view.nodes[node].failed_at.is_some_and(|at| now.since(at) <= undo_after)
         && (!view.options.fast_failure_detection || view.nodes.replicas_of(node).any(|(_, node)| node.is_electable()))
 }

@@ -139,6 +139,13 @@ impl Bus {
         self.send(view, links, self.gossip(view, kind, Vec::new()).stamped(stamp));
     }
 
+    /// Sends a gossip packet without entries.
+    pub fn send_header(&mut self, view: &mut View, links: &[LinkId], kind: GossipKind) {
+        if !links.is_empty() {
+            self.send(view, links, self.gossip(view, kind, Vec::new()));
+        }
+    }
+
     fn gossip(&self, view: &View, kind: GossipKind, entries: Vec<GossipEntry>) -> Packet {
         let myself = view.myself();
         let extensions = Box::new(Extensions {

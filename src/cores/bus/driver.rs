@@ -101,6 +101,8 @@ pub trait ControlPlane {
     fn woken(&mut self, outgoing: &mut Outgoing);
     /// Runs after every event. Flushes the server log, so that a log line precedes the effect that it explains.
     fn before_sending(&mut self, outgoing: &mut Outgoing);
+    /// Runs after every event, once the replicas' sockets have accepted what they can, and before packets are sent.
+    fn streams_flushed(&mut self, _outgoing: &mut Outgoing) {}
     /// Releases the write path after an event, if the data cores may run it.
     fn delegate(&mut self, socket_of: SocketOf<'_>) -> Option<WritePath>;
     /// Takes the write path back before the next event.
@@ -395,6 +397,8 @@ impl Bus {
             self.port.attach(link);
             self.wakers.push(waker);
         }
+        self.send_streams();
+        self.controller.streams_flushed(&mut self.outgoing);
         self.send_streams();
         self.send_in_order();
         self.delegate();

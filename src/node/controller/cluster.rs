@@ -58,6 +58,18 @@ impl Controller {
         }
     }
 
+    /// Reports the offset without waiting for a tick if a replica misses writes, or may do so when this node exits.
+    pub(super) fn report_lagging_replicas(&mut self, outgoing: &mut Outgoing) {
+        let Some(cluster) = self.cluster() else { return };
+        let interrupted_at = match self.shutdown.is_active() {
+            true => self.replication.offset().checked_sub(1),
+            false => self.replication.interrupted_at(),
+        };
+        if interrupted_at.is_some_and(|offset| cluster.must_report_beyond(offset)) {
+            self.with_cluster(outgoing, |cluster| cluster.report_offset(now()));
+        }
+    }
+
     pub(crate) fn cluster(&self) -> Option<&Cluster> {
         self.cluster.as_ref().map(|driver| &driver.cluster)
     }

@@ -435,6 +435,10 @@ impl ControlPlane for Controller {
         self.log_drain.drain();
     }
 
+    fn streams_flushed(&mut self, outgoing: &mut Outgoing) {
+        self.report_lagging_replicas(outgoing);
+    }
+
     fn delegate(&mut self, socket_of: SocketOf<'_>) -> Option<WritePath> {
         // The write path stays here while something has to see each batch.
         let is_busy = self.cores.needs_log() || self.shutdown.is_active() || self.loading.is_loading();

@@ -1,0 +1,190 @@
+//! Before the node timeout, only a replica that is in sync may be elected: the primary may still return with more data.
+//!
+//! A replica cannot detect by itself that its stream has stalled. The primary therefore reports its offset over the bus
+//! ([`OffsetReports`]), and the candidate and every voter compare the candidate's offset with the last report. Stream data is
+//! sent before any header that counts it, so a healthy replica always reaches that offset.
+//!
+//! Offsets are not comparable across a restart of the primary. A replica that is running notices that the primary outlived
+//! the replication link. Voters distrust one that may have been paused or partitioned, until it sends a packet.
+
+use crate::cluster::LinkId;
+use crate::cluster::gossip::Bus;
+use crate::cluster::nodes::{Node, NodeIx, SyncEvidence};
+use crate::cluster::now::Now;
+use crate::cluster::view::View;
+use crate::cluster::wire::{Contact, GossipKind, Header};
+use crate::contract::topology::NodeFlags;
+
+/// The voters per report. They can block an election among up to 34 primaries; larger clusters need several ticks.
+const FANOUT: usize = 16;
+
+impl SyncEvidence {
+    fn last_offset(&self) -> Option<u64> {
+        self.announced.max(self.replied)
+    }
+}
+
+/// Records the offset in a header.
+pub fn header_received(view: &mut View, sender: NodeIx, link: LinkId, header: &Header) {
+    let has_failed = view.nodes[sender].has_failed();
+    let has_primary = has_live_primary(view, sender);
+    let evidence = &mut view.nodes[sender].sync;
+    evidence.is_awaited &= has_failed;
+    evidence.missed_restart &= !has_primary;
+    if header.replicaof.is_some() {
+        (evidence.announced, evidence.replied) = (None, None);
+        return;
+    }
+    let offset = if link.is_inbound() { &mut evidence.announced } else { &mut evidence.replied };
+    if offset.replace(header.offset) > Some(header.offset) {
+        view.nodes.replicas_mut(sender).for_each(|replica| replica.sync.missed_restart = true);
+    }
+}
+
+fn has_live_primary(view: &View, replica: NodeIx) -> bool {
+    let primary = view.nodes[replica].replicaof.map(|primary| &view.nodes[primary]);
+    primary.is_some_and(|primary| primary.link.is_some() && !primary.has_failed())
+}
+
+impl View {
+    /// Returns whether a reply from `node` would show that it has noticed its primary's restart.
+    pub fn must_confirm_restart(&self, node: NodeIx) -> bool {
+        self.nodes[node].sync.missed_restart && has_live_primary(self, node)
+    }
+
+    /// Returns whether `primary` has a short lease and must repeat its report in a reply; see [`required_offset`].
+    pub fn must_confirm_report(&self, primary: NodeIx) -> bool {
+        let node = &self.nodes[primary];
+        node.terms().lapses && node.sync.announced > node.sync.replied
+    }
+}
+
+/// Returns the offset that a replica needs to be in sync, if it is known.
+///
+/// A short lease gives up the writes of a partitioned primary. One that can send but not receive still reports those, so
+/// only its replies count.
+fn required_offset(view: &View, primary: NodeIx) -> Option<u64> {
+    let node = &view.nodes[primary];
+    let is_partitioned = node.terms().lapses && view.contact(primary) != Contact::Closed;
+    node.sync.replied.filter(|_| is_partitioned).or(node.sync.last_offset())
+}
+
+/// Returns whether a candidate must wait for the node timeout, and records that.
+fn must_wait(view: &mut View, primary: NodeIx, offset: Option<u64>, now: Now) -> bool {
+    let is_in_sync = required_offset(view, primary).zip(offset).is_some_and(|(required, offset)| offset >= required);
+    let node = &mut view.nodes[primary];
+    let down_ms = node.silence_ms(now).max(node.failed_at.map_or(0, |at| now.since(at)));
+    let must_wait = !is_in_sync && down_ms <= view.options.node_timeout_ms;
+    node.sync.is_awaited |= must_wait && node.link.is_none();
+    must_wait
+}
+
+/// The voter's check.
+pub fn must_defer_vote(view: &mut View, candidate: NodeIx, primary: NodeIx, now: Now) -> bool {
+    let node = &view.nodes[candidate];
+    let offset = (!node.sync.missed_restart).then_some(node.replication_offset);
+    must_wait(view, primary, offset, now)
+}
+
+/// The replica's side: detects a primary that keeps running without the replication link.
+#[derive(Debug, Default)]
+pub struct LinkWatch {
+    /// The number of the last ping before the link went down.
+    lost_after: Option<u64>,
+}
+
+impl LinkWatch {
+    pub fn update(&mut self, view: &View, last_ping: u64) {
+        self.lost_after = (!view.replication.link_up).then(|| self.lost_after.unwrap_or(last_ping));
+    }
+
+    /// Returns this replica's offset, unless the primary may have continued without it.
+    fn offset(&self, view: &View, primary: NodeIx) -> Option<u64> {
+        let was_outlived = self.lost_after.is_some_and(|ping| view.nodes[primary].reply.ping > ping);
+        (view.replication.primary_silent_ms.is_some() && !was_outlived).then_some(view.replication.offset)
+    }
+
+    /// Pings the primary while this replica is disconnected or behind. That also starts the node timeout promptly.
+    pub fn tick(&self, view: &mut View, bus: &mut Bus, now: Now) {
+        let Some(primary) = view.myself().replicaof else { return };
+        if self.lost_after.is_some() || view.nodes[primary].sync.last_offset() > Some(view.replication.offset) {
+            bus.ping_if_idle(view, primary, now);
+        }
+    }
+
+    /// The candidate's check.
+    pub fn must_wait(&self, view: &mut View, primary: NodeIx, now: Now) -> bool {
+        !view.own.force_ack && must_wait(view, primary, self.offset(view, primary), now)
+    }
+}
+
+/// The primary's side: reports new offsets to the replicas, and to the voters if a replica may not enforce them.
+#[derive(Debug, Default)]
+pub struct OffsetReports {
+    /// The offsets at the last two ticks, oldest first.
+    ticks: [u64; 2],
+    /// The offset in the last report that did not wait for a tick.
+    urgent: u64,
+}
+
+impl OffsetReports {
+    pub fn tick(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
+        if !view.is_voter(view.me) {
+            *self = OffsetReports::default();
+            return;
+        }
+        let [older, last] = self.ticks;
+        self.ticks = [last, view.replication.offset];
+        if candidates(view).any(|(ix, node)| !view.is_idle(ix) || node.replication_offset < older) {
+            report_to_voters(view, bus);
+        }
+        if view.replication.offset != last {
+            report_to_replicas(view, bus, now);
+        }
+    }
+
+    /// Returns whether a replica at `offset` could pass for being in sync.
+    pub fn admits(&self, view: &View, offset: u64) -> bool {
+        offset >= self.urgent && view.is_voter(view.me)
+    }
+
+    pub fn report_now(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
+        self.urgent = view.replication.offset;
+        if candidates(view).next().is_some() {
+            report_to_voters(view, bus);
+            report_to_replicas(view, bus, now);
+        }
+    }
+}
+
+/// Returns the replicas that could be elected early. One that has crashed must synchronize first.
+fn candidates(view: &View) -> impl Iterator<Item = (NodeIx, &Node)> {
+    let replicas = view.nodes.replicas_of(view.me);
+    replicas.filter(|(ix, node)| !node.flags.any(NodeFlags::NO_FAILOVER) && !view.looks_crashed(*ix))
+}
+
+/// Returns the link to `node`, unless reports would only pile up on it.
+fn working_link(node: &Node) -> Option<LinkId> {
+    node.link.filter(|_| !node.is_suspected() && !node.has_failed()).map(|link| link.id)
+}
+
+fn report_to_replicas(view: &mut View, bus: &mut Bus, now: Now) {
+    let (replicas, links): (Vec<NodeIx>, Vec<LinkId>) =
+        candidates(view).filter_map(|(ix, node)| Some((ix, working_link(node)?))).unzip();
+    replicas.into_iter().for_each(|replica| _ = view.nodes[replica].ping_sent.get_or_insert(now));
+    bus.send_header(view, &links, GossipKind::Ping);
+}
+
+/// Reports to the voters with the oldest information.
+fn report_to_voters(view: &mut View, bus: &mut Bus) {
+    let offset = view.replication.offset;
+    let voters = view.slots.owners().map(|ix| (ix, &view.nodes[ix]));
+    let outdated = voters.filter(|(_, node)| node.sync.sent != offset && !node.is_foreign());
+    let mut outdated: Vec<_> =
+        outdated.filter_map(|(ix, node)| Some((node.sync.sent, ix, working_link(node)?))).collect();
+    outdated.sort_unstable();
+    outdated.truncate(FANOUT);
+    outdated.iter().for_each(|(_, voter, _)| view.nodes[*voter].sync.sent = offset);
+    let links: Vec<LinkId> = outdated.into_iter().map(|(.., link)| link).collect();
+    bus.send_header(view, &links, GossipKind::Pong);
+}
