@@ -111,10 +111,10 @@ impl Replication {
         self.waiters.len()
     }
 
-    /// Returns whether every replica that gets the stream has acknowledged all of it.
+    /// Returns whether every replica has acknowledged the whole stream, including those that are still synchronizing.
     pub fn is_all_there(&self) -> bool {
         let end = self.stream.end();
-        self.replicas.iter().filter(|replica| replica.is_online()).all(|replica| replica.acked() == end)
+        self.replicas.iter().filter(|replica| !replica.who.snapshot_only).all(|replica| replica.acked() == end)
     }
 
     /// Tells the log, at the end of this node, how far its replicas are.
