@@ -252,6 +252,11 @@ impl Cluster {
         self.view.myself().replicaof.is_some()
     }
 
+    /// Returns whether any known node replicates this one, connected or not.
+    pub fn has_replicas(&self) -> bool {
+        self.view.nodes.replicas_of(self.view.me).next().is_some()
+    }
+
     /// Returns whether this node is a primary that owns slots.
     pub fn is_voting_primary(&self) -> bool {
         self.view.is_voter(self.view.me)

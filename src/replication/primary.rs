@@ -420,6 +420,11 @@ impl Replication {
         self.feed_replicas();
     }
 
+    /// Restarts `repl-backlog-ttl`.
+    pub fn keep_backlog(&mut self) {
+        self.alone_since = self.now;
+    }
+
     /// Closes replicas that let too much of the stream wait.
     pub(super) fn limit_output(&mut self) {
         let (limit, end, now) = (self.options.output_limit, self.stream.end(), self.now);

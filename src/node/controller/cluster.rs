@@ -45,6 +45,10 @@ impl Controller {
     }
 
     pub(crate) fn tick_cluster(&mut self, loads: &[(LinkId, usize)], outgoing: &mut Outgoing) {
+        if self.cluster().is_some_and(Cluster::has_replicas) {
+            // Without a backlog, the offset stops counting writes, and a stale replica would not appear to be behind.
+            self.replication.keep_backlog();
+        }
         self.with_cluster(outgoing, |cluster| {
             for (link, bytes) in loads {
                 let (writing, bytes) = (*bytes > 0, *bytes as u64);
