@@ -315,7 +315,7 @@ impl Node {
 
     /// Returns whether it is suspected or failed, and has been silent for the node timeout.
     pub fn has_timed_out(&self) -> bool {
-        (self.is_suspected() || self.has_failed()) && (!self.is_within_timeout || self.has_no_address())
+        (self.is_suspected() || self.has_failed()) && !self.is_within_timeout
     }
 
     /// Returns how long it has been silent with a reply outstanding.

@@ -84,6 +84,15 @@ impl Bus {
         self.suspect_if_crashed(view, node, now);
     }
 
+    /// Counts a tick without an address as a refused connection: another node listens where this one did.
+    pub fn address_missing(&mut self, view: &mut View, node: NodeIx, now: Now) {
+        let dialing = &mut view.nodes[node].dialing;
+        dialing.since.get_or_insert(now);
+        let (times, first) = dialing.refused.unwrap_or((0, now));
+        dialing.refused = Some((times.saturating_add(1), first));
+        self.connection_refused(view, node, now);
+    }
+
     /// Replies as a witness.
     pub fn contact_requested(&mut self, view: &mut View, link: LinkId, id: NodeId) {
         let contact = view.nodes.find(id).map_or(Contact::Lost, |node| view.contact(node));

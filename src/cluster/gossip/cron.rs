@@ -47,7 +47,10 @@ impl Bus {
         self.links.expire_attempt(view, node, now);
         self.links.connect_if_due(view, node, now);
         self.links.probe_hostname(view, node, now);
-        if !view.nodes[node].is_in_handshake() && !view.nodes[node].has_no_address() {
+        if view.nodes[node].has_no_address() {
+            self.address_missing(view, node, now);
+        }
+        if !view.nodes[node].is_in_handshake() {
             self.check_health(view, lease, node, now);
         }
     }

@@ -206,7 +206,7 @@ impl Bus {
 
 fn should_gossip(view: &View, ix: NodeIx) -> bool {
     view.nodes.get(ix).is_some_and(|node| {
-        let is_other = !node.is_myself() && !node.is_in_handshake() && !node.has_no_address();
+        let is_other = !node.is_myself() && !node.is_in_handshake() && (node.has_failed() || !node.has_no_address());
         is_other && !node.is_suspected() && (node.link.is_some() || view.slots.count(ix) > 0)
     })
 }

@@ -10,7 +10,7 @@ use crate::base::ids::CoreId;
 use crate::base::limits::SLOTS;
 use crate::base::prefetch::prefetch;
 use crate::contract::settings::Settings;
-use crate::contract::topology::{Topology, Transport};
+use crate::contract::topology::{NodeFlags, Topology, Transport};
 use crate::data::command::spec::Spec;
 use crate::data::key::Key;
 use crate::resp::Error;
@@ -269,6 +269,9 @@ impl Routes {
         let reads = (slot_access.readonly || slot_access.channels) && !slot_access.write;
         if mine || reads && topology.is_my_primarys(slot) {
             return Ok(SlotService::Full);
+        }
+        if owner.port == 0 && owner.flags.any(NodeFlags::NO_ADDRESS) {
+            return Err(Error::SlotNotServed);
         }
         Err(Error::new(format!("MOVED {}", owner.redirection(slot, slot_access.transport))))
     }

@@ -173,7 +173,7 @@ fn a_node_under_a_new_name_leaves_its_old_one_without_an_address() {
     network.says(1, "CLUSTER RESET HARD");
     network.run(1000);
     let nodes = network.says(0, "CLUSTER NODES");
-    assert!(nodes.contains(&format!("{before} :0@0 master,noaddr ")), "{nodes}");
+    assert!(nodes.contains(&format!("{before} :0@0 master,fail?,noaddr ")), "{nodes}");
 }
 
 #[test]
