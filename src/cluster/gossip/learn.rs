@@ -104,10 +104,10 @@ impl Bus {
         if is_up && known.ping_sent.is_none() && known.count_failure_reports(now, view.options.node_timeout_ms) == 0 {
             view.record_indirect_pong(node, entry, now);
         }
-        // Hot path: compare addresses only for nodes that are down.
+        // Hot path: compare addresses only for nodes that are down or have none.
         let known = &view.nodes[node];
         let moved = || known.ip != entry.ip.as_str() || (known.port, known.bus_port) != (entry.port, entry.bus_port);
-        if is_up && known.flags.any(DOWN) && moved() && has_address(entry) {
+        if is_up && known.flags.any(DOWN.with(NodeFlags::NO_ADDRESS)) && moved() && has_address(entry) {
             self.links.move_node(view, node, &entry.ip, (entry.port, entry.bus_port, entry.secondary_port), now);
         }
     }
