@@ -277,6 +277,16 @@ impl Cluster {
         self.view.primary_address()
     }
 
+    /// Returns the ID of this node's primary.
+    pub fn primary_id(&self) -> Option<NodeId> {
+        self.view.myself().replicaof.map(|primary| self.view.nodes[primary].id)
+    }
+
+    /// Returns the numbers of the last ping to any node, and of the last one that this node's primary answered.
+    pub fn primary_pings(&self) -> Option<(u64, u64)> {
+        self.view.myself().replicaof.map(|primary| (self.bus.links.last_ping(), self.view.nodes[primary].reply.ping))
+    }
+
     /// Returns a snapshot. Its node indices are dense, unlike those of the node table.
     pub fn topology(&self) -> Topology {
         self.view.topology(&self.migration)

@@ -13,6 +13,7 @@ mod acknowledging;
 mod executing;
 mod following;
 mod handshake;
+mod identity;
 mod pacing;
 
 use super::divergence::Cause;
@@ -48,6 +49,7 @@ enum State {
 enum Asked {
     Ping,
     Auth,
+    Identity,
     Port,
     Address,
     Capabilities,
@@ -122,6 +124,7 @@ pub struct Upstream {
     port: u16,
     state: State,
     link: Option<LinkId>,
+    identity: identity::Identity,
     /// When something last came.
     heard_at: u64,
     /// Since when it is not up.
@@ -281,6 +284,7 @@ impl Upstream {
             port,
             state: State::Idle,
             link: None,
+            identity: identity::Identity::Accepted,
             heard_at: now,
             down_since: Some(now),
             retry_at: now,

@@ -105,6 +105,9 @@ pub fn options(config: &Config) -> Options {
 
 impl Controller {
     pub(crate) fn tick_replication(&mut self, outgoing: &mut Outgoing) {
+        if let Some((last_ping, answered)) = self.cluster().and_then(|cluster| cluster.primary_pings()) {
+            self.replication.verify_primary(last_ping, answered);
+        }
         let held = self.pause.is_drained();
         self.with_replication(outgoing, |replication| {
             replication.tick(now().mono_ms);
@@ -188,6 +191,10 @@ impl Controller {
             Action::Abandon(number) => self.cores.notify(|| Notice::EndSnapshot(number), outgoing),
             Action::Proceed(core, number) => outgoing.notify(core.into(), Notice::MakePart(number)),
             Action::Connect(link, host, port) => {
+                // After a promotion that is not saved yet, no other node is acceptable.
+                if let Some(id) = self.cluster().map(|cluster| cluster.primary_id().unwrap_or(cluster.my_id())) {
+                    self.replication.expect_primary(id);
+                }
                 self.full_sync.set_upstream(link);
                 self.connections.add(link, None, format!("{host}:{port}"), String::new());
                 self.connect_stream(link, host, port, outgoing);

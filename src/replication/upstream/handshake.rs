@@ -1,6 +1,7 @@
 //! How a replica and its primary find each other: the handshake, line by line, and the snapshot that may follow it.
 
 use crate::replication::options::Load;
+use crate::replication::upstream::identity::Identity;
 use crate::replication::upstream::{Asked, END_MARK, End, Kept, LONGEST_LINE, State, Transfer, Upstream, Way};
 use crate::replication::{Action, Replication};
 use std::collections::VecDeque;
@@ -31,6 +32,7 @@ impl Replication {
             self.say(&words);
             asked.push_back(Asked::Auth);
         }
+        asked.extend(self.ask_identity());
         let port = if options.announce_port > 0 { options.announce_port } else { options.port };
         self.say(&[b"REPLCONF", b"listening-port", port.to_string().as_bytes()]);
         asked.push_back(Asked::Port);
@@ -138,6 +140,7 @@ impl Replication {
                 return self.now_asks(asked);
             }
             (Asked::Auth, Some(_)) => return self.fail(&format!("Unable to AUTH to MASTER: {line}")),
+            (Asked::Identity, _) => return self.identity_received(line),
             (Asked::Psync, _) => return self.psync_answered(line),
             // All but Valkey: their snapshots need no version.
             (Asked::Capabilities, Some(error)) if error.ends_with(": version") => {}
@@ -147,6 +150,13 @@ impl Replication {
             _ => {}
         }
         if last {
+            self.finish_handshake();
+        }
+    }
+
+    /// Sends PSYNC, unless the primary is not verified yet.
+    pub(super) fn finish_handshake(&mut self) {
+        if self.upstream.as_ref().is_some_and(|upstream| matches!(upstream.identity, Identity::Accepted)) {
             self.ask_psync();
             self.now_asks([Asked::Psync].into());
         }
