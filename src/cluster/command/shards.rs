@@ -40,10 +40,15 @@ pub(super) fn shards(view: &View, call: &Call<'_>, reply: &mut Reply<'_>) -> Res
     for run in view.slots.runs().iter().filter(|run| view.nodes[run.owner].is_primary()) {
         writer.pieces(run).for_each(|piece| shards.entry((run.owner, piece.port)).or_default().push(piece));
     }
-    // A shard without slots is still a shard.
-    let empty = view.nodes.iter().filter(|(ix, node)| node.is_primary() && view.slots.count(*ix) == 0);
-    shards.extend(empty.map(|(primary, _)| ((primary, None), Vec::new())));
-    let replicas = replicas_by_primary(view);
+    let mut members = replicas_by_primary(view);
+    for (primary, node) in view.nodes.iter().filter(|(ix, node)| node.is_primary() && view.slots.count(*ix) == 0) {
+        if let Some(successor) = successor_of(view, node) {
+            let replicas = members.remove(&primary).unwrap_or_default();
+            members.entry(successor).or_default().extend([primary].into_iter().chain(replicas));
+        } else {
+            shards.insert((primary, None), Vec::new());
+        }
+    }
     reply.array(shards.len());
     for ((primary, port), pieces) in shards {
         reply.map(2);
@@ -54,12 +59,19 @@ pub(super) fn shards(view: &View, call: &Call<'_>, reply: &mut Reply<'_>) -> Res
             reply.int(i64::from(piece.end.number()));
         }
         reply.bulk(b"nodes");
-        let replicas = replicas.get(&primary).into_iter().flatten();
-        reply.array(1 + replicas.clone().count());
+        let others = members.get(&primary).into_iter().flatten();
+        reply.array(1 + others.clone().count());
         writer.write_details(reply, primary, port);
-        replicas.for_each(|replica| writer.write_details(reply, *replica, None));
+        others.for_each(|node| writer.write_details(reply, *node, None));
     }
     Ok(())
+}
+
+/// Returns the node that has replaced a failed primary. One that is not marked FAIL stays in a shard of its own, because
+/// clients could not distinguish it from its successor.
+fn successor_of(view: &View, primary: &Node) -> Option<NodeIx> {
+    let shard = primary.has_failed().then(|| primary.shard_id())?;
+    view.slots.owners().find(|owner| view.is_voter(*owner) && view.nodes[*owner].shard_id() == shard)
 }
 
 /// A slot range served at one endpoint.
