@@ -16,6 +16,12 @@ impl View {
         let open = |direction| self.slots.all_open(direction).map(|(slot, ix)| (slot, dense[ix.index()])).collect();
         let mut migrating: Vec<(Slot, u16)> = open(Direction::Migrating);
         migrating.extend(migration.handover.held_slots());
+        if let Some(primary) = self.myself().replicaof {
+            let exports = migration.inherited.exports().into_iter();
+            let exports = exports.filter(|(slot, _)| self.slots.owner(*slot) == Some(primary));
+            migrating
+                .extend(exports.filter_map(|(slot, target)| Some((slot, dense[self.nodes.find(target)?.index()]))));
+        }
         migrating.sort_unstable();
         let primary = self.myself().replicaof.map(|primary| &self.nodes[primary]);
         let may_import_atomically =

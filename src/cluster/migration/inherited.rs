@@ -15,13 +15,13 @@ use crate::cluster::view::View;
 use crate::cluster::wire::{Header, OpenSlot, OpenSlots};
 use crate::contract::topology::{Direction, NodeId};
 use crate::slot::Slot;
-use crate::slot::set::SlotSet;
+use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
 pub struct Inherited {
     open: OpenSlots,
-    /// Migrating slots that the primary has released.
-    departed: SlotSet,
+    /// Migrating slots that the primary has released, and their targets.
+    departed: BTreeMap<Slot, NodeId>,
 }
 
 impl OpenSlots {
@@ -34,18 +34,19 @@ impl OpenSlots {
 
 impl Inherited {
     pub fn update(&mut self, view: &mut View, open: OpenSlots, header: &Header) {
-        let imports = self.per_key_imports();
-        let may_have_left = self.open.leaving().map(|(slot, _)| slot).chain(self.departed.iter());
-        let is_left_behind =
-            |slot: &Slot| !has_slot(&header.slots, *slot) && view.slots.owner(*slot) == view.myself().replicaof;
+        let published = (self.per_key_imports(), self.exports());
+        let may_have_left = self.open.leaving().chain(std::mem::take(&mut self.departed));
+        let is_left_behind = |(slot, _): &(Slot, NodeId)| {
+            !has_slot(&header.slots, *slot) && view.slots.owner(*slot) == view.myself().replicaof
+        };
         *self = Inherited { departed: may_have_left.filter(is_left_behind).collect(), open };
-        view.pending.publish |= imports != self.per_key_imports();
+        view.pending.publish |= published != (self.per_key_imports(), self.exports());
     }
 
     /// Returns the slots to take over from `old` on promotion, and the migrations to resume.
     pub fn take(&mut self, view: &View, old: NodeIx) -> (Vec<Slot>, OpenSlots) {
         let inherited = std::mem::take(self);
-        let has_left = |slot: &Slot| inherited.departed.has(*slot) && view.slots.claimed_owner(*slot).is_none();
+        let has_left = |slot: &Slot| inherited.departed.contains_key(slot) && view.slots.claimed_owner(*slot).is_none();
         (slots_in(view.slots.bits(old)).filter(|slot| !has_left(slot)).collect(), inherited.open)
     }
 
@@ -68,10 +69,17 @@ impl Inherited {
         self.open.per_key.iter().filter(|open| open.direction == Direction::Importing).map(|open| open.slot).collect()
     }
 
+    /// Returns the slots whose keys may already be on another node, and that node.
+    pub fn exports(&self) -> BTreeMap<Slot, NodeId> {
+        let migrating = self.open.per_key.iter().filter(|open| open.direction == Direction::Migrating);
+        self.departed.clone().into_iter().chain(migrating.map(|open| (open.slot, open.other))).collect()
+    }
+
     /// Replaces a migration peer, in case the primary fails before reporting the change.
     pub fn redirect(&mut self, old: NodeId, successor: NodeId) {
         let OpenSlots { per_key, offer } = &mut self.open;
         let others = per_key.iter_mut().map(|open| &mut open.other).chain(offer.iter_mut().map(|(target, _)| target));
+        let others = others.chain(self.departed.values_mut());
         others.filter(|other| **other == old).for_each(|other| *other = successor);
     }
 }

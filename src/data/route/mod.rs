@@ -249,7 +249,8 @@ impl Routes {
             self.service_when_down(slot_access)?;
         }
         let mine = topology.is_mine(slot);
-        let leaving = mine && topology.migrating_to(slot).is_some() && !slot_access.channels;
+        let reads_copy = slot_access.readonly && !slot_access.write && topology.is_my_primarys(slot);
+        let leaving = (mine || reads_copy) && topology.migrating_to(slot).is_some() && !slot_access.channels;
         let coming = !mine && topology.importing_from(slot).is_some();
         if slot_access.migrates && (leaving || coming) {
             return Ok(SlotService::Full);
