@@ -190,7 +190,9 @@ fn skipped_keys_count_as_divergence_but_allow_a_manual_failover() {
 
 #[test]
 fn an_election_prefers_a_complete_replica_and_falls_back_to_a_diverged_one() {
-    let nodes = ["2", "2", "2", "2", "1"].map(|databases| start(&[CLUSTER, "--cluster-databases", databases]));
+    // No candidate is in sync, so both elections wait for the node timeout.
+    let nodes = ["2", "2", "2", "2", "1"]
+        .map(|databases| start(&[CLUSTER, "--cluster-node-timeout 2500", "--cluster-databases", databases]));
     Node::form_cluster(&nodes.each_ref(), 3);
     let [primary, _, _, complete, diverged] = &nodes;
     follow(complete, primary);

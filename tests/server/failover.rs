@@ -1,5 +1,8 @@
 //! Failover on real sockets: a primary dies, is stopped, or hands over, while a client writes.
 
+mod addresses;
+mod stale_replica;
+
 use crate::common::client::Client;
 use crate::common::{Node, eventually};
 use std::sync::Arc;
@@ -11,7 +14,21 @@ const CLUSTER: [&str; 6] =
 
 /// Three primaries, and a replica of the first, which owns the slot of `bar`.
 fn cluster() -> [Node; 4] {
-    let nodes = [(); 4].map(|()| Node::start(&CLUSTER));
+    join([(); 4].map(|()| Node::start(&CLUSTER)))
+}
+
+/// Runs `test` on 1 and 3 data cores in parallel. It gets the arguments for a node, which end with `extra`.
+fn on_one_and_three_cores(extra: &[&str], test: impl Fn(&[&str]) + Sync) {
+    std::thread::scope(|scope| {
+        for cores in ["1", "3"] {
+            let test = &test;
+            scope.spawn(move || test(&[&CLUSTER[..], &["--data-cores", cores], extra].concat()));
+        }
+    });
+}
+
+/// Forms the topology of [`cluster`] from new nodes.
+fn join(nodes: [Node; 4]) -> [Node; 4] {
     Node::form_cluster(&nodes.each_ref(), 3);
     let primary = nodes[0].id();
     assert_eq!(nodes[3].connect().run(&format!("CLUSTER REPLICATE {primary}")), "+OK\r\n");
@@ -94,6 +111,9 @@ fn a_primary_that_is_killed_is_replaced_by_its_replica_with_all_data() {
     for node in [&other, &third] {
         let moved = format!("-MOVED 5061 127.0.0.1:{}\r\n", replica.port());
         eventually("clients are sent to the new primary", || node.connect().run("GET bar") == moved.as_str());
+        let shards = node.connect().run("CLUSTER SHARDS").text();
+        let shard = shards.split("slots").find(|shard| shard.contains(&replica.id())).unwrap();
+        assert!(shards.starts_with("*3\r\n") && shard.contains("\r\nfail\r\n"), "{shards}");
     }
 
     // It comes back as a replica, and gets what it missed.

@@ -9,7 +9,11 @@ const CLUSTER: [&str; 4] = ["--cluster-enabled", "yes", "--repl-diskless-sync-de
 
 /// Returns three primaries, which have the keys b, c and a, and then replicas of the last.
 fn cluster<const N: usize>() -> [Node; N] {
-    let nodes = [(); N].map(|()| Node::start(&[&CLUSTER[..], &["--data-cores", "2"]].concat()));
+    cluster_with_cores("2")
+}
+
+fn cluster_with_cores<const N: usize>(cores: &str) -> [Node; N] {
+    let nodes = [(); N].map(|()| Node::start(&[&CLUSTER[..], &["--data-cores", cores]].concat()));
     Node::form_cluster(&nodes.each_ref(), 3);
     for replica in &nodes[3..] {
         assert_eq!(replica.connect().run(&format!("CLUSTER REPLICATE {}", nodes[2].id())), OK);
@@ -169,6 +173,38 @@ fn a_write_whose_node_dies_ends_its_connection_as_with_a_single_server() {
     assert_eq!(client.reply(), "+PONG\r\n");
     nodes[2].signal("KILL");
     assert_eq!(client.read_to_end(), "");
+}
+
+#[test]
+fn replica_redirects_reads_of_migrated_keys() {
+    for cores in ["1", "3"] {
+        let [proxy, target, source, replica] = cluster_with_cores(cores);
+        for node in [&proxy, &replica] {
+            assert_eq!(node.connect().run("CONFIG SET availability-zone north route-reads replica"), OK);
+        }
+        let (mut writer, mut reader, mut client) = (source.connect(), replica.connect(), proxied(&proxy));
+        assert_eq!(writer.run("MSET {a}kept 1 {a}moved 2"), OK);
+        eventually("the replica answers", || {
+            client.run("GET {a}kept").contains("1") && !reader.run("INFO stats").contains("keyspace_hits:0")
+        });
+        assert_eq!(target.connect().run(&format!("CLUSTER SETSLOT 15495 IMPORTING {}", source.id())), OK);
+        assert_eq!(writer.run(&format!("CLUSTER SETSLOT 15495 MIGRATING {}", target.id())), OK);
+        assert_eq!(writer.run(&format!("MIGRATE 127.0.0.1 {} {{a}}moved 0 60000", target.port())), OK);
+        eventually("the replica deletes the key", || reader.run("DBSIZE").int() == 1);
+        assert!(reader.run("GET {a}moved").contains("MOVED"));
+        assert_eq!(reader.run("READONLY"), OK);
+        let ask = format!("-ASK 15495 127.0.0.1:{}\r\n", target.port());
+        assert_eq!(reader.run("GET {a}moved"), ask.as_str());
+        assert_eq!(reader.call(&["EVAL_RO", "return redis.call('get', KEYS[1])", "1", "{a}moved"]), ask.as_str());
+        assert_eq!(reader.run("GET {a}kept").strings(), ["1"]);
+        assert!(reader.run("MGET {a}kept {a}moved").contains("TRYAGAIN"));
+        assert!(reader.run("SET {a}kept 3").contains("MOVED"));
+        for mut client in [client, proxied(&replica)] {
+            assert_eq!(client.run("GET {a}moved").strings(), ["2"]);
+        }
+        assert_eq!(writer.run("CLUSTER SETSLOT 15495 STABLE"), OK);
+        eventually("the replica stops redirecting", || reader.run("GET {a}moved") == "$-1\r\n");
+    }
 }
 
 #[test]

@@ -100,6 +100,7 @@ impl Scenario {
         let replicas = if self.mode == Mode::Strict { 2 } else { 1 };
         let shape = Shape { primaries: self.primaries, replicas, spares: 0, options, delays: QUICK, slow_once_in: 0 };
         let mut world = World::new(&shape, seed);
+        world.is_busy = seed.is_multiple_of(4);
         for host in 0..world.hosts.len() {
             if self.mode == Mode::Lease || self.mode == Mode::Mixed && world.chance.once_in(2) {
                 world.hosts[host].options.lease_time_ms = 3000;

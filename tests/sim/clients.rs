@@ -185,7 +185,7 @@ pub fn is_mine(seen: &Topology, slot: u16) -> bool {
 
 /// Returns to whom a slot of this node is on its way.
 pub fn migrating(seen: &Topology, slot: u16) -> Option<NodeId> {
-    other_end(seen, &seen.migrating, slot)
+    other_end(seen, &seen.migrating, slot).filter(|_| !seen.myself().is_replica())
 }
 
 /// Returns from whom a slot is on its way to this node.

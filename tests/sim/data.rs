@@ -20,6 +20,14 @@ pub struct Following {
     complete_at: Option<u64>,
 }
 
+/// A fault that affects only the replication link.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum LinkFault {
+    Dropped,
+    /// The link stays open while the primary runs, but delivers nothing.
+    Stalled,
+}
+
 /// The state of one host's data.
 #[derive(Clone, Debug, Default)]
 pub struct Data {
@@ -27,6 +35,9 @@ pub struct Data {
     pub following: Option<Following>,
     pub heard_primary: Option<u64>,
     pub link_up: bool,
+    pub link_fault: Option<LinkFault>,
+    /// The primary's offset and keys as of the unread input in this replica's socket.
+    pub unread: Option<(u64, Keys)>,
     pub paused: bool,
     pub keys: Keys,
     /// What this primary's heirs have acknowledged.
@@ -65,7 +76,13 @@ impl Data {
     /// A replica's turn to hear its primary, whose offset and keys are given if it can be reached and is one.
     pub fn hear(&mut self, primary: Option<(u64, Keys)>, now: u64, copy_ms: u64) {
         let Some(following) = &mut self.following else { return };
-        let Some((offset, keys)) = primary else {
+        if let Some(unread) = self.unread.take().filter(|_| self.link_up) {
+            (self.offset, self.keys) = unread;
+        }
+        if primary.is_some() && self.link_fault == Some(LinkFault::Stalled) {
+            return;
+        }
+        let Some((offset, keys)) = primary.filter(|_| self.link_fault.is_none()) else {
             self.link_up = false;
             if following.complete_at.is_some_and(|at| at > now) {
                 following.complete_at = None;

@@ -10,6 +10,7 @@ mod checker;
 mod clients;
 mod data;
 mod driver;
+mod early_failover;
 mod faults;
 mod host;
 mod large;

@@ -97,10 +97,14 @@ pub struct Shape {
 pub struct World {
     pub time: u64,
     pub hosts: Vec<Host>,
+    /// For each host, the host whose initial address it has now.
+    pub addresses: Vec<HostIx>,
     pub net: Net,
     pub chance: Chance,
     pub checker: Checker,
     pub ledger: Ledger,
+    /// Whether background writes are continuous. They otherwise come in bursts, because each causes bus traffic.
+    pub is_busy: bool,
     queue: BinaryHeap<Reverse<Due>>,
     order: u64,
     /// What the nodes cost, if that is of interest.
@@ -126,7 +130,20 @@ impl World {
         let checker = Checker::new(hosts.len(), shape.primaries);
         let net = Net::new(shape.delays);
         let (ledger, queue) = (Ledger::default(), BinaryHeap::new());
-        let mut world = World { time: 0, hosts, net, chance, checker, ledger, queue, order: 0, meter: None };
+        let addresses = (0..hosts.len()).collect();
+        let mut world = World {
+            time: 0,
+            hosts,
+            addresses,
+            net,
+            chance,
+            checker,
+            ledger,
+            is_busy: false,
+            queue,
+            order: 0,
+            meter: None,
+        };
         for host in 0..world.hosts.len() {
             world.start(host);
         }
@@ -162,6 +179,9 @@ impl World {
         let random = self.chance.fork();
         let at = self.time + self.chance.below(TICK_MS);
         self.net.unplugged.remove(&host);
+        // Replication links to the previous process are closed, however quick the restart.
+        let replicas = self.hosts.iter_mut().filter(|other| other.data.following.is_some_and(|it| it.primary == host));
+        replicas.for_each(|replica| replica.data.hear(None, self.time, 0));
         self.hosts[host].postponed.clear();
         self.hosts[host].start(random, self.time);
         self.schedule(at, host, Event::Tick);
@@ -292,7 +312,7 @@ impl World {
             link_up: data.link_up || data.following.is_none() && data.acks.keys().any(is_replica_online),
             writes_paused: data.paused,
         };
-        let copied = data.following.map(|following| following.primary);
+        let copied = data.following.map(|following| self.addresses[following.primary]);
         self.feed(host, |cluster, now| {
             let is_former = cluster.primary_address().is_some_and(|(ip, _)| Some(host_at(&ip)) != copied);
             cluster.replication(if is_former { replication.without_link() } else { replication });
@@ -309,15 +329,19 @@ impl World {
     /// A tick's worth of writes, or of copying.
     fn replicate(&mut self, host: HostIx) {
         let Some(following) = self.hosts[host].data.following else {
-            if self.hosts[host].takes_writes() {
+            let is_burst = self.time % 10_000 < 1000 && self.meter.is_none() || self.hosts[host].data.offset == 0;
+            if self.hosts[host].takes_writes() && (self.is_busy || is_burst) {
                 self.hosts[host].data.offset += 1 + self.chance.below(1000);
             }
-            return;
+            return self.feed_replicas(host);
         };
         let primary = following.primary;
         let seen = &self.hosts[primary];
         let reachable = seen.is_running() && !self.net.is_blocked(host, primary) && !self.net.is_blocked(primary, host);
-        let leads = reachable && seen.data.following.is_none();
+        let topology = self.hosts[host].topology.as_ref();
+        let expected = topology.and_then(|topology| topology.nodes.get(usize::from(topology.myself().replicaof)));
+        let is_verified = expected.map(|node| node.id) == seen.cluster.as_ref().map(Cluster::my_id);
+        let leads = reachable && is_verified && seen.data.following.is_none();
         let primary = leads.then(|| (seen.data.offset, seen.data.keys.clone()));
         let copy_ms = self.chance.within(50..=3000);
         self.hosts[host].data.hear(primary, self.time, copy_ms);
@@ -328,6 +352,27 @@ impl World {
         }
     }
 
+    /// Writes the stream to the replicas' sockets, which a primary does before it reports the offset.
+    fn feed_replicas(&mut self, primary: HostIx) {
+        for host in 0..self.hosts.len() {
+            let Data { following, link_up, link_fault, .. } = self.hosts[host].data;
+            let is_linked = following.is_some_and(|it| it.primary == primary) && link_up && link_fault.is_none();
+            if is_linked && self.hosts[host].is_running() && !self.net.is_blocked(primary, host) {
+                let Data { offset, keys, .. } = &self.hosts[primary].data;
+                self.hosts[host].data.unread = Some((*offset, keys.clone()));
+            }
+        }
+    }
+
+    fn address_of(&self, host: HostIx) -> String {
+        address(self.addresses[host])
+    }
+
+    fn host_at(&self, ip: &str) -> HostIx {
+        let wanted = host_at(ip);
+        self.addresses.iter().position(|address| *address == wanted).expect("every address has a host")
+    }
+
     fn accept(&mut self, host: HostIx, conn: ConnIx) {
         let Some(dialer) = self.net.conn(conn).map(|conn| conn.sides[0]) else { return };
         let link = self.hosts[host].accept();
@@ -335,9 +380,10 @@ impl World {
         let side = &mut self.net.conn(conn).expect("it was just there").sides[1];
         (side.link, side.life, side.open) = (Some(link), life, true);
         self.hosts[host].links.insert(link, (conn, 1));
+        let (remote, local) = (self.address_of(dialer.host), self.address_of(host));
         self.feed(host, |cluster, now| {
-            let actions = cluster.opened(link, &address(dialer.host), now);
-            cluster.local_address(link, &address(host));
+            let actions = cluster.opened(link, &remote, now);
+            cluster.local_address(link, &local);
             actions
         });
     }
@@ -361,7 +407,8 @@ impl World {
         let link = side.link.expect("who dials names the link");
         if is_open {
             let peer = self.net.conn(conn).expect("it was just there").sides[1].host;
-            self.feed(host, |cluster, now| cluster.opened(link, &address(peer), now));
+            let ip = self.address_of(peer);
+            self.feed(host, |cluster, now| cluster.opened(link, &ip, now));
         } else {
             self.lose(host, conn, 0, link);
             self.feed(host, |cluster, now| cluster.closed(link, LinkEnd::Refused, now));
@@ -388,7 +435,7 @@ impl World {
         match item {
             Item::Packet(packet) => {
                 // What a node gets is its own, made by the codec.
-                let (packet, ip) = (Arc::unwrap_or_clone(packet), address(other.host));
+                let (packet, ip) = (Arc::unwrap_or_clone(packet), self.address_of(other.host));
                 self.feed(host, |cluster, now| cluster.received(link, packet, &ip, now));
             }
             Item::Fin => {
@@ -403,7 +450,7 @@ impl World {
     }
 
     fn dial(&mut self, host: HostIx, link: LinkId, ip: &str) {
-        let to = host_at(ip);
+        let to = self.host_at(ip);
         let conn = self.net.dial(host, self.hosts[host].life, link, to);
         self.hosts[host].links.insert(link, (conn, 0));
         self.send_syn(conn);
@@ -450,7 +497,8 @@ impl World {
                 if self.hosts[host].data.following.is_none() {
                     self.delete(host, |_| true);
                 }
-                self.hosts[host].data.follow(host_at(&ip));
+                let primary = self.host_at(&ip);
+                self.hosts[host].data.follow(primary);
             }
             Action::StopReplication => {
                 self.succeed(host);
