@@ -5,6 +5,7 @@ use super::grammar::Command;
 use super::rig::Topology;
 use super::samples::MAX_ID;
 use super::server::Data;
+use super::trim;
 use super::value::Value;
 
 /// Command groups, commands, and options (`command TOKEN`) that coreslot does not implement.
@@ -113,6 +114,7 @@ pub struct Outcome<'a> {
     pub is_old: bool,
     pub ours: &'a Value,
     pub theirs: &'a Value,
+    pub our_data: &'a Data,
     pub their_data: &'a Data,
 }
 
@@ -126,10 +128,8 @@ pub fn is_intended(call: &Call, outcome: &Outcome<'_>) -> bool {
         || is_new_and_malformed && outcome.ours.is_error() != outcome.theirs.is_error() && call.command.has_conflict(&call.args)
         // coreslot checks the arguments even if the key is missing.
         || is_new_and_malformed && outcome.ours.is_error() && outcome.their_data.is_empty()
-        // How much an approximate trim leaves is unspecified.
-        || call.has("~") && (call.has("DELREF") || call.has("ACKED")) && !outcome.ours.is_error() && !outcome.theirs.is_error()
-        // A trim with ACKED deletes like XDEL, and advances max-deleted-entry-id.
-        || matches!(call.name(), "xadd" | "xtrim") && call.has("ACKED") && outcome.ours == outcome.theirs
+        // A trim with ACKED deletes like XDEL, and an approximate one with ACKED or DELREF can stop at another entry.
+        || trim::is_equivalent(call, [outcome.ours, outcome.theirs], [outcome.our_data, outcome.their_data])
         // Valkey ignores an invalid TTL if the condition of HSETEX fails. coreslot rejects it, as Redis does.
         || call.name() == "hsetex" && outcome.ours.text().starts_with("ERR invalid expire") && outcome.theirs.text() == "0"
         // Valkey sometimes checks the keys of a script against the wrong slot.

@@ -12,6 +12,7 @@ mod normalize;
 mod rig;
 mod samples;
 mod server;
+mod trim;
 mod value;
 
 use crate::common::Node;

@@ -164,6 +164,7 @@ impl Rig {
                 is_old,
                 ours: &reply,
                 theirs: &their_reply,
+                our_data: &data,
                 their_data: &their_data,
             };
             is_conclusive &= !calls().any(|call| differences::is_intended(call, &outcome));
