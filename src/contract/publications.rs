@@ -40,6 +40,18 @@ impl Publications {
             .for_each(|part| self.0.extend_from_slice(part));
     }
 
+    /// Joins consecutive batches, up to `limit` bytes each.
+    pub fn coalesce(mut batches: Vec<Publications>, limit: usize) -> Vec<Publications> {
+        batches.dedup_by(|next, last| {
+            let fits = last.0.len() + next.0.len() <= limit;
+            if fits {
+                last.0.append(&mut next.0);
+            }
+            fits
+        });
+        batches
+    }
+
     /// Returns the messages.
     pub fn iter(&self) -> impl Iterator<Item = Published<'_>> {
         let mut rest = &self.0[..];

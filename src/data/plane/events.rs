@@ -85,6 +85,10 @@ impl Plane {
             Notice::Publish(batch) => {
                 batch.iter().for_each(|one| _ = self.deliver_message(one.channel, one.message, one.sharded))
             }
+            Notice::Published(batch) => {
+                batch.iter(Some(self.core())).for_each(|(source, one)| self.receive_message(source, one))
+            }
+            Notice::RoundEnded(round) => self.round_ended(round),
             Notice::Unconfirmed(seen) => self.replication.log.learn(&seen),
 
             Notice::Lines(lines) => self.push.monitors.receive(&lines),
@@ -182,6 +186,7 @@ impl Plane {
         self.outbox.flush_batches();
         self.flush_log();
         self.push.publisher.flush(&mut self.outbox);
+        self.push.inbox.end_turn();
         if self.replication.confirmations.is_used() {
             for (ticket, policy) in
                 self.replication.confirmations.end_turn(&mut self.clients, &mut self.output.replies, self.now.mono_ns)

@@ -1,6 +1,7 @@
 //! The order checker. Clients send random pipelines, disconnect and pause writes while slots move between cores. Some
 //! serial order must explain their replies and the final data.
 
+mod messages;
 mod model;
 mod search;
 

@@ -12,6 +12,7 @@ pub(super) mod driver;
 
 use super::replication::role::current_primary;
 use super::{ClusterDriver, Controller, Holder, Then, cluster_disabled, now};
+use crate::base::limits;
 use crate::cluster::command::awaits_confirmation;
 use crate::cluster::gossip::LinkStats;
 use crate::cluster::{Action, Cluster, LinkId};
@@ -20,6 +21,7 @@ use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::links::LinkCommand;
 use crate::data::plane::message::query::{Answer, Query, StoreQuery};
 use crate::data::plane::message::{Notice, ThreadId};
+use crate::data::plane::push::order::MessageOrder;
 use crate::data::subscribers::cores_in;
 use crate::node::controller::fan_out::Answers;
 use crate::resp::Error;
@@ -29,6 +31,9 @@ use std::sync::Arc;
 /// The reply to a command whose write of nodes.conf failed. Later commands are rejected before they change anything.
 const NOT_SAVED: &str =
     "ERR the cluster configuration file can't be written: the change takes effect when it can; see the log";
+
+/// Messages for other nodes that wait for their rounds.
+pub(super) type Broadcasts = MessageOrder<Publications>;
 
 impl Controller {
     /// Passes an event to the control plane and queues its actions.
@@ -163,6 +168,17 @@ impl Controller {
             Action::HandoverIsLate => {}
             Action::Confirmed => self.retry_unconfirmed(outgoing),
             Action::Deliver(batch) => self.deliver(batch, outgoing),
+        }
+    }
+
+    /// Sends the messages that `release` returns to the other nodes.
+    pub(super) fn broadcast(
+        &mut self,
+        outgoing: &mut Outgoing,
+        release: impl FnOnce(&mut Broadcasts) -> Vec<Publications>,
+    ) {
+        for batch in Publications::coalesce(release(&mut self.broadcasts), limits::PUBLISH_AHEAD) {
+            self.with_cluster(outgoing, |cluster| cluster.publish(&batch, now()));
         }
     }
 

@@ -121,6 +121,7 @@ type Handled = Result<(), Error>;
 
 /// The event handler of the bus core, which owns its subsystems.
 pub struct Controller {
+    broadcasts: cluster::Broadcasts,
     config: Config,
     users: Arc<Users>,
     cluster: Option<ClusterDriver>,
@@ -175,6 +176,7 @@ impl Controller {
     ) -> Self {
         let cores = owners.cores().count();
         Controller {
+            broadcasts: Default::default(),
             replication: replication::create(&config, owners.clone(), resources.registry, resources.random),
             // A missing AOF is created by the same path that loads one. The loader also reports an inaccessible file.
             loading: LoadState::new(config.flag("appendonly") || snapshot_path(&config).try_exists().unwrap_or(true)),
@@ -371,9 +373,8 @@ impl ControlPlane for Controller {
                 self.on_installed(number, Ok(()), outgoing);
             }
             Message::Answer(id, Answer::Reply(Err(error))) => self.on_installed(id, Err(error.to_string()), outgoing),
-            Message::Notice(Notice::Broadcast(batch)) => {
-                self.with_cluster(outgoing, |cluster| cluster.publish(&batch, now()))
-            }
+            Message::Notice(Notice::Broadcast(batch)) => self.broadcast(outgoing, |order| order.accept(*batch)),
+            Message::Notice(Notice::RoundEnded(round)) => self.broadcast(outgoing, |order| order.end_round(round)),
             Message::Answer(number, answer) => self.on_answer(from, number, answer, outgoing),
             _ => {}
         }

@@ -58,3 +58,39 @@ fn a_pipeline_is_seen_in_order_while_multi_core_waiters_are_woken() {
         }
     }
 }
+
+#[test]
+fn messages_of_pipelined_scripts_keep_their_order_on_every_node() {
+    for (cores, aof) in [("1", "no"), ("3", "no"), ("3", "yes")] {
+        let nodes =
+            [(); 2].map(|()| Node::start(&["--cluster-enabled", "yes", "--data-cores", cores, "--appendonly", aof]));
+        Node::form_cluster(&nodes.each_ref(), 1);
+        let mut subscribers = [0, 0, 0, 1].map(|node| nodes[node].connect());
+        subscribers.iter_mut().for_each(|client| _ = client.run("SUBSCRIBE news"));
+        let script = "redis.call('set',KEYS[1],1)redis.call('publish','news',KEYS[1])";
+        let mut publisher = nodes[0].connect();
+        publisher.send(&pipeline((0..300).map(|number| format!("EVAL {script} 1 {number}"))));
+        for client in &mut subscribers {
+            (0..300).for_each(|number| assert_eq!(client.reply().strings()[2], number.to_string()));
+        }
+    }
+}
+
+#[test]
+fn keyspace_events_and_messages_of_a_pipeline_keep_their_order() {
+    for (cores, aof) in [("1", "yes"), ("3", "no"), ("3", "yes")] {
+        let node = Node::start(&["--data-cores", cores, "--appendonly", aof, "--notify-keyspace-events", "E$"]);
+        let mut subscribers = [(); 3].map(|()| node.connect());
+        subscribers.iter_mut().for_each(|client| _ = client.run("PSUBSCRIBE *"));
+        let mut publisher = node.connect();
+        publisher.send(&pipeline((0..300).flat_map(|number| match number % 50 {
+            10 => vec!["MULTI".into(), format!("PUBLISH news {number}")],
+            11 => vec![format!("SET {number} 1"), "EXEC".into()],
+            30 => vec![format!("PUBLISH news {number}")],
+            _ => vec![format!("SET {number} 1")],
+        })));
+        for client in &mut subscribers {
+            (0..300).for_each(|number| assert_eq!(client.reply().strings()[3], number.to_string()));
+        }
+    }
+}

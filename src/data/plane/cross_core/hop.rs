@@ -5,12 +5,14 @@
 
 use crate::base::ids::{ClientRef, ClientSlot, CoreId};
 use crate::base::limits;
+use crate::contract::log::Place;
 use crate::data::command::spec::flag;
 use crate::data::origin::Origin;
 use crate::data::plane::Plane;
 use crate::data::plane::client::PendingReply;
 use crate::data::plane::execute::Call;
 use crate::data::plane::message::hop::{HopBatch, HopCommand};
+use crate::data::plane::message::push::RoundPosition;
 use crate::data::plane::message::{Message, ThreadId};
 use crate::data::plane::push::tracking::reads;
 use crate::data::plane::request::{Command, Flow, Outcome, Request, Run, StallReason};
@@ -197,9 +199,9 @@ impl Plane {
             && matches!(self.registry.by_id(entry.command).run, Run::Script)
         {
             self.note_store();
-            self.replication.log.set_place(batch.place_of(entry));
+            self.set_position(batch.place_of(entry), batch.position_of(entry));
             self.execute_script_batch(from, batch, LockedShards::default(), bump);
-            return self.replication.log.set_place(None);
+            return self.set_position(None, None);
         }
         if let [entry] = batch.commands.as_slice()
             && batch.may_wake
@@ -232,6 +234,8 @@ impl Plane {
         }
         let done = ends.len();
         let mut first = batch.commands[..done].iter().map(|entry| entry.argc as usize).sum();
+        // A batch that has waited for locks has left its round's order.
+        let has_position = batch.round.is_some() && held.is_empty();
         for entry in &batch.commands[done..] {
             let last = first + entry.argc as usize;
             let args = &args[first..last];
@@ -240,6 +244,9 @@ impl Plane {
             let began = if alone { (self.options.clock)() } else { 0 };
             if self.replication.log.is_on() {
                 self.replication.log.set_place(batch.place_of(entry));
+            }
+            if has_position {
+                self.push.publisher.set_position(batch.position_of(entry));
             }
             outcomes.push((entry.command, self.execute_hop(from, entry, command, args, &mut replies, bump)));
             if alone && self.effects.block.is_none() {
@@ -268,17 +275,27 @@ impl Plane {
                 break;
             }
         }
-        self.replication.log.set_place(None);
         self.stats.count_all(&outcomes, |(command, outcome)| (Some(*command), *outcome), &mut self.now);
         (batch.replies, batch.ends, batch.attachments) = (replies, ends, attachments);
         (batch.deferred, batch.slow) = (deferred, slow);
         self.send_back(from, batch, bump);
     }
 
+    /// Sets where the next writes belong in the log, and the next messages among those of their round.
+    #[inline]
+    pub(crate) fn set_position(&mut self, place: Option<Place>, position: Option<RoundPosition>) {
+        self.replication.log.set_place(place);
+        self.push.publisher.set_position(position);
+    }
+
     /// Returns a batch with its replies. The sender delivers them before resending an unfinished batch, which bounds
     /// reply memory and detects slow readers. Its later batches are deferred, because they may have the same clients.
-    pub(crate) fn send_back(&mut self, from: ThreadId, batch: Box<HopBatch>, bump: &Bump) {
+    pub(crate) fn send_back(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
         let is_done = batch.is_done();
+        self.set_position(None, None);
+        if let Some(round) = batch.round {
+            batch.listeners = self.push.publisher.take_listeners(round);
+        }
         if let Some(share) = batch.share.filter(|_| is_done) {
             self.replication.log.end_share(share);
         }
@@ -343,6 +360,7 @@ impl Plane {
 
     /// Hands the replies of a batch that came back to its clients.
     pub(crate) fn batch_done(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
+        self.cross_core.round.returned(&mut batch, &mut self.outbox);
         let is_large = batch.replies.len() >= self.settings.large_replies.from || !batch.attachments.is_empty();
         if !batch.slow.is_empty() || is_large {
             self.log_hops(&batch, bump);
@@ -372,7 +390,7 @@ impl Plane {
     fn admit_batch_again(&mut self, batch: &HopBatch, bump: &Bump) -> Box<HopBatch> {
         let mut allowed = Box::<HopBatch>::default();
         (allowed.is_rest, allowed.allowed_by, allowed.pass) = (true, self.access.version(), batch.pass.clone());
-        (allowed.in_round, allowed.share, allowed.stamp) = (batch.in_round, batch.share, batch.stamp);
+        (allowed.round, allowed.share, allowed.stamp) = (batch.round, batch.share, batch.stamp);
         (allowed.has_begun, allowed.may_wake) = (batch.has_begun, batch.may_wake);
         let args = batch.args(bump);
         let mut first = 0;

@@ -84,7 +84,7 @@ impl CrossCore {
         self.lock.is_contended() && {
             let slots: Vec<Slot> = spec.keys_in(args).into_iter().map(Slot::of_key).collect();
             self.lock.deferred().iter().any(|deferred| match &deferred.message {
-                Message::Hop(batch) => batch.in_round || slots.iter().any(|slot| batch.has_slot(*slot)),
+                Message::Hop(batch) => batch.round.is_some() || slots.iter().any(|slot| batch.has_slot(*slot)),
                 Message::Ask(_, query) => query.is_for_store(),
                 _ => false,
             })

@@ -14,6 +14,7 @@
 //! ```
 
 use crate::base::ids::{ClientId, ClientRef, QueryId};
+use crate::data::origin::Origin;
 use crate::data::plane::Plane;
 use crate::data::plane::message::query::{Answer, Query};
 use crate::data::plane::message::{Message, ThreadId};
@@ -113,13 +114,15 @@ impl Plane {
 
     /// Releases the locks of a transaction, because the answer to its query needs them.
     pub(crate) fn release_locks(&mut self, query: QueryId) {
-        let client = self.transaction_of(query).and_then(|client| self.clients.get_mut(client));
-        let Some(transaction) = client.and_then(|client| client.session.multi.as_deref_mut()) else { return };
+        let Some(client) = self.transaction_of(query) else { return };
+        let Some(transaction) = self.clients.get_mut(client).and_then(|it| it.session.multi.as_deref_mut()) else {
+            return;
+        };
         transaction.is_unlocked = true;
         self.stores.restore(&mut transaction.stores);
         let (cores, unit) = (transaction.running.clone().unwrap_or_default(), std::mem::take(&mut transaction.unit));
         self.cross_core.quiesce.transaction = None;
-        self.replication.log.end(unit);
+        self.end_unit(unit, Origin { core: self.core(), client });
         self.unlock_shards(&cores);
         self.apply_deferred_changes();
     }

@@ -13,7 +13,8 @@
 //! serial schedule that runs the rounds in that order, each in input order, and every other command between the same
 //! two rounds as its core did. Each key sees the same commands in the same order. A client that reacts to part of a
 //! round observes all of it, because delivery is causal ([`mesh`](crate::mesh)) and locked shards catch up
-//! (`locking/catch_up.rs`). The log records the same order (`replication/sequencer.rs`).
+//! (`locking/catch_up.rs`). The log records the same order (`replication/sequencer.rs`), and subscribers see it
+//! (`push/order.rs`).
 //!
 //! A write that may wake a multi-core waiter affects all of the waiter's cores, so it is never in flight with its
 //! client's commands for other cores, nor with later ones. It can then wait for shard locks without delaying any round.
@@ -22,9 +23,11 @@ use crate::base::ids::CoreId;
 use crate::contract::log::Share;
 use crate::data::command::spec::flag;
 use crate::data::plane::client::{Client, Hops};
-use crate::data::plane::message::Message;
 use crate::data::plane::message::hop::HopBatch;
+use crate::data::plane::message::push::{Listeners, RoundId};
+use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::plane::outbox::Outbox;
+use crate::data::subscribers::cores_in;
 
 /// The hops of the current turn.
 #[derive(Default)]
@@ -34,6 +37,8 @@ pub struct Round {
     commands: u32,
     /// Whether any client's hops span cores, which makes them a round.
     is_needed: bool,
+    /// Earlier rounds that are in flight: their turns, outstanding batches and listeners. There is at most one per client.
+    in_flight: Vec<(u64, usize, Listeners)>,
 }
 
 impl Round {
@@ -75,17 +80,33 @@ impl Round {
     /// Ends the turn. Returns whether its batches are a round, and marks them if so.
     #[inline]
     pub(crate) fn end(&mut self, outbox: &mut Outbox, sender: CoreId, logs: bool) -> bool {
-        let Round { turn: round, is_needed, .. } =
-            std::mem::replace(self, Round { turn: self.turn + 1, ..Round::default() });
+        let (round, is_needed) = (self.turn, std::mem::take(&mut self.is_needed));
+        (self.turn, self.commands) = (round + 1, 0);
         if is_needed {
             let writes = |batch: &HopBatch| logs && batch.flags & (flag::WRITE | flag::MAY_REPLICATE) != 0;
             let of = new_batches(outbox).filter(|batch| writes(batch)).count() as u32;
+            self.in_flight.push((round, new_batches(outbox).count(), Listeners::default()));
             for batch in new_batches(outbox) {
-                batch.in_round = true;
+                batch.round = Some(RoundId { sender: sender.0, turn: round });
                 batch.share = (of > 1 && writes(batch)).then_some(Share { sender: sender.0.into(), round, of });
             }
         }
         is_needed
+    }
+
+    /// Records that a batch has returned. After the last one of a round, notifies the threads that hold its messages.
+    #[inline]
+    pub(super) fn returned(&mut self, batch: &mut HopBatch, outbox: &mut Outbox) {
+        let Some(round) = batch.round else { return };
+        let index = self.in_flight.binary_search_by_key(&round.turn, |it| it.0).expect("the round is in flight");
+        let (_, outstanding, listeners) = &mut self.in_flight[index];
+        listeners.add(std::mem::take(&mut batch.listeners));
+        *outstanding -= usize::from(batch.is_done());
+        if *outstanding == 0 {
+            let (.., Listeners { cores, bus }) = self.in_flight.remove(index);
+            let threads = cores_in(cores).map(ThreadId::from).chain(bus.then_some(ThreadId::BUS));
+            threads.for_each(|thread| outbox.notify(thread, Notice::RoundEnded(round)));
+        }
     }
 }
 

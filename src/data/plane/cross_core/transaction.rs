@@ -9,6 +9,7 @@ use crate::base::ids::{ClientSlot, CoreId, Db};
 use crate::base::limits;
 use crate::base::number::parse_i64;
 use crate::data::command::spec::flag;
+use crate::data::origin::Origin;
 use crate::data::plane::Plane;
 use crate::data::plane::client::transaction::Watch;
 use crate::data::plane::message::Notice;
@@ -380,7 +381,8 @@ impl Plane {
             if !transaction.messages.is_empty() {
                 self.output.replies.push_message(client, &transaction.messages);
             }
-            self.replication.log.end(transaction.unit);
+            let origin = Origin { core: self.options.core, client: client.reference };
+            self.end_unit(transaction.unit, origin);
             self.unlock_shards(&transaction.running.unwrap_or_default());
             self.apply_deferred_changes();
         }

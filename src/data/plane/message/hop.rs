@@ -6,6 +6,7 @@ use crate::contract::log::{Place, Share};
 use crate::data::acl::User;
 use crate::data::exec::TimeoutReply;
 use crate::data::key::Key;
+use crate::data::plane::message::push::{Listeners, RoundId, RoundPosition};
 use crate::data::route::SlotAccess;
 use crate::data::waiter::Grant;
 use crate::resp::Proto;
@@ -77,8 +78,10 @@ pub struct HopBatch {
     pub(crate) flags: u32,
     /// Whether its only command may wake a multi-core waiter. That client sends nothing more until the reply.
     pub(crate) may_wake: bool,
-    /// Whether it belongs to a round.
-    pub(crate) in_round: bool,
+    /// The round to which it belongs.
+    pub(crate) round: Option<RoundId>,
+    /// Where its commands have sent messages of that round.
+    pub(crate) listeners: Listeners,
     /// Its share of the round in the log, if the round writes on several cores.
     pub(crate) share: Option<Share>,
     /// The mesh stamp of its first delivery.
@@ -140,7 +143,7 @@ impl HopBatch {
         self.run_as = None;
         self.grants.clear();
         (self.is_rest, self.has_begun, self.may_wake) = (false, false, false);
-        (self.flags, self.in_round, self.share, self.stamp) = (0, false, None, None);
+        (self.flags, self.round, self.share, self.stamp) = (0, None, None, None);
     }
 
     /// Returns the log position for a command's changes.
@@ -148,6 +151,12 @@ impl HopBatch {
     pub(crate) fn place_of(&self, command: &HopCommand) -> Option<Place> {
         let stamp = self.stamp?;
         Some(if self.share.is_some() { Place { stamp, order: command.order.into() } } else { Place::behind(stamp) })
+    }
+
+    /// Returns the position of a command's messages, if it belongs to a round.
+    #[inline]
+    pub(crate) fn position_of(&self, command: &HopCommand) -> Option<RoundPosition> {
+        Some(RoundPosition { round: self.round?, stamp: self.stamp?, order: command.order })
     }
 
     /// Returns whether a command of it was routed by a key of this slot.

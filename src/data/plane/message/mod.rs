@@ -16,7 +16,7 @@ use crate::contract::publications::Publications;
 use crate::data::acl::Denied;
 use crate::data::origin::Origin;
 use crate::data::plane::message::hop::{HopBatch, SlowCommand};
-use crate::data::plane::message::push::{Invalidation, Line};
+use crate::data::plane::message::push::{Invalidation, Line, RoundId, SourcedMessages};
 use crate::data::plane::message::query::{Answer, Query};
 use crate::data::plane::message::replication::{ApplyBatch, ReplicaHandoff, SnapshotPart};
 use crate::data::plane::message::script::{BusyStatus, Change, LateLock};
@@ -224,8 +224,12 @@ pub enum GlobalOp {
 pub enum Notice {
     /// Releases references to watched keys.
     Unwatch(Vec<(Db, Box<[u8]>)>),
-    /// Messages of which some have subscribers on the receiver.
+    /// Messages from other nodes, of which some have subscribers on the receiver.
     Publish(Arc<Publications>),
+    /// The same for messages that were published on the sender.
+    Published(Arc<SourcedMessages>),
+    /// All commands of this round have run, so all its messages have arrived.
+    RoundEnded(RoundId),
     /// Invalidations for the receiver's clients.
     Invalidate(Box<Invalidation>),
     /// An invalidation sent through CLIENT TRACKING REDIRECT.
@@ -279,7 +283,7 @@ pub enum Notice {
     /// A script or function is confined to its slot (true), or accesses undeclared keys on several cores.
     ScriptReach(Box<[u8]>, bool),
     /// Messages that clients of the sender published, for the other nodes of the cluster.
-    Broadcast(Publications),
+    Broadcast(Box<SourcedMessages>),
     /// The AOF contains the receiver's batches up to this number.
     Logged(u64),
     /// Log batches wait for this core to commit them.

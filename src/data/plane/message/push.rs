@@ -1,6 +1,7 @@
-//! Cross-core payloads for MONITOR and CLIENT TRACKING.
+//! Cross-core payloads for pub/sub, MONITOR and CLIENT TRACKING.
 
-use crate::base::ids::ClientRef;
+use crate::base::ids::{ClientRef, CoreId};
+use crate::contract::publications::{Publications, Published};
 use crate::data::origin::Origin;
 use std::sync::Arc;
 
@@ -25,4 +26,85 @@ pub struct Line {
     pub(crate) at: u64,
     /// The encoded line.
     pub(crate) text: Vec<u8>,
+}
+
+/// Identifies a [round](crate::data::plane::cross_core::round).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RoundId {
+    /// The core that sent it.
+    pub(crate) sender: u8,
+    /// That core's turn.
+    pub(crate) turn: u64,
+}
+
+/// A command's position in the total order of rounds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RoundPosition {
+    /// The round's mesh stamp. Rounds of one core share it if a full queue delayed them.
+    pub(crate) stamp: u64,
+    pub(crate) round: RoundId,
+    /// The command's number within the round.
+    pub(crate) order: u32,
+}
+
+/// The command that published a message.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Source {
+    pub(crate) client: Option<Origin>,
+    /// One bit for each shard that it held.
+    pub(crate) shards: u128,
+    pub(crate) position: Option<RoundPosition>,
+}
+
+/// The threads that were sent messages of a round, and hold them until it ends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Listeners {
+    /// One bit per data core.
+    pub(crate) cores: u128,
+    pub(crate) bus: bool,
+}
+
+impl Listeners {
+    pub(crate) fn add(&mut self, other: Listeners) {
+        (self.cores, self.bus) = (self.cores | other.cores, self.bus | other.bus);
+    }
+}
+
+/// Messages that were published on this node, with their sources.
+#[derive(Default)]
+pub struct SourcedMessages {
+    messages: Publications,
+    /// Each source, one bit for each core that has subscribers, and the number of consecutive messages.
+    runs: Vec<(Source, u128, usize)>,
+}
+
+impl SourcedMessages {
+    pub(crate) fn push(&mut self, source: Source, cores: u128, message: Published<'_>) {
+        self.messages.push(message);
+        match self.runs.last_mut() {
+            Some((last, last_cores, count)) if (*last, *last_cores) == (source, cores) => *count += 1,
+            _ => self.runs.push((source, cores, 1)),
+        }
+    }
+
+    /// Returns the messages alone.
+    pub fn messages(&self) -> &Publications {
+        &self.messages
+    }
+
+    /// Drops the sources.
+    pub fn into_messages(self) -> Publications {
+        self.messages
+    }
+
+    /// Returns the distinct consecutive sources.
+    pub fn sources(&self) -> impl Iterator<Item = &Source> {
+        self.runs.iter().map(|(source, ..)| source)
+    }
+
+    /// Returns each message with its source: those for a data `core`, or else all.
+    pub fn iter(&self, core: Option<CoreId>) -> impl Iterator<Item = (&Source, Published<'_>)> {
+        let all = self.runs.iter().flat_map(|run| std::iter::repeat_n(run, run.2)).zip(self.messages.iter());
+        all.filter(move |(run, _)| core.is_none_or(|core| run.1 & 1 << core.0 != 0)).map(|(run, one)| (&run.0, one))
+    }
 }

@@ -1,8 +1,10 @@
 //! Server-initiated messages: [`pubsub`], [`monitor`] and client-side caching ([`tracking`] and [`invalidation`]).
 
 pub mod channels;
+mod inbox;
 pub mod invalidation;
 pub mod monitor;
+pub mod order;
 mod publish;
 pub mod pubsub;
 pub mod tracking;
@@ -18,6 +20,7 @@ pub struct Push {
     /// Subscribers of this core.
     pub pubsub: channels::PubSub,
     pub(crate) publisher: publish::Publisher,
+    pub(crate) inbox: inbox::Inbox,
     /// MONITOR clients.
     pub monitors: monitor::Monitors,
     /// Tracking clients and their pending invalidations.
@@ -30,6 +33,7 @@ impl Push {
         Push {
             pubsub: channels::PubSub::new(core, directory),
             publisher: publish::Publisher::default(),
+            inbox: inbox::Inbox::default(),
             monitors: monitor::Monitors::default(),
             invalidations: invalidation::Invalidations::new(core, cores),
         }

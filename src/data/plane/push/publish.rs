@@ -1,17 +1,21 @@
 //! PUBLISH, SPUBLISH and keyspace events: routes messages, in batches, to the cores that have subscribers and to other nodes.
 //!
 //! A publisher does not wait for delivery. The mesh has a message arrive before anything that follows from its reply.
+//! Receivers restore the [`order`](super::order) of a pipeline that ran on several cores.
 
 use crate::base::ids::ClientSlot;
 use crate::base::limits;
-use crate::contract::publications::{Publications, Published};
+use crate::contract::publications::Published;
 use crate::data::exec::Event;
+use crate::data::origin::Origin;
 use crate::data::plane::Plane;
+use crate::data::plane::client::SCRIPT_CLIENT;
+use crate::data::plane::message::push::{Listeners, RoundId, RoundPosition, Source, SourcedMessages};
 use crate::data::plane::message::query::Query;
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::plane::outbox::Outbox;
 use crate::data::plane::request::{Done, Request};
-use crate::data::subscribers::cores_in;
+use crate::data::subscribers::{Receivers, cores_in};
 use crate::data::write_log::Publication;
 use crate::resp::Error;
 use std::sync::Arc;
@@ -22,21 +26,47 @@ const OVERHEAD: usize = 64;
 /// Messages that were published since the core last sent anything else.
 #[derive(Default)]
 pub struct Publisher {
-    for_cores: Publications,
+    for_cores: SourcedMessages,
     cores: u128,
-    for_nodes: Publications,
+    for_nodes: SourcedMessages,
     /// Their place among the core's outgoing messages.
     position: usize,
     /// Bytes sent since a publisher last waited for the receivers, and the cores that got them.
     unconfirmed: (usize, u128),
+    /// The position of the running command, if it belongs to a round.
+    in_round: Option<RoundPosition>,
+    /// The listeners of the batches that have begun and not returned.
+    listeners: Vec<(RoundId, Listeners)>,
 }
 
 impl Publisher {
+    #[inline]
+    pub(crate) fn set_position(&mut self, position: Option<RoundPosition>) {
+        self.in_round = position;
+    }
+
+    /// Records that these threads must be notified when the running command's round ends.
+    pub(super) fn add_listeners(&mut self, more: Listeners) {
+        let Some(RoundPosition { round, .. }) = self.in_round else { return };
+        match self.listeners.iter_mut().find(|(id, _)| *id == round) {
+            Some((_, listeners)) => listeners.add(more),
+            None => self.listeners.push((round, more)),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn take_listeners(&mut self, round: RoundId) -> Listeners {
+        let index = self.listeners.iter().position(|(id, _)| *id == round);
+        index.map(|index| self.listeners.swap_remove(index).1).unwrap_or_default()
+    }
+
     /// Prepares for a message that comes after all that this core has sent.
     fn open(&mut self, outbox: &mut Outbox, next: Published<'_>) -> &mut Publisher {
         outbox.flush_batches();
         let size = next.channel.len() + next.message.len() + OVERHEAD;
-        if self.position != outbox.queue().len() || self.for_nodes.as_bytes().len() + size > limits::PUBLISH_AHEAD {
+        if self.position != outbox.queue().len()
+            || self.for_nodes.messages().as_bytes().len() + size > limits::PUBLISH_AHEAD
+        {
             self.flush(outbox);
         }
         self.position = outbox.queue().len();
@@ -45,8 +75,8 @@ impl Publisher {
     }
 
     /// Adds a message for the set `cores`.
-    fn send_to_cores(&mut self, outbox: &mut Outbox, cores: u128, published: Published<'_>) {
-        self.open(outbox, published).for_cores.push(published);
+    fn send_to_cores(&mut self, outbox: &mut Outbox, cores: u128, source: Source, published: Published<'_>) {
+        self.open(outbox, published).for_cores.push(source, cores, published);
         self.cores |= cores;
         self.unconfirmed.1 |= self.cores;
     }
@@ -54,7 +84,7 @@ impl Publisher {
     /// Moves the open batches to the outbox.
     #[inline]
     pub(crate) fn flush(&mut self, outbox: &mut Outbox) {
-        if self.cores != 0 || !self.for_nodes.as_bytes().is_empty() {
+        if self.cores != 0 || !self.for_nodes.messages().as_bytes().is_empty() {
             self.close(outbox.queue());
         }
     }
@@ -62,9 +92,10 @@ impl Publisher {
     fn close(&mut self, out: &mut Vec<(ThreadId, Message)>) {
         let batch = (self.cores != 0).then(|| Arc::new(std::mem::take(&mut self.for_cores)));
         let to_cores = cores_in(std::mem::take(&mut self.cores))
-            .filter_map(|core| Some((core.into(), Notice::Publish(batch.clone()?))));
-        let for_nodes = Some(std::mem::take(&mut self.for_nodes)).filter(|batch| !batch.as_bytes().is_empty());
-        let notices = to_cores.chain(for_nodes.map(|batch| (ThreadId::BUS, Notice::Broadcast(batch))));
+            .filter_map(|core| Some((core.into(), Notice::Published(batch.clone()?))));
+        let for_nodes =
+            Some(std::mem::take(&mut self.for_nodes)).filter(|batch| !batch.messages().as_bytes().is_empty());
+        let notices = to_cores.chain(for_nodes.map(|batch| (ThreadId::BUS, Notice::Broadcast(Box::new(batch)))));
         out.splice(self.position..self.position, notices.map(|(to, notice)| (to, Message::Notice(notice))));
     }
 }
@@ -79,19 +110,18 @@ pub(super) fn publish(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, 
     }
     let published = Published { sharded, channel, message };
     let has_peers = plane.settings.cluster_enabled && plane.topology.nodes.len() > 1;
+    let origin = match at {
+        SCRIPT_CLIENT => plane.scripts.job().origin,
+        _ => Origin { core: plane.core(), client: plane.clients[at].reference },
+    };
+    let source = plane.source(Some(origin), plane.transacting(at));
     if has_peers {
-        plane.push.publisher.open(&mut plane.outbox, published).for_nodes.push(published);
+        plane.push.publisher.add_listeners(Listeners { cores: 0, bus: true });
+        plane.push.publisher.open(&mut plane.outbox, published).for_nodes.push(source, 0, published);
     } else if !plane.settings.cluster_enabled {
         plane.log_as_sent(plane.clients[at].session.db, request.args);
     }
-    let log = &plane.replication.log;
-    let count = if log.is_in_unit() && plane.role.replies_wait() || !log.messages.is_empty() {
-        // Subscribers must not learn of writes that the log does not have yet, and later messages keep their order.
-        plane.replication.log.publish(Publication { channel: channel.into(), message: message.into(), sharded });
-        plane.options.common.subscribers.of(channel, sharded).count
-    } else {
-        plane.deliver_everywhere(channel, message, sharded)
-    } as i64;
+    let count = plane.publish_here(source, published) as i64;
     let (bytes, cores) = plane.push.publisher.unconfirmed;
     if bytes <= limits::PUBLISH_AHEAD {
         return plane.respond(at, |reply| reply.int(count));
@@ -105,28 +135,54 @@ pub(super) fn publish(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, 
 }
 
 impl Plane {
-    /// Delivers a message to the subscribers of all cores. Returns how many there are.
-    pub(crate) fn deliver_everywhere(&mut self, channel: &[u8], message: &[u8], sharded: bool) -> u64 {
-        if self.options.cores == 1 {
-            return self.deliver_message(channel, message, sharded) as u64;
-        }
-        let (receivers, here) = (self.options.common.subscribers.of(channel, sharded), 1 << self.core().0);
-        if receivers.cores & !here != 0 {
-            let published = Published { sharded, channel, message };
-            self.push.publisher.send_to_cores(&mut self.outbox, receivers.cores & !here, published);
-        }
-        if receivers.cores & here != 0 {
-            self.deliver_message(channel, message, sharded);
-        }
-        receivers.count
+    /// Describes the running command.
+    #[inline]
+    pub(crate) fn source(&mut self, client: Option<Origin>, uses_shards: bool) -> Source {
+        let shards = match uses_shards {
+            true if self.stores.has_lent() => self.stores.iter_mut().fold(0, |bits, (core, _)| bits | 1 << core.0),
+            true => 1 << self.core().0,
+            false => 0,
+        };
+        Source { client, shards, position: self.push.publisher.in_round }
     }
 
-    /// Publishes keyspace events.
-    pub(crate) fn announce(&mut self, events: Vec<Event>) {
-        let notify = self.settings.notify;
+    /// Sends a message to the subscribers of all cores. Returns how many there are.
+    pub(crate) fn publish_here(&mut self, source: Source, published: Published<'_>) -> u64 {
+        let Published { sharded, channel, message } = published;
+        // Subscribers must not learn of writes that the log does not have yet, and later messages keep their order.
+        let awaits_unit =
+            self.replication.log.unit.as_ref().is_some_and(|unit| {
+                self.role.replies_wait() && !self.replication.applying || !unit.messages.is_empty()
+            });
+        if self.options.cores == 1 && !awaits_unit {
+            return self.deliver_message(channel, message, sharded) as u64;
+        }
+        let (Receivers { count, cores }, here) =
+            (self.options.common.subscribers.of(channel, sharded), 1 << self.core().0);
+        match count {
+            0 => {}
+            _ if awaits_unit => {
+                self.replication.log.publish(Publication { channel: channel.into(), message: message.into(), sharded })
+            }
+            _ => {
+                self.push.publisher.add_listeners(Listeners { cores, bus: false });
+                if cores & !here != 0 {
+                    self.push.publisher.send_to_cores(&mut self.outbox, cores & !here, source, published);
+                }
+                if cores & here != 0 {
+                    self.receive_message(&source, published);
+                }
+            }
+        }
+        count
+    }
+
+    /// Publishes keyspace events that a command of `client` has caused.
+    pub(crate) fn announce(&mut self, events: Vec<Event>, client: Option<Origin>) {
+        let (notify, source) = (self.settings.notify, self.source(client, true));
         for event in events {
             event.publish(notify, |channel, message| {
-                self.deliver_everywhere(channel, message, false);
+                self.publish_here(source, Published { sharded: false, channel, message });
             });
         }
     }

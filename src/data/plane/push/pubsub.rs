@@ -7,7 +7,7 @@ use crate::data::command::help;
 use crate::data::plane::Plane;
 use crate::data::plane::client::session::Session;
 use crate::data::plane::client::subscriptions::Kind;
-use crate::data::plane::request::{Command, Done, Flow, Request, SessionHandler, owned};
+use crate::data::plane::request::{Command, Done, Flow, Request, SessionHandler, StallReason, owned};
 use crate::data::route::SlotAccess;
 use crate::resp::{Error, Proto};
 use std::collections::BTreeSet;
@@ -38,6 +38,9 @@ fn subscribe(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, kind: Kin
     if kind == Kind::Shard {
         plane.check_channels(at, &request.args[1..])?;
     }
+    if plane.awaits_held_messages(at) {
+        return Ok(Flow::Retry(StallReason::Drain));
+    }
     plane.push.pubsub.subscribe(&mut plane.clients[at], &mut plane.output.replies, kind, &request.args[1..])?;
     Ok(Flow::Done)
 }
@@ -45,6 +48,9 @@ fn subscribe(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, kind: Kin
 fn unsubscribe(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, kind: Kind) -> Done {
     if kind == Kind::Shard {
         plane.check_channels(at, &request.args[1..])?;
+    }
+    if plane.awaits_held_messages(at) {
+        return Ok(Flow::Retry(StallReason::Drain));
     }
     plane.push.pubsub.unsubscribe(&mut plane.clients[at], &mut plane.output.replies, kind, &request.args[1..]);
     Ok(Flow::Done)

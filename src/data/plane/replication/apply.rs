@@ -6,6 +6,7 @@
 use crate::base::ids::Db;
 use crate::base::user_data;
 use crate::contract::log::Place;
+use crate::contract::publications::Published;
 use crate::contract::replica_info::FOR_SLOTS;
 use crate::data::command::foreign::{self, Foreign};
 use crate::data::command::keyspace;
@@ -13,6 +14,7 @@ use crate::data::command::spec::flag;
 use crate::data::exec::Handler;
 use crate::data::plane::commands::{function, slots};
 use crate::data::plane::holds::Reason;
+use crate::data::plane::message::push::Source;
 use crate::data::plane::message::replication::ApplyBatch;
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::plane::request::{Command, Outcome, Request, Run};
@@ -204,7 +206,7 @@ impl Plane {
                 let (channel, message, sharded) = (args[1], args[2], name == "spublish");
                 if self.cross_core.lock.is_locked() {
                     // This core executes it for all.
-                    self.deliver_everywhere(channel, message, sharded);
+                    self.publish_here(Source::default(), Published { sharded, channel, message });
                 } else {
                     self.deliver_message(channel, message, sharded);
                 }

@@ -5,6 +5,7 @@
 
 use crate::base::ids::Db;
 use crate::base::notify::Class;
+use crate::contract::publications::Published;
 use crate::contract::settings::Settings;
 use crate::data::command::spec::flag;
 use crate::data::exec::{Effects, Event};
@@ -25,19 +26,19 @@ impl Plane {
             self.push.invalidations.collect(&mut self.stores, origin);
             let removed = self.stores.take_removed();
             if !removed.is_empty() {
-                return self.propagate_with_removed(db, args, removed);
+                return self.propagate_with_removed(db, args, removed, origin);
             }
         }
         self.propagate_changes(db, args, &[]);
-        self.announce_events();
+        self.announce_events(origin);
     }
 
     /// The slow path of `propagate_effects`, for expired or evicted keys.
     #[cold]
-    fn propagate_with_removed(&mut self, db: Db, args: &[&[u8]], removed: Vec<Removed>) {
+    fn propagate_with_removed(&mut self, db: Db, args: &[&[u8]], removed: Vec<Removed>, origin: Option<Origin>) {
         self.propagate_changes(db, args, &removed);
-        self.announce(removal_events(&self.settings, removed));
-        self.announce_events();
+        self.announce(removal_events(&self.settings, removed), origin);
+        self.announce_events(origin);
     }
 
     /// Logs and counts what a command changed.
@@ -64,11 +65,11 @@ impl Plane {
 
     /// Publishes the command's keyspace events.
     #[inline(always)]
-    fn announce_events(&mut self) {
+    fn announce_events(&mut self, origin: Option<Origin>) {
         if !self.effects.events.is_empty() {
             let events = std::mem::take(&mut self.effects.events);
             if !self.replication.importing {
-                self.announce(events);
+                self.announce(events, origin);
             }
         }
     }
@@ -80,7 +81,7 @@ impl Plane {
             if self.replication.log.on {
                 log_removed(&mut self.replication.log, &self.settings, &removed);
             }
-            self.announce(removal_events(&self.settings, removed));
+            self.announce(removal_events(&self.settings, removed), None);
         }
     }
 
@@ -121,11 +122,17 @@ impl Plane {
         }
     }
 
-    /// Flushes the log batch and its pub/sub messages.
-    pub fn flush_log(&mut self) {
+    /// Logs a transaction or script of `origin`, and publishes the messages that waited for that.
+    pub(crate) fn end_unit(&mut self, unit: Unit, origin: Origin) {
+        self.replication.log.end(unit);
         for Publication { channel, message, sharded } in std::mem::take(&mut self.replication.log.messages) {
-            self.deliver_everywhere(&channel, &message, sharded);
+            let source = self.source(Some(origin), true);
+            self.publish_here(source, Published { sharded, channel: &channel, message: &message });
         }
+    }
+
+    /// Flushes the log batch.
+    pub fn flush_log(&mut self) {
         if let Some(batch) = self.replication.log.take(self.now.mono_ns) {
             self.outbox.queue().push((ThreadId::BUS, Message::Log(batch)));
         }

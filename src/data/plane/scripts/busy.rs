@@ -68,7 +68,7 @@ impl Scripts {
         let is_behind = |job: &Job| {
             from == job.origin.core.into() && batch.commands.iter().any(|entry| entry.client == job.origin.client)
         };
-        self.is_busy() && !self.is_ending() && !batch.in_round && !self.job.as_deref().is_some_and(is_behind)
+        self.is_busy() && !self.is_ending() && batch.round.is_none() && !self.job.as_deref().is_some_and(is_behind)
     }
 
     /// Returns the BUSY error for the running script or function.

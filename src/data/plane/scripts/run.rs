@@ -339,7 +339,7 @@ impl Plane {
         }
         if !job.script.in_transaction {
             let unit = self.replication.log.suspend();
-            self.replication.log.end(unit);
+            self.end_unit(unit, job.origin);
         }
         self.clients.remove_script_client();
         let (reply, failed) =
@@ -437,11 +437,23 @@ impl Plane {
 
     pub(crate) fn resume_script(&mut self, step: Step, bump: &Bump) {
         self.restore_stores(SCRIPT_CLIENT);
-        let Some(ended) = self.run_until_suspended(step) else { return };
+        if let Job { caller: Caller::Batch(_, batch), cores, .. } = self.scripts.job()
+            && cores.is_empty()
+        {
+            self.set_position(batch.place_of(&batch.commands[0]), batch.position_of(&batch.commands[0]));
+        }
+        if let Some(ended) = self.run_until_suspended(step) {
+            self.end_suspended_script(ended, bump);
+        }
+        self.set_position(None, None);
+    }
+
+    fn end_suspended_script(&mut self, ended: Ended, bump: &Bump) {
         if ended.job.script.in_transaction {
+            let unit = self.replication.log.suspend();
             match ended.job.caller.client() {
-                Some(client) => self.clients[client.index].transaction().unit = self.replication.log.suspend(),
-                None => self.replication.log.end_unit(),
+                Some(client) => self.clients[client.index].transaction().unit = unit,
+                None => self.end_unit(unit, ended.job.origin),
             }
         }
         if ended.job.progress.busy { self.busy_script_done(ended, bump) } else { self.finish_script(ended, bump) }

@@ -1,0 +1,75 @@
+//! The receiving side of pub/sub on a data core: delivers messages in [`order`](super::order).
+
+use super::order::MessageOrder;
+use crate::base::ids::{ClientRef, ClientSlot};
+use crate::contract::publications::{Publications, Published};
+use crate::data::plane::Plane;
+use crate::data::plane::message::push::{RoundId, Source};
+
+enum Item {
+    Message(Publications),
+    /// A client that waits for the earlier messages, and the reply number that delays it.
+    Barrier(ClientRef, u32),
+}
+
+/// Messages that wait for their rounds.
+#[derive(Default)]
+pub(crate) struct Inbox {
+    order: MessageOrder<Item>,
+    /// The clients that have passed their barrier in this turn.
+    passed: Vec<ClientRef>,
+}
+
+impl Inbox {
+    #[inline]
+    pub(crate) fn end_turn(&mut self) {
+        self.passed.clear();
+    }
+}
+
+impl Plane {
+    /// Delivers a message to this core's subscribers, after those that precede it.
+    pub(crate) fn receive_message(&mut self, source: &Source, published: Published<'_>) {
+        let Published { sharded, channel, message } = published;
+        if self.push.inbox.order.must_hold(source) {
+            self.hold_item(*source, Item::Message(Publications::from_iter([published])), channel.len() + message.len());
+        } else {
+            self.deliver_message(channel, message, sharded);
+        }
+    }
+
+    /// Delivers the messages that waited for this round.
+    pub(crate) fn round_ended(&mut self, round: RoundId) {
+        self.push.inbox.order.end_round(round).into_iter().for_each(|item| self.deliver_item(item));
+    }
+
+    /// Makes a client wait for the held messages before it changes its subscriptions, because their publishers have already counted
+    /// the receivers. Returns whether it has to wait.
+    pub(super) fn awaits_held_messages(&mut self, at: ClientSlot) -> bool {
+        let (inbox, client) = (&self.push.inbox, &mut self.clients[at]);
+        let waits = inbox.order.must_hold(&Source::default())
+            && !client.is_in_exec()
+            && !inbox.passed.contains(&client.reference);
+        if waits {
+            let barrier = Item::Barrier(client.reference, client.delay_replies());
+            self.hold_item(Source::default(), barrier, 0);
+        }
+        waits
+    }
+
+    fn hold_item(&mut self, source: Source, item: Item, bytes: usize) {
+        self.push.inbox.order.hold(source, item, bytes).into_iter().for_each(|item| self.deliver_item(item));
+    }
+
+    fn deliver_item(&mut self, item: Item) {
+        match item {
+            Item::Message(one) => {
+                one.iter().for_each(|it| _ = self.deliver_message(it.channel, it.message, it.sharded))
+            }
+            Item::Barrier(client, number) => {
+                self.push.inbox.passed.push(client);
+                self.answer_waiting(client, number, b"", None);
+            }
+        }
+    }
+}
