@@ -88,6 +88,7 @@ impl Plane {
             Notice::Published(batch) => {
                 batch.iter(Some(self.core())).for_each(|(source, one)| self.receive_message(source, one))
             }
+            Notice::WokenInRound(answer) => self.woken_in_round(answer.0, answer.1),
             Notice::RoundEnded(round) => self.round_ended(round),
             Notice::Unconfirmed(seen) => self.replication.log.learn(&seen),
 
@@ -187,6 +188,7 @@ impl Plane {
         self.flush_log();
         self.push.publisher.flush(&mut self.outbox);
         self.push.inbox.end_turn();
+        self.outbox.end_turn();
         if self.replication.confirmations.is_used() {
             for (ticket, policy) in
                 self.replication.confirmations.end_turn(&mut self.clients, &mut self.output.replies, self.now.mono_ns)

@@ -1,4 +1,4 @@
-//! A core's outgoing messages. Forwarded commands are batched per core, and no message overtakes them.
+//! A core's outgoing messages. Forwarded commands are batched per core, and only invalidations overtake them.
 
 use crate::base::gate::Gate;
 use crate::base::ids::CoreId;
@@ -10,6 +10,8 @@ use crate::data::plane::message::{Message, Notice, ThreadId};
 pub struct Outbox {
     core: CoreId,
     messages: Vec<(ThreadId, Message)>,
+    /// Messages that precede all others of the turn.
+    first: Vec<(ThreadId, Message)>,
     /// The open batch for each data core, and whether there is any.
     batches: Vec<Option<Box<HopBatch>>>,
     has_batches: bool,
@@ -44,6 +46,19 @@ impl Outbox {
         self.send(to, Message::Notice(notice));
     }
 
+    /// Sends a one-way message ahead of everything else in this turn. [`end_turn`](Self::end_turn) queues it.
+    pub fn notify_first(&mut self, to: impl Into<ThreadId>, notice: Notice) {
+        self.first.push((to.into(), Message::Notice(notice)));
+    }
+
+    /// Completes the queue.
+    #[inline]
+    pub fn end_turn(&mut self) {
+        if !self.first.is_empty() {
+            self.messages.splice(..0, self.first.drain(..));
+        }
+    }
+
     /// Sends a one-way message to every other data core.
     pub fn broadcast(&mut self, notice: impl Fn() -> Notice) {
         let own = self.core;
@@ -61,7 +76,7 @@ impl Outbox {
 
     /// Returns whether there is nothing to send.
     pub fn is_empty(&self) -> bool {
-        self.messages.is_empty() && !self.has_batches
+        self.messages.is_empty() && self.first.is_empty() && !self.has_batches
     }
 
     /// Returns the open batch for `core`. A new one records the ACL version, and enters `gate`.

@@ -159,6 +159,12 @@ impl Out {
         if !client.takes_messages_at_once() {
             return client.tail().extend_from_slice(message);
         }
+        self.push_ahead(client, message);
+    }
+
+    /// Appends a push message before the client's pending replies.
+    #[inline]
+    pub(crate) fn push_ahead(&mut self, client: &mut Client, message: &[u8]) {
         if client.segment == NO_SEGMENT || self.open == Some(client.segment) {
             self.open(client);
             return self.bytes.extend_from_slice(message);

@@ -94,3 +94,23 @@ fn keyspace_events_and_messages_of_a_pipeline_keep_their_order() {
         }
     }
 }
+
+#[test]
+fn a_blocked_client_gets_an_invalidation_before_a_later_job() {
+    for cores in ["1", "3"] {
+        let node = Node::start(&["--data-cores", cores]);
+        let mut writers = [(); 3].map(|()| node.connect());
+        let mut worker = node.connect();
+        worker.run("HELLO 3");
+        worker.run("CLIENT TRACKING ON");
+        for round in 0..60 {
+            let writer = &mut writers[round % 3];
+            worker.run(&format!("GET k{round}"));
+            worker.begin(&format!("BLPOP q{round} 0"));
+            eventually("the worker blocks", || writer.run("INFO clients").contains("blocked_clients:1"));
+            writer.send(&pipeline([format!("SET k{round} new"), format!("LPUSH q{round} job")]));
+            assert!(worker.reply().contains("invalidate") && worker.reply().contains("job"), "round {round}");
+            (0..2).for_each(|_| _ = writer.reply());
+        }
+    }
+}

@@ -33,6 +33,7 @@ use crate::data::plane::Plane;
 use crate::data::plane::execute::Call;
 use crate::data::plane::holds::Reason;
 use crate::data::plane::message::hop::{HopCommand, SlowCommand, Waiting};
+use crate::data::plane::message::push::Listeners;
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::plane::request::{CommandLine, Flow, Request, Run, borrowed};
 use crate::data::plane::wakeups;
@@ -168,7 +169,13 @@ impl Plane {
         self.stats.count(waiter.command, 1, elapsed, result.is_err());
         let slow = self.stats.is_slow(elapsed / 1000).then(|| (elapsed / 1000, waiter.args.clone()));
         let WaiterId { client, number, .. } = waiter.id;
-        self.notify_home(&waiter.id, Notice::Answered { client, number, reply: out, slow });
+        let (mut answer, source) = (Notice::Answered { client, number, reply: out, slow }, self.source(None, false));
+        // Only RESP3 has replies and invalidations on one connection.
+        if source.position.is_some() && proto == Proto::Resp3 {
+            self.push.publisher.add_listeners(Listeners { cores: 1 << waiter.id.home.0, bus: false });
+            answer = Notice::WokenInRound(Box::new((source, answer)));
+        }
+        self.notify_home(&waiter.id, answer);
     }
 
     fn notify_home(&mut self, id: &WaiterId, notice: Notice) {

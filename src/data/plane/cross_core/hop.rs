@@ -66,6 +66,10 @@ impl Plane {
         };
         // Scripts, NO-TOUCH and wake-ups change how the receiver runs a batch, so they get their own. A script may write.
         let is_script = matches!(command.run, Run::Script);
+        if !client.fast_path && client.session.tracking.is_some() {
+            let keys = (!is_script).then(|| command.spec.keys_in(request.args));
+            self.push.invalidations.forwarded(client, keys.as_deref());
+        }
         let is_alone = is_script || slot_access.no_touch || may_wake;
         let (run_as, grant) =
             (is_script.then(|| self.clients[at].run_as(self.now.unix_ms)).flatten(), self.grant_to_block(&entry));

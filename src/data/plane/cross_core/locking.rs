@@ -279,7 +279,10 @@ impl Plane {
     pub(crate) fn unlock_shards(&mut self, cores: &[CoreId]) {
         self.serve_held(cores, &Bump::new());
         if self.stores.has_changes() {
-            self.push.invalidations.collect(&mut self.stores, None);
+            self.collect_invalidations(None);
+        }
+        if self.push.invalidations.was_flushed() {
+            self.flush_invalidations();
         }
         self.return_stores(cores);
     }

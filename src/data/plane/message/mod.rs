@@ -16,7 +16,7 @@ use crate::contract::publications::Publications;
 use crate::data::acl::Denied;
 use crate::data::origin::Origin;
 use crate::data::plane::message::hop::{HopBatch, SlowCommand};
-use crate::data::plane::message::push::{Invalidation, Line, RoundId, SourcedMessages};
+use crate::data::plane::message::push::{Invalidation, Line, RoundId, Source, SourcedMessages};
 use crate::data::plane::message::query::{Answer, Query};
 use crate::data::plane::message::replication::{ApplyBatch, ReplicaHandoff, SnapshotPart};
 use crate::data::plane::message::script::{BusyStatus, Change, LateLock};
@@ -331,6 +331,8 @@ pub enum Notice {
         /// The command, if it was slow.
         slow: Option<SlowCommand>,
     },
+    /// An [`Answered`](Notice::Answered) that a command of a round has caused.
+    WokenInRound(Box<(Source, Notice)>),
     /// A blocked command that its user may no longer run. It has left the queues, and is owed the error.
     Revoked(Arc<Waiter>, Denied),
     /// Cancels a blocked command with this reply, or `None` if the client is already answered or gone.

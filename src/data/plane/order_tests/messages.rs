@@ -96,3 +96,46 @@ fn an_acknowledged_message_precedes_a_later_unsubscription() {
         node.assert_at_rest();
     }
 }
+
+/// Runs the commands of a client that has cached `a` concurrently with a writer's. Returns the output of the first.
+fn race_with_tracking(seed: u64, prepared: &str, reads: &[&str], writes: &[&str]) -> String {
+    let mut node = Node::slow(1 + seed as usize % 4, seed, Settings::default());
+    let [reader, writer] = [(); 2].map(|()| connect(&mut node));
+    ["HELLO 3", "SET a old", "CLIENT TRACKING ON", "GET a", prepared]
+        .iter()
+        .for_each(|line| _ = node.call(reader, line));
+    node.post(writer, lines(writes), false);
+    (0..node.draw(8)).for_each(|_| _ = node.turn());
+    node.post(reader, lines(reads), false);
+    node.settle();
+    node.assert_at_rest();
+    String::from_utf8(node.take_replies(reader)).unwrap()
+}
+
+#[test]
+fn an_invalidation_precedes_what_shows_a_later_write() {
+    for (prepared, reads, writes) in [
+        ("BLPOP b 0", &[][..], ["SET a new", "LPUSH b job"]),
+        ("BLPOP b c 0", &[], ["SET a new", "LPUSH b job"]),
+        ("BLPOP b 0", &[], ["FLUSHDB", "LPUSH b job"]),
+        ("SUBSCRIBE c", &[], ["SET a new", "PUBLISH c job"]),
+        ("PING", &["BLPOP {a}q 0"], ["SET a new", "LPUSH {a}q job"]),
+    ] {
+        for seed in 0..60 {
+            let output = race_with_tracking(seed, prepared, reads, &writes);
+            assert!(output.split_once("job").unwrap().0.contains("invalidate"), "seed {seed}, {writes:?}: {output:?}");
+        }
+    }
+}
+
+#[test]
+fn an_invalidation_follows_the_reply_with_the_old_value() {
+    let script = "EVAL local\tv=redis.call('get','a')redis.call('set','a','new')for\ti=1,20000\tdo\tend\treturn\tv 1 a";
+    for (reads, writes) in
+        [(&["GET b", "GET a"][..], "SET a new"), (&["MGET {a}1 a"], "SET a new"), (&[script], "PING")]
+    {
+        let outputs = (0..80).map(|seed| race_with_tracking(seed, "PING", reads, &[writes]));
+        let rests: Vec<String> = outputs.filter_map(|output| Some(output.split_once("old")?.1.to_owned())).collect();
+        assert!(!rests.is_empty() && rests.iter().all(|rest| rest.contains("invalidate")), "{reads:?}: {rests:?}");
+    }
+}

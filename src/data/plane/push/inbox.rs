@@ -4,10 +4,13 @@ use super::order::MessageOrder;
 use crate::base::ids::{ClientRef, ClientSlot};
 use crate::contract::publications::{Publications, Published};
 use crate::data::plane::Plane;
+use crate::data::plane::message::Notice;
 use crate::data::plane::message::push::{RoundId, Source};
 
 enum Item {
     Message(Publications),
+    /// The reply to a blocked command.
+    Answer(Box<Notice>),
     /// A client that waits for the earlier messages, and the reply number that delays it.
     Barrier(ClientRef, u32),
 }
@@ -35,6 +38,19 @@ impl Plane {
             self.hold_item(*source, Item::Message(Publications::from_iter([published])), channel.len() + message.len());
         } else {
             self.deliver_message(channel, message, sharded);
+        }
+    }
+
+    /// Delivers the reply to a blocked command. A tracking client first gets the invalidations of the whole round that woke it.
+    pub(crate) fn woken_in_round(&mut self, source: Source, answer: Notice) {
+        match &answer {
+            Notice::Answered { client, reply, .. }
+                if self.clients.get(*client).is_some_and(|it| it.session.tracking.is_some()) =>
+            {
+                let bytes = reply.len();
+                self.hold_item(source, Item::Answer(Box::new(answer)), bytes);
+            }
+            _ => self.handle_notice(answer),
         }
     }
 
@@ -66,6 +82,7 @@ impl Plane {
             Item::Message(one) => {
                 one.iter().for_each(|it| _ = self.deliver_message(it.channel, it.message, it.sharded))
             }
+            Item::Answer(answer) => self.handle_notice(*answer),
             Item::Barrier(client, number) => {
                 self.push.inbox.passed.push(client);
                 self.answer_waiting(client, number, b"", None);

@@ -2,14 +2,14 @@
 //!
 //! ```text
 //! store: the readers of each key, and the broadcast prefixes
-//!   | after each command                                          `collect`
+//!   | after each command; readers on this core are notified at once     `collect`, `notify_local_readers`
 //! the changes of this turn
-//!   | at the end of the turn, one message per affected core       `flush`
-//! the client's core, which writes or redirects the message        `invalidate`
+//!   | one message per affected core, ahead of the turn's other messages  `flush`
+//! the client's core, which writes or redirects the message              `invalidate`
 //! ```
 //!
-//! No client can cache a stale value: a reply is either in this turn's output or in the client's reply queue, and the
-//! invalidation is written after both. For the same reason, a client learns of its own change after the reply to it.
+//! An invalidation follows the pending replies to commands that use its key, or the client would cache a stale value. It overtakes
+//! other pending replies, which may show later writes.
 
 use crate::base::ids::{ClientRef, CoreId};
 use crate::base::limits;
@@ -20,8 +20,9 @@ use crate::data::plane::client::tracking::{Mode, Tracking};
 use crate::data::plane::message::Notice;
 use crate::data::plane::message::push::{ChangedKey, Invalidation};
 use crate::data::plane::output::Out;
+use crate::data::plane::push::in_flight::KeysInFlight;
 use crate::data::store::{Cause, Change, Prefixes, Stores};
-use crate::resp::Proto;
+use crate::resp::{Proto, Reply};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -77,8 +78,13 @@ pub struct Invalidations {
     /// This turn's changes, each with the client that made it.
     changes: Vec<(Change, Option<Origin>)>,
     was_flushed: bool,
-    /// Messages for clients that are inside an EXEC reply, and whether each was redirected.
+    /// How many of the changes have no readers on this core left.
+    notified: usize,
+    /// Messages for clients whose transaction or script is running, and whether each was redirected.
     held: Vec<(ClientRef, Keys, bool)>,
+    /// The client of the running script.
+    script_caller: Option<ClientRef>,
+    in_flight: KeysInFlight,
 }
 
 impl Invalidations {
@@ -102,6 +108,7 @@ impl Invalidations {
         } else {
             self.clients.remove(&client.reference)
         };
+        self.in_flight.remove(client.reference);
         let previous = std::mem::replace(&mut client.session.tracking, tracking);
         client.refresh_fast_path();
         previous
@@ -175,6 +182,31 @@ impl Invalidations {
         }
     }
 
+    /// Records the keys of the command that a tracking client has just forwarded, or `None` if it may use any.
+    pub(crate) fn forwarded(&mut self, client: &Client, keys: Option<&[&[u8]]>) {
+        self.in_flight.add(client, keys);
+    }
+
+    pub(crate) fn set_script_caller(&mut self, client: Option<ClientRef>) {
+        self.script_caller = client;
+    }
+
+    /// Invalidates the collected keys for the clients of this core that have read them.
+    pub(crate) fn notify_local_readers(&mut self, to: &mut Recipients<'_>) {
+        let (first, mut reads) = (std::mem::replace(&mut self.notified, self.changes.len()), Vec::new());
+        for (Change { key, readers, .. }, by) in &mut self.changes[first..] {
+            let local = readers.iter().filter(|reader| reader.core == self.core);
+            reads.extend(local.map(|reader| (key.clone(), reader.client, *by == Some(*reader))));
+            readers.retain(|reader| reader.core != self.core);
+        }
+        self.invalidate(to, &Invalidation { reads, ..Invalidation::default() });
+    }
+
+    /// Returns whether all keys have yet to be invalidated.
+    pub(crate) fn was_flushed(&self) -> bool {
+        self.was_flushed
+    }
+
     /// Returns whether [`flush`](Self::flush) has work.
     #[inline]
     pub fn has_pending(&self) -> bool {
@@ -188,6 +220,7 @@ impl Invalidations {
         }
         let (all, mut broadcast) = (std::mem::take(&mut self.was_flushed), BTreeMap::new());
         let mut reads = vec![Vec::new(); self.sizes.len()];
+        self.notified = 0;
         for (change, by) in std::mem::take(&mut self.changes) {
             for reader in change.readers {
                 reads[reader.core.index()].push((change.key.clone(), reader.client, by == Some(reader)));
@@ -266,14 +299,19 @@ impl Invalidations {
             Proto::Resp2 if is_redirected && client.session.subscriptions.is_some() => &[b"message", CHANNEL],
             Proto::Resp2 => return,
         };
-        if client.is_in_exec() {
+        if client.is_in_exec() || self.script_caller == Some(target) {
             return self.held.push((target, keys, is_redirected));
         }
-        let mut reply = to.out.message_to(client);
+        let overtakes = matches!(keys.as_deref(), Some([key]) if self.in_flight.is_unrelated(client, key));
+        let mut message = Vec::with_capacity(128);
+        let mut reply = Reply::new(&mut message, client.session.proto);
         reply.push(head.len() + 1);
         head.iter().for_each(|part| reply.bulk(part));
-        let Some(keys) = keys else { return reply.null() };
-        reply.bulks(keys);
+        match keys {
+            Some(keys) => reply.bulks(keys),
+            None => reply.null(),
+        }
+        if overtakes { to.out.push_ahead(client, &message) } else { to.out.push_message(client, &message) }
     }
 
     /// Panics unless exactly the tracking clients are listed.

@@ -1,6 +1,7 @@
 //! Server-initiated messages: [`pubsub`], [`monitor`] and client-side caching ([`tracking`] and [`invalidation`]).
 
 pub mod channels;
+mod in_flight;
 mod inbox;
 pub mod invalidation;
 pub mod monitor;

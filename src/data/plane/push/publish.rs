@@ -46,7 +46,7 @@ impl Publisher {
     }
 
     /// Records that these threads must be notified when the running command's round ends.
-    pub(super) fn add_listeners(&mut self, more: Listeners) {
+    pub(crate) fn add_listeners(&mut self, more: Listeners) {
         let Some(RoundPosition { round, .. }) = self.in_round else { return };
         match self.listeners.iter_mut().find(|(id, _)| *id == round) {
             Some((_, listeners)) => listeners.add(more),

@@ -287,10 +287,20 @@ impl Plane {
 
     /// Runs `work` on the tracking state, and sends the resulting messages.
     pub(crate) fn with_tracking(&mut self, work: impl FnOnce(&mut Invalidations, &mut Recipients<'_>)) {
+        self.push.invalidations.set_script_caller(self.scripts.unanswered_client());
         let mut to = Recipients { clients: &mut self.clients, out: &mut self.output.replies, notices: Vec::new() };
         work(&mut self.push.invalidations, &mut to);
         for (core, notice) in to.notices {
-            self.outbox.notify(core, notice);
+            self.outbox.notify_first(core, notice);
+        }
+    }
+
+    /// Takes the changes that a command of `origin` has made, and notifies this core's readers before they can see a later write.
+    #[cold]
+    pub(crate) fn collect_invalidations(&mut self, origin: Option<Origin>) {
+        if self.stores.has_changes() {
+            self.push.invalidations.collect(&mut self.stores, origin);
+            self.with_tracking(Invalidations::notify_local_readers);
         }
     }
 

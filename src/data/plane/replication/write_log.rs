@@ -23,7 +23,7 @@ impl Plane {
     #[inline(always)]
     pub(crate) fn propagate_effects(&mut self, db: Db, args: &[&[u8]], origin: Option<Origin>) {
         if self.stores.has_news() {
-            self.push.invalidations.collect(&mut self.stores, origin);
+            self.collect_invalidations(origin);
             let removed = self.stores.take_removed();
             if !removed.is_empty() {
                 return self.propagate_with_removed(db, args, removed, origin);

@@ -10,6 +10,7 @@
 //!   reply, unlock -- Over ---->  resume stalled clients
 //! ```
 
+use crate::base::ids::ClientRef;
 use crate::contract::settings::Settings;
 use crate::data::plane::Plane;
 use crate::data::plane::holds::Reason;
@@ -51,6 +52,11 @@ impl BusyScripts {
 }
 
 impl Scripts {
+    /// Returns the client of this core whose script has started and not replied.
+    pub(crate) fn unanswered_client(&self) -> Option<ClientRef> {
+        self.job.as_ref().or(self.busy.ending.as_ref().map(|(ended, _)| &ended.job))?.caller.client()
+    }
+
     /// Returns whether any core has a busy script.
     #[inline]
     pub fn is_busy(&self) -> bool {

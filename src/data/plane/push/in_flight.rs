@@ -1,0 +1,53 @@
+//! The keys of the commands that tracking clients have forwarded to other cores. They decide which replies an invalidation may overtake.
+
+use crate::base::ids::ClientRef;
+use crate::data::plane::client::Client;
+use hashbrown::HashMap;
+use std::collections::VecDeque;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Keys recorded per client. Its further commands count as using any key.
+const MAX_KEYS: usize = 256;
+
+/// For each client, reply numbers in ascending order, each with a key's hash, or `None` for any key.
+#[derive(Default)]
+pub(super) struct KeysInFlight(HashMap<ClientRef, VecDeque<(u32, Option<u64>)>>);
+
+impl KeysInFlight {
+    /// Records the keys of a client's last hop.
+    pub(super) fn add(&mut self, client: &Client, keys: Option<&[&[u8]]>) {
+        let (pending, number) = (self.0.entry(client.reference).or_default(), client.hops.last);
+        drop_answered(pending, client);
+        match keys.filter(|keys| pending.len() + keys.len() <= MAX_KEYS) {
+            Some(keys) => pending.extend(keys.iter().map(|key| (number, Some(xxh3_64(key))))),
+            None => {
+                pending.pop_back_if(|(_, hash)| hash.is_none());
+                pending.push_back((number, None));
+            }
+        }
+    }
+
+    pub(super) fn remove(&mut self, client: ClientRef) {
+        self.0.remove(&client);
+    }
+
+    /// Returns whether the client waits for hops, and none of them uses `key`. All keyed commands after a pending hop are hops.
+    pub(super) fn is_unrelated(&mut self, client: &Client, key: &[u8]) -> bool {
+        // A reply that needs confirmation already has its offset in the output, and proxied commands are not recorded.
+        let Some(pending) =
+            self.0.get_mut(&client.reference).filter(|_| client.withheld.is_none() && !client.session.ends.is_proxied)
+        else {
+            return false;
+        };
+        drop_answered(pending, client);
+        let hash = xxh3_64(key);
+        pending.front().is_some_and(|(number, _)| *number == client.front)
+            && pending.iter().all(|(_, used)| used.is_some_and(|used| used != hash))
+    }
+}
+
+fn drop_answered(pending: &mut VecDeque<(u32, Option<u64>)>, client: &Client) {
+    while pending.pop_front_if(|(number, _)| number.wrapping_sub(client.front) as usize >= client.queue.len()).is_some()
+    {
+    }
+}
