@@ -161,7 +161,7 @@ impl Plane {
             self.cross_core.stall(from, Message::Hop(batch));
             return;
         }
-        if batch.allowed_by < self.access.version() {
+        if batch.allowed_by < self.access.version() && !batch.is_done() {
             return self.request_acl_recheck(from, batch);
         }
         self.execute_admitted(from, batch, bump);
@@ -179,7 +179,8 @@ impl Plane {
     #[cold]
     fn execute_rechecked(&mut self, from: ThreadId, batch: Box<HopBatch>, bump: &Bump) {
         self.cross_core.lock.suspend();
-        if batch.allowed_by < self.access.version() {
+        // The sender would take an empty batch for a finished one, and never return it.
+        if batch.allowed_by < self.access.version() && !batch.is_done() {
             return self.request_acl_recheck(from, batch);
         }
         self.execute_admitted(from, batch, bump);
