@@ -229,3 +229,21 @@ fn a_wake_up_on_several_cores_does_not_split_a_round() {
         node.assert_at_rest();
     }
 }
+
+#[test]
+fn a_lock_does_not_pass_a_round_that_waits_for_eviction() {
+    use crate::data::plane::holds::{Reason, Scope};
+    for seed in 0..6 {
+        let mut node = Node::new(2, seed, Settings::default());
+        let (writer, reader) = (node.connect(0), node.connect(seed as usize % 2));
+        node.planes[1].hold(Reason::Eviction, Scope::Backpressure(crate::data::command::spec::flag::DENYOOM));
+        // `a` is on core 1 and `b` on core 0.
+        node.send(writer, &[encode("INCR a"), encode("INCR b")].concat());
+        node.send(reader, &["MULTI", "GET a", "GET b", "EXEC"].map(encode).concat());
+        (0..100).for_each(|_| _ = node.turn());
+        node.planes[1].lift(Reason::Eviction);
+        node.settle();
+        assert_eq!(replies(&node.take_replies(reader))[3], "*2\r\n$1\r\n1\r\n$1\r\n1\r\n");
+        node.assert_at_rest();
+    }
+}

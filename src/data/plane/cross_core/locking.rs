@@ -131,7 +131,7 @@ impl Plane {
                 self.outbox.send(core, request);
                 return Flow::Wait;
             }
-            if needs_cut || !self.cross_core.is_between_batches() || self.cross_core.lock.has_queue() {
+            if needs_cut || !self.cross_core.is_between_batches() || !self.cross_core.lock.is_idle() {
                 self.cross_core.lock.enqueue(home.into(), id);
                 return Flow::Wait;
             }

@@ -48,9 +48,19 @@ impl Plane {
     }
 
     fn grant_next(&mut self, cut: Cut, bump: &Bump) {
+        // The deferred messages belong to the cut.
+        if self.can_grant() {
+            let deferred = self.cross_core.lock.take_deferred(|_| true);
+            self.replay(deferred, bump);
+        }
         while self.can_grant()
             && let Some((peer, id)) = self.cross_core.lock.dequeue()
         {
+            if self.cross_core.lock.is_contended() {
+                // They wait for another core to evict, and the request may hold that core's shard.
+                self.outbox.send(peer, Message::RestartLock(id));
+                continue;
+            }
             if peer != self.core().into() {
                 return self.grant_shard(peer, id, Some(cut));
             }
