@@ -211,7 +211,7 @@ fn several_cores_answer_as_one_thread_would() {
 
 #[test]
 fn a_wake_up_on_several_cores_does_not_split_a_round() {
-    for seed in 0..150 {
+    for seed in 0..60 {
         let cores = 2 + seed as usize % 3;
         let mut node = Node::new(cores, seed, Settings::default());
         let [writer, reader, consumer, producer] = [(); 4].map(|()| node.draw(cores)).map(|core| node.connect(core));

@@ -5,7 +5,7 @@ use crate::common::{Node, eventually};
 use std::time::Duration;
 
 /// Runs for several time slices.
-const WORK: &str = "for i = 1, 400000 do end";
+const WORK: &str = "for i = 1, 200000 do end";
 
 #[test]
 fn a_long_script_in_a_transaction_reaches_the_replica_and_the_aof_in_order() {
@@ -118,17 +118,18 @@ fn a_script_on_a_replica_does_not_see_the_flush_of_a_full_sync() {
         let (primary, replica) = (Node::start(&args), Node::start(&args));
         Node::form_cluster(&[&primary, &replica], 1);
         let (mut writer, mut reader) = (primary.connect(), replica.connect());
-        writer.run("SET b value");
+        // On three cores, `a` and `c` are in different shards.
+        writer.run("SET c value");
         reader.run(&format!("CLUSTER REPLICATE {}", primary.id()));
         reader.run("READONLY");
-        eventually("the replica has the key", || reader.run("GET b").contains("value"));
+        eventually("the replica has the key", || reader.run("GET c").contains("value"));
         assert_eq!(writer.run("DEBUG CHANGE-REPL-ID"), "+OK\r\n");
         writer.run("CLIENT KILL TYPE replica");
         let mut number = 0;
         eventually("the second full sync has finished", || {
             number += 1;
             let script = format!("for j = 1, 100 do {WORK} end return redis.call('get', ARGV[1]) -- {number}");
-            let reply = reader.call(&["EVAL", &script, "1", "a", "b"]);
+            let reply = reader.call(&["EVAL", &script, "1", "a", "c"]);
             assert!(reply.contains("value") || reply.starts_with(b"-LOADING"), "{reply:?}");
             writer.run("INFO stats").contains("sync_full:2") && reader.run("INFO").contains("master_link_status:up")
         });

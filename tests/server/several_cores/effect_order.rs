@@ -18,7 +18,7 @@ fn a_ttl_starts_after_the_slow_command_before_it() {
         let node = Node::start(&["--data-cores", cores, "--slowlog-log-slower-than", "1000"]);
         let mut client = node.connect();
         // One tag for each core.
-        for tag in ["a", "b", "c"] {
+        for tag in ["a", "c", "d"] {
             client.run(&format!(
                 "RPUSH {tag} {}",
                 Vec::from_iter((0..20_000).map(|n| (n * 7919 % 20_000).to_string())).join(" ")

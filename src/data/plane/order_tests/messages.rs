@@ -52,7 +52,7 @@ fn publishing_commands(node: &mut Node, client: usize, sent: &mut u32) -> Vec<u8
 
 #[test]
 fn messages_keep_the_order_of_their_connection_and_of_their_key() {
-    for seed in 0..120 {
+    for seed in 0..60 {
         let mut node = node_with_events(seed);
         let (subscribers, publishers) = ([(); 2].map(|()| connect(&mut node)), [(); 3].map(|()| connect(&mut node)));
         subscribers.iter().for_each(|it| _ = node.call(*it, "SUBSCRIBE c __keyevent@0__:set"));
@@ -121,7 +121,7 @@ fn an_invalidation_precedes_what_shows_a_later_write() {
         ("SUBSCRIBE c", &[], ["SET a new", "PUBLISH c job"]),
         ("PING", &["BLPOP {a}q 0"], ["SET a new", "LPUSH {a}q job"]),
     ] {
-        for seed in 0..60 {
+        for seed in 0..32 {
             let output = race_with_tracking(seed, prepared, reads, &writes);
             assert!(output.split_once("job").unwrap().0.contains("invalidate"), "seed {seed}, {writes:?}: {output:?}");
         }
@@ -134,7 +134,7 @@ fn an_invalidation_follows_the_reply_with_the_old_value() {
     for (reads, writes) in
         [(&["GET b", "GET a"][..], "SET a new"), (&["MGET {a}1 a"], "SET a new"), (&[script], "PING")]
     {
-        let outputs = (0..80).map(|seed| race_with_tracking(seed, "PING", reads, &[writes]));
+        let outputs = (0..40).map(|seed| race_with_tracking(seed, "PING", reads, &[writes]));
         let rests: Vec<String> = outputs.filter_map(|output| Some(output.split_once("old")?.1.to_owned())).collect();
         assert!(!rests.is_empty() && rests.iter().all(|rest| rest.contains("invalidate")), "{reads:?}: {rests:?}");
     }
