@@ -9,11 +9,12 @@ use crate::data::script::registration::{Flags, Kept};
 use crate::resp::Error;
 use hashbrown::HashMap;
 use std::borrow::Cow;
+use std::cell::RefCell;
 use std::sync::Arc;
 
 pub use super::texts::{Script, Sha};
 
-/// The total [`Compiled::weight`] that a core keeps.
+/// The total [`weight`] that a core keeps.
 const MAX_WEIGHT: usize = 2 << 20;
 
 struct Compiled {
@@ -26,9 +27,34 @@ struct Compiled {
 }
 
 impl Compiled {
-    /// Approximates its size. The cap keeps a few very large scripts from displacing each other on every call.
     fn weight(&self) -> usize {
-        (self.script.body.len() + 512).min(MAX_WEIGHT / 16)
+        weight(&self.script)
+    }
+}
+
+/// Approximates a script's size. The cap keeps a few very large scripts from displacing each other on every call.
+fn weight(script: &Script) -> usize {
+    (script.body.len() + 512).min(MAX_WEIGHT / 16)
+}
+
+/// Scripts that this core routes to others without compiling them. Saves a lock or a SHA-1 per call.
+#[derive(Default)]
+struct Routed {
+    flags: HashMap<Sha, Flags>,
+    names: HashMap<Arc<[u8]>, Sha>,
+    weight: usize,
+}
+
+impl Routed {
+    fn fetch(&mut self, texts: &Texts, sha: Sha) -> Option<Flags> {
+        let script = texts.get(&sha)?;
+        if self.weight >= MAX_WEIGHT {
+            *self = Routed::default();
+        }
+        self.weight += weight(&script);
+        self.flags.insert(sha, script.flags);
+        self.names.insert(script.body, sha);
+        Some(script.flags)
     }
 }
 
@@ -40,6 +66,7 @@ pub struct Known {
     /// The keys of `compiled` by text. For EVAL, a lookup is much faster than SHA-1.
     names: HashMap<Arc<[u8]>, Sha>,
     weight: usize,
+    routed: RefCell<Routed>,
     uses: u64,
     /// `compiled` is valid while [`Gauge::Flushes`] has this value.
     flushes: u64,
@@ -98,7 +125,19 @@ impl Known {
 
     /// Returns the SHA-1 of a script's text.
     pub fn name_of(&self, body: &[u8]) -> Sha {
-        self.names.get(body).copied().unwrap_or_else(|| sha_of(body))
+        let mut routed = self.routed.borrow_mut();
+        self.names.get(body).or_else(|| routed.names.get(body)).copied().unwrap_or_else(|| {
+            let sha = sha_of(body);
+            routed.fetch(&self.texts, sha);
+            sha
+        })
+    }
+
+    /// Returns the flags of the script with this SHA-1, which may have been evicted since.
+    pub(crate) fn flags_of(&self, sha: &[u8]) -> Option<Flags> {
+        let (sha, mut routed) = (normalized(sha)?, self.routed.borrow_mut());
+        let compiled = self.compiled.get(&sha).map(|compiled| compiled.script.flags);
+        compiled.or_else(|| routed.flags.get(&sha).copied()).or_else(|| routed.fetch(&self.texts, sha))
     }
 
     /// Caches a text without compiling it.
@@ -154,7 +193,7 @@ impl Known {
 
     /// Drops this core's compiled forms.
     pub fn forget_compiled(&mut self) {
-        (self.compiled, self.names, self.weight) = Default::default();
+        (self.compiled, self.names, self.weight, self.routed) = Default::default();
         self.flushes = self.texts.gauge(Gauge::Flushes);
     }
 
@@ -264,7 +303,9 @@ mod tests {
         let shas = [0, 1, 2, 3].map(|n| known.load(&engine, format!("return {n}").as_bytes()).unwrap().0);
         known.pin(&shas[0]);
         known.function(&engine, &shas[1]).unwrap();
+        assert_eq!(other.name_of(b"return 2"), shas[2]);
         while texts.evict_one(0) {}
+        assert_eq!([2, 3].map(|n| other.flags_of(&shas[n])), [Some(Flags::COMPATIBLE), None]);
         assert_eq!(shas.map(|sha| other.has(&sha)), [true, true, false, false]);
         known.function(&engine, &shas[2]).unwrap();
         assert!(other.has(&shas[2]), "running a script caches it again");

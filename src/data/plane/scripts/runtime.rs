@@ -177,7 +177,7 @@ impl Runtime {
         let name = command.spec.full_name();
         let flags = match args.get(1)? {
             function if name.starts_with("fcall") => self.libraries.function(function).map(|found| found.flags),
-            sha if name.starts_with("evalsha") => self.known.find(sha).map(|(_, script)| script.flags),
+            sha if name.starts_with("evalsha") => self.known.flags_of(sha),
             body => shebang(body).ok().map(|(flags, _)| flags),
         };
         flags.filter(|flags| !flags.any(Flags::COMPATIBLE))
