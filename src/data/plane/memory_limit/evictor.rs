@@ -5,6 +5,7 @@
 //!
 //! The node can exceed the limit by what each core allocates in one turn. A core answers at once, so there is no deadlock.
 
+use super::allowance;
 use super::usage::NodeUsage;
 use crate::base::ids::CoreId;
 use crate::base::limits;
@@ -14,15 +15,6 @@ use crate::data::store::{Rank, Store, Stores};
 
 /// Eviction steps that one write may take. A large value can displace thousands of small keys.
 const MAX_STEPS: usize = 256;
-
-/// At the limit, the tracking tables keep this fraction of `maxmemory`. The excess is invalidated before keys are evicted.
-const TRACKING_DIVISOR: u64 = 4;
-
-/// The same for the texts of EVAL. A cache is always at its limit, and must still keep the scripts that it uses.
-const SCRIPT_DIVISOR: u64 = 16;
-
-/// The minimum of such an allowance, in bytes.
-const MIN_ALLOWANCE: u64 = 1 << 20;
 
 const _: () = assert!(limits::MAX_CORES <= u128::BITS as usize);
 
@@ -88,7 +80,7 @@ impl Memory<'_> {
 
     /// Drops a bounded number of EVAL texts while the node is above its limit. Returns whether it dropped any.
     pub(super) fn evict_scripts(&mut self, core: CoreId) -> bool {
-        let allowance = (self.settings.maxmemory / SCRIPT_DIVISOR).max(MIN_ALLOWANCE);
+        let allowance = allowance::scripts(self.settings.maxmemory);
         self.usage.scripts.gauge(Gauge::EvictableBytes) > allowance
             && (0..limits::EVICT_PER_COMMAND)
                 .take_while(|_| self.excess(core) > 0 && self.usage.scripts.evict_one(allowance))
@@ -101,8 +93,7 @@ impl Memory<'_> {
     pub fn shrink(&mut self, core: CoreId, target: u64, rival: Option<Rank>) -> bool {
         let Some(store) = self.stores.at(core) else { return true };
         let (policy, samples) = (self.settings.maxmemory_policy, self.settings.maxmemory_samples);
-        let tracking_allowance =
-            (self.settings.maxmemory / TRACKING_DIVISOR / self.usage.cores as u64).max(MIN_ALLOWANCE);
+        let tracking_allowance = allowance::tracking(self.settings.maxmemory, self.usage.cores);
         let fits = |store: &Store| store.used_bytes() as u64 <= target && !store.is_nearly_full();
         for _ in 0..limits::EVICT_PER_COMMAND {
             if fits(store) {

@@ -192,3 +192,16 @@ fn reads_in_flight_of_a_closed_client_leave_no_tracking_entries() {
         assert!(node.planes.iter().all(|plane| plane.stores.home().read_counts() == (0, 0)) && used(&node) == empty);
     }
 }
+
+#[test]
+fn excess_tracking_entries_of_another_core_go_before_keys() {
+    for policy in [EvictionPolicy::NoEviction, EvictionPolicy::AllKeysLru] {
+        let mut node = node(2, 1_300_000, policy);
+        let (client, tag) = (node.connect(0), keys(1, 2).next().unwrap());
+        node.call(client, "CLIENT TRACKING ON");
+        (0..150).for_each(|n| _ = node.call(client, &format!("GET {{{tag}}}{n:08000}")));
+        keys(0, 2).take(80).for_each(|key| assert_eq!(set(&mut node, client, &key), "+OK\r\n"));
+        assert_eq!(node.call(client, "DBSIZE"), ":80\r\n");
+        node.assert_at_rest();
+    }
+}

@@ -1,6 +1,7 @@
 //! Enforces `maxmemory` ([`maxmemory`]) and `maxmemory-clients` ([`client_eviction`]) from the [`usage`] that cores
 //! publish.
 
+mod allowance;
 pub mod client_eviction;
 pub mod defragmenter;
 pub mod evictor;

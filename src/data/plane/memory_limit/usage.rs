@@ -3,6 +3,7 @@
 //! While a limit is set, each core publishes at the end of its turn and caches the others' values for a turn. The node
 //! can therefore exceed a limit by one turn's allocations.
 
+use super::allowance;
 use super::defragmenter::HeapGauge;
 use super::trackers::Connected;
 use crate::base::ids::CoreId;
@@ -208,7 +209,11 @@ impl Plane {
             // A store granted to another core keeps its last size.
             let Usage { keys, coldest, .. } = self.memory.usage.shown;
             let (keys, coldest) = self.stores.at(core).map_or((keys, coldest), |store| {
-                (store.used_bytes() as u64, store.eviction_rank(policy).zip(Some(core)))
+                // Excess tracking entries rank below all keys, so that other cores ask this one first.
+                let has_excess =
+                    store.tracking_bytes() as u64 > allowance::tracking(self.settings.maxmemory, self.options.cores);
+                let rank = has_excess.then(Rank::default).or_else(|| store.eviction_rank(policy));
+                (store.used_bytes() as u64, rank.zip(Some(core)))
             });
             self.memory.usage.show(Usage { keys, clients, largest_client, coldest });
         }
