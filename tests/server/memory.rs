@@ -87,18 +87,18 @@ fn every_policy_keeps_the_node_within_its_limit() {
 #[test]
 fn writes_of_mixed_sizes_never_fail_while_keys_are_evictable() {
     for (cores, policy) in [("1", "allkeys-lru"), ("3", "allkeys-lru"), ("3", "allkeys-lfu"), ("3", "allkeys-random")] {
-        let node = Node::start(&["--data-cores", cores, "--maxmemory", "4mb", "--maxmemory-policy", policy]);
+        let node = Node::start(&["--data-cores", cores, "--maxmemory", "512kb", "--maxmemory-policy", policy]);
         let write = |writer: usize| {
             let mut client = node.connect();
             for i in 0..300 {
-                let value = "x".repeat([700_000, 100, 700_000, 50_000, 700_000][(i + writer) % 5]);
+                let value = "x".repeat([80_000, 100, 80_000, 5000, 80_000][(i + writer) % 5]);
                 let command = if i % 4 == 0 { &["MSET", "other", "1"][..] } else { &["SET"] };
                 let reply = client.call(&[command, &[&format!("{writer}:{i}"), &value]].concat());
                 assert_eq!(reply, "+OK\r\n", "{cores} cores, {policy}, write {i}");
             }
         };
         std::thread::scope(|scope| (0..4).for_each(|writer| _ = scope.spawn(move || write(writer))));
-        eventually("the node is within its limit", || info(&node, "used_memory_dataset") <= 4 * MIB);
+        eventually("the node is within its limit", || info(&node, "used_memory_dataset") <= MIB / 2);
     }
 }
 

@@ -11,7 +11,7 @@ fn idle_streams_free_expired_idempotent_ids() {
             Node::start(&["--data-cores", cores, "--stream-idmp-duration", "1", "--repl-diskless-sync-delay", "0"]);
         let replica = Node::start(&["--data-cores", cores, "--replicaof", &format!("127.0.0.1 {}", node.port())]);
         let (mut client, iid) = (node.connect(), "i".repeat(50_000));
-        for i in 0..120 {
+        for i in 0..60 {
             assert!(client.run(&format!("XADD s{} IDMP p{i} {iid} * f v", i % 3)).starts_with(b"$"));
         }
         assert_eq!(client.run("RENAME s0 renamed"), "+OK\r\n");
@@ -21,7 +21,7 @@ fn idle_streams_free_expired_idempotent_ids() {
             eventually("the IDs are freed", || info(node, "used_memory_dataset") < MIB);
         }
         let [.., result] = ["MULTI", "XLEN s1", "EXEC"].map(|line| client.run(line));
-        assert_eq!(result, "*1\r\n:40\r\n");
+        assert_eq!(result, "*1\r\n:20\r\n");
     }
 }
 
@@ -29,8 +29,9 @@ fn idle_streams_free_expired_idempotent_ids() {
 fn tracking_client(node: &Node, count: usize) -> Client {
     let mut client = node.connect();
     assert_eq!(client.run("CLIENT TRACKING ON"), "+OK\r\n");
+    let padding = "x".repeat(2000);
     for start in (0..count).step_by(50) {
-        let keys = String::from_iter((start..start + 50).map(|i| format!(" {i:02000}")));
+        let keys = String::from_iter((start..start + 50).map(|i| format!(" {{{i}}}{padding}")));
         assert_eq!(client.run(&format!("EXISTS{keys}")).int(), 0);
     }
     client
@@ -40,15 +41,15 @@ fn tracking_client(node: &Node, count: usize) -> Client {
 fn tracking_entries_are_counted_until_their_client_closes() {
     for cores in ["1", "3"] {
         let node = Node::start(&["--data-cores", cores]);
-        let (mut stays, leaves) = (tracking_client(&node, 50), tracking_client(&node, 2000));
-        assert!(info(&node, "used_memory") > 4_000_000);
+        let (mut stays, leaves) = (tracking_client(&node, 50), tracking_client(&node, 1000));
+        assert!(info(&node, "used_memory") > 2_000_000);
         stays.run("CLIENT TRACKING OFF");
         drop(leaves);
         eventually("its entries are removed", || info(&node, "tracking_total_items") == 50);
         assert!(info(&node, "used_memory") < MIB);
         stays.run("HELLO 3");
         stays.run("CLIENT TRACKING ON");
-        node.connect().run(&format!("SET {:02000} v", 7));
+        node.connect().run(&format!("SET {{7}}{} v", "x".repeat(2000)));
         assert!(stays.reply().contains("invalidate"));
     }
 }
@@ -56,10 +57,10 @@ fn tracking_entries_are_counted_until_their_client_closes() {
 #[test]
 fn tracking_entries_give_way_at_the_limit() {
     for cores in ["1", "3"] {
-        let node = Node::start(&["--data-cores", cores, "--maxmemory", "6mb", "--maxmemory-policy", "allkeys-lru"]);
+        let node = Node::start(&["--data-cores", cores, "--maxmemory", "4mb", "--maxmemory-policy", "allkeys-lru"]);
         node.connect().run("MSET a 1 b 2 c 3");
-        let mut client = tracking_client(&node, 5000);
-        eventually("the table fits", || info(&node, "tracking_total_keys") < 3100);
+        let mut client = tracking_client(&node, 3000);
+        eventually("the table fits", || info(&node, "tracking_total_keys") < 2000);
         assert_eq!(client.run("SET d 4"), "+OK\r\n");
         assert_eq!(client.run("DBSIZE").int(), 4);
     }

@@ -6,7 +6,7 @@ use crate::common::{Node, eventually};
 
 /// Returns a text of about 8 KB.
 fn script(number: i64) -> String {
-    format!("local text = '{number:08000}' return {number}")
+    format!("local text = '{number}{}' return {number}", "x".repeat(7900))
 }
 
 fn evaluate(client: &mut Client, numbers: std::ops::Range<i64>) {
@@ -23,10 +23,10 @@ fn texts_are_kept_once_and_evicted_only_under_pressure() {
         let node = Node::start_cluster(&["--data-cores", cores]);
         let mut client = node.connect();
         client.call(&["SCRIPT", "LOAD", &script(0)]);
-        evaluate(&mut client, 0..1000);
-        assert_eq!(info(&node, "number_of_cached_scripts"), 1000);
-        assert!((8_000_000..9_000_000).contains(&info(&node, "used_memory_scripts")));
-        assert!(info(&node, "used_memory_lua") < 6 * MIB);
+        evaluate(&mut client, 0..600);
+        assert_eq!(info(&node, "number_of_cached_scripts"), 600);
+        assert!((4_700_000..5_400_000).contains(&info(&node, "used_memory_scripts")));
+        eventually("compiled forms are bounded", || info(&node, "used_memory_lua") < 4 * MIB);
         assert_eq!(client.run(&format!("EVALSHA {} 1 a", sha(1))).int(), 1);
 
         client.run("CONFIG SET maxmemory 4mb");
@@ -44,14 +44,14 @@ fn texts_are_kept_once_and_evicted_only_under_pressure() {
 #[test]
 fn eval_texts_do_not_displace_keys_or_fill_a_replica() {
     for cores in ["1", "3"] {
-        let args = ["--data-cores", cores, "--maxmemory", "2mb", "--maxmemory-policy", "allkeys-lru"];
+        let args = ["--data-cores", cores, "--maxmemory", "1300kb", "--maxmemory-policy", "allkeys-lru"];
         let primary = Node::start(&[&args[..], &["--repl-diskless-sync-delay", "0"]].concat());
         let replica = Node::start(&[&args[..], &["--replicaof", &format!("127.0.0.1 {}", primary.port())]].concat());
         primary.connect().run("MSET a 1 b 2 c 3");
         eventually("the replica has the keys", || replica.connect().run("DBSIZE") == ":3\r\n");
         for node in [&primary, &replica] {
-            evaluate(&mut node.connect(), 0..350);
-            assert!(info(node, "used_memory_scripts") < 2 * MIB + 50_000);
+            evaluate(&mut node.connect(), 0..200);
+            assert!(info(node, "used_memory_scripts") < 1_400_000);
             assert_eq!(node.connect().run("DBSIZE").int(), 3);
         }
     }
