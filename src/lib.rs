@@ -35,8 +35,8 @@
 //!
 //! # Invariants
 //!
-//! - One thread at a time holds a store. Cores share only statistics, the subscriber directory, the script permit, the queue of
-//!   log batches and the allocator.
+//! - One thread at a time holds a store. Cores share only statistics, the directories of subscribers and tracking clients, script
+//!   texts, the script permit, the queue of log batches and the allocator.
 //! - A command that needs another core suspends its client, not its core. A core blocks only on that shared state, on the
 //!   preceding ordered flush of the [`mesh`], and on its own `write` to the AOF.
 //! - Each client gets its replies in order.
