@@ -1,6 +1,6 @@
 # One node in a container.
 #
-#   docker build -t coreslot .
+#   docker build -t coreslot --build-arg CORESLOT_COMMIT=$(git rev-parse HEAD) .
 #   docker run -v coreslot:/data -p 127.0.0.1:6379:6379 coreslot
 #
 # Arguments after the image name are directives, as for redis-server: `--requirepass SECRET --maxmemory 1gb`. Without any, anyone
@@ -10,6 +10,8 @@ FROM docker.io/library/rust:1.95-bookworm AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends libssl-dev pkg-config
 WORKDIR /source
 COPY . .
+# Optional. The build context has no git history, so without it the node reports its commit as unknown.
+ARG CORESLOT_COMMIT
 RUN cargo build --release --locked
 
 FROM docker.io/library/debian:bookworm-slim

@@ -2,6 +2,8 @@
 
 mod glibc;
 
+mod version;
+
 use crate::common::{Node, eventually};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
