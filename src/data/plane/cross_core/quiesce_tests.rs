@@ -459,3 +459,18 @@ fn a_script_reads_the_old_data_or_gets_loading() {
     }
     assert_eq!(Vec::from_iter(seen), ["$1\r\n1\r\n", "-LOADING"]);
 }
+
+#[test]
+fn a_batch_that_an_acl_recheck_empties_releases_the_shard() {
+    let mut node = Node::new(2, 1, Settings::default());
+    let client = node.connect(0);
+    node.send(client, &encode("GET a"));
+    node.disconnect(client);
+    for _ in 0..2 {
+        node.planes.iter_mut().for_each(|plane| plane.adopt_users(plane.access.users().clone(), None));
+        node.whole_turn(1);
+        node.whole_turn(0);
+    }
+    node.settle();
+    node.assert_at_rest();
+}
