@@ -4,12 +4,18 @@ use crate::common::writer::{Counting, Writer};
 use crate::common::{Node, eventually};
 use crate::manual::{read, shell};
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 
 const ARGS: [&str; 8] =
     ["--cluster-enabled", "yes", "--data-cores", "2", "--pin-cores", "no", "--repl-diskless-sync-delay", "0"];
 
 /// Runs a block of commands of the section with this title; `HOST` and `PORT` are those of `node`.
 fn follow(title: &str, block: usize, node: &Node, words: &[(&str, &str)]) {
+    follow_in(Path::new("."), title, block, node, words);
+}
+
+/// The same in a directory. Returns the output.
+fn follow_in(directory: &Path, title: &str, block: usize, node: &Node, words: &[(&str, &str)]) -> String {
     let manual = ["operation", "security", "migration"].map(|page| read(format!("docs/{page}.md"))).concat();
     let section = manual.split("\n## ").find(|section| section.starts_with(title));
     let mut blocks = section.expect(title).split("\n\n").filter(|block| block.starts_with("    "));
@@ -17,8 +23,9 @@ fn follow(title: &str, block: usize, node: &Node, words: &[(&str, &str)]) {
     for (word, value) in [("HOST", "127.0.0.1"), ("PORT", &node.port().to_string())].iter().chain(words) {
         script = script.replace(word, value);
     }
-    let output = shell(&script).output().expect("bash");
+    let output = shell(&script).current_dir(directory).output().expect("bash");
     assert!(output.status.success(), "{script}\n{output:?}");
+    String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 fn address(node: &Node) -> String {
@@ -142,4 +149,18 @@ fn a_single_redis_moves_in() {
     old.connect().run("SET a 1");
     (0..2).for_each(|block| follow("A standalone server", block, &old, &[("NEW", &address(&new))]));
     assert_eq!(new.connect().run("INCR a").int(), 2);
+}
+
+#[test]
+fn a_replica_is_compared_with_its_primary() {
+    let ([primary, replica], directory) = (start_primary_and_replica(), tempfile::tempdir().unwrap());
+    let (mut client, addresses) = (primary.connect(), [address(&primary), address(&replica)]);
+    let words = [("PRIMARY", &*addresses[0]), ("REPLICA", &*addresses[1])];
+    for (replicated, verdict) in [("ALL", "identical\n"), ("NONE", "different\n")] {
+        client.call(&["EVAL", &format!("redis.set_repl(redis.REPL_{replicated}) redis.call('incr', 'a')"), "0"]);
+        client.run("SET short-lived 1 PX 1000");
+        assert_eq!(client.run("WAIT 1 0"), ":1\r\n");
+        follow_in(directory.path(), "Checking a replica", 0, &primary, &words);
+        assert_eq!(follow_in(directory.path(), "Checking a replica", 1, &primary, &words), verdict);
+    }
 }
