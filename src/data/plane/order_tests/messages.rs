@@ -139,3 +139,18 @@ fn an_invalidation_follows_the_reply_with_the_old_value() {
         assert!(!rests.is_empty() && rests.iter().all(|rest| rest.contains("invalidate")), "{reads:?}: {rests:?}");
     }
 }
+
+#[test]
+fn a_blocked_client_gets_its_own_invalidations_right_after_the_replies() {
+    for (cores, core) in [(1, 0), (2, 0), (2, 1)] {
+        let mut node = Node::new(cores, 1, Settings::default());
+        let (reader, writer) = (node.connect(core), node.connect(0));
+        ["HELLO 3", "CLIENT TRACKING ON", "GET a", "LLEN {a}to"].iter().for_each(|line| _ = node.call(reader, line));
+        node.send(reader, &lines(&["SET a 1", "BLMOVE {a}from {a}to LEFT LEFT 0"]));
+        node.settle();
+        assert_eq!(node.take_replies(reader), b"+OK\r\n>2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\na\r\n");
+        node.send(writer, &encode("LPUSH {a}from x"));
+        (0..cores).cycle().take(6).for_each(|core| node.whole_turn(core));
+        assert_eq!(node.take_replies(reader), b"$1\r\nx\r\n>2\r\n$10\r\ninvalidate\r\n*1\r\n$5\r\n{a}to\r\n");
+    }
+}

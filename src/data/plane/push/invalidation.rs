@@ -21,6 +21,7 @@ use crate::data::plane::message::Notice;
 use crate::data::plane::message::push::{ChangedKey, Invalidation};
 use crate::data::plane::output::Out;
 use crate::data::plane::push::in_flight::KeysInFlight;
+use crate::data::plane::request::StallReason;
 use crate::data::store::{Cause, Change, Prefixes, Stores};
 use crate::resp::{Proto, Reply};
 use std::collections::{BTreeMap, BTreeSet};
@@ -80,7 +81,7 @@ pub struct Invalidations {
     was_flushed: bool,
     /// How many of the changes have no readers on this core left.
     notified: usize,
-    /// Messages for clients whose transaction or script is running, and whether each was redirected.
+    /// Messages for clients that must get a reply first, and whether each was redirected.
     held: Vec<(ClientRef, Keys, bool)>,
     /// The client of the running script.
     script_caller: Option<ClientRef>,
@@ -244,11 +245,15 @@ impl Invalidations {
     pub fn invalidate(&mut self, to: &mut Recipients<'_>, what: &Invalidation) {
         for (key, client, is_own) in &what.reads {
             // The client may have changed its mode since it read the key.
-            if to
-                .tracking(*client)
-                .is_some_and(|state| matches!(state.mode, Mode::Reads(_)) && !(*is_own && state.no_loop))
-            {
-                self.notify(to, *client, Some(vec![key.clone()]));
+            let Some(Tracking { mode: Mode::Reads(_), no_loop, redirect }) = to.tracking(*client) else { continue };
+            let keys = Some(vec![key.clone()]);
+            match is_own {
+                true if *no_loop => {}
+                // The reply of the woken command that made the change follows in this turn.
+                true if redirect.is_none() && is_blocked(&to.clients[client.index]) => {
+                    self.held.push((*client, keys, false))
+                }
+                _ => self.notify(to, *client, keys),
             }
         }
         if what.all {
@@ -299,10 +304,13 @@ impl Invalidations {
             Proto::Resp2 if is_redirected && client.session.subscriptions.is_some() => &[b"message", CHANNEL],
             Proto::Resp2 => return,
         };
-        if client.is_in_exec() || self.script_caller == Some(target) {
+        let overtakes = client.waiting.as_ref().is_some_and(|waiting| waiting.number == client.front)
+            || matches!(keys.as_deref(), Some([key]) if self.in_flight.is_unrelated(client, key));
+        // Behind a blocking command it could wait forever, so it waits here for the replies before that.
+        let awaits_hops = !overtakes && is_blocked(client) && client.has_hops();
+        if awaits_hops || client.is_in_exec() || self.script_caller == Some(target) {
             return self.held.push((target, keys, is_redirected));
         }
-        let overtakes = matches!(keys.as_deref(), Some([key]) if self.in_flight.is_unrelated(client, key));
         let mut message = Vec::with_capacity(128);
         let mut reply = Reply::new(&mut message, client.session.proto);
         reply.push(head.len() + 1);
@@ -321,6 +329,10 @@ impl Invalidations {
             clients.iter().filter(|client| client.session.tracking.is_some()).map(|client| client.reference).collect()
         );
     }
+}
+
+fn is_blocked(client: &Client) -> bool {
+    client.stall == Some(StallReason::Blocked)
 }
 
 #[cfg(test)]
