@@ -323,6 +323,7 @@ impl Plane {
             (self.holds.is_paused() || self.role.keeps_expired(), self.role.is_in_import_mode());
         if let Some(store) = self.stores.at(self.options.core) {
             store.configure(&self.settings);
+            self.stats.sync_store(store);
             store.policy.record_removed |= self.role.state().log;
             store.policy.keep_expired = keeps_expired;
             store.policy.forbid_eviction = imports;

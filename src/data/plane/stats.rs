@@ -17,6 +17,7 @@ use crate::data::plane::client::table::Clients;
 use crate::data::plane::message::stats::{Census, CoreShare, Counters, StoreReport};
 use crate::data::plane::request::{Command, CommandLine, Outcome, Request, StallReason, borrowed};
 use crate::data::plane::sampler::Sampler;
+use crate::data::store::{Store, StoreStats};
 use crate::mesh::shared_stats::Sequence;
 use crate::resp::{Error, Proto, Reply};
 use crate::slot::Slot;
@@ -48,6 +49,8 @@ pub struct Stats {
     slot_costs: Vec<[u64; 3]>,
     hotkeys: Option<Box<Tracker>>,
     census: Census,
+    /// Whether the statistics were reset since the store was last on this core.
+    resets_store: bool,
 }
 
 /// Returns the RESP-encoded size of a command.
@@ -77,6 +80,7 @@ impl Stats {
             slot_costs: Vec::new(),
             hotkeys: None,
             census: Census::default(),
+            resets_store: false,
         }
     }
 
@@ -105,6 +109,15 @@ impl Stats {
         self.commands.reset();
         self.errors.reset();
         self.slot_costs.clear();
+        self.resets_store = true;
+    }
+
+    /// Applies a pending reset to this core's store.
+    pub(crate) fn sync_store(&mut self, store: &mut Store) {
+        if std::mem::take(&mut self.resets_store) {
+            store.stats = StoreStats::default();
+            store.forget_freed();
+        }
     }
 
     /// Returns whether to time quick commands individually, for profiling or a low slow log threshold.

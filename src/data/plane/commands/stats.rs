@@ -8,7 +8,6 @@ use crate::data::plane::message::ThreadId;
 use crate::data::plane::message::query::{Answer, Query, StatsQuery};
 use crate::data::plane::message::stats::{Counters, NodeReport, NodeState, SaveFacts, StatsReport};
 use crate::data::plane::request::Done;
-use crate::data::store::StoreStats;
 use crate::resp::Reply;
 use std::fmt::Write;
 
@@ -104,10 +103,7 @@ impl Plane {
         self.stats.reset();
         self.access.reset_stats();
         self.outbox.take_forwarded();
-        if let Some(store) = self.stores.at(self.options.core) {
-            store.stats = StoreStats::default();
-            store.forget_freed();
-        }
+        self.sync_store();
     }
 }
 

@@ -474,3 +474,15 @@ fn a_batch_that_an_acl_recheck_empties_releases_the_shard() {
     node.settle();
     node.assert_at_rest();
 }
+
+#[test]
+fn a_statistics_reset_reaches_the_stores_of_a_suspended_script() {
+    let mut node = Node::slow(3, 7, Settings::default());
+    let client = node.connect(0);
+    node.call(client, "MGET a b c");
+    node.send(client, &encode(&format!("EVAL {WORK} 0")));
+    until_script_runs(&mut node);
+    node.planes.iter_mut().for_each(Plane::reset_stats);
+    node.settle();
+    assert!(node.planes.iter().all(|plane| plane.stores.home().stats.misses == 0));
+}
