@@ -63,7 +63,9 @@ impl Plane {
             // What matters is how writes are logged, and that a load empties shards which a script may yet lock.
             Query::SetState(next) => {
                 let differs = (next.replica, next.log) != (current.replica, current.log)
-                    || next.loading && !current.loading && self.scripts.has_store();
+                    || next.loading
+                        && !current.loading
+                        && self.scripts.job.as_ref().is_some_and(|job| !job.holds_all(self.options.cores));
                 self.is_in_atomic_work() && !state.changes_role && (differs || has_earlier)
             }
             Query::Adopt(_, Some(_)) | Query::Pause(Some(_)) => self.is_in_atomic_work(),

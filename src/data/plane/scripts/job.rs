@@ -176,6 +176,11 @@ impl Job {
         cores.iter().for_each(|core| self.held |= 1 << core.0);
     }
 
+    /// Returns whether it holds the shards of all `cores`.
+    pub(crate) fn holds_all(&self, cores: usize) -> bool {
+        self.held.count_ones() as usize == cores
+    }
+
     /// Takes its stores out of the reach of other work. Those of a replicated script belong to its batch.
     pub(crate) fn withdraw(&mut self, stores: &mut Stores) {
         if !matches!(self.caller, Caller::Primary) {

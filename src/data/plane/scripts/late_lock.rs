@@ -54,7 +54,7 @@ impl Plane {
             return false;
         }
         let job = self.scripts.job_mut();
-        if job.needs_permit(command) && (job.held.count_ones() as usize) < self.options.cores {
+        if job.needs_permit(command) && !job.holds_all(self.options.cores) {
             job.progress.permit = self.options.common.script_permit.try_take();
             if job.progress.permit.is_none() {
                 if waited < PERMIT_TURNS {
