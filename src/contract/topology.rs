@@ -89,6 +89,8 @@ impl NodeFlags {
     pub const NO_FAILOVER: NodeFlags = NodeFlags(512);
     /// The node accepts short packet headers. Only Valkey 8 and later set this.
     pub const LIGHT_HEADERS: NodeFlags = NodeFlags(2048);
+    /// The replica has marked its primary FAIL. Only Valkey 9.1 and later set this.
+    pub const PRIMARY_FAILED: NodeFlags = NodeFlags(8192);
 
     /// Returns whether any of `other`'s flags is set.
     pub fn any(self, other: NodeFlags) -> bool {

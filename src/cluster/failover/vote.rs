@@ -13,7 +13,7 @@ use crate::cluster::now::Now;
 use crate::cluster::slots::slots_in;
 use crate::cluster::view::View;
 use crate::cluster::wire::Header;
-use crate::contract::topology::NodeId;
+use crate::contract::topology::{NodeFlags, NodeId};
 use std::collections::BTreeSet;
 
 /// This primary's recent votes, at most one per failed primary.
@@ -103,10 +103,12 @@ impl Voter {
             if !may_be_freshest(view, sender, primary) {
                 return Err(Denial::NotFreshest);
             }
-            if must_defer_vote(view, sender, primary, now) {
-                self.deferred = Some(header.clone());
-                return Err(Denial::NotInSync);
-            }
+        }
+        // Valkey's best ranked replica also sets `force_ack` in an automatic election.
+        let may_be_automatic = !header.message_flags.force_ack || header.flags.any(NodeFlags::PRIMARY_FAILED);
+        if may_be_automatic && must_defer_vote(view, sender, primary, now) {
+            self.deferred = Some(header.clone());
+            return Err(Denial::NotInSync);
         }
         let candidate = &view.nodes[sender];
         if candidate.link.is_none() {
@@ -124,7 +126,8 @@ impl Voter {
     pub fn take_deferred(&mut self, view: &mut View, now: Now) -> Option<(NodeIx, Header)> {
         let header = self.deferred.take().filter(|header| header.current_epoch == view.epochs.current)?;
         let candidate = view.find_peer(header.sender)?;
-        let primary = view.nodes[candidate].replicaof.filter(|primary| view.nodes[*primary].has_failed())?;
+        let is_down = |node: &Node| node.has_failed() || header.message_flags.force_ack && node.link.is_none();
+        let primary = view.nodes[candidate].replicaof.filter(|primary| is_down(&view.nodes[*primary]))?;
         if must_defer_vote(view, candidate, primary, now) {
             self.deferred = Some(header);
             return None;

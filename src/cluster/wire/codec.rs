@@ -55,7 +55,7 @@ const EXTRAS: &[u8; 2] = b"cs";
 const OPEN_SLOT: usize = 4 + NodeId::LENGTH;
 
 /// Other flags, which newer peers may set, are ignored.
-const KNOWN_FLAGS: u16 = 0x3ff | NodeFlags::LIGHT_HEADERS.0;
+const KNOWN_FLAGS: u16 = 0x3ff | NodeFlags::LIGHT_HEADERS.0 | NodeFlags::PRIMARY_FAILED.0;
 
 /// The bits of `mflags[0]`.
 const PAUSED: u8 = 1;

@@ -66,6 +66,20 @@ fn disconnected_replica_is_not_elected_after_sigterm() {
 }
 
 #[test]
+fn disconnected_valkey_replica_is_not_elected() {
+    let args = [&super::CLUSTER[..], &DURABLE].concat();
+    let mut nodes =
+        join([Node::start(&args), Node::start(&args), Node::start(&args), Node::newer("valkey-server", &args)]);
+    let mut client = nodes[0].connect();
+    assert_eq!(client.run("SET bar old"), "+OK\r\n");
+    assert_eq!(client.run("WAIT 1 0"), ":1\r\n");
+    drop_link(&nodes[0], &nodes[3]);
+    write(&nodes[0]);
+    stop(&mut nodes[0], "TERM");
+    assert_no_loss(&mut nodes, &args);
+}
+
+#[test]
 fn paused_replica_with_a_backlog_is_not_elected() {
     on_one_and_three_cores(&DURABLE, |args| {
         let mut nodes = start(args);
