@@ -154,3 +154,20 @@ fn a_blocked_client_gets_its_own_invalidations_right_after_the_replies() {
         assert_eq!(node.take_replies(reader), b"$1\r\nx\r\n>2\r\n$10\r\ninvalidate\r\n*1\r\n$5\r\n{a}to\r\n");
     }
 }
+
+#[test]
+fn held_messages_stay_below_the_output_limit() {
+    let mut settings = Settings { notify: Class(Class::KEYEVENT.0 | Class::STRING.0), ..Settings::default() };
+    settings.output_limit_pubsub.hard = 100_000;
+    let mut node = Node::new(2, 1, settings);
+    let [subscriber, writer, publisher] = [0; 3].map(|core| node.connect(core));
+    node.call(subscriber, "SUBSCRIBE c __keyevent@0__:set");
+    // Core 1 does not run, so the round stays open.
+    node.send(writer, &lines(&["SET a 1", "SET b 1"]));
+    let publish = encode(&format!("PUBLISH c {}", "x".repeat(10_000)));
+    let delivered = [(); 4].map(|()| {
+        node.send(publisher, &publish);
+        replies(&node.take_replies(subscriber)).len()
+    });
+    assert_eq!(delivered, [0, 0, 4, 1]);
+}

@@ -1,6 +1,6 @@
 //! The receiving side of pub/sub on a data core: delivers messages in [`order`](super::order).
 
-use super::order::MessageOrder;
+use super::order::{MAX_BYTES, MessageOrder};
 use crate::base::ids::{ClientRef, ClientSlot};
 use crate::contract::publications::{Publications, Published};
 use crate::data::plane::Plane;
@@ -74,7 +74,12 @@ impl Plane {
     }
 
     fn hold_item(&mut self, source: Source, item: Item, bytes: usize) {
-        self.push.inbox.order.hold(source, item, bytes).into_iter().for_each(|item| self.deliver_item(item));
+        // Held messages leave at once, which must not disconnect a subscriber.
+        let limit = match self.settings.output_limit_pubsub.hard as usize {
+            0 => MAX_BYTES,
+            hard => MAX_BYTES.min(hard / 4),
+        };
+        self.push.inbox.order.hold(source, item, bytes, limit).into_iter().for_each(|item| self.deliver_item(item));
     }
 
     fn deliver_item(&mut self, item: Item) {

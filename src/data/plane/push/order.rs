@@ -17,8 +17,8 @@ use crate::data::subscribers::cores_in;
 use hashbrown::HashMap;
 use std::collections::BTreeMap;
 
-/// Above this many bytes, messages no longer wait for their rounds. It is half of a subscriber's default output limit.
-const MAX_BYTES: usize = 16 << 20;
+/// Above this many bytes, messages no longer wait for their rounds.
+pub const MAX_BYTES: usize = 8 << 20;
 
 /// Something whose messages arrive in their true order, except within one round.
 #[derive(PartialEq, Eq, Hash)]
@@ -60,15 +60,15 @@ impl<T> MessageOrder<T> {
         source.position.is_some() || !self.held.is_empty()
     }
 
-    /// Holds an item of about `bytes`. Returns all items if that exceeds the limit.
+    /// Holds an item of about `bytes`. Returns all items if that exceeds `limit` bytes.
     #[must_use]
-    pub fn hold(&mut self, source: Source, item: T, bytes: usize) -> Vec<T> {
+    pub fn hold(&mut self, source: Source, item: T, bytes: usize, limit: usize) -> Vec<T> {
         self.open.extend(source.position.map(|position| (position.round, position.stamp)));
         debug_assert!(!self.open.is_empty(), "only the end of a round releases items");
         let bytes = bytes + size_of::<Entry<T>>();
         self.bytes += bytes;
         self.held.push(Entry { source, position: source.position, bytes, item });
-        if self.bytes > MAX_BYTES { self.release(None) } else { Vec::new() }
+        if self.bytes > limit { self.release(None) } else { Vec::new() }
     }
 
     /// Ends a round. Returns the items that can leave, in order.
@@ -136,7 +136,7 @@ impl MessageOrder<Publications> {
         let accept = |(source, message)| {
             let message = Publications::from_iter([message]);
             let bytes = message.as_bytes().len();
-            if self.must_hold(source) { self.hold(*source, message, bytes) } else { vec![message] }
+            if self.must_hold(source) { self.hold(*source, message, bytes, MAX_BYTES) } else { vec![message] }
         };
         batch.iter(None).flat_map(accept).collect()
     }
@@ -159,7 +159,7 @@ mod tests {
         for (shard, number, item) in
             [(1, Some(2), 'c'), (1, None, 'd'), (2, None, 'a'), (3, None, 'e'), (2, Some(1), 'b')]
         {
-            assert!(order.hold(source(shard, number), item, 1).is_empty());
+            assert!(order.hold(source(shard, number), item, 1, MAX_BYTES).is_empty());
         }
         assert_eq!(String::from_iter(order.end_round(ROUND)), "abcde");
         assert!(!order.must_hold(&source(1, None)));
@@ -168,9 +168,9 @@ mod tests {
     #[test]
     fn nothing_is_lost_at_the_limit() {
         let mut order = MessageOrder::default();
-        assert!(order.hold(source(1, Some(3)), 3, 1).is_empty());
-        assert_eq!(order.hold(source(2, Some(2)), 2, MAX_BYTES), [2, 3]);
-        assert!(order.hold(source(3, Some(1)), 1, 1).is_empty());
+        assert!(order.hold(source(1, Some(3)), 3, 1, MAX_BYTES).is_empty());
+        assert_eq!(order.hold(source(2, Some(2)), 2, MAX_BYTES, MAX_BYTES), [2, 3]);
+        assert!(order.hold(source(3, Some(1)), 1, 1, MAX_BYTES).is_empty());
         assert_eq!((order.end_round(ROUND), order.bytes), (vec![1], 0));
     }
 }
