@@ -114,3 +114,19 @@ fn a_blocked_client_gets_an_invalidation_before_a_later_job() {
         }
     }
 }
+
+#[test]
+fn a_client_gets_its_own_events_before_it_unsubscribes() {
+    for cores in ["1", "3"] {
+        let node = Node::start(&["--data-cores", cores, "--appendonly", "yes", "--notify-keyspace-events", "E$"]);
+        for [first, second, last] in
+            [["MULTI", "UNSUBSCRIBE", "EXEC"], ["PING", "UNSUBSCRIBE", "PING"], ["PING", "RESET", "PING"]]
+        {
+            let mut client = node.connect();
+            client.run("HELLO 3");
+            client.run("SUBSCRIBE __keyevent@0__:set");
+            client.send(&pipeline([first, "SET a 1", "SET c 1", "SET d 1", second, last, "QUIT"]));
+            assert_eq!(client.read_to_end().text().matches("message").count(), 3, "{first} {second} on {cores} cores");
+        }
+    }
+}

@@ -12,7 +12,7 @@ use crate::data::plane::commands::server::cluster_only;
 use crate::data::plane::holds;
 use crate::data::plane::message::client_filter::{ClientFilter, FilterContext};
 use crate::data::plane::message::query::{Answer, Pause, Query};
-use crate::data::plane::request::{Done, Flow, Request, SessionHandler};
+use crate::data::plane::request::{Done, Flow, Request, SessionHandler, StallReason};
 use crate::resp::{Error, Proto};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -167,6 +167,9 @@ fn quit(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
 }
 
 fn reset(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
+    if plane.clients[at].session.subscriptions.is_some() && plane.awaits_earlier_messages(at) {
+        return Ok(Flow::Retry(StallReason::Drain));
+    }
     plane.end_transaction(at);
     plane.forget_watches(at);
     plane.push.pubsub.remove_client(&mut plane.clients[at]);

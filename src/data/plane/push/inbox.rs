@@ -3,6 +3,7 @@
 use super::order::{MAX_BYTES, MessageOrder};
 use crate::base::ids::{ClientRef, ClientSlot};
 use crate::contract::publications::{Publications, Published};
+use crate::data::origin::Origin;
 use crate::data::plane::Plane;
 use crate::data::plane::message::Notice;
 use crate::data::plane::message::push::{RoundId, Source};
@@ -59,13 +60,19 @@ impl Plane {
         self.push.inbox.order.end_round(round).into_iter().for_each(|item| self.deliver_item(item));
     }
 
-    /// Makes a client wait for the held messages before it changes its subscriptions, because their publishers have already counted
-    /// the receivers. Returns whether it has to wait.
-    pub(super) fn awaits_held_messages(&mut self, at: ClientSlot) -> bool {
+    /// Delivers the messages that precede a change of a client's subscriptions. Returns whether it has to wait for some.
+    pub(crate) fn awaits_earlier_messages(&mut self, at: ClientSlot) -> bool {
+        if self.transacting(at) {
+            let messages = self.replication.log.unit.as_mut().map(|unit| std::mem::take(&mut unit.messages));
+            let origin = Origin { core: self.core(), client: self.clients[at].reference };
+            self.publish_deferred(messages.unwrap_or_default(), origin);
+            return false;
+        }
         let (inbox, client) = (&self.push.inbox, &mut self.clients[at]);
-        let waits = inbox.order.must_hold(&Source::default())
-            && !client.is_in_exec()
-            && !inbox.passed.contains(&client.reference);
+        if client.has_hops() {
+            return true;
+        }
+        let waits = inbox.order.must_hold(&Source::default()) && !inbox.passed.contains(&client.reference);
         if waits {
             let barrier = Item::Barrier(client.reference, client.delay_replies());
             self.hold_item(Source::default(), barrier, 0);

@@ -154,25 +154,36 @@ impl Plane {
             self.replication.log.unit.as_ref().is_some_and(|unit| {
                 self.role.replies_wait() && !self.replication.applying || !unit.messages.is_empty()
             });
-        if self.options.cores == 1 && !awaits_unit {
+        if !awaits_unit {
+            return self.send_to_subscribers(source, published);
+        }
+        let count = self.options.common.subscribers.of(channel, sharded).count;
+        if count > 0 {
+            self.replication.log.publish(Publication { channel: channel.into(), message: message.into(), sharded });
+        }
+        count
+    }
+
+    /// Sends the messages that a transaction or script of `origin` has deferred.
+    pub(crate) fn publish_deferred(&mut self, messages: Vec<Publication>, origin: Origin) {
+        let source = self.source(Some(origin), true);
+        for Publication { channel, message, sharded } in &messages {
+            self.send_to_subscribers(source, Published { sharded: *sharded, channel, message });
+        }
+    }
+
+    fn send_to_subscribers(&mut self, source: Source, published: Published<'_>) -> u64 {
+        let (Published { sharded, channel, message }, here) = (published, 1 << self.core().0);
+        if self.options.cores == 1 {
             return self.deliver_message(channel, message, sharded) as u64;
         }
-        let (Receivers { count, cores }, here) =
-            (self.options.common.subscribers.of(channel, sharded), 1 << self.core().0);
-        match count {
-            0 => {}
-            _ if awaits_unit => {
-                self.replication.log.publish(Publication { channel: channel.into(), message: message.into(), sharded })
-            }
-            _ => {
-                self.push.publisher.add_listeners(Listeners { cores, bus: false });
-                if cores & !here != 0 {
-                    self.push.publisher.send_to_cores(&mut self.outbox, cores & !here, source, published);
-                }
-                if cores & here != 0 {
-                    self.receive_message(&source, published);
-                }
-            }
+        let Receivers { count, cores } = self.options.common.subscribers.of(channel, sharded);
+        self.push.publisher.add_listeners(Listeners { cores, bus: false });
+        if cores & !here != 0 {
+            self.push.publisher.send_to_cores(&mut self.outbox, cores & !here, source, published);
+        }
+        if cores & here != 0 {
+            self.receive_message(&source, published);
         }
         count
     }

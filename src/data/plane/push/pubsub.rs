@@ -38,7 +38,7 @@ fn subscribe(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, kind: Kin
     if kind == Kind::Shard {
         plane.check_channels(at, &request.args[1..])?;
     }
-    if plane.awaits_held_messages(at) {
+    if plane.awaits_earlier_messages(at) {
         return Ok(Flow::Retry(StallReason::Drain));
     }
     plane.push.pubsub.subscribe(&mut plane.clients[at], &mut plane.output.replies, kind, &request.args[1..])?;
@@ -49,7 +49,7 @@ fn unsubscribe(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, kind: K
     if kind == Kind::Shard {
         plane.check_channels(at, &request.args[1..])?;
     }
-    if plane.awaits_held_messages(at) {
+    if plane.awaits_earlier_messages(at) {
         return Ok(Flow::Retry(StallReason::Drain));
     }
     plane.push.pubsub.unsubscribe(&mut plane.clients[at], &mut plane.output.replies, kind, &request.args[1..]);

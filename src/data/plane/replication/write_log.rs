@@ -5,7 +5,6 @@
 
 use crate::base::ids::Db;
 use crate::base::notify::Class;
-use crate::contract::publications::Published;
 use crate::contract::settings::Settings;
 use crate::data::command::spec::flag;
 use crate::data::exec::{Effects, Event};
@@ -14,7 +13,7 @@ use crate::data::plane::Plane;
 use crate::data::plane::holds::{self, Reason};
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::store::Removed;
-use crate::data::write_log::{Log, Publication, Unit};
+use crate::data::write_log::{Log, Unit};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -125,9 +124,9 @@ impl Plane {
     /// Logs a transaction or script of `origin`, and publishes the messages that waited for that.
     pub(crate) fn end_unit(&mut self, unit: Unit, origin: Origin) {
         self.replication.log.end(unit);
-        for Publication { channel, message, sharded } in std::mem::take(&mut self.replication.log.messages) {
-            let source = self.source(Some(origin), true);
-            self.publish_here(source, Published { sharded, channel: &channel, message: &message });
+        if !self.replication.log.messages.is_empty() {
+            let messages = std::mem::take(&mut self.replication.log.messages);
+            self.publish_deferred(messages, origin);
         }
     }
 
