@@ -47,6 +47,16 @@ fn has_live_primary(view: &View, replica: NodeIx) -> bool {
 }
 
 impl View {
+    /// Returns whether `primary` is down, and all its replicas appear to be waiting for it. They then request no votes.
+    pub fn has_only_stale_replicas(&self, primary: NodeIx) -> bool {
+        let node = &self.nodes[primary];
+        let is_stale =
+            |it: &Node| !it.is_foreign() && !it.is_myself() && Some(it.replication_offset) < node.sync.last_offset();
+        self.options.fast_failure_detection
+            && self.contact(primary) == Contact::Closed
+            && self.nodes.replicas_of(primary).all(|(_, replica)| !replica.is_electable() || is_stale(replica))
+    }
+
     /// Returns whether a reply from `node` would show that it has noticed its primary's restart.
     pub fn must_confirm_restart(&self, node: NodeIx) -> bool {
         self.nodes[node].sync.missed_restart && has_live_primary(self, node)

@@ -168,7 +168,9 @@ pub fn record_report(view: &mut View, reporter: NodeIx, node: NodeIx, is_up: boo
 }
 
 pub fn mark_failed(view: &mut View, node: NodeIx, now: Now) {
+    let is_awaited = view.has_only_stale_replicas(node);
     let entry = &mut view.nodes[node];
+    entry.sync.is_awaited |= is_awaited;
     entry.flags = entry.flags.without(NodeFlags::PFAIL).with(NodeFlags::FAIL);
     entry.failed_at = Some(now);
     view.pending.failure_changed();

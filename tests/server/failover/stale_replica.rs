@@ -80,6 +80,23 @@ fn disconnected_valkey_replica_is_not_elected() {
 }
 
 #[test]
+fn returned_primary_is_not_kept_failed_in_a_mixed_cluster() {
+    let args = [&super::CLUSTER[..], &DURABLE].concat();
+    let (mut nodes, redis) = (start(&args), Node::redis(&args));
+    for mut client in nodes.iter().map(Node::connect) {
+        client.run(&format!("CLUSTER MEET 127.0.0.1 {}", redis.port()));
+        eventually("it knows the Redis node", || client.run("CLUSTER NODES").contains(&redis.id()));
+    }
+    drop_link(&nodes[0], &nodes[3]);
+    write(&nodes[0]);
+    stop(&mut nodes[0], "TERM");
+    let mut voter = nodes[1].connect();
+    eventually("the voter sets FAIL", || voter.run("CLUSTER NODES").contains("master,fail "));
+    assert_no_loss(&mut nodes, &args);
+    eventually("the voter clears FAIL", || !voter.run("CLUSTER NODES").contains("fail"));
+}
+
+#[test]
 fn paused_replica_with_a_backlog_is_not_elected() {
     on_one_and_three_cores(&DURABLE, |args| {
         let mut nodes = start(args);
