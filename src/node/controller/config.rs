@@ -81,6 +81,12 @@ impl Controller {
                 return Err(set_failed(b"maxclients", &format!("{text} {most}")));
             }
         }
+        if changes.contains("data-cores")
+            && open_files::make_room(&self.config).is_ok_and(|(_, clients)| clients <= 1)
+            && self.config.number::<u64>("maxclients") > 1
+        {
+            return Err(set_failed(b"data-cores", "No file descriptors would be left for clients. Raise 'ulimit -n'."));
+        }
         let identity = Identity::default();
         let tls = changes.of_tls().filter(|_| self.config.uses_tls());
         if let Some(name) = tls {
@@ -107,6 +113,9 @@ impl Controller {
         }
         if changes.contains("data-cores") {
             self.resizer.resize_cores(&self.config, &self.owners);
+        }
+        if changed(&["data-cores", "http-port"]).is_some() {
+            open_files::adjust(&mut self.config);
         }
         if let Some(warning) = self.config.memory_warning().filter(|_| changes.contains("maxmemory")) {
             log::warn!("{warning}");

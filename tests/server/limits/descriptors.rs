@@ -27,6 +27,22 @@ fn maxclients_fits_the_descriptor_limit() {
 }
 
 #[test]
+fn added_cores_get_the_same_budget_as_at_startup() {
+    // Root could otherwise raise the hard limit.
+    let wrapper = ["setpriv", "--bounding-set=-sys_resource", "prlimit", "--nofile=256"];
+    let wrapper = &wrapper[if rustix::process::geteuid().is_root() { 0 } else { 2 }..];
+    let start = |cores| {
+        let args = ["--data-cores", cores];
+        Node::spawn_under(wrapper, &args).ready()
+    };
+    let nodes = ["1", "3"].map(start);
+    let [mut grown, mut started] = nodes.each_ref().map(Node::connect);
+    assert!(grown.run("CONFIG SET data-cores 30").contains("ulimit -n"));
+    assert_eq!(grown.run("CONFIG SET data-cores 3"), "+OK\r\n");
+    assert_eq!(info(&mut grown, "maxclients"), info(&mut started, "maxclients"));
+}
+
+#[test]
 fn clients_never_take_the_last_descriptors() {
     let node = Node::start(&["--io-backend", "epoll", "--data-cores", "3"]);
     let mut client = node.connect();
