@@ -1,4 +1,6 @@
 //! Every bound of the program in one place, with assertions between those that depend on each other.
+//!
+//! The simulator shrinks those that have a [`Threshold`](super::simulation::Threshold), so code must read them through it.
 
 use std::time::Duration;
 
@@ -71,6 +73,9 @@ pub const JUDGED_SCRIPT: usize = 32 * 1024;
 /// Bytes that a turn takes from clients whose input fills whole receive buffers.
 pub const BULK_INPUT_PER_TURN: usize = 256 * 1024;
 
+/// Bytes from which an argument is received into its own buffer. Source: Redis 7.0 `PROTO_MBULK_BIG_ARG`.
+pub const LONG_ARGUMENT: usize = 32 * 1024;
+
 /// Bytes that a long argument must lack after its first buffer for the rest to be received into its own memory.
 pub const LANDED_FROM: usize = 32 * 1024;
 
@@ -121,6 +126,12 @@ pub const PIECES_UNDER_WAY: usize = 16;
 /// Nanoseconds after which a turn takes no more pieces of the primary's stream: clients want to read meanwhile.
 pub const APPLY_NS: u64 = 300_000;
 
+/// Bytes of one core's part at which a window of the replication stream or the AOF ends.
+pub const APPLY_WINDOW: usize = 60 * 1024;
+
+/// Bytes of a block of the replication backlog, which is freed as a whole. Also the minimum of `repl-backlog-size`.
+pub const BACKLOG_BLOCK: usize = 16 * 1024;
+
 /// Bytes of its primary's stream, not handed to the cores yet, from which a replica does not read on.
 pub const LINK_INPUT: usize = 1024 * 1024;
 
@@ -129,6 +140,9 @@ pub const LAST_WORDS: usize = 64 * 1024 * 1024;
 
 /// Bytes that wait for the socket of a replica, from which it gets no more.
 pub const LINK_OUTPUT: usize = 256 * 1024;
+
+/// Unsent bytes of a slot migration at which backpressure starts.
+pub const EXPORT_WINDOW: usize = 8 * LINK_OUTPUT;
 
 /// Bytes, about, of a part of a snapshot that a busy core makes at once.
 pub const SNAPSHOT_PART: usize = 64 * 1024;
@@ -145,6 +159,15 @@ pub const FREED_AT_ONCE: usize = 1 << 20;
 
 /// Parts of a snapshot that each core may make before those it made are taken.
 pub const PARTS_AHEAD: usize = 16;
+
+/// Bytes of AOF commands that are split into windows at once.
+pub const AOF_READ_BATCH: usize = 64 * 1024;
+
+/// Bytes read at once from a snapshot file.
+pub const LOAD_PIECE: usize = 1 << 20;
+
+/// Pieces of a primary's snapshot that may wait for the loader thread.
+pub const LOAD_QUEUE: usize = 64;
 
 /// Bytes read at once from a connection of replication.
 pub const STREAM_READ: usize = 128 * 1024;
@@ -319,6 +342,9 @@ pub const DEBUGGER_LIMIT_MS: u64 = 5000;
 
 /// Nanoseconds a script thinks before others have their turn.
 pub const SCRIPT_SLICE_NS: u64 = 1_000_000;
+
+/// Turns for which a script waits for the write permit before it locks all shards instead.
+pub const PERMIT_TURNS: u32 = 200;
 
 /// Scripts that are remembered to use keys of several cores without naming them.
 pub const WIDE_SCRIPTS: usize = 10_000;

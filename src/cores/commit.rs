@@ -12,6 +12,7 @@
 //! - The bus core never waits for the disk: a leader unlocks the state before it writes to the AOF.
 
 use crate::base::ids::{CoreId, Db};
+use crate::base::simulation::RarePath;
 use crate::contract::log::{Audience, LogBatch, LogMark};
 use crate::replication::commit::DetachedLog;
 use socket2::Socket;
@@ -82,6 +83,7 @@ impl GroupCommit {
         let has_cut = batch.cuts() > 0;
         let mut queue = lock(&self.queue);
         if has_cut || !queue.is_open || queue.in_mesh > 0 {
+            RarePath::BatchViaBusCore.reached();
             queue.in_mesh += 1;
             return Some(batch);
         }

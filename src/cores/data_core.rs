@@ -8,6 +8,7 @@ use super::clock;
 use super::sockets::{Sockets, client_of, socket_of};
 use super::wake::{WakeSocket, Waker};
 use crate::base::limits;
+use crate::base::simulation::{RarePath, Threshold};
 use crate::cores::acceptor::Acceptor;
 use crate::cores::commit::GroupCommit;
 use crate::cores::log_barrier;
@@ -317,7 +318,7 @@ impl DataCore {
     fn take_messages(&mut self, started: u64) -> io::Result<bool> {
         self.port.look();
         let mut cut = None;
-        for _ in 0..limits::MESSAGES_PER_TURN * self.port.nodes() {
+        for _ in 0..Threshold::MessagesPerTurn.get() * self.port.nodes() {
             let Some((peer, message)) = self.port.take() else {
                 if self.plane.grant_when_drained(&mut self.port, &mut cut, &self.bump) {
                     continue;
@@ -355,7 +356,7 @@ impl DataCore {
                 Message::Notice(Notice::Clients(count)) => self.connections[usize::from(from.0)] = count,
                 Message::Apply(batch) => {
                     self.plane.message(from, Message::Apply(batch), &self.bump);
-                    if clock::monotonic_ns().saturating_sub(started) > limits::APPLY_NS {
+                    if clock::monotonic_ns().saturating_sub(started) > Threshold::ApplyNs.get() as u64 {
                         // A replica's clients need not wait for the rest of the replication stream.
                         return Ok(true);
                     }
@@ -369,7 +370,7 @@ impl DataCore {
 
     /// Flushes mid-turn if the output exceeds its limit.
     fn flush_large_output(&mut self) -> io::Result<()> {
-        if self.plane.output.replies.size() <= limits::FLUSH_OUTPUT {
+        if self.plane.output.replies.size() <= Threshold::FlushOutput.get() {
             return Ok(());
         }
         self.send_in_mid_turn()
@@ -441,6 +442,7 @@ impl DataCore {
         let is_lazy = self.backlog.iter().all(|(to, message)| *to != bus || matches!(message, Message::Applied(_)));
         let fits = self.port.push_all(&mut self.backlog);
         self.plane.stats.counters.mesh_overflows += u64::from(!fits);
+        RarePath::MeshOverflow.reached_if(!fits);
         self.has_round &= !self.backlog.is_empty() || self.reply_gate.has_messages();
         let (ring, rings, waker) = (&mut self.ring, &self.rings, &self.bus_waker);
         self.port.flush_lazily(is_lazy.then(|| bus.into()), |peer| {
@@ -449,7 +451,7 @@ impl DataCore {
                 None => waker.ring(),
             }
         });
-        self.plane.hold_writes(self.backlog.len() > limits::MAX_UNSENT);
+        self.plane.hold_writes(self.backlog.len() > Threshold::MaxUnsent.get());
     }
 }
 

@@ -9,6 +9,7 @@
 //! something to tell. When the value is dropped the thread ends, and what it had kept or loaded is deleted there.
 
 use super::folder;
+use crate::base::simulation::Threshold;
 use crate::contract::settings::Settings;
 use crate::cores::wake::Waker;
 use crate::data::load::{Loaded, Loader, Plan, leniency};
@@ -22,10 +23,6 @@ use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, TrySendError, channel,
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// Pieces of bytes that may wait for the thread.
-const WAITING: usize = 64;
-/// Bytes read back from a file at once.
-const PIECE: usize = 1 << 20;
 /// Bytes after which what was kept so far is synced. Source: Redis 7.0 `REPL_MAX_WRITTEN_BEFORE_FSYNC`.
 const SYNC_EVERY: usize = 8 << 20;
 
@@ -71,14 +68,14 @@ impl SnapshotLoader {
         spool: Option<Spool>,
         waker: Waker,
     ) -> io::Result<SnapshotLoader> {
-        let (bytes, incoming) = sync_channel::<Vec<u8>>(WAITING);
+        let (bytes, incoming) = sync_channel::<Vec<u8>>(Threshold::LoadQueue.get());
         let (outgoing, events) = channel();
         let unfinished = spool.as_ref().map(|spool| spool.unfinished.clone());
         let wanted = Arc::new(());
         let kept = spool.map(|spool| Kept::create(spool, Arc::downgrade(&wanted))).transpose()?;
         std::thread::Builder::new().name("loader".into()).spawn(move || {
             let mut incoming = incoming.iter().enumerate().map(|(count, bytes)| {
-                if count % (WAITING / 2) == 0 {
+                if count % (Threshold::LoadQueue.get() / 2) == 0 {
                     waker.ring();
                 }
                 bytes
@@ -211,7 +208,7 @@ impl Kept {
         incoming.next().ok_or_else(unwanted)?;
         let file = &mut self.file;
         let read = std::iter::from_fn(|| {
-            let mut piece = vec![0; PIECE];
+            let mut piece = vec![0; Threshold::LoadPiece.get()];
             file.read(&mut piece).map(|length| (length > 0).then(|| piece[..length].to_vec())).transpose()
         });
         let loaded = load(read, loader, delay)?;

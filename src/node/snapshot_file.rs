@@ -4,6 +4,7 @@
 //! It is written under another name, and gets its own only when all of it is on the disk: whatever happens, there is
 //! either the old snapshot or the new one.
 
+use crate::base::simulation::Threshold;
 use crate::contract::settings::Settings;
 use crate::cores::wake::Waker;
 use crate::data::key::KeyHasher;
@@ -19,8 +20,6 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
-/// Bytes read at once.
-const PIECE: usize = 1 << 20;
 /// The same where every key is waited at.
 const SLOW_PIECE: usize = 1 << 10;
 /// Bytes after which what was written so far is synced. Source: Redis 7.0 `REDIS_AUTOSYNC_BYTES`.
@@ -220,7 +219,7 @@ pub fn load_from(
 ) -> Result<(Loaded, u64), String> {
     let mut loader = Loader::new(plan, settings);
     let delay = settings.key_load_delay;
-    let mut piece = vec![0; if delay == 0 { PIECE } else { SLOW_PIECE }];
+    let mut piece = vec![0; if delay == 0 { Threshold::LoadPiece.get() } else { SLOW_PIECE }];
     let mut keys = 0;
     loop {
         let length = file.read(&mut piece).map_err(|error| error.to_string())?;

@@ -6,7 +6,7 @@ use super::sequencer::Sequencer;
 use super::stream::Stream;
 use super::{LinkId, Replication};
 use crate::base::ids::Db;
-use crate::base::limits;
+use crate::base::simulation::Threshold;
 use crate::contract::log::{Audience, LogBatch};
 use std::mem::take;
 
@@ -56,7 +56,7 @@ impl<S> DetachedLog<S> {
         let end = self.stream.end();
         let mut took_all = true;
         while self.offered < end && self.replicas.iter().any(|replica| replica.offset == self.offered) {
-            let bytes = self.stream.read(self.offered, limits::SENT_AT_ONCE);
+            let bytes = self.stream.read(self.offered, Threshold::SentAtOnce.get());
             for replica in self.replicas.iter_mut().filter(|replica| replica.offset == self.offered) {
                 let taken = send(&replica.socket, &bytes);
                 replica.offset += taken as u64;

@@ -14,6 +14,7 @@ mod wait;
 
 use super::{Action, LinkId, Replication};
 use crate::base::limits;
+use crate::base::simulation::{RarePath, Threshold};
 use crate::contract::replica_info::ReplicaInfo;
 use crate::resp::parse::{self, Limits, ParseState, Parsed};
 pub use snapshot::{FileCut, Snapshot};
@@ -158,6 +159,7 @@ impl Replication {
             Some((id, next)) if self.continues(id, next) => {
                 replica.state = State::Online;
                 replica.place = (next - 1) as u64;
+                RarePath::PartialResync.reached();
                 self.counters.partial_ok += 1;
                 let missing = self.stream.end() - replica.place;
                 log::info!(
@@ -216,6 +218,7 @@ impl Replication {
         }
         let there = next > 0 && self.stream.has((next - 1) as u64);
         if !there {
+            RarePath::PartialResyncLacksBacklog.reached();
             log::info!("Unable to partial resync with a replica for lack of backlog (Replica request was: {next}).");
         }
         there
@@ -234,15 +237,18 @@ impl Replication {
         let end = self.stream.end();
         let mut more_online = false;
         for replica in &mut self.replicas {
-            while replica.state == State::Online && replica.place < end && replica.in_flight < limits::LINK_OUTPUT {
-                let bytes = self.stream.copy(replica.place, limits::LINK_OUTPUT);
+            while replica.state == State::Online
+                && replica.place < end
+                && replica.in_flight < Threshold::LinkOutput.get()
+            {
+                let bytes = self.stream.copy(replica.place, Threshold::LinkOutput.get());
                 replica.place += bytes.len() as u64;
                 replica.in_flight += bytes.len();
                 self.actions.push(Action::Send(replica.link, bytes));
             }
             if let (State::Sending(sent), Some(snapshot)) = (&mut replica.state, &self.snapshot) {
-                while *sent < snapshot.kept && replica.in_flight < limits::LINK_OUTPUT {
-                    let count = (snapshot.kept - *sent).min(limits::LINK_OUTPUT as u64) as usize;
+                while *sent < snapshot.kept && replica.in_flight < Threshold::LinkOutput.get() {
+                    let count = (snapshot.kept - *sent).min(Threshold::LinkOutput.get() as u64) as usize;
                     self.actions.push(Action::SendKept(replica.link, *sent, count));
                     *sent += count as u64;
                     replica.in_flight += count;
@@ -438,6 +444,7 @@ impl Replication {
             }
             let hard = limit.hard > 0 && waits > limit.hard.max(self.options.backlog_size);
             if hard || over_soft && now - since > limit.soft_seconds * 1000 {
+                RarePath::ReplicaOutputLimit.reached();
                 over.push(replica.link);
             }
         }

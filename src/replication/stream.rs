@@ -4,11 +4,14 @@
 //! Invariant: a byte's place counts from 0, so `end` is both the offset and the place of the next byte. (PSYNC counts
 //! bytes from 1.)
 
+use crate::base::simulation::Threshold;
 use std::borrow::Cow;
 use std::collections::VecDeque;
 
-/// Bytes of a block: what is let go at once. It is the least that `repl-backlog-size` can be.
-const BLOCK: usize = 16 * 1024;
+#[inline(always)]
+fn block_size() -> usize {
+    Threshold::BacklogBlock.get()
+}
 
 /// See the module's header.
 #[derive(Default)]
@@ -67,11 +70,11 @@ impl Stream {
             return;
         }
         while !bytes.is_empty() {
-            if self.blocks.back().is_none_or(|block| block.len() == BLOCK) {
-                self.blocks.push_back(Vec::with_capacity(BLOCK));
+            if self.blocks.back().is_none_or(|block| block.len() == block_size()) {
+                self.blocks.push_back(Vec::with_capacity(block_size()));
             }
             let Some(block) = self.blocks.back_mut() else { return };
-            let (now, later) = bytes.split_at(bytes.len().min(BLOCK - block.len()));
+            let (now, later) = bytes.split_at(bytes.len().min(block_size() - block.len()));
             block.extend_from_slice(now);
             bytes = later;
         }
@@ -97,7 +100,10 @@ impl Stream {
     /// Like [`copy`](Self::copy), but borrows bytes that are contiguous.
     pub fn read(&self, place: u64, most: usize) -> Cow<'_, [u8]> {
         let (at, count) = ((place - self.start) as usize, most.min((self.end - place) as usize));
-        let contiguous = self.blocks.get(at / BLOCK).and_then(|block| block.get(at % BLOCK..at % BLOCK + count));
+        let contiguous = self
+            .blocks
+            .get(at / block_size())
+            .and_then(|block| block.get(at % block_size()..at % block_size() + count));
         contiguous.map_or_else(|| self.copy(place, most).into(), Cow::Borrowed)
     }
 
@@ -106,8 +112,8 @@ impl Stream {
         let at = (place - self.start) as usize;
         let mut bytes = Vec::with_capacity(most.min((self.end - place) as usize));
         // All blocks but the last are full.
-        let mut from = at % BLOCK;
-        for block in self.blocks.iter().skip(at / BLOCK) {
+        let mut from = at % block_size();
+        for block in self.blocks.iter().skip(at / block_size()) {
             let to = block.len().min(from.saturating_add(most - bytes.len()));
             bytes.extend_from_slice(&block[from..to]);
             if bytes.len() == most {
@@ -122,6 +128,7 @@ impl Stream {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::limits::BACKLOG_BLOCK as BLOCK;
 
     #[test]
     fn what_is_kept_can_be_read_from_any_place() {

@@ -5,11 +5,13 @@
 //! at once is a window of its own, before and after which everything else is done ([`Window::together`]).
 
 use crate::base::ids::{CoreId, Db};
+use crate::base::limits;
+use crate::base::simulation::Threshold;
 use crate::resp::parse::{self, Args, Limits, ParseState, Parsed, Span};
 use std::sync::Arc;
 
 /// A window ends when one core's part has this many bytes, because a core executes its part without interruption.
-pub const WINDOW_BYTES: usize = 60 * 1024;
+pub const WINDOW_BYTES: usize = limits::APPLY_WINDOW;
 
 /// The least that an argument counts toward that limit. Short arguments take longer than their size suggests.
 const ARGUMENT_BYTES: usize = WINDOW_BYTES / 512;
@@ -18,7 +20,7 @@ const ARGUMENT_BYTES: usize = WINDOW_BYTES / 512;
 const TOTAL_BYTES: usize = 4 * WINDOW_BYTES;
 
 /// Memory that is kept for what comes: about as much as waits when a primary sends faster than the cores execute.
-const KEPT: usize = 4 * crate::base::limits::LINK_INPUT;
+const KEPT: usize = 4 * limits::LINK_INPUT;
 
 /// Arguments of most commands: so many are looked at without a list on the heap.
 const FEW: usize = 8;
@@ -188,7 +190,8 @@ impl StreamSplitter {
     #[inline]
     fn is_full(&self) -> bool {
         !self.in_transaction
-            && (self.whole.bytes >= TOTAL_BYTES || self.loads.largest + self.loads.shared >= WINDOW_BYTES)
+            && (self.whole.bytes >= Threshold::ApplyWindow.scale(TOTAL_BYTES)
+                || self.loads.largest + self.loads.shared >= Threshold::ApplyWindow.get())
     }
 
     /// Takes the command whose arguments begin at span `first`. Returns what came before it, if it has to stand alone.

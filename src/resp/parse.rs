@@ -15,6 +15,7 @@
 
 use super::{Error, inline};
 use crate::base::limits::MAX_INLINE;
+use crate::base::simulation::Threshold;
 
 /// Arguments an unauthenticated client may announce. Source: Redis 7.0 `processMultibulkBuffer`.
 const UNAUTHENTICATED_ARGS: i64 = 10;
@@ -24,9 +25,6 @@ const UNAUTHENTICATED_BULK: u64 = 16 * 1024;
 
 /// Arguments a command may announce. Source: as above (`INT_MAX`; 1024 * 1024 was before 7.0).
 const ANNOUNCED_ARGS: i64 = i32::MAX as i64;
-
-/// From which length on an argument is large. Source: Redis 7.0 `PROTO_MBULK_BIG_ARG`.
-const LARGE_BODY: usize = 32 * 1024;
 
 /// What [`Parsed::Incomplete`] asks for beyond the bytes that came while they are few.
 const READ_AHEAD: usize = 16 * 1024;
@@ -104,7 +102,7 @@ impl ParseState {
     /// Returns where the argument that is being received will lie, if it is a large one.
     pub fn large_argument(&self) -> Option<Span> {
         match self.partial.as_deref()?.cursor {
-            Cursor { at, body: Some(len @ LARGE_BODY..), .. } => Some(Span { start: at, len }),
+            Cursor { at, body: Some(len), .. } if len >= Threshold::LongArgument.get() => Some(Span { start: at, len }),
             _ => None,
         }
     }

@@ -79,12 +79,18 @@ fn required_offset(view: &View, primary: NodeIx) -> Option<u64> {
     node.sync.replied.filter(|_| is_partitioned).or(node.sync.last_offset())
 }
 
+/// Returns whether `primary` has been down for at most the node timeout.
+pub fn is_before_timeout(view: &View, primary: NodeIx, now: Now) -> bool {
+    let node = &view.nodes[primary];
+    let down_ms = node.silence_ms(now).max(node.failed_at.map_or(0, |at| now.since(at)));
+    down_ms <= view.options.node_timeout_ms
+}
+
 /// Returns whether a candidate must wait for the node timeout, and records that.
 fn must_wait(view: &mut View, primary: NodeIx, offset: Option<u64>, now: Now) -> bool {
     let is_in_sync = required_offset(view, primary).zip(offset).is_some_and(|(required, offset)| offset >= required);
+    let must_wait = !is_in_sync && is_before_timeout(view, primary, now);
     let node = &mut view.nodes[primary];
-    let down_ms = node.silence_ms(now).max(node.failed_at.map_or(0, |at| now.since(at)));
-    let must_wait = !is_in_sync && down_ms <= view.options.node_timeout_ms;
     node.sync.is_awaited |= must_wait && node.link.is_none();
     must_wait
 }

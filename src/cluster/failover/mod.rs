@@ -28,6 +28,7 @@ use super::nodes::NodeIx;
 use super::now::Now;
 use super::view::View;
 use super::wire::{Body, GossipKind, Header};
+use crate::base::simulation::RarePath;
 use crate::contract::topology::NodeId;
 use election::Step;
 use eligibility::Evidence;
@@ -101,6 +102,7 @@ impl Failover {
             }
             Ok(Step::RequestVotes(epoch)) => Self::request_votes(view, bus, primary, epoch, now),
             Ok(Step::Promote(epoch)) => {
+                Self::report_promotion(view, primary, now);
                 log::warn!("Failover election won: I'm the new master.");
                 if view.myself().config_epoch < epoch {
                     view.nodes[view.me].config_epoch = epoch;
@@ -111,6 +113,18 @@ impl Failover {
             Err(blocker) => election.log_blocker(view, blocker, primary, now),
         }
         false
+    }
+
+    /// Reports the kind of election that was won to the simulator.
+    fn report_promotion(view: &View, primary: NodeIx, now: Now) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+        match view.own.force_ack {
+            true => RarePath::ManualFailover.reached(),
+            false if in_sync::is_before_timeout(view, primary, now) => RarePath::EarlyFailover.reached(),
+            false => RarePath::FailoverAfterTimeout.reached(),
+        }
     }
 
     fn request_votes(view: &mut View, bus: &mut Bus, primary: NodeIx, epoch: u64, now: Now) {

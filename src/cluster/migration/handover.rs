@@ -23,6 +23,7 @@
 //! but takes no new epoch during the rejoin delay. Limitation: if it cannot reach its successor for that long, it wins the
 //! slots back, and the writes that S accepted in the meantime are lost.
 
+use crate::base::simulation::RarePath;
 use crate::cluster::Action;
 use crate::cluster::nodes::NodeIx;
 use crate::cluster::now::Now;
@@ -128,6 +129,8 @@ impl Handover {
             }
             _ => return false,
         };
+        RarePath::HandoverCompleted.reached_if(moved && *stage != Stage::Offered);
+        RarePath::HandoverAborted.reached_if(!moved);
         if *stage != Stage::Offered {
             self.ended += 1;
             self.outcome = Some((moved, None));

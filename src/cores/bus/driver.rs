@@ -5,6 +5,7 @@
 //! thread and, if there are enough CPUs, its own CPU.
 
 use crate::base::limits;
+use crate::base::simulation::Threshold;
 use crate::cluster::stats::MessageKind;
 use crate::cluster::wire::{Packet, codec};
 use crate::cluster::{LinkEnd, LinkId};
@@ -342,7 +343,7 @@ impl Bus {
     fn work(&mut self) -> bool {
         self.port.look();
         self.reclaim();
-        for _ in 0..limits::MESSAGES_PER_TURN * self.port.nodes() {
+        for _ in 0..Threshold::MessagesPerTurn.get() * self.port.nodes() {
             let Some((peer, message)) = self.port.take() else { break };
             if matches!(message, Message::Log(_)) {
                 self.group_commit.received();

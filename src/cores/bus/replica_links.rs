@@ -9,6 +9,7 @@
 //! of the same event.
 
 use crate::base::limits;
+use crate::base::simulation::Threshold;
 use crate::cores::bus::channel::Channel;
 use crate::cores::bus::runtime::{self, Connection, sleep};
 use crate::cores::bus::socket::{dial, send_at_once};
@@ -210,7 +211,7 @@ async fn serve(connection: Connection, link: LinkId, stream: &Stream, listener: 
     }
     let has_delayed = Cell::new(false);
     let read = async {
-        let (mut chunk, mut waited) = (vec![0; limits::STREAM_READ], Duration::ZERO);
+        let (mut chunk, mut waited) = (vec![0; Threshold::StreamRead.get()], Duration::ZERO);
         loop {
             stream.readable().await;
             if stream.left.get() == Some(0) || waited > DRAIN_TIMEOUT {

@@ -2,7 +2,7 @@
 
 use super::dns::resolve;
 use super::runtime::{Connection, sleep, timeout};
-use crate::base::limits;
+use crate::base::simulation::Threshold;
 use futures_lite::future::or;
 use futures_lite::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
@@ -20,7 +20,7 @@ pub(super) fn send_at_once(socket: impl AsFd, bytes: &[u8]) -> usize {
 }
 
 fn try_send(socket: impl AsFd, bytes: &[u8]) -> io::Result<usize> {
-    if bytes.len() > limits::SENT_AT_ONCE {
+    if bytes.len() > Threshold::SentAtOnce.get() {
         return Ok(0);
     }
     SockRef::from(&socket).send_with_flags(bytes, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL)

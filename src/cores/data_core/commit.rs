@@ -1,6 +1,7 @@
 //! A data core's part in [group commit](crate::cores::commit).
 
 use super::DataCore;
+use crate::base::simulation::RarePath;
 use crate::contract::log::LogMark;
 use crate::data::plane::message::{Message, Notice};
 
@@ -25,6 +26,7 @@ impl DataCore {
         }
         let committed = self.group_commit.lead();
         for LogMark { core, number } in committed.marks {
+            RarePath::CommitForOtherCore.reached_if(core != self.plane.core());
             match core == self.plane.core() {
                 true => self.reply_gate.logged(number),
                 false => self.backlog.push_back((core.into(), Message::Notice(Notice::Logged(number)))),

@@ -3,6 +3,7 @@
 use super::DataCore;
 use crate::base::ids::ClientRef;
 use crate::base::limits;
+use crate::base::simulation::Threshold;
 use crate::cores::sockets::{client_of, socket_of};
 use crate::data::plane::output::{Attachments, Segment};
 use crate::ring::{Completion, PlannedSend, Socket, Wait};
@@ -115,12 +116,12 @@ impl DataCore {
         let Segment { client, start, end } = *segment;
         let (socket, is_owed_nothing) = (socket_of(client), self.plane.clients[client.index].backlog.bytes() == 0);
         let is_free = is_owed_nothing && self.sockets.is_usable(socket) && !self.sockets.is_sending(socket);
-        if is_free && !self.secure.has(socket) && attached <= limits::ATTACHED_AT_ONCE {
+        if is_free && !self.secure.has(socket) && attached <= Threshold::AttachedFrom.scale(limits::ATTACHED_AT_ONCE) {
             let strings = attachments.take(client, end - start);
             return self.send_buffer.push_with_strings(PlannedSend { socket, start, end }, strings);
         }
         let parts = attachments.take_parts(client, &self.send_buffer.bytes[start..end]);
-        if is_free && attached <= limits::ATTACHMENT_PIECE {
+        if is_free && attached <= Threshold::AttachedFrom.scale(limits::ATTACHMENT_PIECE) {
             let start = self.send_buffer.bytes.len();
             self.secure.seal_parcels(socket, &parts, &mut self.send_buffer.bytes);
             return self.plan_send(socket, start..self.send_buffer.bytes.len());
@@ -135,7 +136,7 @@ impl DataCore {
         let bytes = &mut self.send_buffer.bytes;
         if let Some(client) = self.plane.clients.get_mut(client_of(socket)) {
             if client.backlog.in_flight > 0
-                || client.awaits_round() && client.backlog.unsent.len() + part.len() < limits::HELD_REPLIES
+                || client.awaits_round() && client.backlog.unsent.len() + part.len() < Threshold::HeldReplies.get()
             {
                 client.backlog.unsent.extend_from_slice(&bytes[part]);
                 return self.plane.memory.clients.mark_changed(client_of(socket));

@@ -5,7 +5,7 @@
 //! Both watermarks are monotonic, so output is released in FIFO order.
 
 use crate::base::ids::ClientRef;
-use crate::base::limits;
+use crate::base::simulation::{RarePath, Threshold};
 use crate::data::plane::message::{Message, ThreadId};
 use crate::data::plane::output::Out;
 use std::collections::VecDeque;
@@ -88,7 +88,9 @@ impl ReplyGate {
 
     /// Returns whether to apply backpressure.
     pub(crate) fn is_full(&self) -> bool {
-        self.bytes > limits::GATED_REPLIES
+        let is_full = self.bytes > Threshold::GatedReplies.get();
+        RarePath::ReplyGateFull.reached_if(is_full);
+        is_full
     }
 
     /// Returns the average recent delay.

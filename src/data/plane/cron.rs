@@ -4,6 +4,7 @@
 //! most a few hundred microseconds.
 
 use crate::base::limits;
+use crate::base::simulation::Threshold;
 use crate::data::plane::client::Client;
 use crate::data::plane::holds::{self, Reason};
 use crate::data::plane::message::stats::{Counters, Rates};
@@ -194,7 +195,7 @@ impl Plane {
         let paused = self.holds.is_paused();
         let effort = self.settings.active_expire_effort as usize;
         if self.cron.more_to_expire {
-            let (store, budget) = (self.stores.home_mut(), limits::EXPIRE_PER_TURN * effort);
+            let (store, budget) = (self.stores.home_mut(), Threshold::ExpirePerTurn.get() * effort);
             self.cron.more_to_expire = !self.cron.keeps_expired
                 && !paused
                 && (store.expire_some(now, budget) | store.expire_fields(now, budget) | store.expire_iids(now, budget));

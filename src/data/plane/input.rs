@@ -7,6 +7,7 @@ use super::Plane;
 use crate::base::bytes::are_equal;
 use crate::base::ids::{ClientRef, ClientSlot};
 use crate::base::limits;
+use crate::base::simulation::{RarePath, Threshold};
 use crate::contract::settings::Settings;
 use crate::data::plane::client::long_argument::LongArgument;
 use crate::data::plane::client::session::Session;
@@ -158,7 +159,7 @@ impl Plane {
         self.clients
             .get(client)
             .and_then(|client| client.long_argument.as_deref())
-            .is_some_and(|long| long.missing() >= limits::LANDED_FROM)
+            .is_some_and(|long| long.missing() >= Threshold::LandedFrom.get())
     }
 
     /// Lends the buffer of an incomplete long argument to the driver, with the number of bytes it can take.
@@ -209,8 +210,9 @@ impl Plane {
             self.close(at);
             return;
         }
-        let pause = waiting && client.input.len() > limits::PAUSE_INPUT;
+        let pause = waiting && client.input.len() > Threshold::PauseInput.get();
         if pause != client.reading.is_paused {
+            RarePath::InputPaused.reached_if(pause);
             client.reading.is_paused = pause;
             self.output.actions.push(Action::SetReadPaused(client.reference, pause));
         }
@@ -387,7 +389,7 @@ impl Plane {
                 *used = batch.ends[index].0;
             }
             // Short commands can have long replies, so enforce output limits within the batch.
-            let is_long = self.output.replies.size() > limits::FLUSH_OUTPUT && *used < input.len();
+            let is_long = self.output.replies.size() > Threshold::FlushOutput.get() && *used < input.len();
             if let Some(reason) = stalled.or(is_long.then_some(StallReason::Output)) {
                 self.record_time(at, &requests[timed..index + usize::from(executed)]);
                 self.stall(at, reason);

@@ -1,6 +1,7 @@
 //! One shard, as the per-core part of a node-wide command sees it.
 
 use crate::base::ids::{CoreId, Db};
+use crate::base::simulation::RarePath;
 use crate::contract::settings::Settings;
 use crate::contract::topology::Topology;
 use crate::data::key::KeyHasher;
@@ -57,6 +58,7 @@ impl Shard<'_> {
         let several = rest.iter().any(|key| key != first);
         match (service, self.topology.migrating_to(slot)) {
             (SlotService::Migrating { transport }, Some(target)) if existing == 0 => {
+                RarePath::AskRedirect.reached();
                 Err(Error::new(format!("ASK {}", target.redirection(slot, transport))))
             }
             (SlotService::Migrating { .. }, _) if existing < all => Err(try_again()),

@@ -1,7 +1,7 @@
 //! Stalling and resuming client input.
 
 use crate::base::ids::{ClientRef, ClientSlot};
-use crate::base::limits;
+use crate::base::simulation::Threshold;
 use crate::data::plane::Plane;
 use crate::data::plane::client::Client;
 use crate::data::plane::request::StallReason;
@@ -39,7 +39,7 @@ impl Plane {
         let Some(Client { stall: Some(reason), queue, .. }) = self.clients.get(client) else { return };
         let most = match reason {
             StallReason::Blocked | StallReason::Drain => 0,
-            StallReason::Backlog => limits::MAX_OWED_REPLIES / 2 - 1,
+            StallReason::Backlog => Threshold::MaxOwedReplies.get() / 2 - 1,
             _ => return,
         };
         if queue.len() <= most {

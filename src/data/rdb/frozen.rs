@@ -10,6 +10,7 @@ use super::encode::{put_length, put_string, work_of};
 use super::stream::StreamWriter;
 use super::write::{self, Style};
 use crate::base::limits;
+use crate::base::simulation::Threshold;
 use crate::data::types::dict::{Bytes, Dict};
 use crate::data::types::hash::{Form, expiring::Expiring};
 use crate::data::types::list::{End, List};
@@ -20,8 +21,10 @@ use crate::data::types::zset::StoredElements;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-/// The most bytes of a string in one command.
-const STRING_CHUNK: usize = 2 * limits::WRITTEN_AT_ONCE;
+/// Returns the most bytes of a string in one command.
+fn string_chunk() -> usize {
+    2 * Threshold::WrittenAtOnce.get()
+}
 
 /// See the module's header.
 pub struct Frozen {
@@ -81,7 +84,7 @@ impl Content {
 impl Frozen {
     /// A collection as it is now; none: it is so small that it can as well be written at once.
     pub fn of(value: Value<'_>) -> Option<Frozen> {
-        if value.heap_bytes() <= limits::WRITTEN_AT_ONCE {
+        if value.heap_bytes() <= Threshold::WrittenAtOnce.get() {
             return None;
         }
         let content = match value {
@@ -102,7 +105,11 @@ impl Frozen {
     /// The same of a long string, which is shared.
     pub fn of_string(bytes: &Arc<Vec<u8>>) -> Option<Frozen> {
         let content = || Content::String(bytes.clone());
-        (bytes.capacity() > limits::WRITTEN_AT_ONCE).then(|| Frozen { content: content(), written: 0, begun: false })
+        (bytes.capacity() > Threshold::WrittenAtOnce.get()).then(|| Frozen {
+            content: content(),
+            written: 0,
+            begun: false,
+        })
     }
 
     /// Writes on, without the byte that tells the form, until that has taken `budget` (`work_of`) or all of it is
@@ -128,14 +135,14 @@ impl Frozen {
         let end = out.len().saturating_add(budget);
         match &mut self.content {
             Content::Stream(stream, writer) => writer.1.write(out, key, stream, end).is_continue(),
-            Content::String(bytes) if bytes.len() <= STRING_CHUNK => {
+            Content::String(bytes) if bytes.len() <= string_chunk() => {
                 command(out, &[b"SET", key, bytes]);
                 true
             }
             Content::String(bytes) => {
                 // Backwards, so that the receiver allocates the string once.
                 let left = &bytes[..bytes.len() - self.written];
-                let start = left.len().saturating_sub(STRING_CHUNK);
+                let start = left.len().saturating_sub(string_chunk());
                 command(out, &[b"SETRANGE", key, start.to_string().as_bytes(), &left[start..]]);
                 self.written += left.len() - start;
                 start == 0
@@ -170,7 +177,7 @@ impl Frozen {
     fn piece(&mut self, out: &mut Vec<u8>, budget: usize, style: Style) -> (usize, bool) {
         let mut work = 0;
         let mut put = |out: &mut Vec<u8>, text: &[u8]| {
-            let compressed = style.compressed && text.len() <= limits::WRITTEN_AT_ONCE;
+            let compressed = style.compressed && text.len() <= Threshold::WrittenAtOnce.get();
             work += work_of(text.len(), text.len(), compressed);
             put_string(out, text, compressed);
         };

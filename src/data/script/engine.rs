@@ -4,6 +4,7 @@ use super::bridge::{Arguments, Bridge, Resume, Suspend};
 use super::stack::{Entrance, Kind, Stack};
 use super::{api, convert};
 use crate::base::limits;
+use crate::base::simulation::Threshold;
 use crate::contract::log::Audience;
 use crate::data::script::engine::debugger::Debugger;
 use crate::data::script::native;
@@ -163,7 +164,7 @@ impl Engine {
     /// Has scripts look at the clock now and then.
     pub(super) fn watch(&self) -> mlua::Result<()> {
         let hooked = self.bridge.clone();
-        let triggers = HookTriggers::new().every_nth_instruction(limits::SCRIPT_INSTRUCTIONS);
+        let triggers = HookTriggers::new().every_nth_instruction(Threshold::ScriptInstructions.get() as u32);
         // Only a global hook is inherited by the coroutines that a script creates.
         self.lua.set_global_hook(triggers, move |_, _| {
             if !hooked.killed.get() && hooked.is_inside() && (hooked.clock)() >= hooked.slice_ends.get() {

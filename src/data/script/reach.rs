@@ -2,7 +2,7 @@
 //!
 //! The analysis is conservative: a script that it rejects is only slower, but one that it wrongly accepts could fail after a write.
 
-use crate::base::limits;
+use crate::base::simulation::Threshold;
 use crate::data::command::spec::{self, Spec, acl};
 use std::collections::{HashMap, HashSet};
 
@@ -19,7 +19,7 @@ const UNKNOWN: &[u8] = b"\\";
 /// Returns whether a script uses only its declared keys: each call names its command, and has `KEYS[..]`, or a variable that is
 /// never assigned anything else, wherever that takes a key.
 pub fn keeps_to_keys(body: &[u8]) -> bool {
-    if body.len() > limits::JUDGED_SCRIPT {
+    if body.len() > Threshold::JudgedScript.get() {
         return false;
     }
     let tokens = split(body);
@@ -42,7 +42,7 @@ pub fn keeps_to_keys(body: &[u8]) -> bool {
 /// Returns whether a script or library calls no command that [`concerns_all_keys`].
 pub fn avoids_whole_keyspace(body: &[u8]) -> bool {
     let is_narrow = |args: Vec<&[u8]>| spec::lookup(&args).is_some_and(|spec| !concerns_all_keys(spec));
-    body.len() <= limits::JUDGED_SCRIPT * LIBRARY_FACTOR
+    body.len() <= Threshold::JudgedScript.get() * LIBRARY_FACTOR
         && all_calls(&split(body), |call| command_name(call).is_some_and(is_narrow))
 }
 

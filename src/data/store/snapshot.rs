@@ -31,6 +31,7 @@ use super::table::PLACES;
 use super::{Handle, Store};
 use crate::base::ids::Db;
 use crate::base::limits;
+use crate::base::simulation::RarePath;
 use crate::data::key::Key;
 use crate::data::rdb::commands;
 use crate::data::rdb::frozen::Frozen;
@@ -280,6 +281,7 @@ impl Store {
         if snapshot.is_first_change(db, slot, key)
             && let Some(handle) = found
         {
+            RarePath::SnapshotPreservedValue.reached();
             snapshot.write(self, db, handle);
         }
         self.snapshot = Some(snapshot);
@@ -319,6 +321,7 @@ impl Snapshot {
             spent += work;
             is_open = !all;
             if is_open {
+                RarePath::SnapshotValueInPieces.reached();
                 self.large.push_front(large);
                 break;
             }

@@ -6,6 +6,8 @@
 use super::directory::{Directory, Names};
 use super::scan::{Fault, Scan};
 use crate::base::ids::Db;
+use crate::base::limits;
+use crate::base::simulation::{RarePath, Threshold};
 use crate::contract::settings::Settings;
 use crate::cores::wake::Waker;
 use crate::data::command::foreign::Foreign;
@@ -23,8 +25,6 @@ use std::time::Instant;
 
 /// Events that may wait to be taken.
 const WAITING: usize = 8;
-/// Bytes of commands that are cut into windows at once.
-const BATCH: usize = 64 * 1024;
 
 /// What comes out of the log, in this order.
 pub enum Event {
@@ -167,11 +167,12 @@ impl LogFile<'_> {
             }
         }
         self.base_or_nothing()?;
-        let mut scan = Scan::new(BufReader::with_capacity(BATCH, file), position);
+        let mut scan = Scan::new(BufReader::with_capacity(limits::AOF_READ_BATCH, file), position);
         let ended = self.commands(&mut scan);
         self.before += scan.valid();
         let (Err(fault), valid) = (ended, scan.valid()) else { return Ok(()) };
         let truncate = || {
+            RarePath::AofTailTruncated.reached();
             log::warn!("!!! Truncating the AOF {name} at offset {valid} !!!");
             let cut = OpenOptions::new().write(true).open(&path).and_then(|file| file.set_len(valid));
             cut.map_err(|error| format!("Error truncating the AOF file {name}: {error}"))
@@ -260,7 +261,7 @@ impl LogFile<'_> {
             let over = !matches!(more, Ok(true));
             splitter.push(&bytes);
             bytes.clear();
-            if over || splitter.waiting() > BATCH {
+            if over || splitter.waiting() > Threshold::AofReadBatch.get() {
                 // What the scan lets through is a stream.
                 while let Some(window) = splitter.next(target).map_err(|_| Fault::Format)? {
                     self.tell.event(Event::Window(window));

@@ -12,7 +12,7 @@ pub(super) mod driver;
 
 use super::replication::role::current_primary;
 use super::{ClusterDriver, Controller, Holder, Then, cluster_disabled, now};
-use crate::base::limits;
+use crate::base::simulation::Threshold;
 use crate::cluster::command::awaits_confirmation;
 use crate::cluster::gossip::LinkStats;
 use crate::cluster::{Action, Cluster, LinkId};
@@ -177,7 +177,7 @@ impl Controller {
         outgoing: &mut Outgoing,
         release: impl FnOnce(&mut Broadcasts) -> Vec<Publications>,
     ) {
-        for batch in Publications::coalesce(release(&mut self.broadcasts), limits::PUBLISH_AHEAD) {
+        for batch in Publications::coalesce(release(&mut self.broadcasts), Threshold::PublishAhead.get()) {
             self.with_cluster(outgoing, |cluster| cluster.publish(&batch, now()));
         }
     }

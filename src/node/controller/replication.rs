@@ -10,6 +10,7 @@ use super::connections::{adopt, refuse};
 use super::windows::{FROM_DISK, make_round, spread, target_by};
 use super::{Controller, FOR_SLOTS, Holder, Requester, Then, now, parse_number};
 use crate::base::ids::QueryId;
+use crate::base::simulation::Threshold;
 use crate::cluster::lease::LeaseState;
 use crate::contract::ack_policy::AckPolicy;
 use crate::cores::bus::driver::{ControlPlane, Outgoing};
@@ -81,7 +82,7 @@ pub fn options(config: &Config) -> Options {
         announce_port: config.number("replica-announce-port"),
         timeout: seconds("repl-timeout"),
         ping_period: seconds("repl-ping-replica-period"),
-        backlog_size: config.number("repl-backlog-size"),
+        backlog_size: backlog_size(config),
         backlog_ttl: seconds("repl-backlog-ttl"),
         diskless: config.flag("repl-diskless-sync"),
         sync_delay: seconds("repl-diskless-sync-delay"),
@@ -478,6 +479,12 @@ impl Controller {
             self.aof.request_sync(self.confirmer.next_sync_ticket());
         }
     }
+}
+
+/// Returns `repl-backlog-size`. Its minimum stands for one block.
+fn backlog_size(config: &Config) -> u64 {
+    let size = config.number("repl-backlog-size");
+    if size == Threshold::BacklogBlock.standard() { Threshold::BacklogBlock.get() as u64 } else { size }
 }
 
 #[cfg(test)]

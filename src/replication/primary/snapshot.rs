@@ -3,7 +3,7 @@
 use super::{Replica, State};
 use crate::base::checksum::Checksum;
 use crate::base::ids::CoreId;
-use crate::base::limits;
+use crate::base::simulation::{RarePath, Threshold};
 use crate::contract::replica_info::snapshot_kind;
 use crate::replication::{Action, Replication, SnapshotFacts};
 
@@ -142,10 +142,12 @@ impl Replication {
                 bytes.extend_from_slice(format!("+FULLRESYNC {} {offset}\r\n", self.history.id).as_bytes());
             }
             if replica.who.knows_end_mark && self.options.diskless {
+                RarePath::DisklessFullSync.reached();
                 replica.state = State::Receiving;
                 bytes.extend_from_slice(format!("$EOF:{mark}\r\n").as_bytes());
                 bytes.extend_from_slice(&header);
             } else {
+                RarePath::DiskFullSync.reached();
                 replica.state = State::Kept;
                 to_keep = true;
             }
@@ -159,7 +161,7 @@ impl Replication {
         }
         if let Some(snapshot) = &mut self.snapshot {
             let cores = self.merge.cores() as u8;
-            let ahead = |core| [CoreId(core); limits::PARTS_AHEAD];
+            let ahead = |core| std::iter::repeat_n(CoreId(core), Threshold::PartsAhead.get());
             snapshot.parts = (0..cores).flat_map(ahead).collect();
         }
         self.forget_snapshot();
@@ -239,7 +241,7 @@ impl Replication {
     /// Lets the cores go on with the snapshot if everybody has taken most of what there is.
     pub(in crate::replication) fn proceed(&mut self) {
         let getting = |replica: &Replica| replica.state == State::Receiving;
-        let slow = |replica: &Replica| getting(replica) && replica.in_flight > limits::LINK_OUTPUT;
+        let slow = |replica: &Replica| getting(replica) && replica.in_flight > Threshold::LinkOutput.get();
         if self.replicas.iter().any(slow) {
             return;
         }

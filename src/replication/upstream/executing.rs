@@ -1,7 +1,7 @@
 //! The primary's stream on its way through the cores: window by window, a bounded number at a time, into this node's own.
 
 use super::UnderWay;
-use crate::base::limits;
+use crate::base::simulation::{RarePath, Threshold};
 use crate::replication::stream_splitter::StreamSplitter;
 use crate::replication::{Action, Replication};
 
@@ -10,7 +10,7 @@ impl Replication {
     pub(super) fn dispatch(&mut self) {
         loop {
             let Some(upstream) = &mut self.upstream else { return };
-            let busy = upstream.under_way.len() >= limits::PIECES_UNDER_WAY
+            let busy = upstream.under_way.len() >= Threshold::PiecesUnderWay.get()
                 || upstream.under_way.iter().any(|window| window.together);
             if upstream.held || self.halted || self.reloading || busy || !upstream.executes() {
                 break;
@@ -75,8 +75,9 @@ impl Replication {
         let Some(upstream) = &mut self.upstream else { return };
         let is_busy = upstream.next.is_some() || !upstream.under_way.is_empty();
         let waits = upstream.held || self.halted || self.reloading || is_busy;
-        let pause = waits && upstream.splitter.waiting() > limits::LINK_INPUT;
+        let pause = waits && upstream.splitter.waiting() > Threshold::LinkInput.get();
         if let Some(link) = upstream.link.filter(|_| upstream.paused != pause) {
+            RarePath::ReplicationReadPaused.reached_if(pause);
             upstream.paused = pause;
             self.actions.push(Action::Pause(link, pause));
         }

@@ -4,7 +4,7 @@
 //! commands. So a replica that is caught up with a fast stream waits briefly before the next read. The data stays in the
 //! socket meanwhile, and a promotion drains it.
 
-use crate::base::limits;
+use crate::base::simulation::Threshold;
 use crate::replication::stream_splitter::Window;
 use crate::replication::{Action, Replication};
 
@@ -51,7 +51,7 @@ impl Replication {
         let is_caught_up = upstream.next.is_none() && upstream.splitter.is_exhausted();
         let delay = self.options.read_delay;
         if let Some(link) =
-            upstream.link.filter(|_| is_caught_up && count < limits::STREAM_READ / 2 && !delay.is_zero())
+            upstream.link.filter(|_| is_caught_up && count < Threshold::StreamRead.get() / 2 && !delay.is_zero())
         {
             self.actions.push(Action::DelayRead(link, delay));
         }

@@ -2,8 +2,8 @@
 
 use super::set::reply_old_value;
 use super::{missed, read, remove, replace};
-use crate::base::limits;
 use crate::base::notify::Class;
+use crate::base::simulation::Threshold;
 use crate::data::command::expiry_args::{Base, Expiry, deadline};
 use crate::data::exec::Exec;
 use crate::data::key::Key;
@@ -20,7 +20,7 @@ pub fn get(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         return Ok(());
     };
     let Some(value) = store.string(entry) else { return Err(Error::WrongType) };
-    if value.len() >= limits::ATTACHED_FROM
+    if value.len() >= Threshold::AttachedFrom.get()
         && exec.may_block
         && let Some(shared) = store.share_string(entry)
     {

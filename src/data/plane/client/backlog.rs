@@ -2,6 +2,7 @@
 
 use crate::base::limits;
 use crate::base::parcel::Parcel;
+use crate::base::simulation::Threshold;
 use std::collections::VecDeque;
 
 /// A client's released but unsent replies.
@@ -42,7 +43,7 @@ impl Backlog {
     /// Takes the next piece of the parcels.
     pub fn take_piece(&mut self) -> Option<Parcel> {
         let parcels = self.parcels.as_mut()?;
-        let piece = parcels.queue.front_mut()?.take_front(limits::ATTACHMENT_PIECE);
+        let piece = parcels.queue.front_mut()?.take_front(Threshold::AttachedFrom.scale(limits::ATTACHMENT_PIECE));
         parcels.bytes -= piece.len();
         parcels.queue.pop_front_if(|rest| rest.is_empty());
         self.parcels.take_if(|parcels| parcels.bytes == 0);

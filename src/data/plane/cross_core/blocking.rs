@@ -24,6 +24,7 @@ pub mod clients;
 
 use crate::base::ids::{ClientId, ClientRef, ClientSlot, CoreId, Db};
 use crate::base::limits;
+use crate::base::simulation::{RarePath, Threshold};
 use crate::data::acl::Denied;
 use crate::data::command::spec::flag;
 use crate::data::exec::Block;
@@ -72,7 +73,7 @@ impl Plane {
     /// Runs again the commands whose retry time has come, unless writes are paused. Returns whether there were any.
     pub(crate) fn serve_timers(&mut self) -> bool {
         let may_write = !self.holds.is_paused() && !self.role.state().replica;
-        let fired = may_write && self.stores.home_mut().fire_timers(self.now.unix_ms, limits::EXPIRE_PER_TURN);
+        let fired = may_write && self.stores.home_mut().fire_timers(self.now.unix_ms, Threshold::ExpirePerTurn.get());
         if fired {
             self.serve_ready(&Bump::new());
         }
@@ -168,6 +169,7 @@ impl Plane {
         let elapsed = self.stats.lap(&mut self.now);
         self.stats.count(waiter.command, 1, elapsed, result.is_err());
         let slow = self.stats.is_slow(elapsed / 1000).then(|| (elapsed / 1000, waiter.args.clone()));
+        RarePath::RemoteWaiterServed.reached_if(waiter.id.home != self.core());
         let WaiterId { client, number, .. } = waiter.id;
         let (mut answer, source) = (Notice::Answered { client, number, reply: out, slow }, self.source(None, false));
         // Only RESP3 has replies and invalidations on one connection.

@@ -4,7 +4,7 @@
 //! so a client's commands for one core run in order. See [`round`](super::round) for ordering across cores.
 
 use crate::base::ids::{ClientRef, ClientSlot, CoreId};
-use crate::base::limits;
+use crate::base::simulation::{RarePath, Threshold};
 use crate::contract::log::Place;
 use crate::data::command::spec::flag;
 use crate::data::origin::Origin;
@@ -35,7 +35,8 @@ impl Plane {
     pub(crate) fn hop(&mut self, at: ClientSlot, request: &Request<'_>, slot_access: SlotAccess, core: CoreId) -> Flow {
         let command = request.admitted();
         let client = &mut self.clients[at];
-        if client.queue.len() >= limits::MAX_OWED_REPLIES {
+        if client.queue.len() >= Threshold::MaxOwedReplies.get() {
+            RarePath::OwedRepliesFull.reached();
             return Flow::Retry(StallReason::Backlog);
         }
         let tracks = !client.fast_path && self.clients[at].session.tracks_reads();
@@ -96,7 +97,7 @@ impl Plane {
         texts: impl Iterator<Item = (&'a [u8], &'a [Span])>,
     ) -> usize {
         let (client, cross_core) = (&mut self.clients[at], &mut self.cross_core);
-        let has_room = client.queue.len() + requests.len() <= limits::MAX_OWED_REPLIES;
+        let has_room = client.queue.len() + requests.len() <= Threshold::MaxOwedReplies.get();
         let is_common = self.holds.is_empty()
             && !cross_core.lock.is_contended()
             && client.fast_path

@@ -14,6 +14,7 @@
 //! ```
 
 use crate::base::ids::{ClientId, ClientRef, QueryId};
+use crate::base::simulation::RarePath;
 use crate::data::origin::Origin;
 use crate::data::plane::Plane;
 use crate::data::plane::message::query::{Answer, Query};
@@ -44,6 +45,7 @@ impl DeferredChanges {
     }
 
     pub(crate) fn defer(&mut self, from: ThreadId, number: QueryId, query: Query) {
+        RarePath::ChangeDeferred.reached();
         self.changes.push_back((from, number, query));
     }
 }
@@ -120,6 +122,7 @@ impl Plane {
         let Some(transaction) = self.clients.get_mut(client).and_then(|it| it.session.multi.as_deref_mut()) else {
             return;
         };
+        RarePath::TransactionUnlocked.reached();
         transaction.is_unlocked = true;
         self.stores.restore(&mut transaction.stores);
         let (cores, unit) = (transaction.running.clone().unwrap_or_default(), std::mem::take(&mut transaction.unit));

@@ -8,6 +8,7 @@
 use crate::base::ids::{ClientSlot, CoreId, Db};
 use crate::base::limits;
 use crate::base::number::parse_i64;
+use crate::base::simulation::RarePath;
 use crate::data::command::spec::flag;
 use crate::data::origin::Origin;
 use crate::data::plane::Plane;
@@ -309,6 +310,7 @@ impl Plane {
         if flow == Flow::Wait {
             let transaction = self.clients[at].transaction();
             self.stores.withdraw(transaction.running.iter().flatten().copied(), &mut transaction.stores);
+            RarePath::TransactionSuspended.reached();
             self.cross_core.quiesce.set_suspended(Some(self.clients[at].reference));
         } else {
             if let Some(spelling) = self.clients[at].session.multi.as_mut().and_then(|multi| multi.exec_name.take()) {

@@ -9,6 +9,7 @@ use super::allowance;
 use super::usage::NodeUsage;
 use crate::base::ids::CoreId;
 use crate::base::limits;
+use crate::base::simulation::{RarePath, Threshold};
 use crate::contract::settings::Settings;
 use crate::data::script::texts::Gauge;
 use crate::data::store::{Rank, Store, Stores};
@@ -82,7 +83,7 @@ impl Memory<'_> {
     pub(super) fn evict_scripts(&mut self, core: CoreId) -> bool {
         let allowance = allowance::scripts(self.settings.maxmemory);
         self.usage.scripts.gauge(Gauge::EvictableBytes) > allowance
-            && (0..limits::EVICT_PER_COMMAND)
+            && (0..Threshold::EvictPerCommand.get())
                 .take_while(|_| self.excess(core) > 0 && self.usage.scripts.evict_one(allowance))
                 .count()
                 > 0
@@ -95,7 +96,7 @@ impl Memory<'_> {
         let (policy, samples) = (self.settings.maxmemory_policy, self.settings.maxmemory_samples);
         let tracking_allowance = allowance::tracking(self.settings.maxmemory, self.usage.cores);
         let fits = |store: &Store| store.used_bytes() as u64 <= target && !store.is_nearly_full();
-        for _ in 0..limits::EVICT_PER_COMMAND {
+        for _ in 0..Threshold::EvictPerCommand.get() {
             if fits(store) {
                 return true;
             }
@@ -126,6 +127,7 @@ impl Memory<'_> {
             // The pause is about to end, or to reach the asker.
             return true;
         }
+        RarePath::EvictionForOtherCore.reached();
         rival.into_iter().for_each(|rival| self.stores.home_mut().limit_eviction_debt(rival));
         let target = self.budget(home).saturating_sub((self.settings.maxmemory / 256).min(limits::ROOM_AHEAD));
         let published = self.usage.of(home).coldest.map(|(rank, _)| rank);

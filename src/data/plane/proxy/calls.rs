@@ -5,6 +5,7 @@ use super::forwarder::{Call, Forwarder, Kind, Sink, State, Target, Wave};
 use super::links::{Expected, Identity, Purpose, encode};
 use crate::base::ids::ClientSlot;
 use crate::base::limits;
+use crate::base::simulation::RarePath;
 use crate::contract::topology::{NO_NODE, NodeFlags, NodeView};
 use crate::data::plane::client::tracking::Mode;
 use crate::data::plane::links::LinkId;
@@ -222,6 +223,7 @@ impl Relay<'_> {
                 let is_named = |node: &NodeView| is_redirected && node.is_target_of(rest, slot, self.settings.tls);
                 let named = || self.topology.nodes.iter().position(is_named).map(|node| node as u16);
                 let node = *chosen.entry(slot).or_insert_with(|| named().unwrap_or(self.topology.owners[slot.index()]));
+                RarePath::ProxyRedirected.reached_if(is_redirected);
                 self.send_to_node(forwarder, index, node, code == "ASK");
             }
         }

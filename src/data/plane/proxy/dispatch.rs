@@ -6,7 +6,8 @@ use super::links::{Purpose, encode};
 use super::merge::Merge;
 use super::{Effect, Relay};
 use crate::base::ids::ClientSlot;
-use crate::base::limits::{PROXY_WINDOW, SLOTS};
+use crate::base::limits::SLOTS;
+use crate::base::simulation::Threshold;
 use crate::contract::topology::NO_NODE;
 use crate::data::command::keyspace::parse_cursor;
 use crate::data::command::spec::flag;
@@ -142,7 +143,10 @@ impl Relay<'_> {
         if forwarder.wave.open > 0 {
             return is_same && !is_alone && forwarder.wave.has_room();
         }
-        if !is_alone && !forwarder.is_flooding && self.clients[forwarder.client.index].backlog.bytes() > PROXY_WINDOW {
+        if !is_alone
+            && !forwarder.is_flooding
+            && self.clients[forwarder.client.index].backlog.bytes() > Threshold::ProxyWindow.get()
+        {
             return false;
         }
         if !is_same {

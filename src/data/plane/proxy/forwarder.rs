@@ -10,6 +10,7 @@ use super::links::Identity;
 use super::merge::Merge;
 use crate::base::ids::ClientRef;
 use crate::base::limits;
+use crate::base::simulation::Threshold;
 use crate::data::plane::links::LinkId;
 use crate::slot::Slot;
 use std::ops::Range;
@@ -119,7 +120,9 @@ impl Wave {
     /// Returns whether another call may join.
     #[inline]
     pub fn has_room(&self) -> bool {
-        self.tries.is_none() && self.calls.len() < self.window.max(MIN_CALLS) && self.text.len() < limits::PAUSE_INPUT
+        self.tries.is_none()
+            && self.calls.len() < self.window.max(MIN_CALLS)
+            && self.text.len() < Threshold::PauseInput.get()
     }
 
     pub fn is_blocked(&self) -> bool {
@@ -137,9 +140,9 @@ impl Wave {
     pub fn clear(&mut self) {
         const KEPT_CALLS: usize = 128;
         if let Some(calls) =
-            (limits::PROXY_WINDOW * self.calls.len()).checked_div(std::mem::take(&mut self.reply_bytes))
+            (Threshold::ProxyWindow.get() * self.calls.len()).checked_div(std::mem::take(&mut self.reply_bytes))
         {
-            self.window = calls.min(self.window.max(2 * self.calls.len())).min(limits::MAX_OWED_REPLIES);
+            self.window = calls.min(self.window.max(2 * self.calls.len())).min(Threshold::MaxOwedReplies.get());
         }
         self.first += self.calls.len() as u64;
         self.calls.clear();

@@ -6,6 +6,7 @@ use super::links::{Expected, Link, Purpose};
 use super::{Effect, Relay};
 use crate::base::ids::{ClientRef, ClientSlot};
 use crate::base::limits;
+use crate::base::simulation::Threshold;
 use crate::data::plane::links::{LinkId, Order};
 use crate::resp::frame::{Framer, NoReply, elements, integer};
 use crate::resp::{Error, Reply};
@@ -143,7 +144,7 @@ impl Relay<'_> {
     pub(super) fn settle_calls(&mut self, client: ClientRef, work: impl FnOnce(&mut Self, &mut Forwarder)) {
         let Some(input) = self.clients.get(client).map(|client| client.input.len()) else { return };
         let is_done = self.with_forwarder(client.index, |relay, forwarder| {
-            forwarder.is_flooding = input > limits::PAUSE_INPUT / 2;
+            forwarder.is_flooding = input > Threshold::PauseInput.get() / 2;
             work(relay, forwarder);
             relay.retry_if_due(forwarder, false);
             forwarder.wave.open == 0

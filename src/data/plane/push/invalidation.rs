@@ -13,6 +13,7 @@
 
 use crate::base::ids::{ClientRef, CoreId};
 use crate::base::limits;
+use crate::base::simulation::RarePath;
 use crate::data::origin::Origin;
 use crate::data::plane::client::Client;
 use crate::data::plane::client::table::Clients;
@@ -311,6 +312,7 @@ impl Invalidations {
         if awaits_hops || client.is_in_exec() || self.script_caller == Some(target) {
             return self.held.push((target, keys, is_redirected));
         }
+        RarePath::InvalidationSent.reached();
         let mut message = Vec::with_capacity(128);
         let mut reply = Reply::new(&mut message, client.session.proto);
         reply.push(head.len() + 1);

@@ -10,6 +10,7 @@
 //! other message stays after those that arrived before it, unless its connection or shard has a later message in an earlier position.
 //! Each connection's and each shard's messages therefore keep their order.
 
+use crate::base::simulation::RarePath;
 use crate::contract::publications::Publications;
 use crate::data::origin::Origin;
 use crate::data::plane::message::push::{RoundId, RoundPosition, Source, SourcedMessages};
@@ -65,6 +66,7 @@ impl<T> MessageOrder<T> {
     pub fn hold(&mut self, source: Source, item: T, bytes: usize, limit: usize) -> Vec<T> {
         self.open.extend(source.position.map(|position| (position.round, position.stamp)));
         debug_assert!(!self.open.is_empty(), "only the end of a round releases items");
+        RarePath::MessageHeldForRound.reached();
         let bytes = bytes + size_of::<Entry<T>>();
         self.bytes += bytes;
         self.held.push(Entry { source, position: source.position, bytes, item });

@@ -4,7 +4,7 @@
 //! Receivers restore the [`order`](super::order) of a pipeline that ran on several cores.
 
 use crate::base::ids::ClientSlot;
-use crate::base::limits;
+use crate::base::simulation::Threshold;
 use crate::contract::publications::Published;
 use crate::data::exec::Event;
 use crate::data::origin::Origin;
@@ -65,7 +65,7 @@ impl Publisher {
         outbox.flush_batches();
         let size = next.channel.len() + next.message.len() + OVERHEAD;
         if self.position != outbox.queue().len()
-            || self.for_nodes.messages().as_bytes().len() + size > limits::PUBLISH_AHEAD
+            || self.for_nodes.messages().as_bytes().len() + size > Threshold::PublishAhead.get()
         {
             self.flush(outbox);
         }
@@ -123,7 +123,7 @@ pub(super) fn publish(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, 
     }
     let count = plane.publish_here(source, published) as i64;
     let (bytes, cores) = plane.push.publisher.unconfirmed;
-    if bytes <= limits::PUBLISH_AHEAD {
+    if bytes <= Threshold::PublishAhead.get() {
         return plane.respond(at, |reply| reply.int(count));
     }
     // Backpressure: publishers wait until the receivers have taken everything so far.

@@ -1,6 +1,7 @@
 //! The bus core's side of a halt: it quiesces all data cores, collects their stores and resumes them.
 
 use crate::base::ids::CoreId;
+use crate::base::simulation::RarePath;
 use crate::data::plane::memory_limit::usage::SharedState;
 use crate::data::plane::message::reassign::{Changed, InitialState, ShardState, Step};
 use crate::data::plane::message::{Message, Notice, ThreadId};
@@ -126,6 +127,7 @@ impl Halted {
     pub fn give(&mut self, slot: Slot, core: CoreId) {
         let way = [self.owners.of(slot).index(), core.index()];
         if let (false, Ok([from, to])) = (self.moved.has(slot), self.shards.get_disjoint_mut(way)) {
+            RarePath::SlotMovedBetweenCores.reached();
             from.store.give_slot(slot, &mut to.store);
             self.owners.give(slot, core);
             self.moved.insert(slot);

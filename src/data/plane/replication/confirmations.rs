@@ -11,6 +11,7 @@
 
 use super::sync_group::SyncGroup;
 use crate::base::ids::ClientRef;
+use crate::base::simulation::RarePath;
 use crate::contract::ack_policy::{AckPolicy, Shortfall};
 use crate::data::plane::client::table::Clients;
 use crate::data::plane::client::withheld::Guard;
@@ -103,10 +104,12 @@ impl Confirmations {
         for client in self.asked.remove(&ticket).into_iter().flatten() {
             self.waiting -= 1;
             if let Some(withheld) = clients.get_mut(client).and_then(|client| client.withheld.as_mut()) {
+                RarePath::WriteConfirmed.reached_if(result.is_ok());
                 failed += withheld.settle(ticket, result);
                 self.due.push(client);
             }
         }
+        RarePath::WriteUnconfirmed.reached_if(failed > 0);
         failed
     }
 

@@ -6,6 +6,7 @@
 //! Parts are small on an idle core, and grow with the time spent on clients so that the snapshot keeps up with writes.
 
 use crate::base::limits;
+use crate::base::simulation::Threshold;
 use crate::contract::replica_info::snapshot_kind;
 use crate::contract::settings::{EvictionPolicy, Settings};
 use crate::data::plane::message::replication::SnapshotPart;
@@ -37,7 +38,8 @@ impl Snapshots {
     /// Returns a part size that takes about as long as all other work since the previous part.
     fn size_at(&self, now: u64) -> usize {
         let others = self.behind_since.map_or(0, |since| now.saturating_sub(since));
-        ((others / BYTE_NS) as usize).clamp(limits::SMALL_SNAPSHOT_PART, limits::SNAPSHOT_PART)
+        ((others / BYTE_NS) as usize)
+            .clamp(Threshold::SnapshotPart.scale(limits::SMALL_SNAPSHOT_PART), Threshold::SnapshotPart.get())
     }
 
     /// Starts a snapshot of all or some slots.

@@ -10,6 +10,7 @@
 
 use crate::base::ids::{ClientRef, ClientSlot, Db};
 use crate::base::limits;
+use crate::base::simulation::Threshold;
 use crate::data::command::spec::flag;
 use crate::data::key::KeyHasher;
 use crate::data::plane::Plane;
@@ -101,7 +102,7 @@ impl Plane {
                 }
             };
             job.leave_stop();
-            let slice_ends = (self.options.clock)() + limits::SCRIPT_SLICE_NS;
+            let slice_ends = (self.options.clock)() + Threshold::ScriptSliceNs.get() as u64;
             let step = self.scripts.runtime.engine().obey(arguments, slice_ends);
             self.resume_script(step, bump);
         }

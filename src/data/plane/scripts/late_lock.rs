@@ -24,6 +24,7 @@
 //! sends a recall to a waiting holder, and one of the two yields.
 
 use crate::base::ids::{BorrowId, CoreId};
+use crate::base::simulation::{RarePath, Threshold};
 use crate::data::plane::Plane;
 use crate::data::plane::message::script::LateLock;
 use crate::data::plane::message::{Message, Notice};
@@ -37,9 +38,6 @@ use crate::resp::Error;
 use crate::slot::Slot;
 use bumpalo::Bump;
 use smallvec::SmallVec;
-
-/// For how many turns a script waits for the permit.
-const PERMIT_TURNS: u32 = 200;
 
 impl Plane {
     /// Gets the shards or the permit for a call that has `waited` so many turns. If it returns false, the call is repeated.
@@ -57,7 +55,7 @@ impl Plane {
         if job.needs_permit(command) && !job.holds_all(self.options.cores) {
             job.progress.permit = self.options.common.script_permit.try_take();
             if job.progress.permit.is_none() {
-                if waited < PERMIT_TURNS {
+                if waited < Threshold::PermitTurns.get() as u32 {
                     job.progress.permit_waits = waited + 1
                 } else {
                     self.lock_late(request.bump)
@@ -93,6 +91,7 @@ impl Plane {
 
     /// Requests all missing shards at once, because a second late lock could be denied after the script has written.
     fn lock_late(&mut self, bump: &Bump) {
+        RarePath::LateLock.reached();
         let cores = self.cores_away();
         let id = self.cross_core.requests.start(cores, (Purpose::RunningScript, self.cross_core.gate.enter()));
         self.scripts.job_mut().progress.late_lock = Some(id);
@@ -121,7 +120,10 @@ impl Plane {
         let can_restart =
             !matches!(self.cross_core.requests.get(request), None | Some((_, (Purpose::RunningScript, _))));
         match self.scripts.job.as_deref().and_then(own) {
-            _ if can_restart => self.restart_request(request, bump),
+            _ if can_restart => {
+                RarePath::LockPreempted.reached();
+                self.restart_request(request, bump)
+            }
             // The script's own recall, for a store that is already being returned.
             Some(_) if late.from == from => {}
             Some(mine) if late.goes_before(mine) => self.denied(mine.number, bump),

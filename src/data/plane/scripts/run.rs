@@ -14,6 +14,7 @@
 
 use crate::base::ids::{ClientRef, ClientSlot, CoreId};
 use crate::base::limits;
+use crate::base::simulation::{RarePath, Threshold};
 use crate::data::command::slowlog::{Kind, SlowLog};
 use crate::data::command::spec::flag;
 use crate::data::origin::Origin;
@@ -263,7 +264,8 @@ impl Plane {
             log::warn!("Lua debugging session started");
         }
         self.scripts.begun = self.scripts.begun.wrapping_add(1);
-        let slice_ends = if self.replication.applying { u64::MAX } else { began_ns + limits::SCRIPT_SLICE_NS };
+        let slice_ends =
+            if self.replication.applying { u64::MAX } else { began_ns + Threshold::ScriptSliceNs.get() as u64 };
         let invocation = Invocation { function, is_function, keys, args: argv, proto: job.proto, slice_ends };
         let step = engine.start(invocation);
         self.scripts.job = Some(Box::new(job));
@@ -322,7 +324,9 @@ impl Plane {
                 Step::Done(outcome) => break outcome,
                 Step::Slice => return self.suspend(),
                 Step::Stop if self.stopped_in_debugger() => return self.suspend(),
-                Step::Stop => self.scripts.runtime.engine().go_on((self.options.clock)() + limits::SCRIPT_SLICE_NS),
+                Step::Stop => {
+                    self.scripts.runtime.engine().go_on((self.options.clock)() + Threshold::ScriptSliceNs.get() as u64)
+                }
                 Step::Check | Step::Call => {
                     let reply =
                         if matches!(step, Step::Call) { self.call_from_script() } else { Some(self.check_call()) };
@@ -350,6 +354,7 @@ impl Plane {
 
     /// Suspends the script with its shards locked.
     fn suspend(&mut self) -> Option<Ended> {
+        RarePath::ScriptSuspended.reached();
         let job = self.scripts.job_mut();
         job.unit = Some(self.replication.log.suspend());
         if !self.cross_core.lock.is_locked() {
@@ -366,7 +371,7 @@ impl Plane {
             return self.resume_script(Step::Call, bump);
         }
         self.check_busy_script(bump);
-        let step = self.scripts.runtime.engine().go_on((self.options.clock)() + limits::SCRIPT_SLICE_NS);
+        let step = self.scripts.runtime.engine().go_on((self.options.clock)() + Threshold::ScriptSliceNs.get() as u64);
         self.resume_script(step, bump);
     }
 

@@ -1,7 +1,7 @@
 //! The thread that owns the append-only file: it writes, syncs and replaces it, task by task.
 
 use super::{Event, Incr, Sizes, Task};
-use crate::base::limits;
+use crate::base::simulation::{RarePath, Threshold};
 use crate::contract::log::LogMark;
 use crate::contract::settings::Fsync;
 use crate::cores::wake::Waker;
@@ -129,7 +129,7 @@ impl Thread {
         let is_plain =
             self.file.is_some() && !self.failing && self.sleep.is_zero() && !matches!(self.rewrite, Rewrite::Moving(_));
         let is_prompt = match self.postponed_since {
-            Some(since) => since.elapsed() < PATIENCE / 2 && self.buffer.len() < limits::LOG_UNWRITTEN / 2,
+            Some(since) => since.elapsed() < PATIENCE / 2 && self.buffer.len() < Threshold::LogUnwritten.get() / 2,
             None => self.syncing == 0 && self.buffer.is_empty(),
         };
         is_plain
@@ -236,6 +236,7 @@ impl Thread {
                     self.tell_soon(Event::Synced(tickets, true));
                 }
                 if let Err(error) = result {
+                    RarePath::AofFsyncFailed.reached();
                     self.complain(&format!("Fail to fsync the AOF file: {error}"));
                     self.fail(Some(error.to_string()));
                     self.tell(Event::Damaged);
@@ -365,6 +366,7 @@ impl Thread {
         }
         let since = *self.postponed_since.get_or_insert_with(Instant::now);
         if since.elapsed() < PATIENCE {
+            RarePath::AofWritePostponed.reached();
             return true;
         }
         self.delayed += 1;
@@ -390,6 +392,7 @@ impl Thread {
                 self.sync_at_once();
             }
             Err(error) => {
+                RarePath::AofWriteFailed.reached();
                 // What was written of it is written again, or, if it can't be taken away, gone on behind.
                 let cut = file.set_len(self.size);
                 self.complain(&format!("Error writing to the AOF file: {error}"));
@@ -416,6 +419,7 @@ impl Thread {
             return;
         }
         if let Some(Err(error)) = self.file.as_deref().map(File::sync_data) {
+            RarePath::AofFsyncFailed.reached();
             give_up(&format!(
                 "Can't persist AOF for fsync error when the AOF fsync policy is 'always': {error}. Exiting..."
             ));

@@ -1,6 +1,7 @@
 //! Replication, both sides of it.
 
 use super::{FREED_IN_STEPS, INT, LONG, PORT};
+use crate::base::limits;
 use crate::node::config::directive::{Directive, choice, flag, memory, number, special, text};
 use crate::node::config::value::Kind;
 
@@ -49,7 +50,7 @@ pub(super) const ROWS: &[Directive] = &[
         "Reject or attempt ack-policy and read-policy in a cluster with Redis or Valkey nodes.",
     ),
     memory("repl-backlog-size", 1, LONG, "1mb", "Size of the backlog for partial resynchronization.")
-        .clamped(16 * 1024, LONG),
+        .clamped(limits::BACKLOG_BLOCK as _, LONG),
     number("repl-backlog-ttl", 0, LONG, "3600", "Seconds without replicas before the backlog is freed; 0 is never."),
     number("repl-timeout", 1, INT, "60", "Timeout of replication links, in seconds."),
     number("repl-ping-replica-period", 1, INT, "10", "Seconds between a primary's pings to its replicas.")

@@ -3,7 +3,7 @@
 mod rewrite;
 
 use crate::base::ids::Db;
-use crate::base::limits;
+use crate::base::simulation::{RarePath, Threshold};
 use crate::contract::log::{LogMark, select};
 use crate::contract::settings::Fsync;
 use crate::cores::bus::driver::Outgoing;
@@ -318,8 +318,10 @@ impl AofState {
     /// Derives backpressure from the number of unwritten bytes.
     pub fn update_backpressure(&mut self, cores: &FanOut<Then>, outgoing: &mut Outgoing) {
         let waiting = if self.is_off() { 0 } else { self.writer.unwritten_bytes() };
-        let backpressure = waiting > if self.backpressure { limits::LOG_UNWRITTEN / 2 } else { limits::LOG_UNWRITTEN };
+        let backpressure =
+            waiting > if self.backpressure { Threshold::LogUnwritten.get() / 2 } else { Threshold::LogUnwritten.get() };
         if backpressure != self.backpressure {
+            RarePath::AofBackpressure.reached_if(backpressure);
             self.backpressure = backpressure;
             cores.notify(|| Notice::HoldWrites(backpressure), outgoing);
         }

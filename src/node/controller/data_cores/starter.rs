@@ -4,6 +4,7 @@
 
 use crate::base::ids::CoreId;
 use crate::base::limits;
+use crate::base::simulation::Threshold;
 use crate::cores::acceptor::Acceptor;
 use crate::cores::clock;
 use crate::cores::commit::GroupCommit;
@@ -85,7 +86,7 @@ impl Starter {
         shares: Vec<Share>,
         initial_state: impl Fn() -> InitialState,
     ) -> Result<(Starter, Endpoint<Message>, Vec<Waker>), StartError> {
-        let capacity = if template.tiny_io { 1 } else { limits::MESH_CAPACITY };
+        let capacity = if template.tiny_io { 1 } else { Threshold::MeshCapacity.get() };
         let (owners, mesh) = (template.options.owners.clone(), Mesh::new(capacity, clock::monotonic_ns));
         let mut starter = Starter { template, mesh, rings: Vec::new(), waiting: VecDeque::new() };
         match starter.prepare(shares.len()) {

@@ -3,6 +3,7 @@
 use super::starter::Starter;
 use crate::base::ids::CoreId;
 use crate::base::limits;
+use crate::base::simulation::Threshold;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::clock;
 use crate::data::plane::holds::board::HoldBoard;
@@ -194,7 +195,7 @@ impl CoreResizer {
 
     /// Moves as many slots as one halt has time for.
     pub(crate) fn move_slots(&mut self, cores: usize, halted: &mut Halted) {
-        let until = clock::monotonic_ns() + limits::HALT_WORK_NS;
+        let until = clock::monotonic_ns() + Threshold::HaltWorkNs.get() as u64;
         halted.owners.set_cores(cores, self.resizing.unwrap_or(halted.owners.active()));
         while let Some((slot, core)) = self.moves.pop_front_if(|_| clock::monotonic_ns() < until) {
             if halted.store(core).is_nearly_full() {

@@ -2,6 +2,7 @@
 
 use crate::base::ids::{Db, QueryId};
 use crate::base::limits;
+use crate::base::simulation::Threshold;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::clock;
 use crate::cores::wake::Waker;
@@ -285,7 +286,7 @@ impl LoadState {
     pub fn poll(&mut self) -> Option<LoadStep> {
         let load = self.load.as_mut()?;
         loop {
-            if load.replacing.is_some() || load.together || load.in_flight.len() >= limits::PIECES_UNDER_WAY {
+            if load.replacing.is_some() || load.together || load.in_flight.len() >= Threshold::PiecesUnderWay.get() {
                 return None;
             }
             if load.ended.is_some() || load.next.as_ref().is_some_and(|window| window.together) {

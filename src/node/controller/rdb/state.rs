@@ -1,7 +1,7 @@
 //! The save in progress, the queue of saves after it, and the clients that wait for them.
 
 use crate::base::ids::{ClientRef, CoreId};
-use crate::base::limits;
+use crate::base::simulation::Threshold;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::wake::Waker;
 use crate::data::key::KeyHasher;
@@ -266,7 +266,8 @@ impl RdbState {
         }
         writer.push(bytes);
         save.written.push_back(None);
-        let cores = (0..save.missing as u16).flat_map(|core| [ThreadId(core); limits::PARTS_AHEAD]);
+        let cores =
+            (0..save.missing as u16).flat_map(|core| std::iter::repeat_n(ThreadId(core), Threshold::PartsAhead.get()));
         outgoing.messages.extend(cores.map(|core| (core, Message::Notice(Notice::MakePart(save.number)))));
         Ok(())
     }

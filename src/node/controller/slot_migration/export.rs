@@ -8,6 +8,7 @@ mod changes;
 use super::{HEARTBEAT_MS, Job, MAX_ARG_BYTES, syncslots};
 use crate::base::ids::{CoreId, Db};
 use crate::base::limits;
+use crate::base::simulation::Threshold;
 use crate::cluster::Cluster;
 use crate::cluster::migration::replica_sync::CONFIRMED_WITHIN_MS;
 use crate::contract::log::{Audience, LogBatch, LogPart, select};
@@ -27,13 +28,10 @@ use crate::resp::parse;
 use crate::resp::parse::{Args, Limits, ParseState, Parsed};
 use std::collections::VecDeque;
 
-/// Unsent bytes at which backpressure starts.
-const IN_FLIGHT: usize = 8 * limits::LINK_OUTPUT;
-
 /// A lag in bytes that is always small enough to pause writes.
 const SMALL_LAG: usize = 64 * 1024;
 
-const _: () = assert!(SMALL_LAG < IN_FLIGHT);
+const _: () = assert!(SMALL_LAG < limits::EXPORT_WINDOW);
 
 /// The number of outstanding replies when that of INFO is next.
 const INFO_REPLY: u8 = 2;
@@ -345,7 +343,9 @@ impl Export {
                 }
                 LogPart::Cut(number) if number == self.number => {
                     self.is_cut = true;
-                    self.owed = (0..cores as u8).flat_map(|core| [CoreId(core); limits::PARTS_AHEAD]).collect();
+                    self.owed = (0..cores as u8)
+                        .flat_map(|core| std::iter::repeat_n(CoreId(core), Threshold::PartsAhead.get()))
+                        .collect();
                 }
                 LogPart::Cut(_) | LogPart::At(_) | LogPart::Begin(..) | LogPart::End(_) => {}
             }
@@ -373,11 +373,11 @@ impl Export {
         if !self.is_cut || self.stage >= Stage::Paused {
             return None;
         }
-        self.feed(IN_FLIGHT, outgoing);
+        self.feed(Threshold::ExportWindow.get(), outgoing);
         if self.stage != Stage::Snapshotting || !self.snapshot.is_empty() {
             return None;
         }
-        if self.in_flight < IN_FLIGHT {
+        if self.in_flight < Threshold::ExportWindow.get() {
             let requests =
                 self.owed.drain(..).map(|core| (core.into(), Message::Notice(Notice::MakePart(self.number))));
             outgoing.messages.extend(requests);
@@ -385,7 +385,7 @@ impl Export {
         if self.missing == 0 {
             self.send(syncslots(&[b"SNAPSHOT-EOF"]), outgoing);
             self.enter(Stage::Replicating);
-            self.feed(IN_FLIGHT, outgoing);
+            self.feed(Threshold::ExportWindow.get(), outgoing);
         }
         (self.missing == 0).then_some(ExportEvent::SnapshotSent)
     }
@@ -396,7 +396,7 @@ impl Export {
             0 => config.number("cluster-slot-migration-handoff-max-lag-bytes"),
             bytes => bytes,
         };
-        if max_lag == -1 || self.waiting() <= SMALL_LAG.max(max_lag as usize) {
+        if max_lag == -1 || self.waiting() <= Threshold::ExportWindow.scale(SMALL_LAG).max(max_lag as usize) {
             self.enter(Stage::Pausing);
             self.paused_ns = Some(clock::monotonic_ns());
             cores.broadcast(&Query::PauseSlots(Some(self.job.slots.clone())), outgoing);

@@ -1,7 +1,7 @@
 //! The wire protocol of one MIGRATE, independent of stores and sockets.
 
 use super::args::MigrateArgs;
-use crate::base::limits;
+use crate::base::simulation::Threshold;
 use crate::resp::{Error, Proto, Reply};
 use std::collections::VecDeque;
 
@@ -73,7 +73,7 @@ impl Transfer {
 
     /// Returns whether the output is less than one piece.
     pub fn has_room(&self) -> bool {
-        self.output.len() < limits::MIGRATE_PIECE
+        self.output.len() < Threshold::MigratePiece.get()
     }
 
     /// Returns whether something is still to be sent.
@@ -89,8 +89,8 @@ impl Transfer {
     /// Takes the next output chunk. Large values are split, because the timeout applies to each send.
     pub fn take_piece(&mut self) -> Vec<u8> {
         let start = self.taken;
-        if self.output.len() - start > 2 * limits::MIGRATE_PIECE {
-            self.taken += limits::MIGRATE_PIECE;
+        if self.output.len() - start > 2 * Threshold::MigratePiece.get() {
+            self.taken += Threshold::MigratePiece.get();
             return self.output[start..self.taken].to_vec();
         }
         self.taken = 0;

@@ -5,6 +5,7 @@
 //! ```
 
 use super::{AofState, State, names};
+use crate::base::simulation::RarePath;
 use crate::data::plane::message::stats::LogFacts;
 use crate::node::aof::writer::{Incr, Task};
 use crate::node::config::Config;
@@ -106,6 +107,7 @@ impl AofState {
     }
 
     pub fn rewrite_failed(&mut self, error: &str) {
+        RarePath::AofRewriteFailed.reached();
         log::warn!("Background AOF rewrite terminated with error: {error}");
         self.facts.failed = true;
         self.facts.failures += 1;
@@ -143,6 +145,7 @@ impl AofState {
     }
 
     pub fn rewritten(&mut self) {
+        RarePath::AofRewriteFinished.reached();
         self.facts.base = self.sizes.base + self.sizes.incr;
         (self.facts.failed, self.facts.failures) = (false, 0);
         // Damage after the cut has scheduled another rewrite.

@@ -2,7 +2,7 @@
 
 use super::ImportEvent;
 use crate::base::ids::Db;
-use crate::base::limits;
+use crate::base::simulation::Threshold;
 use crate::cluster::migration::handover::LEASE_MS;
 use crate::cluster::migration::replica_sync::awaits_replica_sync;
 use crate::cluster::now::Now;
@@ -14,8 +14,8 @@ use crate::data::plane::request::Run;
 use crate::data::rdb::shown;
 use crate::node::controller::slot_migration::{HEARTBEAT_MS, Job, syncslots};
 use crate::node::controller::{InFlightWindows, now, seconds};
+use crate::replication::LinkId;
 use crate::replication::stream_splitter::{StreamSplitter, Target, Window};
-use crate::replication::{LinkId, stream_splitter};
 use crate::slot::Slot;
 use crate::slot::owner::OwnerMap;
 use crate::slot::set::SlotSet;
@@ -160,7 +160,7 @@ impl Import {
         is_throttled: bool,
     ) -> Result<Option<Window>, String> {
         let is_open = (Stage::WaitingForAck..Stage::Interrupted).contains(&self.stage);
-        if !is_open || self.in_flight.count() >= limits::PIECES_UNDER_WAY {
+        if !is_open || self.in_flight.count() >= Threshold::PiecesUnderWay.get() {
             return Ok(None);
         }
         if self.next.is_none() {
@@ -172,7 +172,7 @@ impl Import {
 
     /// Stops reading while complete commands are queued: leaving them in the socket saves a copy.
     pub fn apply_backpressure(&mut self, outgoing: &mut Outgoing) {
-        let is_full = !self.splitter.is_exhausted() && self.splitter.waiting() > stream_splitter::WINDOW_BYTES;
+        let is_full = !self.splitter.is_exhausted() && self.splitter.waiting() > Threshold::ApplyWindow.get();
         if std::mem::replace(&mut self.is_paused, is_full) != is_full {
             outgoing.streams.extend(self.link.map(|link| StreamCommand::Pause(link, is_full)));
         }

@@ -1,0 +1,252 @@
+//! Hooks for the deterministic simulator: thresholds that it shrinks to make rare paths common, and probes that count them.
+//!
+//! Both need debug assertions. Without them, a threshold is its constant and a probe compiles to nothing.
+
+use super::limits;
+use std::sync::OnceLock;
+
+/// The simulator's callbacks. Any thread may call them, also while it holds a lock.
+pub struct Hooks {
+    /// Returns the value of a threshold. It must be at least [`Threshold::minimum`], and constant for the life of the process.
+    pub threshold: fn(Threshold) -> u64,
+    /// Records that a path was taken.
+    pub reached: fn(RarePath),
+}
+
+static HOOKS: OnceLock<Hooks> = OnceLock::new();
+
+/// Installs the hooks. Must be called before a node starts. Later calls have no effect.
+pub fn install(hooks: Hooks) {
+    HOOKS.get_or_init(|| hooks);
+}
+
+#[inline(always)]
+fn installed() -> Option<&'static Hooks> {
+    if cfg!(debug_assertions) { HOOKS.get() } else { None }
+}
+
+macro_rules! thresholds {
+    ($($(#[$doc:meta])* $name:ident: $limit:ident >= $minimum:literal,)*) => {
+        /// A limit that affects performance, but no guarantee.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Threshold {
+            $(#[doc = concat!("[`limits::", stringify!($limit), "`].")] $(#[$doc])* $name,)*
+        }
+
+        impl Threshold {
+            /// All thresholds, indexed by discriminant.
+            pub const ALL: &[Threshold] = &[$(Threshold::$name),*];
+
+            /// Returns the production value.
+            #[inline(always)]
+            pub const fn standard(self) -> u64 {
+                match self {
+                    $(Threshold::$name => limits::$limit as u64,)*
+                }
+            }
+
+            /// Returns the smallest value with which a node is still correct and makes progress.
+            pub const fn minimum(self) -> u64 {
+                match self {
+                    $(Threshold::$name => $minimum,)*
+                }
+            }
+        }
+
+        $(const _: () = assert!(Threshold::$name.minimum() < Threshold::$name.standard());)*
+    };
+}
+
+thresholds! {
+    /// A slice runs at least until the next clock check.
+    ScriptSliceNs: SCRIPT_SLICE_NS >= 1,
+    ScriptInstructions: SCRIPT_INSTRUCTIONS >= 1,
+    JudgedScript: JUDGED_SCRIPT >= 1,
+    PermitTurns: PERMIT_TURNS >= 1,
+    PauseInput: PAUSE_INPUT >= 1,
+    /// A client resumes below half of it.
+    MaxOwedReplies: MAX_OWED_REPLIES >= 2,
+    FlushOutput: FLUSH_OUTPUT >= 1,
+    GatedReplies: GATED_REPLIES >= 1,
+    HeldReplies: HELD_REPLIES >= 1,
+    /// Backpressure ends at half of it.
+    LogUnwritten: LOG_UNWRITTEN >= 2,
+    LinkInput: LINK_INPUT >= 1,
+    /// Also the size of a send, so it bounds throughput.
+    LinkOutput: LINK_OUTPUT >= 64,
+    MaxUnsent: MAX_UNSENT >= 1,
+    PublishAhead: PUBLISH_AHEAD >= 1,
+    ProxyWindow: PROXY_WINDOW >= 1,
+    /// Also the size of a send, so it bounds throughput.
+    SentAtOnce: SENT_AT_ONCE >= 16,
+    /// `ATTACHED_AT_ONCE` and `ATTACHMENT_PIECE` scale with it.
+    AttachedFrom: ATTACHED_FROM >= 64,
+    /// Such a value is too large for an arena cell.
+    LongArgument: LONG_ARGUMENT >= 2048,
+    LandedFrom: LANDED_FROM >= 1,
+    /// A turn must be able to drain the mesh before it reads input.
+    MessagesPerTurn: MESSAGES_PER_TURN >= 2,
+    MeshCapacity: MESH_CAPACITY >= 1,
+    /// `SMALL_SNAPSHOT_PART` scales with it. A store takes no smaller steps.
+    SnapshotPart: SNAPSHOT_PART >= 1024,
+    WrittenAtOnce: WRITTEN_AT_ONCE >= 64,
+    PartsAhead: PARTS_AHEAD >= 1,
+    /// `replication` asserts more than one.
+    PiecesUnderWay: PIECES_UNDER_WAY >= 2,
+    /// A turn applies at least one window.
+    ApplyNs: APPLY_NS >= 1,
+    /// At the minimum, a window has about one command.
+    ApplyWindow: APPLY_WINDOW >= 128,
+    /// It bounds throughput.
+    StreamRead: STREAM_READ >= 64,
+    /// Also the backlog size if `repl-backlog-size` is at its minimum.
+    BacklogBlock: BACKLOG_BLOCK >= 64,
+    /// It bounds throughput.
+    MigratePiece: MIGRATE_PIECE >= 16,
+    /// The lag at which writes are paused scales with it.
+    ExportWindow: EXPORT_WINDOW >= 1024,
+    /// It must exceed the time between two clock reads.
+    HaltWorkNs: HALT_WORK_NS >= 1000,
+    ExpirePerTurn: EXPIRE_PER_TURN >= 1,
+    EvictPerCommand: EVICT_PER_COMMAND >= 1,
+    AofReadBatch: AOF_READ_BATCH >= 1,
+    /// It bounds throughput.
+    LoadPiece: LOAD_PIECE >= 16,
+    /// The loader wakes the bus core after each half.
+    LoadQueue: LOAD_QUEUE >= 2,
+}
+
+impl Threshold {
+    /// Returns the value in effect.
+    #[inline(always)]
+    pub fn get(self) -> usize {
+        let Some(hooks) = installed() else { return self.standard() as usize };
+        let value = (hooks.threshold)(self);
+        debug_assert!(value >= self.minimum(), "{self:?} is {value}, below its minimum");
+        value as usize
+    }
+
+    /// Scales a dependent limit, so that it keeps its ratio to this threshold. Rounds up.
+    #[inline(always)]
+    pub(crate) fn scale(self, limit: usize) -> usize {
+        (limit * self.get()).div_ceil(self.standard() as usize)
+    }
+}
+
+macro_rules! rare_paths {
+    ($($(#[$doc:meta])* $name:ident,)*) => {
+        /// A path where subsystems meet, which a simulation is expected to reach.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum RarePath {
+            $($(#[$doc])* $name,)*
+        }
+
+        impl RarePath {
+            /// All paths, indexed by discriminant.
+            pub const ALL: &[RarePath] = &[$(RarePath::$name),*];
+        }
+    };
+}
+
+rare_paths! {
+    /// A script continues in a later turn.
+    ScriptSuspended,
+    /// A transaction continues in a later turn.
+    TransactionSuspended,
+    /// A suspended transaction released its locks for the bus core.
+    TransactionUnlocked,
+    /// A change of role, topology, permissions or pause state waits for a script or transaction.
+    ChangeDeferred,
+    /// A running script requested more shards.
+    LateLock,
+    /// A lock request gave up its shards for a late lock.
+    LockPreempted,
+    /// A core was asked to evict keys for another core.
+    EvictionForOtherCore,
+    /// A data core's messages did not fit into the mesh.
+    MeshOverflow,
+    /// Withheld replies exceeded their limit.
+    ReplyGateFull,
+    /// A stalled client is no longer read from.
+    InputPaused,
+    /// A client waits because other cores owe it too many replies.
+    OwedRepliesFull,
+    /// A core committed another core's log batch.
+    CommitForOtherCore,
+    /// A log batch bypassed group commit and went to the bus core.
+    BatchViaBusCore,
+    /// Writes are held because the AOF is behind.
+    AofBackpressure,
+    /// An AOF write waits for an fsync in progress.
+    AofWritePostponed,
+    /// A write to the AOF failed.
+    AofWriteFailed,
+    /// An fsync of the AOF failed.
+    AofFsyncFailed,
+    /// An AOF was loaded without its incomplete or corrupt tail.
+    AofTailTruncated,
+    /// An AOF rewrite succeeded.
+    AofRewriteFinished,
+    /// An AOF rewrite failed.
+    AofRewriteFailed,
+    /// A snapshot serialized a value because it was about to change.
+    SnapshotPreservedValue,
+    /// A snapshot step ended inside a large value.
+    SnapshotValueInPieces,
+    /// A primary accepted a partial resynchronization.
+    PartialResync,
+    /// A primary refused a partial resynchronization for lack of backlog.
+    PartialResyncLacksBacklog,
+    /// A primary began to stream a snapshot to a replica.
+    DisklessFullSync,
+    /// A primary began to write a snapshot file for a replica.
+    DiskFullSync,
+    /// A replica was disconnected for exceeding its output limit.
+    ReplicaOutputLimit,
+    /// A replica stopped reading its primary's stream because its cores are behind.
+    ReplicationReadPaused,
+    /// Replies that were withheld for an `ack-policy` were confirmed.
+    WriteConfirmed,
+    /// A withheld reply became an UNCONFIRMED error.
+    WriteUnconfirmed,
+    /// A replica won an election before the node timeout.
+    EarlyFailover,
+    /// A replica won an election after the node timeout.
+    FailoverAfterTimeout,
+    /// A replica won the election of CLUSTER FAILOVER.
+    ManualFailover,
+    /// Granted slots left their source.
+    HandoverCompleted,
+    /// An offer or a grant of slots ended with the slots still at their source.
+    HandoverAborted,
+    /// A command was redirected with ASK.
+    AskRedirect,
+    /// A slot moved to another data core.
+    SlotMovedBetweenCores,
+    /// A core served a blocked client of another core.
+    RemoteWaiterServed,
+    /// A message waits for the end of a round.
+    MessageHeldForRound,
+    /// A tracking client was sent an invalidation.
+    InvalidationSent,
+    /// The proxy retried a command after MOVED or ASK.
+    ProxyRedirected,
+}
+
+impl RarePath {
+    /// Reports that this path was taken.
+    #[inline(always)]
+    pub fn reached(self) {
+        if let Some(hooks) = installed() {
+            (hooks.reached)(self);
+        }
+    }
+
+    /// Reports that this path was taken, if `condition` holds.
+    #[inline(always)]
+    pub(crate) fn reached_if(self, condition: bool) {
+        if condition {
+            self.reached();
+        }
+    }
+}
