@@ -22,6 +22,7 @@ use crate::cores::bus::driver::Signal;
 use crate::cores::clock;
 use crate::cores::wake::{self, Waker};
 use crate::data::key::KeyHasher;
+use crate::data::plane::memory_limit::defragmenter::HeapGauge;
 use crate::data::plane::memory_limit::usage::SharedState;
 use crate::data::plane::message::reassign::InitialState;
 use crate::data::plane::registry::Registry;
@@ -39,11 +40,50 @@ use crate::slot::owner::OwnerMap;
 use crate::tls::Identity;
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
+use std::io;
 use std::num::NonZero;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, mpsc};
 
-/// Runs a node until it shuts down.
+/// The facilities that exist once per process. The simulator runs many nodes in one process, and provides its own.
+pub trait Process {
+    /// Returns, for each handled signal, a stream that receives a byte whenever the signal is raised.
+    ///
+    /// # Errors
+    /// If a handler cannot be installed.
+    fn signals(&self) -> io::Result<Vec<(Signal, UnixStream)>>;
+
+    /// Connects the logger to the bus core's `waker`, and the allocator's statistics to `heap`.
+    ///
+    /// # Errors
+    /// If a thread cannot be spawned.
+    fn attach(&self, waker: Waker, heap: HeapGauge) -> io::Result<()>;
+}
+
+/// A process with a single node.
+struct OwnProcess;
+
+impl Process for OwnProcess {
+    fn signals(&self) -> io::Result<Vec<(Signal, UnixStream)>> {
+        let register = |(signal, number)| {
+            let (receiver, sender) = UnixStream::pair()?;
+            receiver.set_nonblocking(true)?;
+            signal_hook::low_level::pipe::register(number, sender)?;
+            Ok((signal, receiver))
+        };
+        [(Signal::Terminate, libc::SIGTERM), (Signal::Interrupt, libc::SIGINT), (Signal::Reload, libc::SIGUSR1)]
+            .into_iter()
+            .map(register)
+            .collect()
+    }
+
+    fn attach(&self, waker: Waker, heap: HeapGauge) -> io::Result<()> {
+        node_log::wake_by(waker);
+        super::memory_monitor::start(heap)
+    }
+}
+
+/// Sets up this process and runs a node in it, until the node shuts down.
 ///
 /// # Errors
 /// Names the resource that is unavailable, with a remedy if there is one.
@@ -55,14 +95,18 @@ pub fn run(config: Config) -> Result<(), StartError> {
     service::go_to_background(&config)?;
     let drain = node_log::init(&config)?;
     config.apply_huge_pages();
-    let result = start(config, drain, title);
+    let result = start(config, drain, title, OwnProcess);
     if let Err(error) = &result {
         node_log::last_words(&error.to_string());
     }
     result
 }
 
-fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartError> {
+/// Runs a node in a process that is already set up, until the node shuts down. The calling thread becomes the bus core.
+///
+/// # Errors
+/// As for [`run`].
+pub fn start(mut config: Config, drain: LogDrain, title: Title, process: impl Process) -> Result<(), StartError> {
     let cpus = core_affinity::get_core_ids().unwrap_or_default();
     let usable = std::thread::available_parallelism().map_or(1, NonZero::get).min(cpus.len()).max(1);
     let cores = config.data_cores(usable);
@@ -87,7 +131,7 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
     let log = Directory::open(controller::log_names(&config))?;
 
     let options = plane_options(&config, owners.clone(), hasher, &mut random);
-    let (signals, heap) = (signals()?, options.common.heap.clone());
+    let (signals, heap) = (process.signals()?, options.common.heap.clone());
     let (bus_cpu, (threads, started)) = (pinning.bus, mpsc::channel());
     let (group_commit, may_fall_back) = (Arc::default(), config.choice("io-backend") == "auto");
     let template = CoreTemplate {
@@ -107,7 +151,6 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
     let (starter, bus_port, wakers) = Starter::begin(template, shares, briefing)?;
     let (backend, resizer) = (starter.backend(), CoreResizer::new(starter, usable));
     let (random, waker) = (Xoshiro256PlusPlus::seed_from_u64(random.next_u64()), bus_waker.try_clone()?);
-    node_log::wake_by(bus_waker.try_clone()?);
 
     let links = controller::link_settings(&config, &identity);
     let resolver = Resolver::new(bus_waker.try_clone()?);
@@ -115,7 +158,7 @@ fn start(mut config: Config, drain: LogDrain, title: Title) -> Result<(), StartE
     let gives_back = config.flag("jemalloc-bg-thread");
     bus_cpu.into_iter().for_each(pin_bus_core);
     http.serve()?;
-    super::memory_monitor::start(heap.clone())?;
+    process.attach(bus_waker.try_clone()?, heap.clone())?;
     let resources =
         Resources { heap, cluster, registry, hasher, random, waker, aof_writer, resolver, http, identity, resizer };
     title.show(&config);
@@ -231,19 +274,6 @@ fn facts(config: &Config, random: &mut Xoshiro256PlusPlus) -> NodeFacts {
         started: clock::unix_us() / 1000,
         total_memory: super::config::memory::physical_memory(),
     }
-}
-
-/// Registers a self-pipe for each handled signal.
-fn signals() -> Result<Vec<(Signal, UnixStream)>, StartError> {
-    let mut streams = Vec::new();
-    let all = [(Signal::Terminate, libc::SIGTERM), (Signal::Interrupt, libc::SIGINT), (Signal::Reload, libc::SIGUSR1)];
-    for (signal, number) in all {
-        let (receiver, sender) = UnixStream::pair()?;
-        receiver.set_nonblocking(true)?;
-        signal_hook::low_level::pipe::register(number, sender)?;
-        streams.push((signal, receiver));
-    }
-    Ok(streams)
 }
 
 fn os_seed() -> Result<u64, StartError> {

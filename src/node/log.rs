@@ -193,6 +193,11 @@ struct Sink {
 }
 
 impl LogDrain {
+    /// Returns a drain that receives nothing, for a node in a process that has its own logger.
+    pub fn detached() -> LogDrain {
+        queue(1).1
+    }
+
     /// Writes what is queued; to standard error if the log cannot be written.
     pub fn drain(&self) {
         self.sink().drain();
