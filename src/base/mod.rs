@@ -10,6 +10,7 @@ pub mod environment;
 pub mod escape;
 pub mod gate;
 pub mod glob;
+pub mod hash;
 pub mod heap;
 pub mod ids;
 pub mod limits;

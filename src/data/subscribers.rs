@@ -5,11 +5,11 @@
 //! subscribers usually takes no lock; any other takes a read lock.
 
 use crate::base::glob::{self, Case};
+use crate::base::hash::HashMap;
 use crate::base::heap;
 use crate::base::ids::CoreId;
 use crate::base::limits::MAX_CORES;
 use crate::mesh::shared_stats::Counts;
-use hashbrown::HashMap;
 use smallvec::SmallVec;
 use std::sync::{Arc, PoisonError, RwLock};
 use xxhash_rust::xxh3::xxh3_64;

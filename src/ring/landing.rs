@@ -1,7 +1,7 @@
 //! Receives into memory of the caller's: a long value gets to where it will stay, with no copy but the kernel's.
 
 use super::make_header;
-use hashbrown::HashMap;
+use crate::base::hash::HashMap;
 
 /// Bytes that such a receive takes beyond those that were asked for: the end of a command, with its options.
 const TAIL: usize = 128;

@@ -6,6 +6,7 @@
 //!    ^------------------+-----------failed or closed----------+
 //! ```
 
+use crate::base::hash::RandomState;
 use crate::base::limits::{MAX_STRANGER_LINKS, STALL_TIMEOUT_MS};
 use crate::cluster::nodes::{Dialing, Link, Node, NodeIx};
 use crate::cluster::now::Now;
@@ -13,7 +14,6 @@ use crate::cluster::view::View;
 use crate::cluster::wire::GossipKind;
 use crate::cluster::{Action, LinkEnd, LinkId};
 use crate::contract::topology::NodeId;
-use foldhash::fast::RandomState;
 use std::collections::{HashMap, VecDeque};
 
 /// After this many failures, reconnect every [`SLOW_RETRY_MS`] instead of every tick.

@@ -2,12 +2,12 @@
 
 use super::DataCore;
 use super::admission::prepare;
+use crate::base::hash::HashMap;
 use crate::cores::acceptor::is_spare;
 use crate::cores::sockets::shrink_buffers;
 use crate::data::plane::links::{LinkId, Order};
 use crate::ring::{Completion, Socket};
 use crate::tls::Session;
-use hashbrown::HashMap;
 use socket2::{Domain, Type};
 use std::io;
 use std::net::SocketAddr;

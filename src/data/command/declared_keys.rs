@@ -1,7 +1,7 @@
 //! Debug builds only: asserts that a handler uses no key other than those its command was routed and authorised for.
 
 use super::spec::Spec;
-use hashbrown::HashSet;
+use crate::base::hash::HashSet;
 use std::cell::OnceCell;
 
 /// Returns a function that panics on any key which the command table does not find in `args`.

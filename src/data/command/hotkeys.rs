@@ -4,12 +4,12 @@
 //! lighter half is forgotten. So a figure can be too low, by what its key had when it was among those.
 
 use super::help;
+use crate::base::hash::HashMap;
 use crate::base::number::parse_i64;
 use crate::base::random::Random;
 use crate::resp::{Error, Reply};
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
-use hashbrown::HashMap;
 use std::sync::Arc;
 
 /// Keys that a core counts for, by each metric.

@@ -5,10 +5,10 @@
 
 use super::engine::Engine;
 use crate::base::bytes::to_lower;
+use crate::base::hash::HashMap;
 use crate::data::script::native::LIBRARY_SOURCE;
 use crate::data::script::registration::{BAD_NAME, Defined, is_name};
 use crate::resp::{Error, inline};
-use hashbrown::HashMap;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;

@@ -5,9 +5,9 @@
 use super::engine::Engine;
 use super::native::SCRIPT_SOURCE;
 use super::texts::{Gauge, Texts};
+use crate::base::hash::HashMap;
 use crate::data::script::registration::{Flags, Kept};
 use crate::resp::Error;
-use hashbrown::HashMap;
 use std::borrow::Cow;
 use std::cell::RefCell;
 use std::sync::Arc;

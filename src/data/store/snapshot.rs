@@ -29,6 +29,7 @@ mod kept;
 
 use super::table::PLACES;
 use super::{Handle, Store};
+use crate::base::hash::HashSet;
 use crate::base::ids::Db;
 use crate::base::limits;
 use crate::base::simulation::RarePath;
@@ -41,7 +42,6 @@ use crate::data::store::values::object_table::At;
 use crate::data::types::value::Kind;
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
-use hashbrown::HashSet;
 use kept::Emptied;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -5,6 +5,7 @@ use super::add::TOO_MANY;
 use super::{Shape, store_result, write_pair};
 use crate::base::bytes::to_lower;
 use crate::base::double;
+use crate::base::hash::{HashMap, HashSet};
 use crate::base::limits::MAX_ZSET_MEMBERS;
 use crate::base::number::parse_i64;
 use crate::data::command::collection::missed;
@@ -17,7 +18,6 @@ use crate::data::types::zset::Zset;
 use crate::resp::Error;
 use crate::slot::Slot;
 use bumpalo::Bump;
-use hashbrown::{HashMap, HashSet};
 use std::cmp::Ordering;
 
 /// `ZUNION numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]`
@@ -307,7 +307,7 @@ fn combine<'s>(
     let mut result: Vec<(&[u8], f64)> = Vec::new();
     match operation {
         Operation::Union => {
-            let mut scores = HashMap::new();
+            let mut scores = HashMap::default();
             for input in smallest_first(inputs) {
                 for (member, score) in input.source.iter() {
                     let score = no_nan(aggregate.weigh(score, input.weight));

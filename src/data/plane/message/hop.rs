@@ -1,5 +1,6 @@
 //! Batches of commands forwarded to the core that owns their keys, and their replies.
 
+use crate::base::hash::HashMap;
 use crate::base::ids::{ClientRef, CoreId, Db};
 use crate::base::limits;
 use crate::contract::log::{Place, Share};
@@ -13,7 +14,6 @@ use crate::resp::Proto;
 use crate::resp::parse::Span;
 use crate::slot::Slot;
 use bumpalo::Bump;
-use hashbrown::HashMap;
 use std::sync::Arc;
 
 /// One command of a batch.

@@ -3,6 +3,7 @@
 use super::Relay;
 use super::forwarder::{Call, Forwarder, Kind, Sink, State, Target, Wave};
 use super::links::{Expected, Identity, Purpose, encode};
+use crate::base::hash::HashMap;
 use crate::base::ids::ClientSlot;
 use crate::base::limits;
 use crate::base::simulation::RarePath;
@@ -11,7 +12,6 @@ use crate::data::plane::client::tracking::Mode;
 use crate::data::plane::links::LinkId;
 use crate::resp::Error;
 use crate::slot::Slot;
-use hashbrown::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
@@ -198,7 +198,7 @@ impl Relay<'_> {
         (forwarder.generation, forwarder.is_near) = (self.proxy.generation, false);
         forwarder.routes.clear();
         let last_done = last_done_by_slot(&forwarder.wave);
-        let mut chosen = HashMap::new();
+        let mut chosen = HashMap::default();
         for index in 0..forwarder.wave.calls.len() {
             let call = &mut forwarder.wave.calls[index];
             let (State::Refused(error), Target::Slot(slot)) = (&call.state, call.target) else { continue };
@@ -237,7 +237,7 @@ pub(super) fn is_gone(node: &NodeView) -> bool {
 
 /// Returns, per slot, the indexes of the last completed call and the last completed possible write.
 fn last_done_by_slot(wave: &Wave) -> HashMap<Slot, [usize; 2]> {
-    let mut last: HashMap<Slot, [usize; 2]> = HashMap::new();
+    let mut last: HashMap<Slot, [usize; 2]> = HashMap::default();
     for (index, call) in wave.calls.iter().enumerate() {
         if let (State::Done, Target::Slot(slot)) = (&call.state, call.target) {
             let [any, write] = last.entry(slot).or_default();

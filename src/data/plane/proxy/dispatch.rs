@@ -5,6 +5,7 @@ use super::forwarder::{Forwarder, Gather, Kind, Sink, Target};
 use super::links::{Purpose, encode};
 use super::merge::Merge;
 use super::{Effect, Relay};
+use crate::base::hash::HashMap;
 use crate::base::ids::ClientSlot;
 use crate::base::limits::SLOTS;
 use crate::base::simulation::Threshold;
@@ -17,7 +18,6 @@ use crate::data::script::known::sha_of;
 use crate::data::store::slot_of_cursor;
 use crate::resp::Error;
 use crate::slot::Slot;
-use hashbrown::HashMap;
 
 /// Prefixes of directives that affect data behavior. CONFIG SET sends these to all nodes.
 const OF_DATA: [&str; 9] =
@@ -266,7 +266,7 @@ impl Relay<'_> {
     }
 
     fn split(&mut self, forwarder: &mut Forwarder, command: &Command, args: &[&[u8]], step: usize, kind: Kind) {
-        let (mut parts, mut places, mut order): (Vec<Part<'_>>, _, _) = (Vec::new(), HashMap::new(), Vec::new());
+        let (mut parts, mut places, mut order): (Vec<Part<'_>>, _, _) = (Vec::new(), HashMap::default(), Vec::new());
         for of_key in args[1..].chunks(step) {
             let slot = Slot::of_key(of_key[0]);
             let index = *places.entry(slot).or_insert_with(|| {

@@ -2,13 +2,13 @@
 //!
 //! Commands are sent only after the handshake, so those on a link that was never established cannot have run.
 
+use crate::base::hash::HashMap;
 use crate::base::ids::{ClientRef, Db};
 use crate::contract::ack_policy::AckPolicy;
 use crate::contract::topology::NodeId;
 use crate::data::plane::links::{LinkId, Order};
 use crate::resp::frame::Framer;
 use crate::resp::{Proto, Reply};
-use hashbrown::HashMap;
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! The keys of the commands that tracking clients have forwarded to other cores. They decide which replies an invalidation may overtake.
 
+use crate::base::hash::HashMap;
 use crate::base::ids::ClientRef;
 use crate::data::plane::client::Client;
-use hashbrown::HashMap;
 use std::collections::VecDeque;
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -10,12 +10,12 @@
 //! other message stays after those that arrived before it, unless its connection or shard has a later message in an earlier position.
 //! Each connection's and each shard's messages therefore keep their order.
 
+use crate::base::hash::HashMap;
 use crate::base::simulation::RarePath;
 use crate::contract::publications::Publications;
 use crate::data::origin::Origin;
 use crate::data::plane::message::push::{RoundId, RoundPosition, Source, SourcedMessages};
 use crate::data::subscribers::cores_in;
-use hashbrown::HashMap;
 use std::collections::BTreeMap;
 
 /// Above this many bytes, messages no longer wait for their rounds.
@@ -99,7 +99,7 @@ impl<T> MessageOrder<T> {
 
     /// Gives each item outside a round a position between those of its predecessors and successors.
     fn assign_positions(&mut self) {
-        let mut bounds: HashMap<Sequence, RoundPosition> = HashMap::new();
+        let mut bounds: HashMap<Sequence, RoundPosition> = HashMap::default();
         for Entry { source, position, .. } in self.held.iter_mut().rev() {
             *position = source.position.or_else(|| sequences(*source).filter_map(|it| bounds.get(&it).copied()).min());
             tighten(&mut bounds, *source, *position, Ord::min);

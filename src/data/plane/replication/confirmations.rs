@@ -10,6 +10,7 @@
 //! behind a reply, whichever core logged them. The client's later commands keep running, and other clients do not wait.
 
 use super::sync_group::SyncGroup;
+use crate::base::hash::HashMap;
 use crate::base::ids::ClientRef;
 use crate::base::simulation::RarePath;
 use crate::contract::ack_policy::{AckPolicy, Shortfall};
@@ -17,7 +18,6 @@ use crate::data::plane::client::table::Clients;
 use crate::data::plane::client::withheld::Guard;
 use crate::data::plane::client::{Client, NO_SEGMENT, PendingReply};
 use crate::data::plane::output::Out;
-use hashbrown::HashMap;
 
 /// The clients that wait for each confirmation.
 #[derive(Default)]

@@ -7,9 +7,9 @@
 //!
 //! A restart changes the ID, so that grants and recalls for the old attempt find nothing.
 
+use crate::base::hash::HashMap;
 use crate::base::ids::{BorrowId, CoreId};
 use crate::mesh::Cut;
-use hashbrown::HashMap;
 
 struct Request<P> {
     cores: Vec<CoreId>,
@@ -32,7 +32,7 @@ pub struct LockRequests<P> {
 
 impl<P> Default for LockRequests<P> {
     fn default() -> Self {
-        LockRequests { pending: HashMap::new(), last: BorrowId::default(), joinable: None }
+        LockRequests { pending: HashMap::default(), last: BorrowId::default(), joinable: None }
     }
 }
 

@@ -6,13 +6,14 @@
 //!
 //! [`blocking`]: crate::data::plane::cross_core::blocking
 
+use crate::base::hash::HashMap;
 use crate::base::heap;
 use crate::base::ids::Db;
 use crate::data::key::Key;
 use crate::data::store::Store;
 use crate::data::waiter::{Waiter, WaiterId};
+use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
-use hashbrown::{HashMap, HashTable};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 

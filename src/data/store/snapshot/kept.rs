@@ -1,11 +1,11 @@
 //! What a snapshot has still to write of databases and slots that were emptied meanwhile. Their entries stay where they are
 //! until it has come past them, and are freed then.
 
+use crate::base::hash::HashSet;
 use crate::base::ids::Db;
 use crate::data::store::table::SlotTable;
 use crate::data::store::values::lazy_free::Doomed;
 use crate::slot::Slot;
-use hashbrown::HashSet;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Which databases and slots have only keys that are younger than the snapshot, and what it keeps of the older ones.

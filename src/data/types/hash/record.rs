@@ -4,12 +4,12 @@
 //! when it gains or loses a field. Clients can't tell the two apart, but by the memory that they take.
 
 use super::{Hash, Large, Pair};
+use crate::base::hash::HashMap;
 use crate::base::heap::{Defrag, Relocator};
 use crate::base::limits;
 use crate::data::key::KeyHasher;
 use crate::data::types::dict::{Bytes, Dict};
 use crate::data::types::listpack::{Entry, Listpack, Place};
-use hashbrown::HashMap;
 use std::sync::Arc;
 
 /// Fields from which sharing them is worth a pointer more on the way to a value.

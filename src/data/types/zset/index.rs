@@ -6,9 +6,9 @@
 use super::elements::{Elements, Id};
 use crate::base::bytes::are_equal;
 use crate::base::chunks::Chunks;
+use crate::base::hash::RandomState;
 use crate::base::heap::{Defrag, Relocator, rounded};
 use crate::base::prefetch::prefetch;
-use foldhash::fast::RandomState;
 use hashbrown::HashTable;
 use std::hash::{BuildHasher, Hasher};
 
