@@ -2,7 +2,7 @@
 //! status replies and the types of other replies are compared.
 
 use super::call::Call;
-use super::grammar::{self, Command};
+use super::grammar::Command;
 use super::samples::Keys;
 use super::server::request;
 use super::value::Value;
@@ -52,7 +52,7 @@ fn check(cluster: &str) {
     for seed in seeds() {
         let mut random = Random::new(seed * 2 + u64::from(cluster == "yes"));
         let mut nodes = start(cluster, &mut random);
-        let grammars: Vec<_> = nodes[1..].iter().map(|node| grammar::read(&mut node.connect())).collect();
+        let grammars: Vec<_> = nodes[1..].iter().map(super::grammar_of).collect();
         let keys = Keys::new(&mut random, true);
         let targets = targets(&grammars.iter().collect::<Vec<_>>(), |command| {
             !uses_data(command) && suits(command) && is_selected(command)

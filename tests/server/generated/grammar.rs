@@ -2,7 +2,6 @@
 
 use super::samples::{self, Keys};
 use super::value::Value;
-use crate::common::client::Client;
 use coreslot::base::random::Random;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,11 +32,12 @@ struct Argument {
     children: Vec<Argument>,
 }
 
-pub fn read(client: &mut Client) -> Grammar {
-    let blocking = client.run("ACL CAT blocking").strings();
-    let writing = client.run("ACL CAT write").strings();
+/// Asks a server for its commands. `run` executes one command there.
+pub fn read(mut run: impl FnMut(&str) -> Value) -> Grammar {
+    let blocking: Vec<_> = run("ACL CAT blocking").texts().collect();
+    let writing: Vec<_> = run("ACL CAT write").texts().collect();
     let mut grammar = Grammar::new();
-    for (name, docs) in Value::parse(&client.run("COMMAND DOCS")).pairs() {
+    for (name, docs) in run("COMMAND DOCS").pairs() {
         for (name, docs) in docs.field("subcommands").map_or(vec![(name, docs)], |all| all.pairs().collect()) {
             let (name, arguments) = (name.to_lowercase(), Argument::list(docs));
             let all: Vec<_> = arguments.iter().flat_map(Argument::descendants).collect();

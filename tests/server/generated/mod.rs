@@ -33,6 +33,11 @@ fn start_reference(name: &str, args: &[&str]) -> Node {
     }
 }
 
+fn grammar_of(node: &Node) -> Grammar {
+    let mut client = node.connect();
+    grammar::read(|command| Value::parse(&client.run(command)))
+}
+
 /// Yields `GENERATED_SEED`, then the following seeds until `GENERATED_SECONDS` have passed.
 fn seeds() -> impl Iterator<Item = u64> {
     let number =
@@ -97,7 +102,7 @@ fn accepts(call: &Call, ours: &Value, expected: &[(&str, Value)]) -> Result<(), 
 fn command_docs_lists_every_option_of_the_data_commands() {
     let [ours, redis, valkey] =
         [Node::start(&[]), start_reference("Redis 8.8", &[]), start_reference("Valkey 9.1", &[])]
-            .map(|node| grammar::read(&mut node.connect()));
+            .map(|node| grammar_of(&node));
     let options = targets(&[&redis, &valkey], uses_data)
         .into_iter()
         .filter_map(|(command, token)| Some((command.name.clone(), token?)));

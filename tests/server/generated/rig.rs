@@ -2,7 +2,7 @@
 
 use super::call::Call;
 use super::differences::{self, Outcome};
-use super::grammar::{self, Args, Grammar};
+use super::grammar::{Args, Grammar};
 use super::samples::{LIBRARY, SCRIPT};
 use super::server::{Data, Mode, Server, ask, differing, pipeline};
 use super::value::Value;
@@ -85,7 +85,7 @@ impl Rig {
         };
         let references = references.map(|(name, node)| Reference {
             name,
-            grammar: grammar::read(&mut node.connect()),
+            grammar: super::grammar_of(&node),
             server: direct(node),
             diverged: BTreeSet::new(),
         });

@@ -58,7 +58,12 @@ impl Keys {
     /// Keys that no other scenario uses. With `one_slot` they share a hash tag.
     pub fn new(random: &mut Random, one_slot: bool) -> Keys {
         let number = random.below(1 << 30);
-        Keys { prefix: if one_slot { format!("{{k{number}}}:") } else { format!("k{number}:") }, is_single: false }
+        Keys::with_prefix(if one_slot { format!("{{k{number}}}:") } else { format!("k{number}:") })
+    }
+
+    /// The prefix must end with its only colon.
+    pub fn with_prefix(prefix: String) -> Keys {
+        Keys { prefix, is_single: false }
     }
 
     /// One key, on which commands mostly use the first sample of each argument, so that they affect each other.
