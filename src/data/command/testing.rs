@@ -85,6 +85,8 @@ impl Bench {
             exec.reply.truncate(0);
             exec.reply.error(&error);
         }
+        #[cfg(debug_assertions)]
+        self.stores.iter_mut().for_each(|(_, store)| store.check_invariants());
         out
     }
 

@@ -3,11 +3,11 @@
 //! In the arena, each step empties one sparse run: a cell's key leads to the table that refers to it. Heap allocations have no
 //! such back reference, so a pass visits all keys, and asks the allocator about each part of their values.
 
+use super::Store;
 use super::cells::arena::offset;
 use super::entry::{self, Header, LONG_KEY, VOLATILE};
 use super::lookup::key_at;
 use super::table::{PLACES, SlotTable};
-use super::{Handle, Store};
 use crate::base::heap::Relocator;
 use crate::base::ids::Db;
 use crate::slot::Slot;
@@ -66,7 +66,7 @@ impl Store {
         })?;
         let moved = self.arena.relocate(cell);
         SlotTable::replace(self.arena.memory_mut(), place, moved);
-        if self.header(Handle(moved)).has(VOLATILE) {
+        if self.header(self.handle(moved)).has(VOLATILE) {
             self.databases[db.index()].volatile.replace(entry::position(self.arena.memory(), moved), moved);
         }
         self.stats.defrag.key_hits += 1;
@@ -132,11 +132,11 @@ impl Store {
     }
 
     fn defrag_value(&mut self, handle: u32, part: usize, relocator: &mut Relocator) -> bool {
-        let (header, visited, (moved, _)) = (self.header(Handle(handle)), relocator.visited(), relocator.moved());
+        let (header, visited, (moved, _)) = (self.header(self.handle(handle)), relocator.visited(), relocator.moved());
         if header.has(LONG_KEY) {
             relocator.slice(self.long_keys.get_mut(entry::long_key_number(self.arena.memory(), handle, header)));
         }
-        let Some(at) = self.outside(Handle(handle)) else { return false };
+        let Some(at) = self.outside(self.handle(handle)) else { return false };
         let has_more = self.objects.defrag(at, part, relocator);
         let number = self.objects.renumber(at);
         entry::value_part_mut(self.arena.memory_mut(), handle, header).copy_from_slice(&number.to_le_bytes());

@@ -2,8 +2,8 @@
 //!
 //! A [`Rank`] compares the victims of different stores, so that several cores evict what one would.
 
+use super::Store;
 use super::table::PLACES;
-use super::{Handle, Store};
 use crate::base::ids::Db;
 use crate::contract::settings::EvictionPolicy;
 
@@ -152,7 +152,7 @@ impl Store {
         for _ in 0..if self.databases[db.index()].len() == 0 { 0 } else { samples } {
             let Some(handle) = self.draw(db, needs_deadline(self.pool.policy)) else { break };
             if let Some(warmth) = self.warmth(handle, now).filter(|warmth| self.pool.accepts(*warmth)) {
-                let key = self.hasher.key(self.key_of(Handle(handle)));
+                let key = self.hasher.key(self.key_of(self.handle(handle)));
                 self.pool.insert(Candidate { warmth, db, slot: key.slot.index(), hash: key.hash });
             }
         }
@@ -160,7 +160,7 @@ impl Store {
 
     /// Returns [`Rank::warmth`] of an entry that the pool's policy may evict.
     fn warmth(&self, handle: u32, now: u64) -> Option<u64> {
-        let handle = Handle(handle);
+        let handle = self.handle(handle);
         match self.pool.policy {
             policy if needs_deadline(policy) && self.deadline(handle).is_none() => None,
             EvictionPolicy::VolatileTtl => self.deadline(handle),

@@ -74,6 +74,7 @@ impl Store {
 
     /// Deletes a key that is past its deadline, as whoever calls this has found.
     pub fn expire_now(&mut self, db: Db, handle: Handle) {
+        self.assert_live(handle);
         self.expire_entry(db, handle.0);
     }
 

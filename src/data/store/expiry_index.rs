@@ -72,6 +72,16 @@ impl ExpiryIndex {
         }
     }
 
+    /// Returns whether the entry at `position` has a time, and all bounds above it respect that.
+    #[cfg(debug_assertions)]
+    pub fn is_scheduled(&self, mut position: usize) -> bool {
+        let mut below = u64::MAX - 1;
+        self.levels.iter().all(|level| {
+            position /= FANOUT;
+            level[position] <= std::mem::replace(&mut below, level[position])
+        })
+    }
+
     /// Returns positions that may have expired. The entries that remain there have to be scheduled again.
     pub fn take_due(&mut self, now: u64) -> Option<Range<usize>> {
         self.levels.last().filter(|root| root[0] < now)?;

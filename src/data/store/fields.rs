@@ -79,7 +79,7 @@ impl Store {
 
     /// Returns a hash with field TTLs, and a lower bound of their expiry times.
     fn earliest_field(&self, db: Db, key: &Key<'_>) -> Option<(Handle, u64)> {
-        let handle = Handle(self.locate(db, key)?.1);
+        let handle = self.handle(self.locate(db, key)?.1);
         let Value::Hash(hash) = self.value(handle) else { return None };
         Some((handle, hash.expiring().map(Expiring::earliest)?))
     }

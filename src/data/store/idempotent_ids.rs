@@ -1,7 +1,7 @@
 //! Active expiry of the idempotent IDs (IIDs) of streams.
 //!
 //! Lookups already ignore expired IIDs, so freeing them is not a write: it is not replicated, and replicas do it themselves.
-//! A sweep drops the names that overwritten streams and moved slots leave in the index.
+//! A sweep drops the names that overwritten streams and flushed slots leave in the index.
 
 use super::names::Names;
 use super::{Collection, Handle, Store};
@@ -49,7 +49,7 @@ impl Store {
     }
 
     fn find_stream(&self, db: Db, name: &[u8]) -> Option<Handle> {
-        let handle = Handle(self.locate(db, &self.hasher.key(name))?.1);
+        let handle = self.handle(self.locate(db, &self.hasher.key(name))?.1);
         self.collection::<Stream>(handle).is_ok().then_some(handle)
     }
 
@@ -80,7 +80,6 @@ mod tests {
         (0..100).for_each(|seq| state.record(b"p", &[seq], Id { ms: 5, seq: seq.into() }));
         from.set_object(Db(0), &key, Stream::holding(state).into_object(), Deadline::Clear, 5);
         from.give_slot(key.slot, &mut to);
-        from.expire_iids(5, 50);
         let used = to.used.heap;
         assert!(!to.expire_iids(1004, 50) && to.used.heap == used);
         assert!(to.expire_iids(1005, 50) && !to.expire_iids(1005, 50) && to.used.heap < used / 10);

@@ -51,7 +51,7 @@ impl Store {
             for slot in slots.iter() {
                 keys += database.slot_len(slot.index());
                 let sample = database.entries(slot.index(), self.arena.memory()).take(per_slot);
-                sizes.extend(sample.map(|handle| self.memory_usage(Handle(handle))));
+                sizes.extend(sample.map(|handle| self.memory_usage(self.handle(handle))));
             }
         }
         // The largest 1% are not extrapolated.
@@ -74,13 +74,13 @@ impl Store {
         loop {
             let handle = self.random_visible(db)?;
             if self.is_live(handle, now) {
-                return Some(Handle(handle));
+                return Some(self.handle(handle));
             }
             if self.policy.keep_expired {
                 tries += 1;
                 if tries == RANDOM_TRIES {
                     // Perhaps all are: Redis answers one of them too.
-                    return Some(Handle(handle));
+                    return Some(self.handle(handle));
                 }
             } else {
                 self.expire_entry(db, handle);
@@ -95,7 +95,7 @@ impl Store {
         while let Some(found) = database.next_slot(slot) {
             let is_hidden = self.is_hidden(found);
             for handle in database.entries(found, memory).filter(|&handle| !is_hidden && self.is_live(handle, now)) {
-                visit(key_at(memory, &self.long_keys, handle), Handle(handle));
+                visit(key_at(memory, &self.long_keys, handle), self.handle(handle));
             }
             slot = found + 1;
         }

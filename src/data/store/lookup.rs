@@ -25,14 +25,14 @@ impl Store {
             return None;
         }
         self.stats.hits += 1;
-        self.touch(Handle(handle), now);
-        Some(Handle(handle))
+        self.touch(self.handle(handle), now);
+        Some(self.handle(handle))
     }
 
     /// The same without counting or marking.
     #[inline]
     pub fn peek(&mut self, db: Db, key: &Key<'_>, now: u64) -> Option<Handle> {
-        self.locate_live(db, key, now).map(|(_, handle)| Handle(handle))
+        self.locate_live(db, key, now).map(|(_, handle)| self.handle(handle))
     }
 
     /// Marks an entry as used, without counting a hit.

@@ -34,6 +34,8 @@ mod expiry_index;
 mod fields;
 mod hidden;
 mod idempotent_ids;
+#[cfg(debug_assertions)]
+mod invariants;
 mod keyspace;
 mod lookahead;
 mod lookup;
@@ -64,6 +66,7 @@ use crate::base::notify::Class;
 use crate::base::random::Random;
 use crate::contract::settings::{EvictionPolicy, Settings};
 use crate::data::store::cells::arena::Arena;
+use crate::data::store::cells::free_log::Epoch;
 use crate::data::store::cells::slab::Slab;
 use crate::data::store::interest::tracking::Tracking;
 use crate::data::store::interest::waits::Waits;
@@ -75,9 +78,19 @@ use entry::Header;
 use eviction::Pool;
 use snapshot::Snapshot;
 
-/// An entry. Valid until the next change of its store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Handle(u32);
+/// An entry. Valid until it is deleted or moved, which a write to it can do. Debug builds panic on a later use.
+#[derive(Clone, Copy, Debug)]
+pub struct Handle(u32, Epoch);
+
+const _: () = assert!(cfg!(debug_assertions) || size_of::<Handle>() == size_of::<u32>());
+
+impl PartialEq for Handle {
+    fn eq(&self, other: &Handle) -> bool {
+        self.0 == other.0
+    }
+}
+
+impl Eq for Handle {}
 
 /// What a write does to its key's deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -200,6 +213,8 @@ pub struct Store {
     pub policy: StorePolicy,
     /// Slots whose keys are on their way here, if there are any.
     hidden: Option<Box<hidden::Hidden>>,
+    #[cfg(debug_assertions)]
+    checks: invariants::Schedule,
 }
 
 /// Bytes of a store beside its arena and tables.
@@ -266,6 +281,8 @@ impl Store {
             clock: AccessClock::default(),
             policy: StorePolicy::default(),
             hidden: None,
+            #[cfg(debug_assertions)]
+            checks: invariants::Schedule::default(),
         }
     }
 
@@ -308,6 +325,7 @@ impl Store {
     /// An entry's key.
     #[inline]
     pub fn key_of(&self, handle: Handle) -> &[u8] {
+        self.assert_live(handle);
         lookup::key_at(self.arena.memory(), &self.long_keys, handle.0)
     }
 
@@ -413,8 +431,20 @@ impl Store {
         std::mem::take(&mut self.removed)
     }
 
+    /// Returns a handle for the entry that is in `cell` now.
+    #[inline(always)]
+    fn handle(&self, cell: u32) -> Handle {
+        Handle(cell, self.arena.free_log().epoch())
+    }
+
+    #[inline(always)]
+    fn assert_live(&self, handle: Handle) {
+        self.arena.free_log().assert_live(handle.0, handle.1);
+    }
+
     #[inline(always)]
     fn header(&self, handle: Handle) -> Header {
+        self.assert_live(handle);
         Header::read(self.arena.memory(), handle.0)
     }
 }

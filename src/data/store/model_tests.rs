@@ -160,6 +160,8 @@ impl Model {
 
     /// Compares everything that is alive.
     fn check(&mut self, store: &mut Store, hasher: KeyHasher, now: u64) {
+        #[cfg(debug_assertions)]
+        store.check_all();
         self.0.retain(|_, (_, deadline)| deadline.is_none_or(|at| now <= at));
         let mut count = 0;
         for db in Db::all(2) {
@@ -199,6 +201,8 @@ proptest! {
         let ((mut store, hasher), mut model, mut now) = (store(2), Model::default(), 1);
         for (number, step) in steps.into_iter().enumerate() {
             model.run(&mut store, hasher, step, number, &mut now);
+            #[cfg(debug_assertions)]
+            store.check_invariants();
         }
         model.check(&mut store, hasher, now);
         // Nothing is left of what was deleted, whatever way it went.

@@ -79,9 +79,9 @@ impl Store {
                         }
                         seen += 1;
                         if self.is_live(handle, now) {
-                            visit(key_at(memory, &self.long_keys, handle), Handle(handle));
+                            visit(key_at(memory, &self.long_keys, handle), self.handle(handle));
                         } else {
-                            dead.push(Handle(handle));
+                            dead.push(self.handle(handle));
                         }
                     }
                     start.place = 0;

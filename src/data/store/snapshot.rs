@@ -266,7 +266,7 @@ impl Store {
     /// The same for an entry.
     #[cold]
     pub(super) fn before_unlink(&mut self, db: Db, slot: usize, handle: u32) {
-        let key = self.key_of(Handle(handle)).to_vec();
+        let key = self.key_of(self.handle(handle)).to_vec();
         self.preserve(db, slot, &key, Some(handle));
     }
 
@@ -392,7 +392,7 @@ impl Snapshot {
                 }
                 let Some(handle) = kept.next(store.arena.memory()) else { break };
                 *spent += VISIT;
-                let key = store.key_of(Handle(handle));
+                let key = store.key_of(store.handle(handle));
                 if kept.wants(key) && !self.leaves_out(Slot::of_key(key).index()) {
                     *spent += self.write(store, kept.db, handle);
                 }
@@ -455,7 +455,7 @@ impl Snapshot {
                         return false;
                     }
                     *spent += VISIT;
-                    let key = store.key_of(Handle(handle));
+                    let key = store.key_of(store.handle(handle));
                     if self.done.get(&(self.db, self.slot)).is_none_or(|done| !done.contains(key)) {
                         *spent += self.write(store, self.db, handle);
                         written.push(handle);
@@ -474,7 +474,7 @@ impl Snapshot {
         if done.capacity() < keys {
             done.reserve(keys - done.len());
         }
-        done.extend(written.iter().map(|&handle| Box::from(store.key_of(Handle(handle)))));
+        done.extend(written.iter().map(|&handle| Box::from(store.key_of(store.handle(handle)))));
     }
 
     fn write_commands(&mut self, store: &Store, db: Db, handle: Handle) -> usize {
@@ -493,7 +493,7 @@ impl Snapshot {
 
     /// Writes a key, or freezes its value; what that took, as bytes written.
     fn write(&mut self, store: &Store, db: Db, handle: u32) -> usize {
-        let handle = Handle(handle);
+        let handle = store.handle(handle);
         self.keys += 1;
         if self.as_commands {
             return self.write_commands(store, db, handle);

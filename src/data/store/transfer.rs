@@ -3,10 +3,10 @@
 //! Collections, long strings and long keys change hands where they are. Cells and table lines are copied, since the slots of a
 //! store share its arena.
 
+use super::Store;
 use super::cells::arena::offset;
 use super::entry::{self, LONG_KEY, VOLATILE};
 use super::table::SlotTable;
-use super::{Handle, Store};
 use crate::base::ids::Db;
 use crate::base::prefetch::prefetch;
 use crate::data::types::value::Value;
@@ -59,17 +59,25 @@ impl Store {
 
     /// Moves an entry; returns its handle in the other store.
     fn give_entry(&mut self, db: Db, handle: u32, to: &mut Store) -> u32 {
-        let header = self.header(Handle(handle));
-        match self.value(Handle(handle)) {
-            Value::Hash(hash) if hash.expiring().is_some() => to.note_expiring(db, self.key_of(Handle(handle))),
-            Value::Stream(stream) => to.schedule_iids(db, self.key_of(Handle(handle)), stream.next_iid_expiry()),
+        let header = self.header(self.handle(handle));
+        match self.value(self.handle(handle)) {
+            Value::Hash(hash) if hash.expiring().is_some() => {
+                let key = self.key_of(self.handle(handle)).to_vec();
+                to.note_expiring(db, &key);
+                self.forget_expiring(db, &key);
+            }
+            Value::Stream(stream) if self.databases[db.index()].idempotent.is_some() => {
+                let key = self.key_of(self.handle(handle)).to_vec();
+                to.schedule_iids(db, &key, stream.next_iid_expiry());
+                self.set_iid_check(db, &key, None);
+            }
             _ => {}
         }
         let moved = to.arena.allocate(header.class());
         let cell = &mut to.arena.memory_mut()[offset(moved)..][..header.size()];
         cell.copy_from_slice(&self.arena.memory()[offset(handle)..][..header.size()]);
         let mut heap = 0;
-        if let Some(at) = self.outside(Handle(handle)) {
+        if let Some(at) = self.outside(self.handle(handle)) {
             let object = self.objects.remove(at);
             heap += object.heap_bytes();
             cell[header.value_start()..][..entry::NUMBER].copy_from_slice(&to.objects.insert(object).to_le_bytes());

@@ -50,7 +50,7 @@ impl Store {
         if let Some((_, handle)) = found
             && self.overwrite(handle, value, deadline, now)
         {
-            return Handle(handle);
+            return self.handle(handle);
         }
         let content = if fits(key.bytes, value.len()) {
             Content::Bytes(value)
@@ -63,6 +63,7 @@ impl Store {
     /// Gives the string at `key`, whose entry was just found, another value. Keeps its deadline.
     #[inline]
     pub fn replace_string(&mut self, db: Db, key: &Key<'_>, entry: Handle, value: &[u8], now: u64) {
+        self.assert_live(entry);
         if self.observed || !self.overwrite(entry.0, value, Deadline::Keep, now) {
             self.set_string(db, key, value, Deadline::Keep, now);
         }
@@ -119,13 +120,13 @@ impl Store {
     pub fn take(&mut self, db: Db, key: &Key<'_>, now: u64) -> Option<DetachedValue> {
         let (place, handle) = self.locate_live(db, key, now)?;
         self.written(db, key);
-        let taken = if let Some(at) = self.outside(Handle(handle)) {
+        let taken = if let Some(at) = self.outside(self.handle(handle)) {
             // The empty value that is left behind is subtracted when the entry is unlinked.
             let object = self.objects.take(at);
             self.used.heap = self.used.heap + self.objects.heap_bytes(at) - object.heap_bytes();
-            self.taken(Handle(handle), TakenContent::Object(object))
+            self.taken(self.handle(handle), TakenContent::Object(object))
         } else {
-            self.copy_of(Handle(handle))
+            self.copy_of(self.handle(handle))
         };
         self.unlink(db, key, place, handle);
         Some(taken)
@@ -256,7 +257,7 @@ impl Store {
         self.mark_ready(db, key);
         let deadline = match (deadline, found) {
             (Deadline::At(at), _) => Some(at),
-            (Deadline::Keep, Some(((_, old), false))) => self.deadline(Handle(old)),
+            (Deadline::Keep, Some(((_, old), false))) => self.deadline(self.handle(old)),
             _ => None,
         };
         let (kind, outside, length) = match &content {
@@ -299,7 +300,7 @@ impl Store {
         if let Some(deadline) = deadline {
             self.write_expiry(db, handle, deadline);
         }
-        Handle(handle)
+        self.handle(handle)
     }
 
     /// Adds an entry for a key that has none; its value, and deadline, are to be written.
@@ -362,17 +363,17 @@ impl Store {
     }
 
     pub(super) fn unlink_at(&mut self, db: Db, slot: usize, hash: u64, place: Place, handle: u32) {
-        if !self.waits.is_empty() && self.kind(Handle(handle)) == Kind::Stream {
+        if !self.waits.is_empty() && self.kind(self.handle(handle)) == Kind::Stream {
             // Those who wait for a stream are told when it is gone, whoever deletes it.
             let key: Box<[u8]> = key_at(self.arena.memory(), &self.long_keys, handle).into();
             self.mark_ready(db, &self.hasher.key(&key));
         }
-        if self.databases[db.index()].expiring.is_some() && self.kind(Handle(handle)) == Kind::Hash {
-            let key: Box<[u8]> = self.key_of(Handle(handle)).into();
+        if self.databases[db.index()].expiring.is_some() && self.kind(self.handle(handle)) == Kind::Hash {
+            let key: Box<[u8]> = self.key_of(self.handle(handle)).into();
             self.forget_expiring(db, &key);
         }
-        if self.databases[db.index()].idempotent.is_some() && self.kind(Handle(handle)) == Kind::Stream {
-            let key: Box<[u8]> = self.key_of(Handle(handle)).into();
+        if self.databases[db.index()].idempotent.is_some() && self.kind(self.handle(handle)) == Kind::Stream {
+            let key: Box<[u8]> = self.key_of(self.handle(handle)).into();
             self.set_iid_check(db, &key, None);
         }
         if self.snapshot.is_some() {
@@ -404,7 +405,7 @@ impl Store {
 
     /// Frees the object of an entry, if it has one.
     fn discard_object(&mut self, handle: u32) {
-        if let Some(at) = self.outside(Handle(handle)) {
+        if let Some(at) = self.outside(self.handle(handle)) {
             let object = self.objects.remove(at);
             self.used.heap -= object.heap_bytes();
             self.lazy_free.free_later(object);

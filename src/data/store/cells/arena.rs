@@ -16,6 +16,7 @@
 
 mod evacuation;
 
+use super::free_log::FreeLog;
 use crate::base::pages::{self, Pages};
 
 /// Bytes in a unit of a handle.
@@ -119,6 +120,7 @@ pub struct Arena {
     live: usize,
     /// The pages from here on were never written since they were last given back.
     touched: usize,
+    free_log: FreeLog,
 }
 
 impl Arena {
@@ -147,6 +149,7 @@ impl Arena {
             cold: Vec::new(),
             live: 0,
             touched: 0,
+            free_log: FreeLog::new(),
         };
         arena.clear();
         arena
@@ -162,6 +165,12 @@ impl Arena {
     #[inline(always)]
     pub fn memory_mut(&mut self) -> &mut [u8] {
         &mut self.pages
+    }
+
+    /// Returns the record of freed cells.
+    #[inline(always)]
+    pub fn free_log(&self) -> &FreeLog {
+        &self.free_log
     }
 
     /// Bytes in live cells.
@@ -215,6 +224,7 @@ impl Arena {
     /// Takes back the cell `handle` of `class`.
     #[inline]
     pub fn free(&mut self, handle: u32, class: Class) {
+        self.free_log.record(handle);
         let number = handle / RUN_GRANULES;
         let size = cell_size(class);
         let run = &mut self.runs[number as usize];
@@ -282,6 +292,7 @@ impl Arena {
 
     /// Forgets every cell at once. The memory stays resident until [`trim`](Arena::trim) gives it back.
     pub fn clear(&mut self) {
+        self.free_log.record_all();
         self.touched = self.resident_end();
         self.runs.clear();
         self.rooms = [NONE; CLASSES];

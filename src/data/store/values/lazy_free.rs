@@ -155,6 +155,12 @@ impl LazyFree {
         self.doomed.iter_mut().for_each(|doomed| doomed.swap(a, b));
     }
 
+    /// Returns whether flushed entries are still in the arena.
+    #[cfg(debug_assertions)]
+    pub fn has_doomed(&self) -> bool {
+        !self.doomed.is_empty()
+    }
+
     /// The arena was cleared: nothing of the doomed tables is left in it.
     pub fn forget_doomed(&mut self) {
         self.tables.extend(self.doomed.drain(..).map(|doomed| doomed.tables));

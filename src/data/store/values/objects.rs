@@ -78,7 +78,7 @@ impl Store {
         edit: impl FnOnce(&mut C) -> (R, bool),
     ) -> Result<Option<R>, OtherType> {
         let Some((_, handle)) = self.locate_live(db, key, now) else { return Ok(None) };
-        let at = self.outside(Handle(handle)).ok_or(OtherType)?;
+        let at = self.outside(self.handle(handle)).ok_or(OtherType)?;
         self.before_edit(db, key);
         let collection = C::of_mut(&mut self.objects, at).ok_or(OtherType)?;
         let (before, had_field_ttls) = (collection.heap_bytes(), collection.has_field_ttls());
@@ -87,7 +87,7 @@ impl Store {
         if had_field_ttls && !collection.has_field_ttls() {
             self.forget_expiring(db, key.bytes);
         }
-        self.record_access(Handle(handle), now, changed);
+        self.record_access(self.handle(handle), now, changed);
         if changed {
             self.edited(db, key);
         }

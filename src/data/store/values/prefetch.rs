@@ -3,8 +3,8 @@
 use crate::base::ids::Db;
 use crate::base::prefetch::{prefetch, prefetch_lines};
 use crate::data::key::Key;
+use crate::data::store::Store;
 use crate::data::store::values::object_table::At;
-use crate::data::store::{Handle, Store};
 use crate::data::types::hash::Form;
 use crate::data::types::set::Set;
 use crate::data::types::value::{Kind, Value};
@@ -21,7 +21,9 @@ impl Store {
     pub fn prefetch_collections<'a>(&self, db: Db, wanted: impl Iterator<Item = (&'a Key<'a>, Option<&'a [u8]>)>) {
         let (mut found, mut count) = ([(At { kind: Kind::String, number: 0 }, None); MOST], 0);
         for (key, member) in wanted.take(MOST) {
-            let Some(at) = self.locate(db, key).and_then(|(_, handle)| self.outside(Handle(handle))) else { continue };
+            let Some(at) = self.locate(db, key).and_then(|(_, handle)| self.outside(self.handle(handle))) else {
+                continue;
+            };
             match at.kind {
                 Kind::Hash => prefetch(self.objects.hashes.get(at.number)),
                 Kind::Set => prefetch(self.objects.sets.get(at.number)),

@@ -89,7 +89,7 @@ impl Store {
                 if old.has(OUTSIDE) && old.kind() == Kind::String {
                     let clock = self.clock.used(old.clock(), now, &mut self.random);
                     old.with(RAW, true).with_clock(clock).write(self.arena.memory_mut(), handle);
-                    Handle(handle)
+                    self.handle(handle)
                 } else {
                     let mut bytes = Vec::with_capacity(least);
                     if old.is_inline_string() {
