@@ -334,10 +334,15 @@ impl Plane {
 
     /// Panics if the subsystems disagree. The order checker calls this after every turn, and debug builds on every tick.
     pub fn check_invariants(&mut self) {
+        #[cfg(debug_assertions)]
+        self.stores.iter_mut().for_each(|(_, store)| store.check_invariants());
         let (core, work) = (self.core(), &self.cross_core);
         work.lock.check_invariants(core.into(), self.stores.at(core).is_some() || self.stores.is_home_withdrawn());
         assert!(!self.replication.log.is_in_unit(), "suspended work takes its log unit with it");
         work.blocked.check_invariants(&self.clients);
+        work.round.check_invariants(&self.outbox);
+        work.queries.check_invariants(&self.clients);
+        work.quiesce.check_invariants(&self.clients, self.is_in_atomic_work());
         self.push.pubsub.check_invariants(&self.clients);
         self.push.invalidations.check_invariants(&self.clients);
         assert_eq!(self.holds.has(Reason::Monitor), self.push.monitors.is_on());

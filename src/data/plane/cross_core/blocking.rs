@@ -59,6 +59,7 @@ impl Plane {
         let slots: Vec<Slot> = command.spec.keys_in(args).into_iter().map(Slot::of_key).collect();
         let Block { deadline, timeout_reply, keys, on_deletion, cohort, again, retry_at } = block;
         let (cores, is_timed) = (self.routes.owners().of_all(&slots), retry_at.is_some());
+        debug_assert!(!cores.is_empty(), "a command blocks on keys");
         let bytes = Waiter::bytes(args, &keys);
         let waiting =
             Waiting { number: id.number, cores: cores.clone(), slots: slots.clone(), deadline, timeout_reply, bytes };
@@ -133,6 +134,8 @@ impl Plane {
 
     /// Reruns a command woken by `key`, and replies unless it blocks again.
     fn run_again(&mut self, waiter: &Arc<Waiter>, key: &Key<'_>, position: &mut wakeups::Position, bump: &Bump) {
+        debug_assert!(self.holds_stores(&waiter.cores), "a waiter is woken with all its shards");
+        debug_assert!(self.stores.of(key.slot).has_waiter(&waiter.id), "a waiter is served once");
         let command = self.registry.by_id(waiter.command);
         let Run::Keyed(handler) = &command.run else { return };
         // The new primary's writes can overtake the cancellation. A pop here would make this replica diverge.
@@ -201,6 +204,7 @@ impl Plane {
 
     /// Blocks the client on the command that just ran locally.
     pub(crate) fn wait_here(&mut self, at: ClientSlot, request: &Request<'_>, block: Block) -> Flow {
+        debug_assert!(!self.transacting(at), "commands in a transaction do not block");
         let client = &mut self.clients[at];
         let id = WaiterId { home: self.options.core, client: client.reference, number: client.reserve_reply() };
         let session = (client.session.db, client.session.proto, self.access.grant(&client.session));
@@ -211,6 +215,7 @@ impl Plane {
 
     /// Records that a hopped command blocked on core `from`.
     pub(crate) fn deferred(&mut self, from: ThreadId, entry: &HopCommand, waiting: Waiting) {
+        debug_assert_eq!(waiting.number, entry.number);
         let core = CoreId(from.0 as u8);
         match self.clients.get(entry.client) {
             Some(client) if client.is_pending(entry.number) => {
@@ -241,6 +246,7 @@ impl Plane {
     /// Delivers the reply to a blocked command.
     pub(crate) fn answer_waiting(&mut self, to: ClientRef, number: u32, reply: &[u8], slow: Option<SlowCommand>) {
         let Some(client) = self.clients.get_mut(to) else { return };
+        debug_assert!(client.is_pending(number), "a blocked command is answered once");
         self.output.replies.deliver_unblocked(client, number, reply);
         if let Some((took, args)) = slow {
             let args = borrowed(&args);

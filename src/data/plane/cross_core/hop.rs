@@ -145,9 +145,15 @@ impl Plane {
 
     /// Executes another core's batch and sends it back.
     pub(crate) fn execute_batch(&mut self, from: ThreadId, batch: Box<HopBatch>, bump: &Bump) {
+        debug_assert!(!batch.may_wake || batch.commands.len() <= 1, "a command that may wake a waiter is sent alone");
+        debug_assert!(batch.share.is_none() || batch.round.is_some(), "only a round has shares");
         if batch.is_rest && self.cross_core.lock.holder() == Some(Holder::AclCheck(from)) {
             return self.execute_rechecked(from, batch, bump);
         }
+        debug_assert!(
+            !batch.is_rest || self.cross_core.unfinished.contains_key(&from),
+            "later batches wait for the rest of a batch"
+        );
         if let Some(behind) = self.cross_core.unfinished.get_mut(&from)
             && !batch.is_rest
         {
@@ -227,6 +233,8 @@ impl Plane {
 
     /// Executes the rest of a batch, for which the shards `held` may be locked. Sends it back when it is done or its replies are large.
     pub(crate) fn run_batch(&mut self, from: ThreadId, mut batch: Box<HopBatch>, held: &[CoreId], bump: &Bump) {
+        debug_assert!(held.is_empty() || held.len() == self.options.cores, "a batch locks all shards or none");
+        debug_assert!(batch.share.is_none() || batch.has_begun, "a share begins in the log before its writes");
         let mut replies = std::mem::take(&mut batch.replies);
         let mut ends = std::mem::take(&mut batch.ends);
         let mut deferred = std::mem::take(&mut batch.deferred);
@@ -346,6 +354,10 @@ impl Plane {
             replies.extend(self.stats.rejection(entry.command, &error));
             return Outcome::Not;
         }
+        debug_assert!(
+            command.single_key == 0 || self.routes.owners().of(entry.slot) == self.core(),
+            "no slot changes cores while a hop is in flight"
+        );
         let Run::Keyed(handler) = command.run else { unreachable!("scripts are sent alone") };
         let mut outcome = Outcome::Done;
         let key = HopBatch::key(entry, args);
@@ -366,6 +378,8 @@ impl Plane {
 
     /// Hands the replies of a batch that came back to its clients.
     pub(crate) fn batch_done(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
+        debug_assert!(batch.pass.is_some(), "a batch is in the gate until it is done");
+        debug_assert!(self.are_replies_pending(&batch), "each command is answered once");
         self.cross_core.round.returned(&mut batch, &mut self.outbox);
         let is_large = batch.replies.len() >= self.settings.large_replies.from || !batch.attachments.is_empty();
         if !batch.slow.is_empty() || is_large {
@@ -388,6 +402,14 @@ impl Plane {
             return;
         }
         self.outbox.recycle(batch);
+    }
+
+    /// Returns whether the clients of a returned batch still await its replies. A command that blocked is answered separately.
+    fn are_replies_pending(&self, batch: &HopBatch) -> bool {
+        batch.commands[..batch.ends.len()].iter().enumerate().all(|(index, entry)| {
+            self.clients.get(entry.client).is_none_or(|client| client.is_pending(entry.number))
+                || batch.deferred.iter().any(|(blocked, _)| *blocked == index)
+        })
     }
 
     /// Rechecks a batch after an ACL change, rejecting denied commands and returning the rest. Commands of closed

@@ -6,6 +6,7 @@
 use crate::base::ids::{ClientRef, ClientSlot, CoreId, Db, QueryId};
 use crate::data::plane::Plane;
 use crate::data::plane::client::SCRIPT_CLIENT;
+use crate::data::plane::client::table::Clients;
 use crate::data::plane::cross_core::slot_changes::followers_of;
 use crate::data::plane::message::query::{Answer, BusCommand, Query, StoreQuery};
 use crate::data::plane::message::{Message, ThreadId};
@@ -53,6 +54,18 @@ impl Queries {
         self.pending.is_empty()
     }
 
+    /// Panics unless each query lacks an answer, and its client waits for it.
+    pub(crate) fn check_invariants(&self, clients: &Clients) {
+        for pending in self.pending.values() {
+            assert!(pending.answers.iter().any(Option::is_none), "a complete query is still pending");
+            let client = clients.get(pending.client).filter(|_| pending.client.index != SCRIPT_CLIENT);
+            assert!(
+                client.is_none_or(|client| client.stall == Some(StallReason::Answer)),
+                "a client runs ahead of its query"
+            );
+        }
+    }
+
     fn next_id(&mut self) -> QueryId {
         self.last.0 += 1;
         self.last
@@ -61,7 +74,9 @@ impl Queries {
     /// Records an answer. Returns the query if that completes it.
     fn record(&mut self, from: ThreadId, number: QueryId, answer: Answer) -> Option<Pending> {
         let pending = self.pending.get_mut(&number)?;
-        pending.answers[pending.asked.iter().position(|peer| *peer == from)?] = Some(answer);
+        let index = pending.asked.iter().position(|peer| *peer == from);
+        debug_assert!(index.is_some_and(|index| pending.answers[index].is_none()), "unexpected answer from {from:?}");
+        pending.answers[index?] = Some(answer);
         pending.answers.iter().all(Option::is_some).then(|| self.pending.remove(&number))?
     }
 }
@@ -110,6 +125,7 @@ impl Plane {
     }
 
     fn start_query(&mut self, at: ClientSlot, asked: Vec<ThreadId>, query: Query, next: Box<Continuation>) -> Done {
+        debug_assert!((1..asked.len()).all(|end| !asked[..end].contains(&asked[end])), "each thread is asked once");
         if let (Query::Store(query), true) = (&query, self.transacting(at)) {
             // A transaction holds every store it needs.
             let answers = asked.iter().map(|peer| self.answer_from_store(CoreId(peer.0 as u8), query)).collect();

@@ -17,6 +17,8 @@ use crate::base::ids::{ClientId, ClientRef, QueryId};
 use crate::base::simulation::RarePath;
 use crate::data::origin::Origin;
 use crate::data::plane::Plane;
+use crate::data::plane::client::Client;
+use crate::data::plane::client::table::Clients;
 use crate::data::plane::message::query::{Answer, Query};
 use crate::data::plane::message::{Message, ThreadId};
 use bumpalo::Bump;
@@ -25,18 +27,37 @@ use std::collections::VecDeque;
 /// Changes that wait for atomic work to finish.
 #[derive(Default)]
 pub struct DeferredChanges {
-    /// The client whose transaction holds locks and continues in a later turn.
-    transaction: Option<ClientRef>,
-    /// Whether that transaction is changing the node's role.
-    changes_role: bool,
+    /// The clients whose transactions continue in a later turn. There can be several, if they share no shard.
+    transactions: Vec<ClientRef>,
+    /// The client whose transaction is changing the node's role.
+    changes_role: Option<ClientRef>,
     is_running_group: bool,
     changes: VecDeque<(ThreadId, QueryId, Query)>,
 }
 
 impl DeferredChanges {
-    /// Records which transaction is suspended, if any.
-    pub(crate) fn set_suspended(&mut self, transaction: Option<ClientRef>) {
-        (self.transaction, self.changes_role) = (transaction, false);
+    /// Records that a client's transaction continues in a later turn.
+    pub(crate) fn suspend(&mut self, client: ClientRef) {
+        debug_assert!(!self.is_running_group, "a transaction that can be suspended shares no lock request");
+        debug_assert!(!self.is_suspended(client));
+        self.transactions.push(client);
+    }
+
+    /// Records that a client's transaction is running.
+    pub(crate) fn resume(&mut self, client: ClientRef) {
+        self.transactions.retain(|other| *other != client);
+        self.changes_role.take_if(|other| *other == client);
+    }
+
+    pub(crate) fn is_suspended(&self, client: ClientRef) -> bool {
+        self.transactions.contains(&client)
+    }
+
+    /// Panics unless the listed transactions are in progress, and some work will apply the deferred changes.
+    pub(crate) fn check_invariants(&self, clients: &Clients, is_in_atomic_work: bool) {
+        assert!(!self.is_running_group, "a group runs within one turn");
+        assert!(self.transactions.iter().all(|client| clients.get(*client).is_some_and(Client::is_in_exec)));
+        assert!(is_in_atomic_work || self.changes.is_empty(), "nothing will apply the deferred changes");
     }
 
     /// Records whether clients that share a lock request are being served.
@@ -54,7 +75,7 @@ impl Plane {
     /// Returns whether a script or transaction has started and not finished.
     pub(crate) fn is_in_atomic_work(&self) -> bool {
         let state = &self.cross_core.quiesce;
-        self.scripts.has_store() || state.transaction.is_some() || state.is_running_group
+        self.scripts.has_store() || !state.transactions.is_empty() || state.is_running_group
     }
 
     /// Returns whether a query would change what such work relies on.
@@ -68,7 +89,7 @@ impl Plane {
                     || next.loading
                         && !current.loading
                         && self.scripts.job.as_ref().is_some_and(|job| !job.holds_all(self.options.cores));
-                self.is_in_atomic_work() && !state.changes_role && (differs || has_earlier)
+                self.is_in_atomic_work() && state.changes_role.is_none() && (differs || has_earlier)
             }
             Query::Adopt(_, Some(_)) | Query::Pause(Some(_)) => self.is_in_atomic_work(),
             // The end of a pause must not overtake its start, nor the topology in which its slots have left.
@@ -81,8 +102,8 @@ impl Plane {
 
     /// Returns whether atomic work still uses the ACL permissions that another client has just changed.
     pub(crate) fn uses_old_permissions(&self, changed_by: Option<ClientId>) -> bool {
-        let running = self.cross_core.quiesce.transaction.and_then(|client| self.clients.get(client));
-        self.is_in_atomic_work() && running.is_none_or(|client| Some(client.session.id) != changed_by)
+        let mut running = self.cross_core.quiesce.transactions.iter().filter_map(|client| self.clients.get(*client));
+        self.is_in_atomic_work() && running.all(|client| Some(client.session.id) != changed_by)
     }
 
     pub(crate) fn apply_deferred_changes(&mut self) {
@@ -98,15 +119,13 @@ impl Plane {
 
     /// Returns the suspended transaction's client, if it has sent this query.
     fn transaction_of(&self, query: QueryId) -> Option<ClientRef> {
-        self.cross_core.queries.client_of(query).filter(|client| self.cross_core.quiesce.transaction == Some(*client))
+        self.cross_core.queries.client_of(query).filter(|client| self.cross_core.quiesce.is_suspended(*client))
     }
 
     /// Lets a transaction change the node's role. As in Redis, all its writes belong to the new role.
     pub(crate) fn change_role_within(&mut self, query: QueryId) {
-        self.cross_core.quiesce.changes_role = self.transaction_of(query).is_some();
-        if !self.cross_core.quiesce.changes_role {
-            return;
-        }
+        let Some(client) = self.transaction_of(query) else { return };
+        self.cross_core.quiesce.changes_role = Some(client);
         // It is answered once all cores have the new state, so no earlier state may wait for it either.
         for (from, number, query) in std::mem::take(&mut self.cross_core.quiesce.changes) {
             match query {
@@ -123,10 +142,11 @@ impl Plane {
             return;
         };
         RarePath::TransactionUnlocked.reached();
+        debug_assert!(!transaction.is_unlocked, "a transaction releases its locks once per query");
         transaction.is_unlocked = true;
         self.stores.restore(&mut transaction.stores);
         let (cores, unit) = (transaction.running.clone().unwrap_or_default(), std::mem::take(&mut transaction.unit));
-        self.cross_core.quiesce.transaction = None;
+        self.cross_core.quiesce.transactions.retain(|other| *other != client);
         self.end_unit(unit, Origin { core: self.core(), client });
         self.unlock_shards(&cores);
         self.apply_deferred_changes();
@@ -136,7 +156,7 @@ impl Plane {
     #[inline]
     pub(crate) fn is_drained(&self) -> bool {
         let work = &self.cross_core;
-        work.gate.is_drained() && work.quiesce.transaction.is_none() && work.migrations.is_idle()
+        work.gate.is_drained() && work.quiesce.transactions.is_empty() && work.migrations.is_idle()
     }
 
     pub(crate) fn answer_if_drained(&mut self, bump: &Bump) {

@@ -133,6 +133,28 @@ fn a_pause_is_confirmed_when_what_has_begun_is_over() {
 }
 
 #[test]
+fn keyless_transaction_does_not_hide_a_suspended_one() {
+    let mut node = Node::slow(1, 7, Settings::default());
+    let (suspended, other) = (node.connect(0), node.connect(0));
+    node.send(suspended, &lines(&["MULTI", &format!("EVAL {WORK} 0"), "SET a 1", "EXEC"]));
+    until_script_runs(&mut node);
+    assert!(!node.planes[0].is_drained());
+    node.send(other, &lines(&["MULTI", "PING", "EXEC"]));
+    node.whole_turn(0);
+    assert!(node.take_replies(other).ends_with(b"*1\r\n+PONG\r\n"));
+    assert!(
+        node.planes[0]
+            .clients
+            .iter()
+            .filter(|client| node.planes[0].cross_core.quiesce.is_suspended(client.reference))
+            .count()
+            == 1
+    );
+    node.settle();
+    node.assert_at_rest();
+}
+
+#[test]
 fn two_clients_end_a_pause_that_waits_for_a_script() {
     for cores in [1, 3] {
         let (mut node, client) = node_with_script(cores, Settings::default());

@@ -51,6 +51,7 @@ impl Round {
     /// Returns the position in this turn of a hop to `core`, or `None` if it must wait for `hops`.
     #[inline(always)]
     pub(super) fn join(&mut self, hops: &mut Hops, core: CoreId) -> Option<u32> {
+        debug_assert!(hops.turn <= self.turn || hops.turn == Hops::NEVER, "hops began in a later turn");
         if hops.core != Some(core) {
             if hops.turn != self.turn {
                 return None;
@@ -85,8 +86,10 @@ impl Round {
         if is_needed {
             let writes = |batch: &HopBatch| logs && batch.flags & (flag::WRITE | flag::MAY_REPLICATE) != 0;
             let of = new_batches(outbox).filter(|batch| writes(batch)).count() as u32;
+            debug_assert!(new_batches(outbox).count() > 1, "a round spans cores, and leaves as a whole");
             self.in_flight.push((round, new_batches(outbox).count(), Listeners::default()));
             for batch in new_batches(outbox) {
+                debug_assert!(batch.round.is_none(), "a batch belongs to one round");
                 batch.round = Some(RoundId { sender: sender.0, turn: round });
                 batch.share = (of > 1 && writes(batch)).then_some(Share { sender: sender.0.into(), round, of });
             }
@@ -107,6 +110,13 @@ impl Round {
             let threads = cores_in(cores).map(ThreadId::from).chain(bus.then_some(ThreadId::BUS));
             threads.for_each(|thread| outbox.notify(thread, Notice::RoundEnded(round)));
         }
+    }
+
+    /// Panics unless the rounds in flight are sorted, and each has a batch that will end it.
+    pub(crate) fn check_invariants(&self, outbox: &Outbox) {
+        assert!(self.in_flight.is_sorted_by(|one, next| one.0 < next.0));
+        assert!(self.in_flight.iter().all(|(turn, outstanding, _)| *turn < self.turn && *outstanding > 0));
+        assert!(self.in_flight.is_empty() || outbox.has_hops(), "a round has outlived its batches");
     }
 }
 

@@ -247,6 +247,9 @@ impl Plane {
         gives_back: bool,
         bump: &Bump,
     ) -> Flow {
+        debug_assert!(!self.transacting(at), "a transaction begins once");
+        debug_assert!(!self.clients[at].has_hops(), "EXEC waits for the earlier commands of its client");
+        debug_assert!(self.holds_stores(cores), "a transaction begins with its shards locked");
         // The queued commands are timed separately.
         self.stats.stop_timer(self.clients.at_mut(at), 0, self.now);
         let changed = self.clients[at].session.watches.iter().any(|watch| {
@@ -279,6 +282,11 @@ impl Plane {
         self.continue_transaction(at, bump)
     }
 
+    /// Returns whether the stores of `cores` are accessible.
+    pub(super) fn holds_stores(&mut self, cores: &[CoreId]) -> bool {
+        cores.iter().all(|core| self.stores.at(*core).is_some())
+    }
+
     /// Rechecks the node state after waiting for shard locks.
     fn admit_exec_again(&self, at: ClientSlot) -> Result<(), Error> {
         let exec = self.registry.find(&[b"exec"]).filter(|_| self.role.state().restricts());
@@ -299,8 +307,15 @@ impl Plane {
         }
         self.replication.log.resume(std::mem::take(&mut transaction.unit));
         let (before, began_ms) = (self.now, transaction.began_ms);
-        self.cross_core.quiesce.set_suspended(None);
+        self.cross_core.quiesce.resume(self.clients[at].reference);
         self.restore_stores(at);
+        debug_assert!(
+            {
+                let cores = self.clients[at].transaction().running.clone();
+                cores.is_some_and(|cores| self.holds_stores(&cores))
+            },
+            "a transaction continues with its shards locked"
+        );
         let flow = self.execute_transaction(at, began_ms, bump);
         self.now.unix_ms = self.stats.unix_time_at(self.now.mono_ns, before);
         let unit = self.replication.log.suspend();
@@ -311,7 +326,7 @@ impl Plane {
             let transaction = self.clients[at].transaction();
             self.stores.withdraw(transaction.running.iter().flatten().copied(), &mut transaction.stores);
             RarePath::TransactionSuspended.reached();
-            self.cross_core.quiesce.set_suspended(Some(self.clients[at].reference));
+            self.cross_core.quiesce.suspend(self.clients[at].reference);
         } else {
             if let Some(spelling) = self.clients[at].session.multi.as_mut().and_then(|multi| multi.exec_name.take()) {
                 self.monitor_exec(at, &spelling);
@@ -379,6 +394,10 @@ impl Plane {
     pub(crate) fn end_transaction(&mut self, at: ClientSlot) {
         let client = &mut self.clients[at];
         if let Some(mut transaction) = client.take_transaction() {
+            debug_assert!(
+                !self.cross_core.quiesce.is_suspended(client.reference),
+                "a suspended transaction runs to its end"
+            );
             self.stores.restore(&mut transaction.stores);
             if !transaction.messages.is_empty() {
                 self.output.replies.push_message(client, &transaction.messages);

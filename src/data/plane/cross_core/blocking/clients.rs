@@ -86,6 +86,12 @@ impl BlockedClients {
             || clients.iter().filter_map(|client| Some((client.waiting.as_ref()?.deadline, client.reference)));
         assert_eq!(self.clients, blocked().map(|(_, client)| client).collect());
         assert_eq!(self.timeouts, blocked().filter_map(|(deadline, client)| Some((deadline?, client))).collect());
+        for client in clients.iter() {
+            assert!(
+                client.waiting.as_ref().is_none_or(|it| client.is_pending(it.number)),
+                "an answered client is blocked"
+            );
+        }
     }
 }
 
@@ -101,8 +107,9 @@ mod tests {
         let mut blocked = BlockedClients::new(awaited.clone());
         let [late, early] = [Some(20), Some(10)].map(|deadline| {
             let (client, cores) = (clients.connect(), vec![CoreId(0), CoreId(1)]);
+            let number = clients[client.index].reserve_reply();
             let waiting =
-                Waiting { number: 0, cores, slots: vec![], deadline, timeout_reply: TimeoutReply::NullArray, bytes: 0 };
+                Waiting { number, cores, slots: vec![], deadline, timeout_reply: TimeoutReply::NullArray, bytes: 0 };
             blocked.insert(&mut clients[client.index], waiting);
             client
         });
