@@ -23,6 +23,7 @@
 pub mod commit;
 pub mod divergence;
 pub mod failover;
+mod invariants;
 pub mod merge;
 pub mod offset_timeline;
 pub mod options;

@@ -451,6 +451,21 @@ impl Replication {
         over.into_iter().for_each(|link| self.close_replica(link, "client-output-buffer-limit"));
     }
 
+    /// Panics unless each replica can get the rest of its snapshot and stream.
+    pub(super) fn check_replicas(&self) {
+        for (index, replica) in self.replicas.iter().enumerate() {
+            let (link, state) = (replica.link, replica.state);
+            assert!(self.replicas[..index].iter().all(|other| other.link != link), "{link:?} is listed twice");
+            assert!(replica.needs().is_none_or(|place| self.stream.has(place)), "{link:?} is outside the backlog");
+            let has_snapshot = match state {
+                State::Receiving | State::Kept => self.snapshot.as_ref().is_some_and(Snapshot::is_in_progress),
+                State::Sending(sent) => self.snapshot.as_ref().is_some_and(|snapshot| sent <= snapshot.kept),
+                State::Waiting | State::Settling | State::Online | State::Done => true,
+            };
+            assert!(has_snapshot, "{link:?} is {state:?} without a snapshot");
+        }
+    }
+
     /// Replicas that get the stream.
     pub fn online_replicas(&self) -> usize {
         self.replicas.iter().filter(|replica| replica.state == State::Online).count()

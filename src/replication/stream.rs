@@ -92,6 +92,13 @@ impl Stream {
         }
     }
 
+    /// Panics unless the blocks hold exactly the bytes from `start` to `end`.
+    pub(super) fn check_invariants(&self) {
+        let bytes = self.blocks.back().map_or(0, |last| (self.blocks.len() - 1) * block_size() + last.len());
+        assert_eq!(bytes as u64, self.kept(), "the backlog does not match its offsets");
+        assert!(self.active || bytes == 0, "an inactive stream keeps bytes");
+    }
+
     /// Returns whether the bytes from `place` on are there.
     pub fn has(&self, place: u64) -> bool {
         self.active && (self.start..=self.end).contains(&place)

@@ -164,6 +164,7 @@ impl World {
         }) {
             actions.into_iter().for_each(|action| self.carry_out(node, action));
         }
+        self.nodes.iter().for_each(Replication::check_invariants);
     }
 
     fn carry_out(&mut self, node: usize, action: Action) {

@@ -24,6 +24,7 @@ mod failover;
 mod fan_out;
 mod loading;
 mod memory;
+mod messages;
 mod oom_score;
 mod pause;
 mod rdb;
@@ -50,7 +51,7 @@ use crate::data::acl::Users;
 use crate::data::key::KeyHasher;
 use crate::data::plane::memory_limit::defragmenter::HeapGauge;
 use crate::data::plane::message::query::{Answer, BusCommand, Query, StatsQuery, StoreQuery};
-use crate::data::plane::message::{Message, Notice, ThreadId};
+use crate::data::plane::message::{Message, ThreadId};
 use crate::data::plane::registry::Registry;
 use crate::data::plane::request::borrowed;
 use crate::node::aof::writer::LogWriter;
@@ -305,6 +306,7 @@ impl Controller {
         assert!(self.loading.phase() == Phase::Idle || !self.loading.is_running());
         assert!(self.rdb.current().is_none() || !self.migrations.is_exporting_snapshot());
         self.cores.check_invariants();
+        self.replication.check_invariants();
         self.migrations.check_invariants();
     }
 
@@ -337,47 +339,7 @@ impl Controller {
 
 impl ControlPlane for Controller {
     fn message(&mut self, from: ThreadId, message: Message, outgoing: &mut Outgoing) {
-        match message {
-            Message::Ask(id, query) => self.handle_query(Requester { core: from, id }, query, outgoing),
-            Message::Log(batch) => self.with_replication(outgoing, |replication| replication.logged(batch)),
-            Message::Notice(Notice::Confirm(ticket, policy)) => self.confirm(from, ticket, policy, outgoing),
-            Message::Resolve(number, target) => self.resolver.resolve(from, number, *target),
-            Message::Reassign(step) => self.on_halt_step(from, step, outgoing),
-            Message::Notice(Notice::Load(samples)) => self.resizer.balancer().add(&samples),
-            Message::Applied(batch) => {
-                self.applied(batch.window, outgoing);
-                self.advance_client_pause(outgoing);
-            }
-            Message::Snapshot(chunk) => self.on_chunk(chunk, outgoing),
-            Message::Depart(handoff) => self.accept_handoff(*handoff, outgoing),
-            Message::Notice(Notice::FlushedAll) => self.on_flushall(outgoing),
-            Message::Notice(Notice::ResetChangeCount(owed)) => self.rdb.reset_changes(from, owed, outgoing),
-            Message::Notice(Notice::CancelWait(client)) => self.waits.cancel(client.0, &mut self.replication),
-            // The server log is flushed before this is sent.
-            Message::Notice(Notice::LogBarrier(number)) => outgoing.notify(from, Notice::Written(number)),
-            Message::Notice(Notice::WasStopped(number)) => self.was_stopped(from, number, outgoing),
-            Message::Notice(Notice::PauseCron(on)) => self.shutdown.defer_signals(on),
-            Message::Notice(Notice::CannotApply(window, name, error)) => {
-                self.on_apply_error(window, &name, &error, outgoing)
-            }
-            Message::Notice(Notice::SkippedWrite(name)) => apply_errors::write_skipped(&name, &mut self.replication),
-            Message::Notice(Notice::EndWait(client, error)) => {
-                self.waits.end(client.0, error, &mut self.replication, outgoing);
-                self.run_replication(outgoing);
-            }
-            Message::Answer(number, Answer::Stores(old)) => {
-                // Freeing a large dataset would stall the bus core.
-                if let Err(error) = std::thread::Builder::new().name("freeing".into()).spawn(move || drop(old)) {
-                    log::warn!("Failed to spawn a thread; freed the old dataset on the bus core: {error}");
-                }
-                self.on_installed(number, Ok(()), outgoing);
-            }
-            Message::Answer(id, Answer::Reply(Err(error))) => self.on_installed(id, Err(error.to_string()), outgoing),
-            Message::Notice(Notice::Broadcast(batch)) => self.broadcast(outgoing, |order| order.accept(*batch)),
-            Message::Notice(Notice::RoundEnded(round)) => self.broadcast(outgoing, |order| order.end_round(round)),
-            Message::Answer(number, answer) => self.on_answer(from, number, answer, outgoing),
-            _ => {}
-        }
+        self.route(from, message, outgoing);
     }
 
     fn tick(&mut self, loads: &[(LinkId, usize)], outgoing: &mut Outgoing) {

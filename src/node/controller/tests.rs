@@ -9,6 +9,7 @@ use super::*;
 use crate::base::ids::ClientId;
 use crate::cluster::lease::LeaseState;
 use crate::contract::ack_policy::{AckPolicy, Shortfall};
+use crate::data::plane::message::Notice;
 use crate::replication::Action;
 use crate::replication::divergence::Cause;
 use crate::replication::primary::DiskWait;

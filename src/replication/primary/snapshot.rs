@@ -24,6 +24,13 @@ pub struct Snapshot {
     sum: Option<Checksum>,
 }
 
+impl Snapshot {
+    /// Returns whether it has been cut, and cores are still producing it.
+    pub(super) fn is_in_progress(&self) -> bool {
+        self.cut && self.cores > 0
+    }
+}
+
 /// The point in time of a snapshot for a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FileCut {

@@ -1,9 +1,23 @@
 //! The primary's stream on its way through the cores: window by window, a bounded number at a time, into this node's own.
 
-use super::UnderWay;
+use super::{UnderWay, Upstream};
 use crate::base::simulation::{RarePath, Threshold};
 use crate::replication::stream_splitter::StreamSplitter;
 use crate::replication::{Action, Replication};
+
+impl Upstream {
+    /// Panics unless the windows in flight are bounded and ordered, and one that spans cores is alone.
+    pub(in crate::replication) fn check_invariants(&self) {
+        let windows = &self.under_way;
+        assert!(windows.len() <= Threshold::PiecesUnderWay.get());
+        assert!(windows.iter().is_sorted_by(|one, next| one.number < next.number));
+        assert!(
+            windows.len() == 1 || windows.iter().all(|window| !window.together),
+            "a multi-core window is not alone"
+        );
+        assert!(windows.front().is_none_or(|window| !window.done), "an executed window is missing from the offset");
+    }
+}
 
 impl Replication {
     /// Hands the cores what can be executed now.

@@ -1,0 +1,110 @@
+//! Routes the data cores' messages to the bus core's subsystems.
+
+use super::requester::Requester;
+use super::{Controller, apply_errors};
+use crate::cores::bus::driver::Outgoing;
+use crate::data::plane::message::query::Answer;
+use crate::data::plane::message::{Message, Notice, ThreadId};
+
+impl Controller {
+    /// Handles a message from the mesh.
+    pub(super) fn route(&mut self, from: ThreadId, message: Message, outgoing: &mut Outgoing) {
+        match message {
+            Message::Ask(id, query) => self.handle_query(Requester { core: from, id }, query, outgoing),
+            Message::Log(batch) => self.with_replication(outgoing, |replication| replication.logged(batch)),
+            Message::Resolve(number, target) => self.resolver.resolve(from, number, *target),
+            Message::Reassign(step) => self.on_halt_step(from, step, outgoing),
+            Message::Applied(batch) => {
+                self.applied(batch.window, outgoing);
+                self.advance_client_pause(outgoing);
+            }
+            Message::Snapshot(chunk) => self.on_chunk(chunk, outgoing),
+            Message::Depart(handoff) => self.accept_handoff(*handoff, outgoing),
+            Message::Answer(number, Answer::Stores(old)) => {
+                // Freeing a large dataset would stall the bus core.
+                if let Err(error) = std::thread::Builder::new().name("freeing".into()).spawn(move || drop(old)) {
+                    log::warn!("Failed to spawn a thread; freed the old dataset on the bus core: {error}");
+                }
+                self.on_installed(number, Ok(()), outgoing);
+            }
+            Message::Answer(id, Answer::Reply(Err(error))) => self.on_installed(id, Err(error.to_string()), outgoing),
+            Message::Answer(number, answer) => self.on_answer(from, number, answer, outgoing),
+            Message::Notice(notice) => self.route_notice(from, notice, outgoing),
+            Message::Hop(..)
+            | Message::HopDone(..)
+            | Message::Lock(..)
+            | Message::LateLock { .. }
+            | Message::Recall { .. }
+            | Message::Denied(..)
+            | Message::Granted(..)
+            | Message::CatchUp(..)
+            | Message::RestartLock(..)
+            | Message::Unlock(..)
+            | Message::Apply(..)
+            | Message::GlobalOp(..)
+            | Message::Resolved(..)
+            | Message::Adopt(..)
+            | Message::Relocate(..)
+            | Message::Listen(..)
+            | Message::Attach(..) => debug_assert!(false, "{from:?} sent the bus core a message for a data core"),
+        }
+    }
+
+    fn route_notice(&mut self, from: ThreadId, notice: Notice, outgoing: &mut Outgoing) {
+        match notice {
+            Notice::Confirm(ticket, policy) => self.confirm(from, ticket, policy, outgoing),
+            Notice::Load(samples) => self.resizer.balancer().add(&samples),
+            Notice::FlushedAll => self.on_flushall(outgoing),
+            Notice::ResetChangeCount(owed) => self.rdb.reset_changes(from, owed, outgoing),
+            Notice::CancelWait(client) => self.waits.cancel(client.0, &mut self.replication),
+            // The server log is flushed before this is sent.
+            Notice::LogBarrier(number) => outgoing.notify(from, Notice::Written(number)),
+            Notice::WasStopped(number) => self.was_stopped(from, number, outgoing),
+            Notice::PauseCron(on) => self.shutdown.defer_signals(on),
+            Notice::CannotApply(window, name, error) => self.on_apply_error(window, &name, &error, outgoing),
+            Notice::SkippedWrite(name) => apply_errors::write_skipped(&name, &mut self.replication),
+            Notice::EndWait(client, error) => {
+                self.waits.end(client.0, error, &mut self.replication, outgoing);
+                self.run_replication(outgoing);
+            }
+            Notice::Broadcast(batch) => self.broadcast(outgoing, |order| order.accept(*batch)),
+            Notice::RoundEnded(round) => self.broadcast(outgoing, |order| order.end_round(round)),
+            Notice::Unwatch(..)
+            | Notice::Publish(..)
+            | Notice::Published(..)
+            | Notice::Invalidate(..)
+            | Notice::Redirected { .. }
+            | Notice::RedirectionBroke(..)
+            | Notice::Readers(..)
+            | Notice::ReleaseLocks(..)
+            | Notice::ChangesRole(..)
+            | Notice::Evict
+            | Notice::Evicted(..)
+            | Notice::EvictClients
+            | Notice::TrackPrefixes(..)
+            | Notice::Functions(..)
+            | Notice::MakePart(..)
+            | Notice::EndSnapshot(..)
+            | Notice::BusyScript(..)
+            | Notice::Script(..)
+            | Notice::ScriptReach(..)
+            | Notice::Logged(..)
+            | Notice::LeadCommit
+            | Notice::CaughtUpAt(..)
+            | Notice::Confirmed(..)
+            | Notice::Unconfirmed(..)
+            | Notice::Written(..)
+            | Notice::HoldWrites(..)
+            | Notice::Stop
+            | Notice::Clients(..)
+            | Notice::Lines(..)
+            | Notice::MonitorsGone(..)
+            | Notice::Relocated(..)
+            | Notice::CloseRelocated(..)
+            | Notice::Answered { .. }
+            | Notice::WokenInRound(..)
+            | Notice::Revoked(..)
+            | Notice::Cancel(..) => debug_assert!(false, "{from:?} sent the bus core a notice for a data core"),
+        }
+    }
+}
