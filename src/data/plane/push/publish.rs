@@ -5,6 +5,7 @@
 
 use crate::base::ids::ClientSlot;
 use crate::base::simulation::Threshold;
+use crate::contract::log::Audience;
 use crate::contract::publications::Published;
 use crate::data::exec::Event;
 use crate::data::origin::Origin;
@@ -119,7 +120,10 @@ pub(super) fn publish(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, 
         plane.push.publisher.add_listeners(Listeners { cores: 0, bus: true });
         plane.push.publisher.open(&mut plane.outbox, published).for_nodes.push(source, 0, published);
     } else if !plane.settings.cluster_enabled {
+        // Loading an AOF would publish the message again.
+        plane.replication.log.set_audience(Audience::Replicas);
         plane.log_as_sent(plane.clients[at].session.db, request.args);
+        plane.replication.log.set_audience(Audience::All);
     }
     let count = plane.publish_here(source, published) as i64;
     let (bytes, cores) = plane.push.publisher.unconfirmed;
