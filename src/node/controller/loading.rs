@@ -13,6 +13,7 @@
 pub(super) mod state;
 
 use super::{Controller, Handled, Holder, Reload, Requester, Then, interrupted_imports, now};
+use crate::contract::settings::Fsync;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::clock;
 use crate::data::load::Plan;
@@ -173,11 +174,12 @@ impl Controller {
         self.migrations.imports.recover(&mut slots, &interrupted, &driver.cluster, new_name, &mut self.cores, outgoing);
         self.with_cluster(outgoing, |cluster| cluster.adopt_loaded(slots, now()));
         self.loading.enter(Startup::Replicas);
-        let has_log = self.loading.has_log();
-        self.with_cluster(outgoing, |cluster| match has_log {
-            true => Vec::new(),
-            false => cluster.compare_data(offset, now()),
-        });
+        // An AOF has no offset, so any replica counts as ahead of it. That is right only if the replicas have every confirmed
+        // write, and the AOF may not.
+        let settings = self.config.settings();
+        let trusts_replicas = settings.ack_policy.needs_replicas() && settings.appendfsync != Fsync::Always;
+        let offset = if self.loading.has_log() { trusts_replicas.then_some(0) } else { Some(offset) };
+        self.with_cluster(outgoing, |cluster| offset.map_or(Vec::new(), |offset| cluster.compare_data(offset, now())));
         if self.loading.stage() == Startup::Replicas {
             // This can take seconds, so accept clients and reply LOADING.
             self.loading.mark_slow();
