@@ -32,3 +32,19 @@ fn a_pipeline_reaches_every_core_and_node_in_order_with_exact_counts() {
     subscribers[3].run("RESET");
     assert_eq!(publisher.run("PUBLISH news x").int(), 1);
 }
+
+#[test]
+fn loading_the_aof_publishes_nothing() {
+    for cores in ["1", "3"] {
+        let node = Node::start(&["--appendonly", "yes", "--enable-debug-command", "yes", "--data-cores", cores]);
+        let (mut client, mut subscriber) = (node.connect(), node.connect());
+        for line in ["PUBLISH news old", "MULTI", "SET key value", "PUBLISH news old", "EXEC"] {
+            client.run(line);
+        }
+        subscriber.run("SUBSCRIBE news");
+        assert_eq!(client.run("DEBUG LOADAOF"), "+OK\r\n");
+        assert_eq!(client.run("PUBLISH news new"), ":1\r\n");
+        assert_eq!(subscriber.reply().strings(), ["message", "news", "new"]);
+        assert_eq!(client.run("GET key"), "$5\r\nvalue\r\n");
+    }
+}

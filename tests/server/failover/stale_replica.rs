@@ -66,6 +66,25 @@ fn disconnected_replica_is_not_elected_after_sigterm() {
 }
 
 #[test]
+fn primary_with_an_incomplete_aof_yields_to_the_replica_that_confirmed() {
+    // Without fast detection, the primary returns before any failover, as it can after a power loss.
+    let settings = ["--appendonly", "yes", "--cluster-node-timeout", "60000", "--cluster-fast-failure-detection", "no"];
+    on_one_and_three_cores(&settings, |args| {
+        let mut nodes = start(args);
+        assert_eq!(nodes[0].connect().call(&["CONFIG", "SET", "ack-policy", "replicas 1"]), "+OK\r\n");
+        write(&nodes[0]);
+        stop(&mut nodes[0], "KILL");
+        let files = std::fs::read_dir(nodes[0].folder().join("appendonlydir")).unwrap().map(|it| it.unwrap().path());
+        files
+            .filter(|path| path.to_string_lossy().ends_with(".incr.aof"))
+            .for_each(|it| std::fs::write(it, "").unwrap());
+        nodes[0].launch_again(&[args, &["--ack-policy", "replicas", "1"]].concat());
+        eventually("the replica has taken over", || role(&nodes[3]) == "master");
+        eventually("it has the write", || nodes[3].connect().run("GET bar") == "$3\r\nnew\r\n");
+    });
+}
+
+#[test]
 fn disconnected_valkey_replica_is_not_elected() {
     let args = [&super::CLUSTER[..], &DURABLE].concat();
     let mut nodes =
