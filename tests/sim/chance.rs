@@ -4,6 +4,7 @@ use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
 /// A seeded source.
+#[derive(Clone)]
 pub struct Chance(Xoshiro256PlusPlus);
 
 impl Chance {
@@ -29,6 +30,11 @@ impl Chance {
     /// One of `choices`.
     pub fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.below(choices.len() as u64) as usize]
+    }
+
+    /// Returns an independent source.
+    pub fn split(&mut self) -> Chance {
+        Chance(self.fork())
     }
 
     /// A source of its own for a part of the simulation.

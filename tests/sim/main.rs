@@ -1,8 +1,7 @@
-//! The simulator of the control plane: whole clusters in one process and in virtual time, out of one seed.
+//! Deterministic simulations, in virtual time and from a seed. `docs/testing.md` explains how to run and replay them.
 //!
-//! A failed trial prints its seed: `SIM_SEED=<seed> cargo test --test sim <name>` runs that trial alone. `SIM_HOURS`
-//! says how many cluster-hours of faults are simulated; `scripts/test sim` asks for a thousand. `SIM_FIRST` is the seed
-//! to begin with, for hours that nobody has seen. How clusters of a thousand nodes fare: `large.rs`.
+//! [`nodes`] runs whole nodes on the simulated [`kernel`]. The other modules are a light model for large clusters and long runs,
+//! in which only `Cluster` is real; its trials are in this file.
 
 mod availability;
 mod chance;
@@ -13,10 +12,12 @@ mod driver;
 mod early_failover;
 mod faults;
 mod host;
+mod kernel;
 mod large;
 mod meter;
 mod moves;
 mod net;
+mod nodes;
 mod operator;
 mod strict;
 mod trace;

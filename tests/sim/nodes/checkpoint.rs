@@ -1,0 +1,260 @@
+//! What must hold after a round, once its faults are gone.
+
+use super::client::{self, Fields};
+use super::fleet::{Fleet, Node, eventually};
+use super::history::{Key, Promises, Values};
+use super::loss::Protection;
+use super::plan::Persistence;
+use super::round::{Round, TAGS, slot_of};
+use super::workload::ledger;
+use crate::chance::Chance;
+use crate::kernel::{self, MS};
+use std::collections::BTreeMap;
+
+/// With `appendfsync everysec`, everything is durable after this time.
+const FSYNC_DELAY: u64 = 1300 * MS;
+
+/// Without the `server` section, whose length depends on the commit and would change how a seed runs.
+const INFO: &str = "INFO clients memory persistence stats replication coreslot";
+
+/// `INFO` fields that must be 0 on an idle, healthy node.
+const IDLE_FIELDS: [&str; 8] = [
+    "loading",
+    "active_holds",
+    "stuck",
+    "core_slots_to_move",
+    "rdb_bgsave_in_progress",
+    "aof_rewrite_in_progress",
+    "aof_rewrite_scheduled",
+    "mem_snapshot",
+];
+
+/// `INFO` fields that must be 0 when all clients have left.
+const CLIENT_FIELDS: [&str; 10] = [
+    "blocked_clients",
+    "total_blocking_keys",
+    "clients_in_timeout_table",
+    "tracking_clients",
+    "tracking_total_items",
+    "tracking_total_prefixes",
+    "pubsub_clients",
+    "pubsub_channels",
+    "pubsub_patterns",
+    "total_watched_keys",
+];
+
+/// The roles that all nodes agree on.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Layout {
+    /// By shard.
+    pub primaries: Vec<Node>,
+    /// By tag.
+    pub owners: Vec<Node>,
+    /// The cluster ID of each node.
+    pub ids: Vec<String>,
+}
+
+fn require(condition: bool, reason: impl FnOnce() -> String) -> Result<(), String> {
+    if condition { Ok(()) } else { Err(reason()) }
+}
+
+fn info(fleet: &Fleet, node: Node) -> Result<Fields, String> {
+    assert_eq!(fleet.exit_status(node), None, "node{node} has exited");
+    fleet.connect(node).and_then(|client| client.quiet().fields(INFO)).map_err(|lost| format!("node{node}: {lost:?}"))
+}
+
+fn require_zero(node: Node, info: &Fields, names: &[&str]) -> Result<(), String> {
+    let holds = info.with_prefix("hold_");
+    names.iter().try_for_each(|name| {
+        require(info.get(name) == "0", || format!("node{node} has {name}:{} {holds:?}", info.get(name)))
+    })
+}
+
+/// Returns the layout, if the nodes agree on it and no slot is moving.
+pub fn read_layout(fleet: &Fleet) -> Result<Layout, String> {
+    if !fleet.plan.is_cluster {
+        let primary = fleet.standalone_primary();
+        return Ok(Layout { primaries: vec![primary], owners: vec![primary; TAGS.len()], ids: Vec::new() });
+    }
+    let views: Vec<Layout> = fleet.nodes().map(|node| view_of(fleet, node)).collect::<Result<_, _>>()?;
+    require(views.iter().all(|view| *view == views[0]), || format!("the nodes disagree: {views:?}"))?;
+    Ok(views[0].clone())
+}
+
+fn view_of(fleet: &Fleet, viewer: Node) -> Result<Layout, String> {
+    let mut client = fleet.connect(viewer)?.quiet();
+    let (text, migrations) = (client.run("CLUSTER NODES")?, client.run("CLUSTER GETSLOTMIGRATIONS")?);
+    let mut states = migrations.items().iter().filter_map(|migration| migration.field("state"));
+    let is_finished = |state: &str| ["success", "failed", "cancelled"].contains(&state);
+    require(states.all(|state| is_finished(state.text())), || format!("node{viewer} is migrating: {migrations:?}"))?;
+    let (mut primaries, mut owners, mut ids) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    for line in client::lines(&text) {
+        let columns: Vec<&str> = line.split(' ').collect();
+        let problem = || format!("node{viewer} sees {line}");
+        let is_healthy = columns.len() >= 8 && ["master", "slave"].contains(&columns[2].trim_start_matches("myself,"));
+        require(is_healthy && columns[7] == "connected" && !line.contains('['), problem)?;
+        let node =
+            if columns[2].starts_with("myself") { viewer } else { fleet.node_at(columns[1]).ok_or_else(problem)? };
+        require(ids.insert(node, columns[0].to_owned()).is_none(), problem)?;
+        if columns[2].ends_with("master") {
+            require(primaries.insert(node % fleet.plan.shards, node).is_none(), problem)?;
+        }
+        for range in &columns[8..] {
+            let (first, last) = range.split_once('-').unwrap_or((range, range));
+            let slots = first.parse().unwrap()..=last.parse::<u16>().unwrap();
+            owners.extend((0..TAGS.len()).filter(|tag| slots.contains(&slot_of(*tag))).map(|tag| (tag, node)));
+        }
+    }
+    let is_complete = (primaries.len(), owners.len(), ids.len()) == (fleet.plan.shards, TAGS.len(), fleet.plan.nodes());
+    require(is_complete, || format!("node{viewer} sees only {:?}", client::lines(&text).collect::<Vec<_>>()))?;
+    require(client.fields("CLUSTER INFO")?.get("cluster_state") == "ok", || format!("node{viewer} is down"))?;
+    Ok(Layout {
+        primaries: primaries.into_values().collect(),
+        owners: owners.into_values().collect(),
+        ids: ids.into_values().collect(),
+    })
+}
+
+fn digest(fleet: &Fleet, node: Node) -> Result<String, String> {
+    Ok(fleet.run(node, "DEBUG DIGEST")?.text().to_owned())
+}
+
+/// Waits until the nodes agree, every hold is lifted, writes succeed, and each replica has its primary's data.
+pub fn converge(fleet: &Fleet) -> Layout {
+    eventually("the nodes have converged", || {
+        require(!kernel::with(|kernel| kernel.network.has_stalled_connections()), || "TCP is backing off".into())?;
+        let layout = read_layout(fleet)?;
+        let infos: Vec<Fields> = fleet.nodes().map(|node| info(fleet, node)).collect::<Result<_, _>>()?;
+        for (node, info) in infos.iter().enumerate() {
+            assert_eq!(info.number("replica_apply_errors").unwrap_or(0), 0, "node{node} failed to apply a write");
+            require_zero(node, info, &IDLE_FIELDS)?;
+            require(info.get("aof_last_write_status") == "ok", || format!("the AOF of node{node} is failing"))?;
+            let primary = layout.primaries[node % fleet.plan.shards];
+            let position =
+                |info: &Fields| ["master_replid", "master_repl_offset"].map(|name| info.get(name).to_owned());
+            let is_in_sync = info.get("master_link_status") == "up" && position(info) == position(&infos[primary]);
+            require(node == primary || is_in_sync, || format!("node{node} is not in sync with node{primary}"))?;
+        }
+        for node in fleet.nodes().filter(|node| !layout.primaries.contains(node)) {
+            let primary = layout.primaries[node % fleet.plan.shards];
+            require(digest(fleet, node)? == digest(fleet, primary)?, || describe_difference(fleet, node, primary))?;
+        }
+        for (tag, owner) in TAGS.iter().zip(&layout.owners) {
+            fleet.run(*owner, &format!("DEL {{{tag}}}probe"))?;
+        }
+        Ok(layout)
+    })
+}
+
+/// Names the keys of database 0 in which two nodes differ.
+fn describe_difference(fleet: &Fleet, one: Node, other: Node) -> String {
+    let digests = |node| -> Result<BTreeMap<String, String>, String> {
+        let mut client = fleet.connect(node)?.quiet();
+        let keys: Vec<String> = client.run("KEYS *")?.texts().collect();
+        let digests = client.call([client::args("DEBUG DIGEST-VALUE"), keys.clone()].concat())?;
+        Ok(keys.into_iter().zip(digests.texts()).collect())
+    };
+    let [ours, theirs] = [one, other].map(|node| digests(node).unwrap_or_default());
+    let keys = ours.keys().chain(theirs.keys()).filter(|key| ours.get(*key) != theirs.get(*key));
+    format!("node{one} differs from node{other} in {:?}", keys.take(10).collect::<std::collections::BTreeSet<_>>())
+}
+
+#[derive(Default)]
+pub struct Checkpoints {
+    /// The ledger of each earlier round.
+    settled: Vec<Values>,
+}
+
+impl Checkpoints {
+    /// Checks a round, and makes its writes durable.
+    pub fn check(&mut self, round: &Round, chance: &mut Chance) -> Layout {
+        let (fleet, plan) = (&*round.fleet, &round.fleet.plan);
+        trace!("=== checkpoint, after {:?}", round.risks());
+        for node in fleet.nodes() {
+            fleet.insist(node, "CONFIG SET maxmemory 0");
+            // A failed snapshot blocks writes until one succeeds.
+            if eventually("INFO answers", || info(fleet, node)).get("rdb_last_bgsave_status") != "ok" {
+                fleet.insist(node, "SAVE");
+            }
+        }
+        let layout = converge(fleet);
+        let values = ledger::read_values(fleet, &layout, round.number);
+        let risks = round.risks();
+        let may_lose = |tag, time, protection| risks.may_lose(tag, Some(time), protection, plan);
+        let is_single_history = !plan.is_cluster && plan.replicas == 0 || risks.is_lossless();
+        let is_leased =
+            plan.has_lease_reads && !may_lose(usize::MAX, u64::MAX, Protection { on_disk: true, on_replica: true });
+        let promises = Promises {
+            may_lose: &may_lose,
+            has_fresh_reads: is_single_history || is_leased,
+            is_sharded: plan.is_cluster,
+        };
+        if let Err(violation) = round.history().check(&values, &promises) {
+            panic!("round {}: {violation}\n{risks:?}", round.number);
+        }
+        for (number, settled) in self.settled.iter_mut().enumerate() {
+            let current = ledger::read_values(fleet, &layout, number);
+            let may_lose =
+                |key: &Key| risks.may_lose(key.tag, None, Protection { on_disk: true, on_replica: true }, plan);
+            for (key, ids) in settled.iter().filter(|(key, _)| !may_lose(key)) {
+                assert_eq!(&current[key], ids, "{key:?} of round {number} has changed, after {risks:?}");
+            }
+            *settled = current;
+        }
+        self.settled.push(values);
+        fleet.nodes().for_each(|node| check_clients_are_freed(fleet, node));
+        make_durable(fleet);
+        check_files(fleet, round.target(chance));
+        layout
+    }
+}
+
+fn check_clients_are_freed(fleet: &Fleet, node: Node) {
+    eventually("the closed clients are freed", || {
+        let list = fleet.run(node, "CLIENT LIST")?;
+        let ours: Vec<_> = client::lines(&list).filter(|line| line.contains(" addr=10.0.0.1:")).collect();
+        require(ours.len() == 1, || format!("node{node} still has {ours:?}"))?;
+        require_zero(node, &info(fleet, node)?, &CLIENT_FIELDS)
+    });
+}
+
+/// Does what the persistence settings need for everything to be on disk.
+fn make_durable(fleet: &Fleet) {
+    match fleet.plan.persistence {
+        Persistence::Snapshots => fleet.nodes().for_each(|node| _ = fleet.insist(node, "SAVE")),
+        Persistence::AofNoFsync => {
+            fleet.nodes().for_each(|node| kernel::with(|kernel| kernel.disk(fleet.host(node)).sync_all()))
+        }
+        Persistence::AofEverySecond => kernel::sleep(FSYNC_DELAY),
+        Persistence::AofAlways => {}
+    }
+}
+
+/// Starts an isolated node from what a power loss would leave of this node's files. It must have the same data.
+fn check_files(fleet: &Fleet, node: Node) {
+    use crate::kernel::network::Rule;
+    let (spare, verdict) = (fleet.spare(), crate::net::Verdict::Drop);
+    let isolation = fleet.nodes().map(|to| Rule { from: fleet.host(spare), to: fleet.host(to), port: None, verdict });
+    let isolation: Vec<Rule> = isolation.collect();
+    kernel::with(|kernel| kernel.network.add_rules(&isolation));
+    // Keys can expire between the two digests, so compare until the node has stayed the same for a whole attempt.
+    eventually("the data stays unchanged", || {
+        let before = digest(fleet, node)?;
+        kernel::with(|kernel| {
+            let mut disk = kernel.disk(fleet.host(node)).clone();
+            disk.lose_power(true);
+            *kernel.disk(fleet.host(spare)) = disk;
+        });
+        fleet.launch_with(spare, fleet.plan.config(node) + "data-cores 2\n");
+        eventually("the copy has loaded", || require_zero(spare, &info(fleet, spare)?, &["loading"]));
+        // A former replica expires keys only now.
+        kernel::sleep(200 * MS);
+        let (copy, after) = (digest(fleet, spare)?, digest(fleet, node)?);
+        let difference = (copy != after).then(|| describe_difference(fleet, spare, node));
+        kernel::with(|kernel| kernel.cut_power(fleet.host(spare)));
+        require(before == after, || "keys have expired".into())?;
+        assert_eq!(difference, None, "the files of node{node} do not have its data");
+        Ok(())
+    });
+    kernel::with(|kernel| kernel.network.remove_rules(&isolation));
+}

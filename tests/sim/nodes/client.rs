@@ -1,0 +1,129 @@
+//! A blocking client on the simulated network. It traces what it sends and receives.
+
+use super::grammar::Args;
+use super::value::Value;
+use crate::kernel::{self, SECOND};
+use coreslot::resp::frame::Framer;
+use socket2::{SockRef, TcpKeepalive};
+use std::collections::BTreeMap;
+use std::io::{ErrorKind, Read, Write};
+use std::net::{SocketAddrV4, TcpStream};
+use std::time::Duration;
+
+/// How long [`Client::run`] and [`Client::connect`] wait.
+const TIMEOUT: u64 = 3 * SECOND;
+
+/// Why there is no reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lost {
+    Closed,
+    Timeout,
+}
+
+pub struct Client {
+    stream: TcpStream,
+    address: SocketAddrV4,
+    input: Vec<u8>,
+    framer: Framer,
+    is_quiet: bool,
+}
+
+/// Splits a command at its spaces.
+pub fn args(line: &str) -> Args {
+    line.split(' ').map(str::to_owned).collect()
+}
+
+impl Client {
+    pub fn connect(address: SocketAddrV4) -> Result<Client, Lost> {
+        let stream =
+            TcpStream::connect_timeout(&address.into(), Duration::from_nanos(TIMEOUT)).or(Err(Lost::Closed))?;
+        SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(Duration::from_secs(2))).unwrap();
+        Ok(Client { stream, address, input: Vec::new(), framer: Framer::default(), is_quiet: false })
+    }
+
+    /// Leaves this connection out of the trace.
+    pub fn quiet(self) -> Client {
+        Client { is_quiet: true, ..self }
+    }
+
+    pub fn send(&mut self, commands: &[Args]) -> Result<(), Lost> {
+        let mut bytes = Vec::new();
+        for command in commands {
+            if !self.is_quiet {
+                trace!("{} <- {:.400}", self.address, Line(command));
+            }
+            write!(bytes, "*{}\r\n", command.len()).unwrap();
+            command.iter().for_each(|arg| write!(bytes, "${}\r\n{arg}\r\n", arg.len()).unwrap());
+        }
+        self.stream.write_all(&bytes).or(Err(Lost::Closed))
+    }
+
+    /// Returns the next reply or push message.
+    pub fn read(&mut self, timeout: u64) -> Result<Value, Lost> {
+        let mut buffer = [0; 16 * 1024];
+        loop {
+            if let Some(length) = self.framer.length(&self.input).expect("the node speaks RESP") {
+                let value = Value::parse(self.input.drain(..length).as_slice());
+                if !self.is_quiet {
+                    trace!("{} -> {value:?}", self.address);
+                }
+                return Ok(value);
+            }
+            self.stream.set_read_timeout(Some(Duration::from_nanos(timeout.max(kernel::US)))).unwrap();
+            match self.stream.read(&mut buffer) {
+                Ok(count @ 1..) => self.input.extend(&buffer[..count]),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Err(Lost::Timeout),
+                _ => return Err(Lost::Closed),
+            }
+        }
+    }
+
+    /// After a timeout, the connection is out of step and must be dropped.
+    pub fn call(&mut self, command: Args) -> Result<Value, Lost> {
+        self.send(&[command])?;
+        self.read(TIMEOUT)
+    }
+
+    pub fn run(&mut self, line: &str) -> Result<Value, Lost> {
+        self.call(args(line))
+    }
+
+    /// Runs a command whose reply has `name:value` lines, such as `INFO`.
+    pub fn fields(&mut self, line: &str) -> Result<Fields, Lost> {
+        let reply = self.run(line)?;
+        let pairs = lines(&reply).filter_map(|line| line.split_once(':'));
+        Ok(Fields(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()))
+    }
+}
+
+/// Splits a text reply, in which line ends are escaped.
+pub fn lines(reply: &Value) -> impl Iterator<Item = &str> {
+    reply.text().split("\\n").map(|line| line.trim_end_matches("\\r")).filter(|line| !line.is_empty())
+}
+
+#[derive(Debug)]
+pub struct Fields(BTreeMap<String, String>);
+
+impl Fields {
+    /// Returns a field, or an empty text.
+    pub fn get(&self, name: &str) -> &str {
+        self.0.get(name).map_or("", String::as_str)
+    }
+
+    pub fn number(&self, name: &str) -> Option<u64> {
+        self.get(name).parse().ok()
+    }
+
+    pub fn with_prefix(&self, prefix: &str) -> Vec<(&String, &String)> {
+        self.0.iter().filter(|(name, _)| name.starts_with(prefix)).collect()
+    }
+}
+
+/// Displays a command.
+struct Line<'a>(&'a Args);
+
+impl std::fmt::Display for Line<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.pad(&self.0.join(" ").replace('\n', "\\n"))
+    }
+}

@@ -1,0 +1,401 @@
+//! Injects a round's faults, records what they put at risk, and removes them again.
+
+use super::client::{self, Client};
+use super::fleet::{BUS_PORT, Fleet, Node, PORT, eventually};
+use super::loss::Stop;
+use super::operator::Operation;
+use super::plan::Plan;
+use super::round::Round;
+use crate::chance::Chance;
+use crate::kernel::disk::Health;
+use crate::kernel::network::Rule;
+use crate::kernel::{self, MS, Pid, SECOND, US};
+use crate::net::Verdict;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A service manager kills a node that has not shut down by then.
+const STOP_TIMEOUT: u64 = 3 * SECOND;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    Crash,
+    PowerLoss,
+    CleanRestart,
+    Pause,
+    /// The node returns at its address without any files.
+    ReturnEmpty,
+    /// Two nodes restart at each other's addresses.
+    SwapAddresses,
+    Isolate,
+    OneWayPartition,
+    Split,
+    BlockReplication,
+    BlockBus,
+    ResetConnections,
+    PacketLoss,
+    SlowDisk,
+    FullDisk,
+    FailingDisk,
+    ClockJump,
+    /// A data core or a background thread runs far behind the others.
+    SlowThread,
+    SlowBusCore,
+    /// Idle connections use up `maxclients` and the descriptors.
+    ConnectionFlood,
+    /// A standalone replica is promoted, as by Sentinel.
+    Promote,
+}
+
+impl Fault {
+    /// Returns the faults that apply to a plan. More important ones occur more than once.
+    pub fn choices(plan: &Plan, has_one_victim: bool) -> Vec<Fault> {
+        use Fault::*;
+        let mut choices = vec![Crash, Crash, PowerLoss, PowerLoss, PowerLoss, CleanRestart, Pause, ClockJump];
+        choices.extend([SlowDisk, SlowDisk, FullDisk, FailingDisk, SlowThread, SlowBusCore, ResetConnections]);
+        let mut add_if = |condition: bool, faults: &[Fault]| choices.extend(faults.iter().filter(|_| condition));
+        add_if(plan.open_files < 1000, &[ConnectionFlood]);
+        add_if(plan.nodes() > 1, &[Isolate, OneWayPartition, Split, PacketLoss]);
+        add_if(plan.replicas > 0, &[BlockReplication, BlockReplication, BlockReplication]);
+        add_if(plan.replicas > 0 && !plan.is_cluster, &[Promote]);
+        add_if(plan.shards > 1, &[BlockBus, Crash, CleanRestart]);
+        add_if(plan.shards > 1 && !has_one_victim, &[SwapAddresses, SwapAddresses]);
+        add_if(plan.has_automatic_failover() && has_one_victim, &[ReturnEmpty, ReturnEmpty]);
+        choices
+    }
+}
+
+#[derive(Debug)]
+enum Cure {
+    Start(Node),
+    Resume(Pid),
+    Unblock(Vec<Rule>),
+    RestoreNetwork,
+    RepairDisk(Node),
+    SetClock(Node),
+    RemoveLag(Pid),
+    EndFlood,
+}
+
+pub struct Injector<'a> {
+    round: &'a Round,
+    fleet: &'a Fleet,
+    chance: Chance,
+    cures: Vec<(u64, Cure)>,
+    /// Nodes whose stop is recorded, and which wait for their start.
+    stopped: BTreeSet<Node>,
+    /// Processes that may exit by themselves, because their disk has returned errors.
+    doomed: BTreeSet<Pid>,
+    broken_disks: BTreeSet<Node>,
+    /// Nodes that have lost their files.
+    erased: BTreeSet<Node>,
+    flood: Vec<Client>,
+    has_promoted: bool,
+}
+
+impl<'a> Injector<'a> {
+    pub fn new(round: &'a Round, chance: Chance) -> Injector<'a> {
+        let [stopped, doomed, broken_disks, erased] = Default::default();
+        let (fleet, cures, flood) = (&*round.fleet, Vec::new(), Vec::new());
+        Injector { round, fleet, chance, cures, stopped, doomed, broken_disks, erased, flood, has_promoted: false }
+    }
+
+    /// Injects the round's faults, and removes each after a while, at the latest when the round ends.
+    pub fn run(&mut self) {
+        for (time, fault) in &self.round.faults {
+            self.run_until(*time);
+            let node = self.round.target(&mut self.chance);
+            let longest = self.chance.pick(&[10 * MS, 500 * MS, 3 * SECOND, 3 * SECOND]);
+            let duration = self.chance.within(MS..=longest);
+            trace!("=== {fault:?} on node{node} for {} ms", duration / MS);
+            let cures = self.inject(*fault, node);
+            self.cures.extend(cures.into_iter().map(|cure| (kernel::now() + duration, cure)));
+        }
+        let last = self.cures.iter().map(|(time, _)| *time).max().unwrap_or(0);
+        self.run_until(last.clamp(self.round.end, self.round.end + 2 * SECOND));
+        // Repair the disks first, so that every start can succeed.
+        self.cures.sort_by_key(|(_, cure)| matches!(cure, Cure::Start(_)));
+        std::mem::take(&mut self.cures).into_iter().for_each(|(_, cure)| self.cure(cure));
+        self.restart_exited();
+    }
+
+    /// Restores the deployment as an operator would.
+    pub fn heal(&mut self) {
+        // A doomed process can take a while to act on its error.
+        while !self.doomed.is_empty() {
+            kernel::sleep(SECOND);
+            if !self.restart_exited() {
+                self.doomed.clear();
+            }
+        }
+        self.restart_exited();
+        if self.has_promoted {
+            self.fleet.nodes().for_each(|node| _ = self.fleet.insist(node, &self.replicaof(node)));
+        }
+        self.erased.iter().for_each(|node| self.readmit(*node));
+        trace!("=== healed");
+        self.round.mark_healed();
+    }
+
+    fn run_until(&mut self, time: u64) {
+        self.cures.sort_by_key(|(time, _)| std::cmp::Reverse(*time));
+        while let Some((due, cure)) = self.cures.pop_if(|(due, _)| *due <= time) {
+            kernel::sleep(due.saturating_sub(kernel::now()));
+            self.cure(cure);
+        }
+        kernel::sleep(time.saturating_sub(kernel::now()));
+    }
+
+    /// Returns whether the node was a replica at the start, and nothing can have promoted it.
+    fn is_replica(&self, node: Node) -> bool {
+        let may_fail_over = self.has_promoted || self.round.has_operation(Operation::Failover);
+        !may_fail_over && !self.round.layout.primaries.contains(&node)
+    }
+
+    fn disrupt(&self, node: Node) {
+        self.round.risks().disrupt(node, self.is_replica(node), &self.fleet.plan);
+    }
+
+    fn inject(&mut self, fault: Fault, node: Node) -> Vec<Cure> {
+        let (pid, host) = (self.fleet.pid(node), self.fleet.host(node));
+        let others: Vec<Node> = self.fleet.nodes().filter(|other| *other != node).collect();
+        match fault {
+            Fault::Crash => self.stop(node, Stop::Crash),
+            Fault::PowerLoss => self.stop(node, Stop::PowerLoss),
+            Fault::CleanRestart => self.stop(node, Stop::Clean),
+            Fault::Pause => {
+                self.disrupt(node);
+                self.round.risks().impair_disk(node);
+                kernel::with(|kernel| kernel.pause(pid));
+                vec![Cure::Resume(pid)]
+            }
+            Fault::ReturnEmpty => {
+                let stop = self.chance.pick(&[Stop::Crash, Stop::PowerLoss]);
+                let cures = self.stop(node, stop);
+                self.round.risks().erase();
+                self.erased.insert(node);
+                kernel::with(|kernel| kernel.disk(host).erase());
+                cures
+            }
+            Fault::SwapAddresses => {
+                let other = self.chance.pick(&others);
+                self.swap_addresses(node, other)
+            }
+            Fault::Isolate => self.block(&[node], &others, None, false),
+            Fault::OneWayPartition => self.block(&[node], &others, None, true),
+            Fault::Split => {
+                let (near, far): (Vec<_>, Vec<_>) = others.iter().partition(|_| self.chance.once_in(2));
+                self.block(&[near, vec![node]].concat(), &far, None, false)
+            }
+            Fault::BlockReplication => self.block(&[node], &self.fleet.siblings(node), Some(PORT), false),
+            Fault::BlockBus => self.block(&[node], &others, Some(BUS_PORT), false),
+            Fault::ResetConnections => {
+                self.disrupt(node);
+                let once_in = self.chance.pick(&[1, 3]);
+                kernel::with(|kernel| kernel.network.reset_connections(host, once_in));
+                Vec::new()
+            }
+            Fault::PacketLoss => {
+                self.fleet.nodes().for_each(|node| self.disrupt(node));
+                let (jitter, losses) = self.chance.pick(&[(20 * MS, None), (0, Some(10)), (MS, Some(100))]);
+                kernel::with(|kernel| kernel.network.degrade(jitter, losses));
+                vec![Cure::RestoreNetwork]
+            }
+            Fault::SlowDisk => {
+                let (up_to, stalls_writes) = (self.chance.pick(&[100 * MS, 3 * SECOND]), self.chance.once_in(3));
+                self.impair_disk(node, Health::Slow { up_to, stalls_writes })
+            }
+            Fault::FullDisk => {
+                let room = self.chance.below(2000) as usize;
+                self.impair_disk(node, Health::Full { room })
+            }
+            Fault::FailingDisk => {
+                let once_in = self.chance.pick(&[1, 5, 30]);
+                self.impair_disk(node, Health::Failing { once_in })
+            }
+            Fault::ClockJump => {
+                let size = self.chance.pick(&[SECOND, 3600 * SECOND]);
+                let offset = self.chance.below(2 * size) as i64 - size as i64;
+                kernel::with(|kernel| kernel.set_clock_offset(host, offset));
+                vec![Cure::SetClock(node)]
+            }
+            Fault::SlowThread | Fault::SlowBusCore => self.slow_down(node, fault == Fault::SlowBusCore),
+            Fault::ConnectionFlood => {
+                self.disrupt(node);
+                let connections = (0..self.fleet.plan.open_files).map_while(|_| self.fleet.connect(node).ok());
+                self.flood.extend(connections);
+                vec![Cure::EndFlood]
+            }
+            Fault::Promote => self.promote(),
+        }
+    }
+
+    fn stop(&mut self, node: Node, mut stop: Stop) -> Vec<Cure> {
+        let (pid, host) = (self.fleet.pid(node), self.fleet.host(node));
+        self.record_own_exit(node);
+        if stop == Stop::Clean && self.fleet.exit_status(node).is_none() {
+            self.fleet.terminate(node);
+            let deadline = kernel::now() + STOP_TIMEOUT;
+            while self.fleet.exit_status(node).is_none() && kernel::now() < deadline {
+                self.run_until(kernel::now() + 5 * MS);
+            }
+            if self.fleet.pid(node) != pid {
+                return Vec::new();
+            }
+            stop = if self.fleet.exit_status(node) == Some(0) { stop } else { Stop::Crash };
+        }
+        trace!("=== node{node} stops: {stop:?}");
+        kernel::with(|kernel| if stop == Stop::PowerLoss { kernel.cut_power(host) } else { kernel.kill(pid) });
+        self.record_stop(node, stop);
+        vec![Cure::Start(node)]
+    }
+
+    fn record_stop(&mut self, node: Node, stop: Stop) {
+        self.stopped.insert(node);
+        self.round.risks().stop(node, self.is_replica(node), stop, &self.fleet.plan, kernel::now());
+    }
+
+    /// Records a process that has exited by itself, which only a disk error justifies.
+    fn record_own_exit(&mut self, node: Node) {
+        if let Some(status) = self.fleet.exit_status(node).filter(|_| !self.stopped.contains(&node)) {
+            assert!(self.doomed.contains(&self.fleet.pid(node)), "node{node} exited with status {status}");
+            self.record_stop(node, Stop::Crash);
+        }
+    }
+
+    /// Returns whether the node was down.
+    fn start(&mut self, node: Node) -> bool {
+        self.record_own_exit(node);
+        let was_stopped = self.stopped.remove(&node);
+        if was_stopped {
+            self.fleet.launch(node);
+            self.doomed.extend(self.broken_disks.contains(&node).then(|| self.fleet.pid(node)));
+        }
+        was_stopped
+    }
+
+    fn restart_exited(&mut self) -> bool {
+        self.fleet.nodes().filter(|node| self.start(*node)).count() > 0
+    }
+
+    fn swap_addresses(&mut self, one: Node, other: Node) -> Vec<Cure> {
+        let cures = [one, other].into_iter().flat_map(|node| self.stop(node, Stop::Crash)).collect();
+        // Let the connections close.
+        kernel::sleep(MS);
+        for (node, address) in [(one, self.fleet.address(other)), (other, self.fleet.address(one))] {
+            kernel::with(|kernel| kernel.network.set_address(self.fleet.host(node), *address.ip()));
+        }
+        cures
+    }
+
+    fn block(&mut self, near: &[Node], far: &[Node], port: Option<u16>, is_one_way: bool) -> Vec<Cure> {
+        if port != Some(PORT) {
+            near.iter().for_each(|node| self.disrupt(*node));
+            far.iter().filter(|_| near.len() > 1).for_each(|node| self.disrupt(*node));
+        }
+        let verdict = self.chance.pick(&[Verdict::Drop, Verdict::Drop, Verdict::Reject]);
+        let directions: &[bool] = if is_one_way { self.chance.pick(&[&[false][..], &[true]]) } else { &[false, true] };
+        let mut rules = Vec::new();
+        for (one, other) in near.iter().flat_map(|one| far.iter().map(move |other| (*one, *other))) {
+            let ways = directions.iter().map(|is_back| if *is_back { (other, one) } else { (one, other) });
+            rules.extend(ways.map(|(from, to)| Rule {
+                from: self.fleet.host(from),
+                to: self.fleet.host(to),
+                port,
+                verdict,
+            }));
+        }
+        kernel::with(|kernel| kernel.network.add_rules(&rules));
+        vec![Cure::Unblock(rules)]
+    }
+
+    fn impair_disk(&mut self, node: Node, health: Health) -> Vec<Cure> {
+        trace!("=== {health:?}");
+        self.disrupt(node);
+        self.round.risks().impair_disk(node);
+        if !matches!(health, Health::Slow { .. }) {
+            self.doomed.insert(self.fleet.pid(node));
+            self.broken_disks.insert(node);
+        }
+        kernel::with(|kernel| kernel.disk(self.fleet.host(node)).set_health(health));
+        vec![Cure::RepairDisk(node)]
+    }
+
+    fn slow_down(&mut self, node: Node, is_bus_core: bool) -> Vec<Cure> {
+        let names = ["data-0", "data-1", "data-2", "data-", "aof", "snapshot", "loader"];
+        let (pid, name) = (self.fleet.pid(node), if is_bus_core { "main" } else { self.chance.pick(&names) });
+        let lag = self.chance.pick(&[20 * US, 200 * US, 2 * MS]);
+        trace!("=== threads {name}* lag by up to {} us per call", lag / US);
+        if is_bus_core {
+            self.disrupt(node);
+        }
+        self.round.risks().impair_disk(node);
+        kernel::with(|kernel| kernel.set_lag(pid, name, lag));
+        vec![Cure::RemoveLag(pid)]
+    }
+
+    fn replicaof(&self, node: Node) -> String {
+        match self.fleet.standalone_primary() {
+            primary if primary == node => "REPLICAOF NO ONE".into(),
+            primary => format!("REPLICAOF {} {PORT}", self.fleet.address(primary).ip()),
+        }
+    }
+
+    fn promote(&mut self) -> Vec<Cure> {
+        if !std::mem::replace(&mut self.has_promoted, true) {
+            let primary = self.chance.pick(&self.fleet.siblings(self.fleet.standalone_primary()));
+            self.round.risks().force_failover();
+            self.fleet.set_standalone_primary(primary);
+            // Nodes that do not answer are reconfigured by `heal`.
+            if self.fleet.run(primary, &self.replicaof(primary)).is_ok() {
+                self.fleet
+                    .siblings(primary)
+                    .into_iter()
+                    .for_each(|node| _ = self.fleet.run(node, &self.replicaof(node)));
+            }
+        }
+        Vec::new()
+    }
+
+    /// Replaces the former identity of an empty node, once its shard has another primary.
+    fn readmit(&self, node: Node) {
+        let (fleet, old_id) = (self.fleet, &self.round.layout.ids[node]);
+        let primary = eventually("the shard of the empty node has a primary", || {
+            let mut views = BTreeMap::new();
+            for sibling in fleet.siblings(node) {
+                let view = fleet.run(sibling, "CLUSTER NODES")?;
+                if client::lines(&view).any(|line| line.contains("myself,master")) {
+                    return Ok(sibling);
+                }
+                views.insert(sibling, client::lines(&view).find(|line| line.starts_with(old_id)).map(str::to_owned));
+            }
+            Err(format!("its replicas see {views:?}"))
+        });
+        for member in fleet.nodes().filter(|member| *member != node) {
+            eventually("the old identity is forgotten", || {
+                match fleet.run(member, &format!("CLUSTER FORGET {old_id}")) {
+                    Err(error) if !error.contains("Unknown node") => Err(error),
+                    _ => Ok(()),
+                }
+            });
+        }
+        fleet.meet(node, primary);
+        fleet.replicate(node, primary);
+    }
+
+    fn cure(&mut self, cure: Cure) {
+        trace!("=== {:.100}", format!("{cure:?}"));
+        match cure {
+            Cure::Start(node) => _ = self.start(node),
+            Cure::Resume(pid) => kernel::with(|kernel| kernel.resume(pid)),
+            Cure::Unblock(rules) => kernel::with(|kernel| kernel.network.remove_rules(&rules)),
+            Cure::RestoreNetwork => kernel::with(|kernel| kernel.network.degrade(0, None)),
+            Cure::RepairDisk(node) => {
+                self.broken_disks.remove(&node);
+                kernel::with(|kernel| kernel.disk(self.fleet.host(node)).set_health(Health::Good));
+            }
+            Cure::SetClock(node) => kernel::with(|kernel| kernel.set_clock_offset(self.fleet.host(node), 0)),
+            Cure::RemoveLag(pid) => kernel::with(|kernel| kernel.set_lag(pid, "", 0)),
+            Cure::EndFlood => self.flood.clear(),
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Which acknowledged writes a round may lose: `docs/guarantees.md` as code.
+//!
+//! It is computed from the injected faults only, never from what the nodes report.
+
+use super::fleet::Node;
+use super::plan::{Persistence, Plan};
+use crate::kernel::MS;
+use std::collections::BTreeSet;
+
+/// The documented 0.3 s of an early failover, and the time for a report to arrive.
+const EARLY_FAILOVER_WINDOW: u64 = 400 * MS;
+/// `appendfsync everysec` on a healthy disk: a second, a tick and an fsync.
+const FSYNC_WINDOW: u64 = 1300 * MS;
+/// How long a healthy fsync can keep writes in the process.
+const BUFFER_WINDOW: u64 = 200 * MS;
+
+/// What a write's reply has promised.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Protection {
+    pub on_disk: bool,
+    pub on_replica: bool,
+}
+
+/// How a process ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stop {
+    Clean,
+    Crash,
+    PowerLoss,
+}
+
+/// An event that can lose the writes acknowledged since some time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Exposure {
+    /// A primary loaded its own files.
+    Restart { since: u64 },
+    /// A replica may have been elected.
+    Failover { since: u64 },
+    /// The operator bypassed all guarantees.
+    Forced,
+}
+
+#[derive(Debug, Default)]
+pub struct Risks {
+    exposures: Vec<Exposure>,
+    /// Nodes that were down or unreachable.
+    disrupted: BTreeSet<Node>,
+    /// Nodes whose disk, or a thread that writes to it, was slow or failed.
+    bad_disks: BTreeSet<Node>,
+    /// Whether offset reports may have been delayed or forgotten.
+    has_bus_trouble: bool,
+    /// Tags whose slot may have moved to another shard.
+    moved: BTreeSet<usize>,
+}
+
+impl Risks {
+    /// Records that a node is unreachable or slow. A replica's trouble does not delay its primary's reports.
+    pub fn disrupt(&mut self, node: Node, is_replica: bool, plan: &Plan) {
+        self.disrupted.insert(node);
+        self.has_bus_trouble |= !is_replica;
+        if plan.has_automatic_failover() && plan.times_out() {
+            self.exposures.push(Exposure::Failover { since: 0 });
+        }
+    }
+
+    pub fn impair_disk(&mut self, node: Node) {
+        self.bad_disks.insert(node);
+    }
+
+    pub fn stop(&mut self, node: Node, is_replica: bool, stop: Stop, plan: &Plan, now: u64) {
+        let window = match (plan.persistence, stop) {
+            _ if self.bad_disks.contains(&node) => Some(u64::MAX),
+            (_, Stop::Clean) => None,
+            // Replicas can get, and show, a write before the AOF has it and the client is answered.
+            (Persistence::AofAlways, _) | (Persistence::AofEverySecond | Persistence::AofNoFsync, Stop::Crash) => {
+                Some(BUFFER_WINDOW)
+            }
+            (Persistence::AofEverySecond, Stop::PowerLoss) => Some(FSYNC_WINDOW),
+            _ => Some(u64::MAX),
+        };
+        let is_harmless = is_replica && !self.has_bus_trouble;
+        self.exposures
+            .extend(window.filter(|_| !is_harmless).map(|it| Exposure::Restart { since: now.saturating_sub(it) }));
+        if plan.has_automatic_failover() && !is_harmless && (stop != Stop::Clean || self.has_bus_trouble) {
+            let since = if self.has_bus_trouble { 0 } else { now.saturating_sub(EARLY_FAILOVER_WINDOW) };
+            self.exposures.push(Exposure::Failover { since });
+        }
+        self.disrupt(node, is_replica, plan);
+    }
+
+    /// Records that a primary has lost its files, so that any replica must be elected.
+    pub fn erase(&mut self) {
+        self.exposures.push(Exposure::Failover { since: 0 });
+    }
+
+    pub fn force_failover(&mut self) {
+        self.exposures.push(Exposure::Forced);
+    }
+
+    pub fn move_slot(&mut self, tag: usize) {
+        self.moved.insert(tag);
+    }
+
+    pub fn is_lossless(&self) -> bool {
+        self.exposures.is_empty()
+    }
+
+    /// Returns whether a write to `tag` may be lost. `acknowledged` is `None` if it was durable everywhere before this round.
+    pub fn may_lose(&self, tag: usize, acknowledged: Option<u64>, protection: Protection, plan: &Plan) -> bool {
+        let has_moved = self.moved.contains(&tag);
+        // A migration writes the slot again, and protects it as far as the target's settings allow.
+        let Some(acknowledged) = (if has_moved { Some(u64::MAX) } else { acknowledged }) else { return false };
+        let on_disk = protection.on_disk && (!has_moved || plan.syncs_aof());
+        let shards: BTreeSet<_> = self.disrupted.iter().map(|node| node % plan.shards).collect();
+        let on_replica = protection.on_replica && plan.has_automatic_failover() && shards.len() == self.disrupted.len();
+        // A restarted primary with an AOF yields to its replicas only under a node-wide policy.
+        let yields = on_replica && (!plan.has_aof() || plan.ack_policy.waits_for_replicas());
+        self.exposures.iter().any(|exposure| match *exposure {
+            Exposure::Restart { since } => acknowledged >= since && !on_disk && !yields,
+            Exposure::Failover { since } => acknowledged >= since && !on_replica,
+            Exposure::Forced => true,
+        })
+    }
+}

@@ -1,0 +1,68 @@
+//! Whole nodes on the simulated [`kernel`](crate::kernel): the production code from `boot::start` on, with clients, an operator
+//! and faults. `docs/testing.md` describes what is checked, and how to run it.
+//!
+//! A seed chooses a [`plan`], starts a [`fleet`], and runs some [`round`]s. Each ends with a [`checkpoint`].
+
+/// Adds a line to the trace.
+macro_rules! trace {
+    ($($text:tt)*) => { $crate::kernel::trace(format_args!($($text)*)) };
+}
+
+mod checkpoint;
+mod client;
+mod faults;
+mod fleet;
+mod history;
+mod hooks;
+mod loss;
+mod operator;
+mod plan;
+mod round;
+mod runner;
+mod workload;
+
+// The command generator of the differential tests, which use more of it.
+#[allow(dead_code)]
+#[path = "../../server/generated/grammar.rs"]
+mod grammar;
+#[allow(dead_code)]
+#[path = "../../server/generated/samples.rs"]
+mod samples;
+#[allow(dead_code)]
+#[path = "../../server/generated/value.rs"]
+mod value;
+
+use crate::chance::Chance;
+use crate::kernel;
+use checkpoint::Checkpoints;
+use fleet::Fleet;
+use plan::Plan;
+use round::Round;
+use std::sync::Arc;
+
+/// Simulates one seed, and ends the process.
+fn simulate(seed: u64, is_tracing: bool) -> ! {
+    let mut chance = Chance::new(seed);
+    let plan = Plan::choose(&mut chance);
+    hooks::install(&plan);
+    kernel::run(chance.below(u64::MAX), is_tracing, move || {
+        // Makes this instant the origin of every node's monotonic clock, as its own start is in production.
+        coreslot::cores::clock::monotonic_ns();
+        trace!("{plan}");
+        let fleet = Arc::new(Fleet::start(plan, &mut chance));
+        let mut checkpoints = Checkpoints::default();
+        let mut layout = checkpoint::converge(&fleet);
+        for number in 0..fleet.plan.rounds {
+            let round = Arc::new(Round::choose(number, fleet.clone(), layout, &mut chance));
+            let clients = workload::start(&round, &mut chance);
+            let operator = operator::start(&round, &mut chance);
+            let mut faults = faults::Injector::new(&round, chance.split());
+            faults.run();
+            operator.join().expect("a panic ends the process");
+            faults.heal();
+            round.finish(clients);
+            layout = checkpoints.check(&round, &mut chance);
+        }
+        hooks::succeed()
+    })
+}

@@ -1,0 +1,173 @@
+//! The operator, who saves, rewrites, reshards, fails over and changes settings while the clients run.
+//!
+//! Its commands may fail, because faults happen at the same time. None of them may lose data.
+
+use super::checkpoint;
+use super::client::args;
+use super::faults::Fault;
+use super::fleet::{Fleet, Node, PORT, eventually};
+use super::plan::{AckPolicy, Plan, TUNABLES};
+use super::round::{self, Round, TAGS, slot_of};
+use crate::chance::Chance;
+use crate::kernel::{self, MS};
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    Save,
+    Rewrite,
+    Reload,
+    Configure,
+    Resize,
+    LimitMemory,
+    PauseClients,
+    KillClients,
+    FlushScripts,
+    Reconnect,
+    FullSync,
+    Failover,
+    MoveSlot,
+    MoveKeys,
+    RestartAof,
+}
+
+impl Operation {
+    /// Returns the operations that apply to a plan. Some promise nothing unless the round `is_gentle`.
+    pub fn choices(plan: &Plan, is_gentle: bool) -> Vec<Operation> {
+        use Operation::*;
+        let mut choices =
+            vec![Save, Reload, Configure, Resize, LimitMemory, LimitMemory, PauseClients, KillClients, FlushScripts];
+        let mut add_if = |condition: bool, more: &[Operation]| choices.extend(more.iter().filter(|_| condition));
+        add_if(plan.has_aof(), &[Rewrite, Rewrite, Rewrite]);
+        add_if(plan.replicas > 0, &[Reconnect, FullSync, FullSync]);
+        add_if(plan.has_automatic_failover() || plan.replicas > 0 && is_gentle, &[Failover, Failover]);
+        add_if(plan.shards > 1, &[MoveSlot, MoveSlot, MoveSlot]);
+        add_if(plan.shards > 1 && is_gentle, &[MoveKeys; 6]);
+        add_if(plan.has_aof() && plan.ack_policy == AckPolicy::Memory && is_gentle, &[RestartAof]);
+        choices
+    }
+}
+
+pub fn start(round: &Arc<Round>, chance: &mut Chance) -> JoinHandle<()> {
+    let (round, mut chance) = (round.clone(), chance.split());
+    round::spawn("operator".into(), move || {
+        for (time, operation) in &round.operations {
+            kernel::sleep(time.saturating_sub(kernel::now()));
+            let any = chance.below(round.fleet.plan.nodes() as u64) as Node;
+            let node = if chance.once_in(3) { any } else { round.target(&mut chance) };
+            trace!("=== {operation:?} on node{node}");
+            if let Err(error) = perform(*operation, node, &round, &mut chance) {
+                trace!("=== {operation:?} failed: {error}");
+            }
+        }
+    })
+}
+
+fn perform(operation: Operation, node: Node, round: &Round, chance: &mut Chance) -> Result<(), String> {
+    let fleet = &*round.fleet;
+    let run = |line: &str| fleet.run(node, line).map(drop);
+    match operation {
+        Operation::Save => run(chance.pick(&["BGSAVE", "BGSAVE SCHEDULE", "SAVE"])),
+        Operation::Rewrite => run("BGREWRITEAOF"),
+        Operation::Reload => {
+            // As in Redis, LOADAOF loads the files even while they are outdated, as after a full sync or a disk error.
+            let is_current = fleet.plan.has_aof()
+                && fleet.plan.replicas == 0
+                && !round.has_operation(Operation::RestartAof)
+                && !round.has_fault(|fault| matches!(fault, Fault::FullDisk | Fault::FailingDisk));
+            let reload = if is_current && chance.once_in(2) { "DEBUG LOADAOF" } else { "DEBUG RELOAD" };
+            let lines: &[&str] = if chance.once_in(2) { &[reload] } else { &["MULTI", "DBSIZE", reload, "EXEC"] };
+            let mut client = fleet.connect(node)?;
+            Ok(lines.iter().try_for_each(|line| client.run(line).map(drop))?)
+        }
+        Operation::Configure => {
+            let (name, values) = chance.pick(TUNABLES);
+            let command = [args("CONFIG SET"), vec![name.into(), chance.pick(values).into()]].concat();
+            Ok(fleet.connect(node)?.call(command).map(drop)?)
+        }
+        Operation::Resize => run(&format!("CONFIG SET data-cores {}", chance.within(1..=4))),
+        Operation::LimitMemory => {
+            let used = fleet.connect(node)?.quiet().fields("INFO memory")?.number("used_memory").ok_or("no INFO")?;
+            run(&format!("CONFIG SET maxmemory {}", used - chance.below(used / 4)))
+        }
+        Operation::PauseClients => {
+            run(&format!("CLIENT PAUSE {} {}", chance.within(1..=300), chance.pick(&["WRITE", "ALL"])))
+        }
+        Operation::KillClients => run(chance.pick(&["CLIENT KILL TYPE normal", "CLIENT KILL TYPE pubsub"])),
+        Operation::FlushScripts => run("SCRIPT FLUSH"),
+        Operation::Reconnect => run("CLIENT KILL TYPE replica").and(run("CLIENT KILL TYPE master")),
+        Operation::FullSync => {
+            run("DEBUG CHANGE-REPL-ID").and(run("CLIENT KILL TYPE replica")).and(run("CLIENT KILL TYPE master"))
+        }
+        Operation::Failover if fleet.plan.is_cluster => {
+            fleet.run(chance.pick(&fleet.siblings(node)), "CLUSTER FAILOVER").map(drop)
+        }
+        Operation::Failover => fail_over_standalone(fleet, chance),
+        Operation::MoveSlot => move_slot(round, chance),
+        Operation::MoveKeys => move_keys(round, chance),
+        Operation::RestartAof => {
+            fleet.insist(node, "CONFIG SET appendonly no");
+            kernel::sleep(chance.below(20 * MS));
+            fleet.insist(node, "CONFIG SET appendonly yes");
+            Ok(())
+        }
+    }
+}
+
+fn fail_over_standalone(fleet: &Fleet, chance: &mut Chance) -> Result<(), String> {
+    let old = fleet.standalone_primary();
+    let new = chance.pick(&fleet.siblings(old));
+    let result = fleet.run(old, &format!("FAILOVER TO {} {PORT} TIMEOUT 2000", fleet.address(new).ip()));
+    let has_failed_over = eventually("the failover has ended", || {
+        let info = fleet.connect(old)?.quiet().fields("INFO replication")?;
+        let state = info.get("master_failover_state");
+        if state == "no-failover" { Ok(info.get("role") == "slave") } else { Err(state.into()) }
+    });
+    if has_failed_over {
+        fleet.set_standalone_primary(new);
+        let line = format!("REPLICAOF {} {PORT}", fleet.address(new).ip());
+        fleet.siblings(new).into_iter().for_each(|node| _ = fleet.insist(node, &line));
+    }
+    result.map(drop)
+}
+
+/// Starts an atomic slot migration, and sometimes cancels it.
+fn move_slot(round: &Round, chance: &mut Chance) -> Result<(), String> {
+    let (fleet, tag) = (&*round.fleet, chance.below(TAGS.len() as u64) as usize);
+    let (source, target, slot) = (round.route(tag), chance.pick(&round.layout.primaries), slot_of(tag));
+    round.risks().move_slot(tag);
+    fleet.run(source, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {}", round.layout.ids[target]))?;
+    if chance.once_in(4) && !round.has_fault(|fault| fault != Fault::SlowThread) {
+        kernel::sleep(chance.below(5 * MS));
+        fleet.run(source, "CLUSTER CANCELSLOTMIGRATIONS")?;
+    }
+    Ok(())
+}
+
+/// Moves a slot key by key, as `redis-cli --cluster reshard` does.
+fn move_keys(round: &Round, chance: &mut Chance) -> Result<(), String> {
+    let (fleet, tag) = (&*round.fleet, chance.below(TAGS.len() as u64) as usize);
+    let layout = eventually("the cluster is stable", || checkpoint::read_layout(fleet));
+    let (source, target, slot) = (layout.owners[tag], chance.pick(&layout.primaries), slot_of(tag));
+    if source == target {
+        return Err("the target has the slot".into());
+    }
+    round.risks().move_slot(tag);
+    fleet.insist(target, "CONFIG SET maxmemory 0");
+    fleet.insist(target, &format!("CLUSTER SETSLOT {slot} IMPORTING {}", layout.ids[source]));
+    fleet.insist(source, &format!("CLUSTER SETSLOT {slot} MIGRATING {}", layout.ids[target]));
+    loop {
+        let keys = fleet.insist(source, &format!("CLUSTER GETKEYSINSLOT {slot} {}", chance.within(1..=10)));
+        if keys.items().is_empty() {
+            break;
+        }
+        let keys = keys.texts().collect::<Vec<_>>().join(" ");
+        fleet.insist(source, &format!("MIGRATE {} {PORT}  0 60000 REPLACE KEYS {keys}", fleet.address(target).ip()));
+        kernel::sleep(chance.below(5 * MS));
+    }
+    for node in [target, source] {
+        fleet.insist(node, &format!("CLUSTER SETSLOT {slot} NODE {}", layout.ids[target]));
+    }
+    Ok(())
+}

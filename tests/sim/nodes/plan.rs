@@ -1,0 +1,222 @@
+//! What a seed deploys: the topology, the settings and the shrunken thresholds.
+
+use crate::chance::Chance;
+use coreslot::base::simulation::Threshold;
+use std::fmt;
+
+/// Longer than any round's faults, including TCP's backoff.
+const LONG_NODE_TIMEOUT_MS: u64 = 20_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Persistence {
+    Snapshots,
+    AofNoFsync,
+    AofEverySecond,
+    AofAlways,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AckPolicy {
+    Memory,
+    Disk,
+    Replica,
+    ReplicaDisk,
+}
+
+impl AckPolicy {
+    pub fn text(self) -> &'static str {
+        match self {
+            AckPolicy::Memory => "memory",
+            AckPolicy::Disk => "disk",
+            AckPolicy::Replica => "replicas 1",
+            AckPolicy::ReplicaDisk => "replicas-disk 1",
+        }
+    }
+
+    pub fn waits_for_replicas(self) -> bool {
+        matches!(self, AckPolicy::Replica | AckPolicy::ReplicaDisk)
+    }
+}
+
+/// Settings that affect no guarantee, with the values to choose from. The operator changes them at run time, too.
+pub const TUNABLES: &[(&str, &[&str])] = &[
+    ("data-cores", &["1", "2", "3", "4"]),
+    ("hz", &["10", "4", "4"]),
+    ("hop-spin-us", &["0", "0", "2"]),
+    ("batch-wait-us", &["0", "500"]),
+    ("core-balancing", &["yes", "no"]),
+    ("repl-backlog-size", &["16kb", "16kb", "1mb"]),
+    ("repl-diskless-sync", &["yes", "no"]),
+    ("repl-diskless-sync-delay", &["0", "0", "1"]),
+    ("repl-diskless-load", &["disabled", "on-empty-db", "swapdb"]),
+    ("repl-ping-replica-period", &["1", "10"]),
+    ("client-output-buffer-limit", &["replica 256mb 0 0", "replica 256mb 0 0", "replica 8kb 0 0"]),
+    ("aof-use-rdb-preamble", &["yes", "yes", "no"]),
+    ("aof-timestamp-enabled", &["no", "yes"]),
+    ("auto-aof-rewrite-min-size", &["64mb", "64mb", "16kb"]),
+    ("rdbcompression", &["yes", "no"]),
+    ("hash-max-listpack-entries", &["512", "2"]),
+    ("zset-max-listpack-entries", &["128", "2"]),
+    ("set-max-intset-entries", &["512", "2"]),
+    ("list-max-listpack-size", &["-2", "3"]),
+    ("list-compress-depth", &["0", "1"]),
+    ("tracking-table-max-keys", &["1000000", "3"]),
+    ("replica-serve-stale-data", &["yes", "yes", "no"]),
+    ("maxmemory-policy", &["volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl"]),
+];
+
+/// What every simulated node needs. io_uring, pinning and jemalloc's thread exist only in the real kernel.
+const BASE: &str = "io-backend epoll\npin-cores no\njemalloc-bg-thread no\nbind 0.0.0.0\nprotected-mode no\ndir /data\n\
+    enable-debug-command yes\ntcp-keepalive 3\nshutdown-timeout 1\nproto-max-bulk-len 1mb\nnotify-keyspace-events K$\n";
+
+pub struct Plan {
+    pub is_cluster: bool,
+    pub shards: usize,
+    /// Per shard.
+    pub replicas: usize,
+    pub persistence: Persistence,
+    pub ack_policy: AckPolicy,
+    pub has_lease_reads: bool,
+    pub has_proxy: bool,
+    pub node_timeout_ms: u64,
+    pub open_files: usize,
+    pub socket_buffer: usize,
+    pub rounds: usize,
+    /// Indexed by [`Threshold`].
+    pub thresholds: Vec<u64>,
+    /// The configuration file of each node.
+    configs: Vec<String>,
+}
+
+impl Plan {
+    pub fn choose(chance: &mut Chance) -> Plan {
+        use Persistence::{AofAlways, AofEverySecond, AofNoFsync, Snapshots};
+        let (is_cluster, shards) =
+            chance.pick(&[(false, 1), (false, 1), (false, 1), (true, 1), (true, 3), (true, 3), (true, 3)]);
+        let replicas =
+            if shards == 1 { chance.pick(&[0, 1, 1, 2]) } else { chance.pick(&[0, 0, 1, 1, 1, 1, 1, 1, 1, 2]) };
+        let mut plan = Plan {
+            is_cluster,
+            shards,
+            replicas,
+            persistence: chance.pick(&[Snapshots, AofNoFsync, AofEverySecond, AofEverySecond, AofAlways, AofAlways]),
+            ack_policy: AckPolicy::Memory,
+            has_lease_reads: false,
+            has_proxy: is_cluster && chance.once_in(2),
+            node_timeout_ms: chance.pick(&[LONG_NODE_TIMEOUT_MS, LONG_NODE_TIMEOUT_MS, 600, 1500]),
+            open_files: chance.pick(&[400, 65_536]),
+            socket_buffer: chance.pick(&[4 << 10, 64 << 10, 1 << 20]),
+            rounds: 4,
+            thresholds: choose_thresholds(chance),
+            configs: Vec::new(),
+        };
+        if chance.once_in(3) {
+            plan.ack_policy = plan.any_ack_policy(chance);
+            plan.has_lease_reads = shards > 1 && plan.ack_policy.waits_for_replicas() && chance.once_in(2);
+        }
+        let common = plan.common_config(chance);
+        plan.configs = (0..plan.nodes()).map(|_| common.clone() + &choose_tunables(chance)).collect();
+        plan
+    }
+
+    pub fn nodes(&self) -> usize {
+        self.shards * (1 + self.replicas)
+    }
+
+    pub fn config(&self, node: usize) -> String {
+        format!("{BASE}{}", self.configs[node])
+    }
+
+    pub fn has_aof(&self) -> bool {
+        self.persistence != Persistence::Snapshots
+    }
+
+    pub fn syncs_aof(&self) -> bool {
+        matches!(self.persistence, Persistence::AofEverySecond | Persistence::AofAlways)
+    }
+
+    pub fn has_automatic_failover(&self) -> bool {
+        self.shards > 1 && self.replicas > 0
+    }
+
+    /// Returns whether a round's faults can outlast the node timeout or the short lease.
+    pub fn times_out(&self) -> bool {
+        self.node_timeout_ms < LONG_NODE_TIMEOUT_MS || self.ack_policy.waits_for_replicas()
+    }
+
+    /// Returns a policy that this deployment can satisfy.
+    pub fn any_ack_policy(&self, chance: &mut Chance) -> AckPolicy {
+        match (self.syncs_aof(), self.replicas > 0) {
+            (false, false) => AckPolicy::Memory,
+            (true, false) => AckPolicy::Disk,
+            (false, true) => AckPolicy::Replica,
+            (true, true) => {
+                chance.pick(&[AckPolicy::Disk, AckPolicy::Replica, AckPolicy::Replica, AckPolicy::ReplicaDisk])
+            }
+        }
+    }
+
+    fn common_config(&self, chance: &mut Chance) -> String {
+        let mut lines = vec![
+            format!("ack-policy \"{}\"", self.ack_policy.text()),
+            format!("ack-timeout {}", chance.pick(&[200, 2000])),
+            match self.persistence {
+                Persistence::Snapshots => format!("save {} 1", chance.pick(&[1, 3600])),
+                Persistence::AofNoFsync => "appendonly yes\nappendfsync no\nsave \"\"".into(),
+                Persistence::AofEverySecond => "appendonly yes\nappendfsync everysec".into(),
+                Persistence::AofAlways => "appendonly yes\nappendfsync always".into(),
+            },
+        ];
+        let mut add_if = |condition: bool, line: &str| lines.extend(condition.then(|| line.to_owned()));
+        add_if(chance.once_in(6), "debug-tiny-io yes");
+        add_if(chance.once_in(2), "replica-ignore-disk-write-errors yes");
+        add_if(self.has_lease_reads, "read-policy lease");
+        add_if(self.has_proxy, "proxy-port 6380\nproxy-timeout 3000");
+        if self.is_cluster {
+            // The checker relies on each node staying in its shard.
+            add_if(true, "cluster-enabled yes\ncluster-allow-replica-migration no");
+            add_if(true, &format!("cluster-node-timeout {}", self.node_timeout_ms));
+            add_if(chance.once_in(2), "cluster-require-full-coverage no");
+            add_if(chance.once_in(4), "shutdown-on-sigterm failover");
+        }
+        lines.join("\n") + "\n"
+    }
+}
+
+fn choose_tunables(chance: &mut Chance) -> String {
+    let line = |(name, values): &(&str, &[&str])| format!("{name} {}\n", chance.pick(values));
+    TUNABLES.iter().map(line).collect()
+}
+
+/// Shrinks some thresholds, mostly to near their minimum.
+fn choose_thresholds(chance: &mut Chance) -> Vec<u64> {
+    let once_in = chance.pick(&[1, 2, 4, 8]);
+    let choose = |threshold: &Threshold| {
+        // Computation takes no simulated time, so a standard slice would never end.
+        match threshold {
+            Threshold::ScriptSliceNs => return chance.pick(&[1, 300, 1000]),
+            Threshold::ScriptInstructions => return chance.pick(&[20, 100, 1000]),
+            _ => {}
+        }
+        let (least, standard) = (threshold.minimum(), threshold.standard());
+        let doublings = u64::from((standard / least).ilog2());
+        let value = least << chance.below(doublings + 1).min(chance.below(doublings + 1));
+        if chance.once_in(once_in) { chance.within(value..=2 * value).min(standard) } else { standard }
+    };
+    Threshold::ALL.iter().map(choose).collect()
+}
+
+impl fmt::Display for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Plan { shards, replicas, open_files, socket_buffer, .. } = self;
+        write!(
+            f,
+            "{shards} shards with {replicas} replicas, {open_files} open files, socket buffers of {socket_buffer}"
+        )?;
+        for (node, config) in self.configs.iter().enumerate() {
+            write!(f, "\n  node{node}: {}", config.replace('\n', "; "))?;
+        }
+        let shrunk = Threshold::ALL.iter().zip(&self.thresholds).filter(|(it, value)| it.standard() != **value);
+        write!(f, "\n  thresholds: {:?}", shrunk.collect::<Vec<_>>())
+    }
+}

@@ -1,0 +1,69 @@
+//! Large values with TTLs, which fill buffers and get evicted. Also checks that multi-key commands and scripts are atomic.
+
+use super::{Session, script, transaction};
+use crate::nodes::client::{Lost, args};
+use crate::nodes::grammar::Args;
+use crate::nodes::round::TAGS;
+use crate::nodes::value::Value;
+
+/// Longer than a simulation, including its clock jumps.
+const TTL: u64 = 1_000_000;
+
+pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
+    let largest = session.chance.pick(&[200, 3000, 20_000]);
+    while session.next_request() {
+        let commands: Vec<Args> = (0..session.chance.within(1..=4)).flat_map(|_| generate(session, largest)).collect();
+        for (command, reply) in commands.iter().zip(session.pipeline(&commands)?) {
+            check(command, &reply);
+        }
+    }
+    Ok(())
+}
+
+fn generate(session: &mut Session<'_>, largest: u64) -> Vec<Args> {
+    let tag = session.tag();
+    let (key, other) = (format!("{{{}}}cache:{}", TAGS[tag], session.chance.below(6)), TAGS[session.tag_with(tag)]);
+    let [first, second] = if session.round.fleet.plan.is_cluster { [TAGS[tag]; 2] } else { [TAGS[0], TAGS[4]] };
+    let (letter, length) = (char::from(b'a' + session.chance.below(26) as u8), session.chance.within(1..=largest));
+    let value = format!("{length}:{}", letter.to_string().repeat(length as usize));
+    let command = match session.chance.below(10) {
+        0..=2 => format!("SET {key} {value} EX {TTL}"),
+        3 | 4 => format!("GET {key}"),
+        5 => format!("MSET {{{first}}}pair:0 {length} {{{second}}}pair:1 {length}"),
+        6 => format!("MGET {{{first}}}pair:0 {{{second}}}pair:1"),
+        7 => {
+            let (kind, fields) = (session.chance.pick(&["HSET", "RPUSH", "SADD"]), 0..session.chance.within(1..=40));
+            let items: String = fields.map(|field| format!(" {letter}{field} {value:.60}")).collect();
+            let key = format!("{{{}}}{kind}", TAGS[tag]);
+            let clear = if session.chance.once_in(5) { format!("UNLINK {key}") } else { format!("TOUCH {key}") };
+            return transaction(
+                [clear, format!("{kind} {key}{items}"), format!("EXPIRE {key} {TTL}")].map(|it| args(&it)).into(),
+            );
+        }
+        _ => {
+            // Neither eviction nor expiry may take a key from a running script.
+            let (work, ttl) = (script::work(&mut session.chance), session.chance.pick(&[1, 1000 * TTL]));
+            let text = format!(
+                "for i=1,#KEYS do redis.call('set',KEYS[i],ARGV[1],'px',{ttl}) end {work}{work}\
+                 if redis.call('exists',KEYS[1],KEYS[2])~=2 then return redis.error_reply('the script is broken: a key vanished') end"
+            );
+            return vec![vec!["EVAL".into(), text, "2".into(), key, format!("{{{other}}}cache:6"), value]];
+        }
+    };
+    vec![args(&command)]
+}
+
+fn check(command: &Args, reply: &Value) {
+    match (command[0].as_str(), reply.kind()) {
+        ("GET", '$') => {
+            let (length, letters) = reply.text().split_once(':').expect("a length");
+            let is_intact =
+                length.parse() == Ok(letters.len()) && letters.trim_matches(letters.as_bytes()[0] as char).is_empty();
+            assert!(is_intact, "{command:?} returned a value that nobody wrote: {reply:?}");
+        }
+        ("MGET", '*') => {
+            assert_eq!(reply.items()[0], reply.items()[1], "{command:?} saw half of an MSET");
+        }
+        _ => {}
+    }
+}

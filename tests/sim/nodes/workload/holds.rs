@@ -1,0 +1,59 @@
+//! An observer that checks what a node says about its own delays. A write that waits must be explained by a hold in `INFO`, and
+//! AOF backpressure must not delay reads.
+
+use super::Session;
+use crate::kernel::{MS, SECOND};
+use crate::nodes::client::{Fields, Lost, args};
+use crate::nodes::faults::Fault;
+use crate::nodes::round::TAGS;
+
+/// Some holds are reported only after a second, and then with the next tick.
+const NOTABLE_DELAY: u64 = 1500 * MS;
+
+pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
+    // These delay commands where the node cannot see it.
+    let has_hidden_delays = session
+        .round
+        .has_fault(|it| matches!(it, Fault::Pause | Fault::PacketLoss | Fault::SlowThread | Fault::SlowBusCore));
+    let is_checked = !has_hidden_delays && !session.round.fleet.plan.has_lease_reads;
+    session.set_up("CLIENT ACK-POLICY memory")?;
+    while session.next_request() {
+        let (tag, is_write) = (TAGS[session.tag()], session.chance.once_in(2));
+        let command = if is_write { format!("INCR {{{tag}}}observed") } else { format!("GET {{{tag}}}observed") };
+        if !is_write && !holds(session).is_ok_and(|info| has_only_backpressure(&info)) {
+            continue;
+        }
+        session.client.send(&[args(&command)])?;
+        match session.reply_within(NOTABLE_DELAY) {
+            Err(Lost::Timeout) => {}
+            reply => {
+                reply?;
+                continue;
+            }
+        }
+        let info = holds(session)?;
+        // The hold may have ended just now.
+        if session.reply_within(100 * MS) == Err(Lost::Timeout)
+            && is_checked
+            && session.round.fleet.pid(session.node) == session.server
+        {
+            assert_ne!(
+                info.get("active_holds"),
+                "0",
+                "{command} has waited for over {} s without a hold",
+                NOTABLE_DELAY / SECOND
+            );
+            assert!(is_write || !has_only_backpressure(&info), "AOF backpressure delays {command}");
+        }
+        return Ok(());
+    }
+    Ok(())
+}
+
+fn holds(session: &Session<'_>) -> Result<Fields, Lost> {
+    session.round.fleet.connect(session.node)?.quiet().fields("INFO coreslot")
+}
+
+fn has_only_backpressure(info: &Fields) -> bool {
+    info.get("active_holds") == "1" && !info.get("hold_aof_backpressure").is_empty()
+}

@@ -1,0 +1,207 @@
+//! The clients of a round. Each runs one kind of workload on its own thread, and reconnects whenever it has to.
+
+mod cache;
+mod generated;
+mod holds;
+pub mod ledger;
+mod messages;
+mod queues;
+mod script;
+mod tracking;
+
+use super::client::{Client, Lost};
+use super::fleet::{Node, PATIENCE, PROXY_PORT};
+use super::grammar::Args;
+use super::round::{self, Round, TAGS, slot_of};
+use super::value::Value;
+use crate::chance::Chance;
+use crate::kernel::{self, Pid, SECOND};
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+/// Errors with which a node declines a command, without executing any of it.
+const REJECTIONS: [&str; 13] = [
+    "MOVED ",
+    "ASK ",
+    "CLUSTERDOWN ",
+    "TRYAGAIN Multiple keys",
+    "TRYAGAIN Later commands",
+    "LOADING ",
+    "READONLY ",
+    "MASTERDOWN ",
+    "MISCONF ",
+    "OOM ",
+    "BUSY ",
+    "EXECABORT ",
+    "ERR max number of clients",
+];
+
+/// Errors that no client of a simulation may get.
+const FORBIDDEN: [&str; 3] = ["another script is using", "Protocol error", "script is broken"];
+
+/// Runs a connection until it is lost, or the client wants another.
+type Workload = fn(&mut Session<'_>) -> Result<(), Lost>;
+
+/// Where a client connects.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Target {
+    Primary,
+    /// A primary, or in a cluster the proxy of any node.
+    PrimaryOrProxy,
+    /// Any node, with `READONLY`.
+    AnyNode,
+}
+
+/// Each workload with its target, and the most clients that run it.
+const WORKLOADS: [(&str, Workload, Target, u64); 11] = [
+    ("ledger", ledger::write, Target::PrimaryOrProxy, 4),
+    ("reader", ledger::read, Target::AnyNode, 2),
+    ("generated", generated::run, Target::PrimaryOrProxy, 3),
+    ("cache", cache::run, Target::PrimaryOrProxy, 2),
+    ("producer", queues::produce, Target::PrimaryOrProxy, 1),
+    ("consumer", queues::consume, Target::PrimaryOrProxy, 2),
+    ("publisher", messages::publish, Target::Primary, 2),
+    ("subscriber", messages::subscribe, Target::Primary, 2),
+    ("tracker", tracking::run, Target::AnyNode, 1),
+    ("observer", holds::run, Target::Primary, 1),
+    ("ledger", ledger::write, Target::Primary, 1),
+];
+
+pub fn start(round: &Arc<Round>, chance: &mut Chance) -> Vec<JoinHandle<()>> {
+    let mut clients = Vec::new();
+    for (index, (name, workload, target, most)) in WORKLOADS.into_iter().enumerate() {
+        let least = u64::from(index == WORKLOADS.len() - 1);
+        for _ in 0..chance.within(least..=most) {
+            let (round, mut chance) = (round.clone(), chance.split());
+            clients.push(round::spawn(format!("{name}{}", clients.len()), move || {
+                while !round.is_stopping() {
+                    let result = Session::open(&round, target, chance.split()).and_then(|mut it| workload(&mut it));
+                    trace!("disconnected: {result:?}");
+                    kernel::sleep(round.think_time(&mut chance));
+                }
+            }));
+        }
+    }
+    clients
+}
+
+/// One connection of a client.
+pub struct Session<'a> {
+    round: &'a Round,
+    chance: Chance,
+    client: Client,
+    node: Node,
+    /// The process at the other end.
+    server: Pid,
+    is_proxied: bool,
+    /// Unique among the sessions of a simulation.
+    id: u64,
+    requests_left: u64,
+}
+
+impl<'a> Session<'a> {
+    fn open(round: &'a Round, target: Target, mut chance: Chance) -> Result<Session<'a>, Lost> {
+        let is_proxied = target == Target::PrimaryOrProxy && round.fleet.plan.has_proxy && chance.once_in(3);
+        let mut node = round.route(chance.below(TAGS.len() as u64) as usize);
+        if let Some(victim) = round.victim.filter(|_| chance.once_in(2)) {
+            let shards = round.fleet.plan.shards;
+            node =
+                (0..TAGS.len()).map(|tag| round.route(tag)).find(|it| it % shards == victim % shards).unwrap_or(node);
+        }
+        // A client that has lost its primary asks another node of the shard.
+        let is_lost = round.fleet.plan.is_cluster && chance.once_in(6);
+        if is_proxied || is_lost || target == Target::AnyNode {
+            node = chance.pick(&[round.fleet.siblings(node), vec![node]].concat());
+        }
+        let mut session = Session::connect(round, node, is_proxied, chance)?;
+        if target == Target::AnyNode && round.fleet.plan.is_cluster {
+            session.set_up("READONLY")?;
+        }
+        Ok(session)
+    }
+
+    fn connect(round: &'a Round, node: Node, is_proxied: bool, mut chance: Chance) -> Result<Session<'a>, Lost> {
+        let mut address = round.fleet.address(node);
+        if is_proxied {
+            address.set_port(PROXY_PORT);
+        }
+        let client = Client::connect(address)?;
+        let node = round.fleet.node_at(&address.to_string()).expect("addresses are only swapped");
+        let (id, requests_left) = (chance.below(u64::MAX), chance.pick(&[3, 30, 1000]));
+        Ok(Session { round, chance, client, node, server: round.fleet.pid(node), is_proxied, id, requests_left })
+    }
+
+    /// Waits for the time of the next request. Returns false if the client should disconnect instead.
+    fn next_request(&mut self) -> bool {
+        kernel::sleep(self.round.think_time(&mut self.chance));
+        self.requests_left = self.requests_left.saturating_sub(1);
+        self.requests_left > 0 && !self.round.is_stopping()
+    }
+
+    /// Returns a tag that this node's shard probably has.
+    fn tag(&mut self) -> usize {
+        let shards = self.round.fleet.plan.shards;
+        let is_local = |tag: &usize| self.is_proxied || self.round.route(*tag) % shards == self.node % shards;
+        let local: Vec<usize> = (0..TAGS.len()).filter(is_local).collect();
+        if local.is_empty() { self.chance.below(TAGS.len() as u64) as usize } else { self.chance.pick(&local) }
+    }
+
+    /// Returns a tag whose keys can be used together with those of `tag`.
+    fn tag_with(&mut self, tag: usize) -> usize {
+        if self.round.fleet.plan.is_cluster { tag } else { self.tag() }
+    }
+
+    /// Returns the next reply. It must come once the faults are gone.
+    fn reply(&mut self) -> Result<Value, Lost> {
+        loop {
+            match self.reply_within(5 * SECOND) {
+                Err(Lost::Timeout) => assert!(self.round.calm_for() < PATIENCE, "node{} never answered", self.node),
+                result => return result,
+            }
+        }
+    }
+
+    fn reply_within(&mut self, timeout: u64) -> Result<Value, Lost> {
+        let reply = self.client.read(timeout)?;
+        for error in reply.items().iter().chain([&reply]).filter(|it| it.is_error()).map(Value::text) {
+            assert!(!FORBIDDEN.iter().any(|text| error.contains(text)), "node{} replied {error}", self.node);
+        }
+        if let Some((slot, node)) = self.redirect(&reply, "MOVED") {
+            (0..TAGS.len()).filter(|tag| slot_of(*tag) == slot).for_each(|tag| self.round.set_route(tag, node));
+        }
+        if is_rejection(&reply) && self.chance.once_in(2) {
+            self.requests_left = 0;
+        }
+        Ok(reply)
+    }
+
+    /// Returns the slot and the node of a `MOVED` or `ASK` error.
+    fn redirect(&self, reply: &Value, kind: &str) -> Option<(u16, Node)> {
+        let (slot, address) =
+            reply.text().strip_prefix(kind).filter(|_| reply.is_error())?.strip_prefix(' ')?.split_once(' ')?;
+        let node = self.round.fleet.node_at(address).unwrap_or_else(|| panic!("redirected to nowhere: {reply:?}"));
+        Some((slot.parse().expect("a slot"), node))
+    }
+
+    /// Sends a pipeline, and returns all its replies.
+    fn pipeline(&mut self, commands: &[Args]) -> Result<Vec<Value>, Lost> {
+        self.client.send(commands)?;
+        commands.iter().map(|_| self.reply()).collect()
+    }
+
+    /// Runs a command without which the session is useless.
+    fn set_up(&mut self, line: &str) -> Result<(), Lost> {
+        let reply = self.pipeline(&[super::client::args(line)])?.remove(0);
+        assert!(!reply.is_error() || is_rejection(&reply), "{line}: {reply:?}");
+        if reply.is_error() { Err(Lost::Closed) } else { Ok(()) }
+    }
+}
+
+fn is_rejection(reply: &Value) -> bool {
+    reply.is_error() && REJECTIONS.iter().any(|prefix| reply.text().starts_with(prefix))
+}
+
+/// Wraps commands in `MULTI` and `EXEC`.
+fn transaction(commands: Vec<Args>) -> Vec<Args> {
+    [vec![vec!["MULTI".into()]], commands, vec![vec!["EXEC".into()]]].concat()
+}

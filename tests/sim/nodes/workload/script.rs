@@ -1,0 +1,41 @@
+//! Turns a list of commands into a Lua script, in the styles that decide how a node locks its shards.
+
+use crate::chance::Chance;
+use crate::nodes::grammar::Args;
+use coreslot::base::simulation::Threshold;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Style {
+    /// Every key is in `KEYS`.
+    Declared,
+    /// Likewise, with a `#!lua` line.
+    Flagged,
+    /// Only the first key is declared.
+    Undeclared,
+}
+
+/// Returns an `EVAL` of `commands`, which replies with an array of their results. `is_key` tells which arguments are keys. The
+/// script computes between the calls, long enough to be suspended. `call` is `call` or `pcall`.
+pub fn eval(commands: &[Args], is_key: impl Fn(&str) -> bool, style: Style, call: &str, chance: &mut Chance) -> Args {
+    let (mut keys, mut values) = (Args::new(), Args::new());
+    let mut text = format!("{}local r={{}} ", if style == Style::Flagged { "#!lua\n" } else { "" });
+    for (index, command) in commands.iter().enumerate() {
+        let mut arguments = vec![format!("'{}'", command[0])];
+        for argument in &command[1..] {
+            let is_declared = is_key(argument) && (style != Style::Undeclared || keys.is_empty());
+            let (table, list) = if is_declared { ("KEYS", &mut keys) } else { ("ARGV", &mut values) };
+            list.push(argument.clone());
+            arguments.push(format!("{table}[{}]", list.len()));
+        }
+        text += &format!("{}r[{}]=redis.{call}({}) ", work(chance), index + 1, arguments.join(","));
+    }
+    [vec!["EVAL".into(), text + "return r", keys.len().to_string()], keys, values].concat()
+}
+
+/// Returns a Lua loop that lasts for a few of the node's clock checks, or nothing.
+pub fn work(chance: &mut Chance) -> String {
+    match chance.pick(&[0, 0, 1, 3, 8]) * Threshold::ScriptInstructions.get() {
+        0 => String::new(),
+        iterations => format!("for i=1,{iterations} do end "),
+    }
+}
