@@ -221,7 +221,7 @@ impl Directory {
         // A process that crashed may have left writes in the page cache only, and they are served from now on.
         for part in &manifest.incr {
             let synced = File::open(self.names.path(&part.name)).and_then(|file| file.sync_data());
-            wrong(synced, &format!("Cannot fsync the AOF file {}", part.name))?;
+            wrong(synced, format_args!("Cannot fsync the AOF file {}", part.name))?;
         }
         let last = manifest.incr.last().map(|part| part.name.clone());
         let (is_new, verb) = if last.is_some() { (false, "Opening") } else { (true, "Creating") };

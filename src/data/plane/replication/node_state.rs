@@ -96,7 +96,7 @@ impl Plane {
     }
 
     /// Merges `new` into the stores and returns it to be freed. Changes nothing on error.
-    #[expect(clippy::vec_box, reason = "stores travel in boxes")]
+    #[allow(clippy::vec_box, reason = "stores travel in boxes")]
     fn add(&mut self, new: Vec<Box<Store>>, functions: Vec<Vec<u8>>, replaces: bool) -> Result<Vec<Box<Store>>, Error> {
         let (hasher, databases) = (self.options.hasher, self.settings.databases);
         let mut keys = vec![Vec::new(); new.len()];
