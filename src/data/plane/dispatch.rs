@@ -317,7 +317,7 @@ impl Plane {
     }
 
     pub(super) fn session(&mut self, at: ClientSlot, request: &Request<'_>, handler: SessionHandler) -> Flow {
-        let (before, had) = (self.reply(at).position(), self.replied_to(at));
+        let (before, had) = (self.reply_mark(at), self.replied_to(at));
         request.outcome.set(Outcome::Done);
         self.clients[at].session.activity.executing = request.command;
         let flow = match handler(self, at, request) {
@@ -337,16 +337,20 @@ impl Plane {
         flow
     }
 
-    /// Replaces what a command has written since `start` with an error.
-    fn fail(&mut self, at: ClientSlot, start: usize, error: &Error) -> Flow {
-        self.reply(at).truncate(start);
+    fn reply_mark(&mut self, at: ClientSlot) -> usize {
+        self.output.replies.mark(&mut self.clients[at], &mut self.output.unwanted)
+    }
+
+    /// Replaces what a command has written since `mark` with an error.
+    fn fail(&mut self, at: ClientSlot, mark: usize, error: &Error) -> Flow {
+        self.output.replies.roll_back(&mut self.clients[at], &mut self.output.unwanted, mark);
         self.reply_error(at, error);
         Flow::Done
     }
 
     /// Resumes a suspended session command. `next` writes its reply.
     pub(super) fn resume(&mut self, at: ClientSlot, next: impl FnOnce(&mut Plane) -> Done) -> Flow {
-        let (before, had) = (self.reply(at).position(), self.replied_to(at));
+        let (before, had) = (self.reply_mark(at), self.replied_to(at));
         let result = next(self);
         if !matches!(result, Ok(Flow::Wait)) {
             let bytes = self.replied_to(at).saturating_sub(had);

@@ -108,6 +108,25 @@ impl Out {
         &mut self.bytes
     }
 
+    /// Returns the length of the client's part of [`buffer_for`](Self::buffer_for). Unlike a position in that buffer, it stays
+    /// valid when other clients get output.
+    pub(super) fn mark(&mut self, client: &mut Client, unwanted: &mut Vec<u8>) -> usize {
+        self.buffer_for(client, unwanted).len() - self.start_of(client)
+    }
+
+    /// Discards what the client was sent since `mark`.
+    pub(super) fn roll_back(&mut self, client: &mut Client, unwanted: &mut Vec<u8>, mark: usize) {
+        let written = self.mark(client, unwanted).saturating_sub(mark);
+        let buffer = self.buffer_for(client, unwanted);
+        buffer.truncate(buffer.len() - written);
+    }
+
+    /// Returns where the client's part of its reply buffer starts.
+    fn start_of(&self, client: &Client) -> usize {
+        let is_shared = !client.session.reply_mode.is_silent() && client.queue.is_empty();
+        if is_shared { self.segments[client.segment as usize].start } else { 0 }
+    }
+
     /// Opens the client's segment for appending.
     #[inline(always)]
     pub fn open(&mut self, client: &mut Client) {
@@ -286,5 +305,26 @@ impl Out {
                 _ => break,
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::plane::client::table::Clients;
+
+    #[test]
+    fn a_rollback_keeps_what_other_clients_got_meanwhile() {
+        let (mut out, mut clients, unwanted) = (Out::default(), Clients::default(), &mut Vec::new());
+        let [one, other] = [(); 2].map(|()| clients.connect().index);
+        out.buffer_for(&mut clients[one], unwanted).extend(b"+kept\r\n");
+        let mark = out.mark(&mut clients[one], unwanted);
+        out.buffer_for(&mut clients[one], unwanted).extend(b"*2\r\n");
+        out.push_message(&mut clients[other], b">0\r\n");
+        out.roll_back(&mut clients[one], unwanted, mark);
+        out.buffer_for(&mut clients[one], unwanted).extend(b"-ERR\r\n");
+        out.close();
+        let sent: Vec<&[u8]> = out.segments.iter().map(|segment| &out.bytes[segment.start..segment.end]).collect();
+        assert_eq!(sent, [&b"+kept\r\n-ERR\r\n"[..], b">0\r\n"]);
     }
 }

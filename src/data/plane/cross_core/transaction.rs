@@ -404,8 +404,11 @@ impl Plane {
             }
             let origin = Origin { core: self.options.core, client: client.reference };
             self.end_unit(transaction.unit, origin);
-            self.unlock_shards(&transaction.running.unwrap_or_default());
-            self.apply_deferred_changes();
+            // This can send messages, which must not become part of the error reply of a transaction that never ran.
+            if let Some(cores) = transaction.running {
+                self.unlock_shards(&cores);
+                self.apply_deferred_changes();
+            }
         }
     }
 
