@@ -169,10 +169,10 @@ impl Role {
         self.state.disk.error.as_ref().map_or(Ok(()), |error| Err(disk_error(error)))
     }
 
-    /// Captures the conditions that reject writes, at the start of a transaction or script.
+    /// Captures the conditions that reject commands, at the start of a transaction or script.
     pub(crate) fn write_checks(&self, is_oom: bool) -> WriteChecks {
         let of_replicas = || self.lacks_replicas().then_some(Error::NotEnoughReplicas);
-        WriteChecks { is_oom, refusal: self.admit_to_disk().err().or_else(of_replicas) }
+        WriteChecks { is_oom, refusal: self.admit_to_disk().err().or_else(of_replicas), is_stale: self.is_stale() }
     }
 
     /// Checks a command with these effective flags against the node state. `is_busy`: a script is.
@@ -201,7 +201,7 @@ impl Role {
 
     /// Checks a script's declared flags against the node state.
     pub(crate) fn admit_script(&self, flags: Flags, read_only: bool, write_checks: &WriteChecks) -> Result<(), Error> {
-        if self.is_stale() && !flags.any(Flags::ALLOW_STALE) {
+        if write_checks.is_stale && !flags.any(Flags::ALLOW_STALE) {
             return Err(Error::new("MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'."));
         }
         if flags.any(Flags::COMPATIBLE) {

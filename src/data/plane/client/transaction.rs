@@ -83,13 +83,15 @@ impl Transaction {
     }
 }
 
-/// Conditions that reject writes. Evaluated once before a transaction or script, so that it cannot fail halfway.
+/// Conditions that reject commands. Evaluated once before a transaction or script, so that it cannot fail halfway.
 #[derive(Clone, Default)]
 pub struct WriteChecks {
     /// Whether memory is exhausted. Eviction happens only during this check, so that keys cannot vanish midway.
     pub is_oom: bool,
     /// The error for writes if persistence fails or there are too few replicas.
     pub refusal: Option<Error>,
+    /// Whether this replica must not serve its data, because it has lost its primary.
+    pub is_stale: bool,
 }
 
 impl WriteChecks {

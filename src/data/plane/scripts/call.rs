@@ -175,26 +175,27 @@ impl Plane {
         if command.spec.is(flag::NOSCRIPT) && !self.scripts.allows_noscript {
             return Err(Error::new(NOT_FROM_SCRIPT));
         }
-        if self.role.is_stale() && !command.spec.is(flag::STALE) {
+        if self.scripts.job().write_checks.is_stale && !command.spec.is(flag::STALE) {
             return Err(Error::new("ERR Can not execute the command on a stale replica"));
         }
         let job = self.scripts.job();
         if let Some(run_as) = &job.run_as {
             self.access.admit_in_script(run_as, job.db, (command, request.args), self.now)?;
         }
+        let has_written = job.progress.wrote;
         self.scripts.job_mut().admit(command, self.role.is_read_only())?;
-        self.admit_keys(request, command)?;
+        self.admit_keys(request, command, has_written)?;
         Ok(command)
     }
 
     /// Checks that the script may access the slots of a command's keys.
-    fn admit_keys(&mut self, request: &Request<'_>, command: &Command) -> Result<(), Error> {
+    fn admit_keys(&mut self, request: &Request<'_>, command: &Command, has_written: bool) -> Result<(), Error> {
         if !self.settings.cluster_enabled || !command.spec.has_keys() || self.replication.applying {
             return Ok(());
         }
         let slots = slots_of(request, command);
         if slots.first().is_some_and(|slot| self.routes.core(*slot).is_none()) {
-            self.admit_open_slot(request, command, slots[0])?;
+            self.admit_open_slot(request, command, slots[0], has_written)?;
         }
         let job = self.scripts.job_mut();
         if !job.may_cross_slots() && slots.into_iter().any(|slot| *job.slot.get_or_insert(slot) != slot) {
@@ -204,13 +205,22 @@ impl Plane {
     }
 
     /// Checks a script's command on a slot that is not served unconditionally.
-    fn admit_open_slot(&mut self, request: &Request<'_>, command: &Command, slot: Slot) -> Result<(), Error> {
+    fn admit_open_slot(
+        &mut self,
+        request: &Request<'_>,
+        command: &Command,
+        slot: Slot,
+        has_written: bool,
+    ) -> Result<(), Error> {
         let Job { slot_access, db, .. } = *self.scripts.job();
         let slot_access = SlotAccess { write: command.spec.is(flag::WRITE), ..slot_access };
         let keys = command.spec.keys_in(request.args);
         let down = !self.topology.cluster_ok() && self.topology.owner(slot).is_some();
         let served = self.routes.service(slot, slot_access, &self.topology);
-
+        if slot_access.write && !has_written && !down && self.topology.is_mine(slot) && self.topology.is_held(slot) {
+            // Routing did not know that the script writes. Clients retry this error.
+            served.clone()?;
+        }
         let here = served.and_then(|service| self.check_keys(service, db, &keys));
         here.map_err(|_| {
             Error::new(match (down, self.settings.cluster_allow_reads_when_down) {
