@@ -56,11 +56,10 @@ impl Names {
 
     fn make_folder(&self) -> Outcome<()> {
         let path = self.dir.join(&self.folder);
-        if path.is_dir() {
-            return Ok(());
-        }
         // Not the node's own folder: if that is missing, the log is somewhere else.
-        let made = fs::create_dir(&path).and_then(|()| folder::sync(&self.dir));
+        let made = if path.is_dir() { Ok(()) } else { fs::create_dir(&path) };
+        // An earlier attempt may have ended between the two steps.
+        let made = made.and_then(|()| folder::sync(&self.dir));
         wrong(made, format_args!("Can't open or create append-only dir {}", self.folder))
     }
 
