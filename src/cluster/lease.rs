@@ -79,7 +79,7 @@ impl Lease {
 
     /// Records that a reply needs a lease. Returns whether one must be requested immediately.
     pub fn want(&mut self, view: &mut View, now: Now) -> bool {
-        view.own.is_strict = true;
+        become_strict(view);
         std::mem::replace(&mut self.wanted_until, now.mono_ms + WANTED_MS) <= now.mono_ms
     }
 
@@ -241,7 +241,16 @@ fn is_rejoining(view: &View, now: Now) -> bool {
 /// Adopts strict mode from another node of this shard.
 pub(super) fn adopt_strictness(view: &mut View, sender: NodeIx) {
     let shard = |node: NodeIx| view.nodes[node].replicaof.unwrap_or(node);
-    view.own.is_strict |= view.nodes[sender].terms().is_strict && shard(sender) == shard(view.me);
+    if view.nodes[sender].terms().is_strict && shard(sender) == shard(view.me) {
+        become_strict(view);
+    }
+}
+
+/// Enters strict mode, and saves that for the offset comparison after a restart.
+fn become_strict(view: &mut View) {
+    if !std::mem::replace(&mut view.own.is_strict, true) {
+        view.pending.config_changed();
+    }
 }
 
 #[cfg(test)]

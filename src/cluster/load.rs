@@ -5,7 +5,7 @@ use super::describe::Describer;
 use super::epochs::Epochs;
 use super::migration::Migration;
 use super::nodes::{Node, NodeIx, NodeTable};
-use super::nodes_conf::{ARRIVED, Corrupt, DISCLAIMED, HANDOVER, NodeLine, NodesConf, Problem, SHARD};
+use super::nodes_conf::{ARRIVED, Corrupt, DISCLAIMED, HANDOVER, NodeLine, NodesConf, Problem, SHARD, STRICT};
 use super::now::Now;
 use super::options::{Options, OptionsError};
 use super::slots::{Phase, SlotMap, slots_in};
@@ -37,7 +37,7 @@ impl Cluster {
         epochs.catch_up(&nodes);
         log::info!("Node configuration loaded, I'm {}", nodes[me].id);
         let mut view = View::new(options, nodes, me);
-        (view.slots, view.epochs) = (slots, epochs);
+        (view.slots, view.epochs, view.own.is_strict) = (slots, epochs, conf.is_strict);
         view.set_shard(conf.shard.unwrap_or(view.implied_shard()));
         for (source, slots) in &conf.arrived {
             let Some(source) = view.nodes.find(*source).filter(|source| *source != me) else { continue };
@@ -75,6 +75,9 @@ impl View {
         }
         if self.myself().shard_id() != self.implied_shard() {
             text += &format!(" {SHARD} {}", self.myself().shard_id());
+        }
+        if self.own.is_strict {
+            text += &format!(" {STRICT} 1");
         }
         text + "\n"
     }

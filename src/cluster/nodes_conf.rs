@@ -3,7 +3,7 @@
 //! ```text
 //! <id> <ip>:<port>@<bus port>[,<hostname>] <flags> <primary's id or -> <ping> <pong> <epoch> <link> [<slots> ...]
 //! vars currentEpoch <epoch> lastVoteEpoch <epoch> [handover <id>:<ranges>] [arrived <id>:<ranges> ...] [disclaimed <ranges>]
-//!      [shard <id>]
+//!      [shard <id>] [strict 1]
 //! ```
 //!
 //! Slots are `n`, `start-end`, `[n->-id]` (migrating) or `[n-<-id]` (importing). Ranges are comma-separated. Redis ignores the
@@ -26,6 +26,9 @@ pub const DISCLAIMED: &str = "disclaimed";
 /// The variable for this node's shard ID. Redis 7.0 would take Redis 7.2's `shard-id` field for part of the host name.
 pub const SHARD: &str = "shard";
 
+/// The variable that is set once this node's shard has confirmed a reply under a policy.
+pub const STRICT: &str = "strict";
+
 /// A parsed nodes.conf.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodesConf {
@@ -43,6 +46,8 @@ pub struct NodesConf {
     pub disclaimed: SlotSet,
     /// This node's shard ID, unless it is the ID of the shard's primary.
     pub shard: Option<NodeId>,
+    /// Whether its shard has confirmed a reply under a policy.
+    pub is_strict: bool,
 }
 
 /// A parsed node line.
@@ -183,6 +188,7 @@ impl NodesConf {
                 ARRIVED => self.arrived.push(parse_peer_slots(value)?),
                 DISCLAIMED => self.disclaimed = parse_ranges(value)?,
                 SHARD => self.shard = Some(node_id(value)?),
+                STRICT => self.is_strict = value != &"0",
                 _ => log::warn!("Skipping unknown cluster config variable '{name}'"),
             }
         }

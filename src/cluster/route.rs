@@ -1,6 +1,6 @@
 //! Routes timers, connection events and the driver's requests to the bus, the lease, failover and migration, in that order.
 
-use super::failover::comparison::OffsetComparison;
+use super::failover::comparison::{Dataset, OffsetComparison};
 use super::failover::manual::Mode;
 use super::lease::{LeaseState, count_foreign_nodes};
 use super::migration::arrivals::query_sources;
@@ -163,6 +163,11 @@ impl Cluster {
         self.view.nodes.find(id).is_some_and(|node| self.view.nodes[node].terms().is_strict)
     }
 
+    /// Returns whether this shard confirms replies under a policy, or is configured to.
+    pub fn is_in_strict_shard(&self) -> bool {
+        self.view.is_in_strict_shard()
+    }
+
     /// Runs the timers. Must follow failure detection.
     pub(super) fn failover_tick(&mut self, now: Now) {
         if self.failover.manual_tick(&mut self.view, &mut self.bus, now) {
@@ -243,7 +248,16 @@ impl Cluster {
 
     /// Starts comparing the loaded `offset` with the replicas'. Do not serve while [`Self::compares_data`] is true.
     pub fn compare_data(&mut self, offset: u64, now: Now) -> Vec<Action> {
-        self.failover.comparison = OffsetComparison::Collecting { offset, began: now };
+        self.compare(Dataset::Snapshot(offset), now)
+    }
+
+    /// Like [`Self::compare_data`], for an AOF that reaches at least `offset`.
+    pub fn compare_log(&mut self, offset: u64, now: Now) -> Vec<Action> {
+        self.compare(Dataset::Log(offset), now)
+    }
+
+    fn compare(&mut self, dataset: Dataset, now: Now) -> Vec<Action> {
+        self.failover.comparison = OffsetComparison::Running { dataset, began: now, requested: None };
         self.failover.poll_comparison(&mut self.view, &mut self.bus, now);
         self.settle(now)
     }

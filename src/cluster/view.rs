@@ -39,7 +39,7 @@ pub struct View {
 /// The lease and failover status that every outgoing header reflects. Each field is written by one module.
 #[derive(Debug, Default)]
 pub struct OwnStatus {
-    /// From `lease`: see [`Terms`](super::wire::Terms).
+    /// From `lease`: see [`Terms`](super::wire::Terms). `is_strict` is saved, and ends with CLUSTER RESET.
     pub is_strict: bool,
     pub lapses: bool,
     /// From `lease`: the time of the last tick or packet.

@@ -76,6 +76,19 @@ fn a_rewritten_log_is_the_same_data_in_both_forms() {
 }
 
 #[test]
+fn every_server_loads_an_aof_with_offset_annotations() {
+    let sample = include_bytes!("../formats/coreslot-offsets.aof");
+    let starts: [fn(&[&str]) -> Node; 3] = [Node::start, Node::redis, |args| Node::newer("valkey-server", args)];
+    for start in starts {
+        let node = start(&LOG);
+        std::fs::write(node.folder().join("appendonlydir/appendonly.aof.1.incr.aof"), sample).unwrap();
+        let mut client = node.connect();
+        assert_eq!(client.run("DEBUG LOADAOF"), "+OK\r\n");
+        assert_eq!(client.run("GET bar"), "$3\r\nnew\r\n");
+    }
+}
+
+#[test]
 fn a_log_with_a_torn_end_is_loaded_as_far_as_it_goes_or_refused() {
     let mut node = Node::start(&args(&[]));
     node.connect().run("SET whole 1");

@@ -68,6 +68,7 @@ fn forget_the_cluster(cluster: &mut Cluster) {
     }
     // The bans must not spread to the next cluster that this node joins.
     cluster.bus.bans = Default::default();
+    cluster.view.own.is_strict = false;
     cluster.view.slots.close_all();
     cluster.failover.manual.reset(&mut cluster.view);
     cluster.view.slots.unassign_all_of(cluster.view.me);

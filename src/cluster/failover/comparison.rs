@@ -3,6 +3,9 @@
 //! A quick restart triggers no failure detection, so replicas would resynchronize from an empty or stale dataset. The primary
 //! therefore collects their offsets before serving, and sends TAKE_OVER to the one furthest ahead, which starts a forced manual
 //! failover. All waits are bounded, because Redis replicas ignore the request.
+//!
+//! In a strict shard the replicas may have confirmed writes, and it may be the primary that is cut off. It therefore keeps trying
+//! until the majority has either marked them FAIL or had the time to replace it.
 
 use crate::cluster::nodes::{Node, NodeIx};
 use crate::cluster::now::Now;
@@ -17,48 +20,65 @@ const REFUSED_MS: u64 = 500;
 /// The timeout for the chosen replica to request votes.
 const SILENT_MS: u64 = 1000;
 
+/// What a primary has loaded.
+#[derive(Clone, Copy, Debug)]
+pub enum Dataset {
+    /// A snapshot at this offset, or nothing.
+    Snapshot(u64),
+    /// An AOF that reaches at least this offset. It lacks at most the last moments, so only a replica that may have confirmed
+    /// writes replaces it.
+    Log(u64),
+}
+
 #[derive(Debug, Default)]
 pub enum OffsetComparison {
     #[default]
     Done,
-    /// Waiting for the replicas' offsets; `offset` is this node's own.
-    Collecting { offset: u64, began: Now },
-    /// A replica was asked to take over.
-    Requested(Now),
+    /// `requested` is when a replica was asked to take over. Until then, offsets are collected.
+    Running { dataset: Dataset, began: Now, requested: Option<Now> },
 }
 
 impl OffsetComparison {
     /// Returns the replica to ask to take over, if any. `is_electing` is set once a replica has requested votes.
     pub fn poll(&mut self, view: &View, is_electing: bool, now: Now) -> Option<NodeIx> {
+        let Self::Running { dataset, began, requested } = *self else { return None };
+        let insists =
+            view.is_in_strict_shard() && now.since(began) <= view.options.node_timeout_ms + COLLECT_TIMEOUT_MS;
         let timeout_ms = if is_electing { view.options.manual_failover_timeout_ms } else { SILENT_MS };
-        match *self {
+        match requested {
             _ if !view.is_voter(view.me) => *self = Self::Done,
-            Self::Requested(at) if now.since(at) > timeout_ms => {
+            Some(at) if now.since(at) <= timeout_ms => {}
+            Some(_) if !insists => {
                 log::warn!("No replica took over: serving the local dataset.");
                 *self = Self::Done;
             }
-            Self::Collecting { began, .. } if now.since(began) > COLLECT_TIMEOUT_MS => *self = Self::Done,
-            Self::Collecting { offset, began } if !awaits_replicas(view, began, now) => {
-                let replica = replica_ahead_of(view, offset);
-                *self = replica.map_or(Self::Done, |_| Self::Requested(now));
+            _ if awaits_replicas(view, now.since(began), insists) => {}
+            _ => {
+                let replica = replica_ahead_of(view, dataset);
+                *self = replica.map_or(Self::Done, |_| Self::Running { dataset, began, requested: Some(now) });
+                let node = &view.nodes[replica?];
+                log::warn!("Replica {node} is ahead (offset {}): requesting a failover.", node.replication_offset);
                 return replica;
             }
-            _ => {}
         }
         None
     }
 }
 
-fn awaits_replicas(view: &View, began: Now, now: Now) -> bool {
-    let is_gone = |node: &Node| node.dialing.refused.is_some() && now.since(began) > REFUSED_MS;
-    candidates(view).any(|(_, node)| !has_reported(node) && !is_gone(node))
+fn awaits_replicas(view: &View, waited_ms: u64, insists: bool) -> bool {
+    let patience_ms = |node: &Node| if node.dialing.refused.is_some() { REFUSED_MS } else { COLLECT_TIMEOUT_MS };
+    candidates(view).any(|(_, node)| !has_reported(node) && (insists || waited_ms <= patience_ms(node)))
 }
 
-fn replica_ahead_of(view: &View, offset: u64) -> Option<NodeIx> {
-    let ahead = candidates(view).filter(|(_, node)| has_reported(node) && node.replication_offset > offset);
-    let (replica, node) = ahead.max_by_key(|(_, node)| (node.terms().is_eligible, node.replication_offset))?;
-    log::warn!("Replica {} is ahead (offset {} > {offset}): requesting a failover.", node, node.replication_offset);
-    Some(replica)
+fn replica_ahead_of(view: &View, dataset: Dataset) -> Option<NodeIx> {
+    let (Dataset::Snapshot(offset) | Dataset::Log(offset)) = dataset;
+    let may_replace = |node: &Node| match dataset {
+        Dataset::Snapshot(_) => true,
+        Dataset::Log(_) => view.is_in_strict_shard() && node.terms().is_eligible,
+    };
+    let ahead = candidates(view)
+        .filter(|(_, node)| has_reported(node) && node.replication_offset > offset && may_replace(node));
+    ahead.max_by_key(|(_, node)| (node.terms().is_eligible, node.replication_offset)).map(|(replica, _)| replica)
 }
 
 fn candidates(view: &View) -> impl Iterator<Item = (NodeIx, &Node)> {

@@ -93,6 +93,11 @@ impl View {
         has_stream && Evidence::own(self).check().is_ok()
     }
 
+    /// Returns whether a node of this shard has used a policy, or this one is configured to wait for replicas.
+    pub fn is_in_strict_shard(&self) -> bool {
+        self.own.is_strict || self.options.ack_replicas > 0
+    }
+
     /// Returns whether `node` could be elected without further contact with its primary.
     pub fn may_be_elected(&self, node: NodeIx, now: Now) -> bool {
         Evidence::of_peer(self, node, now).check().is_ok()

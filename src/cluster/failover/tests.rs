@@ -554,6 +554,32 @@ fn a_primary_that_starts_with_as_much_data_as_its_replica_serves_soon() {
 }
 
 #[test]
+fn an_unreachable_replica_does_not_stop_its_sibling_from_taking_over() {
+    let mut network = Network::cluster(3, 2, Options::default());
+    settle(&mut network);
+    network.set(6, Machine::Isolated);
+    start_again(&mut network, 0, 99);
+    network.run_until(3500, |network| is_primary(network, 3));
+}
+
+#[test]
+fn a_strict_primary_that_restarts_in_a_partition_yields_when_it_heals() {
+    let mut network = three_shards(Options::default());
+    let now = network.now;
+    network.members[0].cluster.want_lease(now);
+    network.run(1000);
+    assert!(network.members[0].cluster.nodes_conf().ends_with(" strict 1\n"));
+    network.set(0, Machine::Isolated);
+    let now = network.now;
+    let actions = network.members[0].cluster.compare_data(99, now);
+    network.act(0, actions);
+    network.run(4000);
+    assert!(network.members[0].cluster.compares_data());
+    network.set(0, Machine::Up);
+    network.run_until(15_000, |network| all_agree(network, 3));
+}
+
+#[test]
 fn a_primary_does_not_wait_long_for_replicas_that_are_not_there() {
     for machine in [Machine::Dead, Machine::Isolated] {
         let mut network = three_shards(Options::default());

@@ -79,6 +79,15 @@ fn slots_that_their_owner_has_let_go_of_are_remembered() {
 }
 
 #[test]
+fn strict_mode_is_remembered() {
+    let text = format!(
+        "{A} 127.0.0.1:30004@40004 myself,master - 0 99 4 connected 0-99\nvars currentEpoch 6 lastVoteEpoch 5 strict 1\n"
+    );
+    assert!(load(&text).unwrap().is_in_strict_shard());
+    assert_eq!(load(&text).unwrap().nodes_conf(), text);
+}
+
+#[test]
 fn a_node_that_is_only_named_is_known_by_its_name() {
     let text = format!("{A} :1@1 myself,slave {B} 0 0 9 connected\nvars currentEpoch 9 lastVoteEpoch 0\n");
     let written = load(&text).unwrap().nodes_conf();

@@ -36,6 +36,8 @@ pub enum Event {
     Window(Window),
     /// So many bytes were read.
     Progress(u64),
+    /// The commands so far reach at least this replication offset.
+    Offset(u64),
     /// There is nothing to load.
     Missing,
     /// That was all; the folder as it is.
@@ -170,6 +172,7 @@ impl LogFile<'_> {
         let mut scan = Scan::new(BufReader::with_capacity(limits::AOF_READ_BATCH, file), position);
         let ended = self.commands(&mut scan);
         self.before += scan.valid();
+        scan.offset().into_iter().for_each(|offset| self.tell.event(Event::Offset(offset)));
         let (Err(fault), valid) = (ended, scan.valid()) else { return Ok(()) };
         let truncate = || {
             RarePath::AofTailTruncated.reached();

@@ -13,6 +13,9 @@ const LONGEST_LINE: u64 = 1024;
 /// The longest argument: more than any command can have had.
 const LONGEST_ARGUMENT: u64 = 1 << 40;
 
+/// Begins the annotation that gives the replication offset of the commands before it. Redis skips unknown annotations.
+pub const OFFSET_ANNOTATION: &str = "#OFFSET:";
+
 /// Why there is no next unit.
 #[derive(Debug)]
 pub enum Fault {
@@ -44,17 +47,24 @@ pub struct Scan<R> {
     line: Vec<u8>,
     /// Where the arguments of the last command lie in it.
     spans: Args,
+    /// The last offset annotation.
+    offset: Option<u64>,
 }
 
 impl<R: BufRead> Scan<R> {
     /// Scans `source` from where it is, which is `position`.
     pub fn new(source: R, position: u64) -> Scan<R> {
-        Scan { source, position, valid: position, line: Vec::new(), spans: Args::new() }
+        Scan { source, position, valid: position, line: Vec::new(), spans: Args::new(), offset: None }
     }
 
     /// The end of the last whole unit.
     pub fn valid(&self) -> u64 {
         self.valid
+    }
+
+    /// Returns the replication offset that the commands so far have reached at least, if the file says.
+    pub fn offset(&self) -> Option<u64> {
+        self.offset
     }
 
     /// Adds the next unit to `unit`, in RESP; false: there is none, and the file ends as it should. `knows` tells
@@ -124,7 +134,7 @@ impl<R: BufRead> Scan<R> {
                 return Ok(false);
             }
             match self.line.first() {
-                Some(b'#') => {}
+                Some(b'#') => self.offset = annotated_offset(&self.line).or(self.offset),
                 Some(b'*') => break number(&self.line[1..]).filter(|count| *count > 0).ok_or(Fault::Format)?,
                 _ => return Err(Fault::Format),
             }
@@ -178,6 +188,11 @@ enum Word {
     Other,
 }
 
+/// Offsets are signed in the replication protocol. Half of that range leaves room to continue.
+fn annotated_offset(line: &[u8]) -> Option<u64> {
+    number(line.strip_prefix(OFFSET_ANNOTATION.as_bytes())?).filter(|offset| *offset < 1 << 62)
+}
+
 fn number(text: &[u8]) -> Option<u64> {
     std::str::from_utf8(text).ok()?.trim_end().parse().ok()
 }
@@ -217,6 +232,20 @@ mod tests {
         let (units, valid, fault) = scan(&text);
         assert_eq!(units, [encode("SET a 0"), transaction]);
         assert!(fault.is_none() && valid == text.len() as u64 - 7);
+    }
+
+    #[test]
+    fn the_last_valid_offset_annotation_counts() {
+        let offset = |text: String| {
+            let mut scan = Scan::new(text.as_bytes(), 0);
+            while let Ok(true) = scan.next(&mut Vec::new(), |_| true) {}
+            scan.offset()
+        };
+        let start = format!("#OFFSET:5\r\n{}#OFFSET:32\r\n", encode("SET a 0"));
+        assert_eq!(offset(encode("SET a 0")), None);
+        for end in ["", "#TS:1\r\n", "#OFFSET:99", "#OFFSET:x\r\n", "#OFFSET:18446744073709551615\r\n", "*1\r\n"] {
+            assert_eq!(offset(start.clone() + end), Some(32), "{end:?}");
+        }
     }
 
     #[test]

@@ -41,6 +41,15 @@ impl Controller {
         }
     }
 
+    /// Records a primary's offset in the AOF, if its shard confirms writes. After a restart, that shows whether a replica has
+    /// confirmed writes that the AOF lacks. Every sequenced batch must have been recorded.
+    pub(crate) fn annotate_aof(&mut self) {
+        let is_strict = self.cluster().is_some_and(|cluster| cluster.is_in_strict_shard());
+        if is_strict && !self.replication.is_replica() && !self.loading.is_loading() {
+            self.aof.annotate(self.replication.offset());
+        }
+    }
+
     pub(crate) fn reconfigure_aof(&mut self, outgoing: &mut Outgoing) {
         let wanted = self.config.flag("appendonly");
         if wanted && self.aof.is_off() && !self.loading.is_loading() {

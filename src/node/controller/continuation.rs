@@ -141,6 +141,7 @@ impl Controller {
             Then::Strays => self.with_cluster(outgoing, |cluster| cluster.find_strays(slots(&answers), now())),
             Then::CloseAof => {
                 self.with_replication(outgoing, |replication| replication.drain_log());
+                self.annotate_aof();
                 self.aof.close();
             }
             Then::Scraped(to, mut metrics) => {

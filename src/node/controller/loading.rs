@@ -174,12 +174,13 @@ impl Controller {
         self.migrations.imports.recover(&mut slots, &interrupted, &driver.cluster, new_name, &mut self.cores, outgoing);
         self.with_cluster(outgoing, |cluster| cluster.adopt_loaded(slots, now()));
         self.loading.enter(Startup::Replicas);
-        // An AOF has no offset, so any replica counts as ahead of it. That is right only if the replicas have every confirmed
-        // write, and the AOF may not.
-        let settings = self.config.settings();
-        let trusts_replicas = settings.ack_policy.needs_replicas() && settings.appendfsync != Fsync::Always;
-        let offset = if self.loading.has_log() { trusts_replicas.then_some(0) } else { Some(offset) };
-        self.with_cluster(outgoing, |cluster| offset.map_or(Vec::new(), |offset| cluster.compare_data(offset, now())));
+        let (has_log, log_offset) = (self.loading.has_log(), self.loading.log_offset().unwrap_or(0));
+        let is_complete = self.config.settings().appendfsync == Fsync::Always;
+        self.with_cluster(outgoing, |cluster| match has_log {
+            true if is_complete => Vec::new(),
+            true => cluster.compare_log(log_offset, now()),
+            false => cluster.compare_data(offset, now()),
+        });
         if self.loading.stage() == Startup::Replicas {
             // This can take seconds, so accept clients and reply LOADING.
             self.loading.mark_slow();

@@ -381,6 +381,7 @@ impl ControlPlane for Controller {
             self.end_save(result, outgoing);
         }
         self.poll_load(outgoing);
+        self.annotate_aof();
         self.request_acks(outgoing);
         self.poll_aof(outgoing);
         self.serve_endpoint(outgoing);

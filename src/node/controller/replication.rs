@@ -129,6 +129,9 @@ impl Controller {
         let (primary, is_replica) = (role::initial_primary(&self.config, self.cluster()), self.starts_as_replica());
         let resumption = self.loading.resumption().take();
         self.role.begin(primary, is_replica, resumption, &mut self.config, &mut self.replication);
+        if let Some(offset) = self.loading.log_offset().filter(|_| !is_replica) {
+            self.replication.continue_after(offset);
+        }
         self.run_replication(outgoing);
         self.set_log_role();
     }

@@ -147,6 +147,15 @@ impl Replication {
         self.stand();
     }
 
+    /// Starts a primary's new history above `offset`, which its AOF records. Replicas of the old history can be further ahead
+    /// than that, and must never outrank the new one.
+    pub fn continue_after(&mut self, offset: u64) {
+        /// More than a power loss can take from an AOF.
+        const GAP: u64 = 1 << 36;
+        debug_assert!(!self.is_replica() && !self.stream.is_active());
+        self.stream.restart(offset + GAP);
+    }
+
     /// Becomes a primary when all is done that the former one has sent.
     pub(super) fn leave_upstream(&mut self) {
         let Some(before) = self.upstream.take_if(|upstream| upstream.leaving && upstream.is_drained()) else { return };

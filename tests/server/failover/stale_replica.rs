@@ -2,8 +2,10 @@
 
 use super::{is_in_sync, join, on_one_and_three_cores, role};
 use crate::common::{Node, eventually};
+use std::fs;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -65,22 +67,57 @@ fn disconnected_replica_is_not_elected_after_sigterm() {
     restart_with_dropped_link("TERM");
 }
 
+/// Without fast detection, the primary returns before any failover, as it can after a power loss.
+const SLOW_FAILOVER: [&str; 6] =
+    ["--appendonly", "yes", "--cluster-node-timeout", "60000", "--cluster-fast-failure-detection", "no"];
+
+fn incremental_file(node: &Node) -> PathBuf {
+    let mut files = fs::read_dir(node.folder().join("appendonlydir")).unwrap().map(|it| it.unwrap().path());
+    files.find(|path| path.to_string_lossy().ends_with(".incr.aof")).unwrap()
+}
+
+/// Makes a write that the replica confirms.
+fn confirm(primary: &Node, value: &str) {
+    let mut client = primary.connect();
+    assert_eq!(client.run("CLIENT ACK-POLICY replicas 1"), "+OK\r\n");
+    assert_eq!(client.call(&["SET", "bar", value]), "+OK\r\n");
+}
+
 #[test]
 fn primary_with_an_incomplete_aof_yields_to_the_replica_that_confirmed() {
-    // Without fast detection, the primary returns before any failover, as it can after a power loss.
-    let settings = ["--appendonly", "yes", "--cluster-node-timeout", "60000", "--cluster-fast-failure-detection", "no"];
-    on_one_and_three_cores(&settings, |args| {
-        let mut nodes = start(args);
-        assert_eq!(nodes[0].connect().call(&["CONFIG", "SET", "ack-policy", "replicas 1"]), "+OK\r\n");
-        write(&nodes[0]);
+    for keeps_offsets in [false, true] {
+        let mut nodes = start(&SLOW_FAILOVER);
+        confirm(&nodes[0], "first");
+        let durable = if keeps_offsets { fs::read(incremental_file(&nodes[0])).unwrap() } else { Vec::new() };
+        confirm(&nodes[0], "new");
         stop(&mut nodes[0], "KILL");
-        let files = std::fs::read_dir(nodes[0].folder().join("appendonlydir")).unwrap().map(|it| it.unwrap().path());
-        files
-            .filter(|path| path.to_string_lossy().ends_with(".incr.aof"))
-            .for_each(|it| std::fs::write(it, "").unwrap());
-        nodes[0].launch_again(&[args, &["--ack-policy", "replicas", "1"]].concat());
+        fs::write(incremental_file(&nodes[0]), durable).unwrap();
+        nodes[0].launch_again(&SLOW_FAILOVER);
         eventually("the replica has taken over", || role(&nodes[3]) == "master");
         eventually("it has the write", || nodes[3].connect().run("GET bar") == "$3\r\nnew\r\n");
+    }
+}
+
+#[test]
+fn primary_that_confirms_writes_does_not_yield_to_a_replica_that_is_behind() {
+    on_one_and_three_cores(&SLOW_FAILOVER, |args| {
+        let mut nodes = start(args);
+        confirm(&nodes[0], "first");
+        drop_link(&nodes[0], &nodes[3]);
+        write(&nodes[0]);
+        // The second restart compares the replica's offset with a new history.
+        for _ in 0..2 {
+            eventually("the AOF has the offset", || {
+                let info = nodes[0].connect().run("INFO replication").text();
+                let offset = info.lines().find_map(|line| line.strip_prefix("master_repl_offset:")).unwrap();
+                let annotation = format!("#OFFSET:{offset}\r\n");
+                fs::read_to_string(incremental_file(&nodes[0])).unwrap().ends_with(&annotation)
+            });
+            stop(&mut nodes[0], "KILL");
+            nodes[0].restart(args);
+            eventually("the primary serves", || nodes[0].connect().run("GET bar") == "$3\r\nnew\r\n");
+            assert_eq!([role(&nodes[0]), role(&nodes[3])], ["master", "slave"]);
+        }
     });
 }
 

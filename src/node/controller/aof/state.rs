@@ -11,6 +11,7 @@ use crate::cores::commit::AofAppender;
 use crate::data::plane::message::stats::LogFacts;
 use crate::data::plane::message::{Notice, ThreadId};
 use crate::node::aof::directory::{Directory, Names};
+use crate::node::aof::scan::OFFSET_ANNOTATION;
 use crate::node::aof::writer::{Event, LogWriter, Sizes, Task};
 use crate::node::config::Config;
 use crate::node::controller::rdb::header::empty_snapshot;
@@ -39,6 +40,8 @@ pub struct AofState {
     selected: Option<Db>,
     /// The last timestamp annotation, in Unix seconds.
     stamp: u64,
+    /// The last offset annotation in the current file.
+    annotated: Option<u64>,
     pending: Vec<u8>,
     marks: Vec<LogMark>,
     /// The last sequenced batch of each core.
@@ -73,6 +76,7 @@ impl AofState {
             accepts: false,
             selected: None,
             stamp: 0,
+            annotated: None,
             pending: Vec::new(),
             marks: Vec::new(),
             recorded: vec![0; cores],
@@ -169,6 +173,13 @@ impl AofState {
             self.pending.extend(select(db));
         }
         self.pending.extend_from_slice(commands);
+    }
+
+    /// Records that the commands so far reach this replication offset.
+    pub fn annotate(&mut self, offset: u64) {
+        if self.accepts && !self.closed && self.annotated.replace(offset) != Some(offset) {
+            self.pending.extend(format!("{OFFSET_ANNOTATION}{offset}\r\n").into_bytes());
+        }
     }
 
     pub fn submit(&mut self) {

@@ -94,8 +94,10 @@ pub struct LoadState {
     phase: Phase,
     load: Option<Load>,
     start: Startup,
-    /// Whether an AOF was loaded, which has every acknowledged write.
+    /// Whether an AOF was loaded.
     has_log: bool,
+    /// The last replication offset that it records.
+    log_offset: Option<u64>,
     /// The reload in progress. A load without one is the initial load.
     reload: Option<(Reload, Requester)>,
     /// From the RDB file loaded at startup, until replication begins.
@@ -180,6 +182,10 @@ impl LoadState {
 
     pub fn has_log(&self) -> bool {
         self.has_log
+    }
+
+    pub fn log_offset(&self) -> Option<u64> {
+        self.log_offset
     }
 
     pub fn had_data(&self) -> bool {
@@ -323,6 +329,7 @@ impl LoadState {
             match event? {
                 reader::Event::Total(bytes) => load.facts.total = bytes,
                 reader::Event::Progress(bytes) => load.facts.loaded = bytes,
+                reader::Event::Offset(offset) => self.log_offset = Some(offset),
                 reader::Event::Window(window) => load.next = Some(window),
                 reader::Event::End(directory) => load.ended = Some(Some(directory)),
                 reader::Event::Base(loaded) => return Some(LoadStep::Install(loaded)),

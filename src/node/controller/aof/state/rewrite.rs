@@ -89,7 +89,7 @@ impl AofState {
             State::On => Incr::Listed,
         };
         self.submit();
-        (self.selected, self.accepts) = (None, incr != Incr::None);
+        (self.selected, self.annotated, self.accepts) = (None, None, incr != Incr::None);
         self.writer.give(Task::Cut(number, incr, names));
     }
 
