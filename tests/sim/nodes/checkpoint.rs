@@ -1,9 +1,11 @@
 //! What must hold after a round, once its faults are gone.
 
 use super::client::{self, Fields};
+use super::faults::Fault;
 use super::fleet::{Fleet, Node, eventually};
 use super::history::{Key, Promises, Values};
 use super::loss::Protection;
+use super::operator::Operation;
 use super::plan::Persistence;
 use super::round::{Round, TAGS, slot_of};
 use super::workload::ledger;
@@ -170,10 +172,12 @@ impl Checkpoints {
     pub fn check(&mut self, round: &Round, chance: &mut Chance) -> Layout {
         let (fleet, plan) = (&*round.fleet, &round.fleet.plan);
         trace!("=== checkpoint, after {:?}", round.risks());
+        let risks_disk_errors = round.has_fault(|fault| matches!(fault, Fault::FullDisk | Fault::FailingDisk));
         for node in fleet.nodes() {
             fleet.insist(node, "CONFIG SET maxmemory 0");
             // A failed snapshot blocks writes until one succeeds.
             if eventually("INFO answers", || info(fleet, node)).get("rdb_last_bgsave_status") != "ok" {
+                assert!(risks_disk_errors, "a snapshot of node{node} failed on a working disk");
                 fleet.insist(node, "SAVE");
             }
         }
@@ -181,7 +185,9 @@ impl Checkpoints {
         let values = ledger::read_values(fleet, &layout, round.number);
         let risks = round.risks();
         let may_lose = |tag, time, protection| risks.may_lose(tag, Some(time), protection, plan);
-        let is_single_history = !plan.is_cluster && plan.replicas == 0 || risks.is_lossless();
+        // A standalone primary that has been demoted answers reads as a replica.
+        let has_demotion = !plan.is_cluster && round.has_operation(Operation::Failover);
+        let is_single_history = !plan.is_cluster && plan.replicas == 0 || risks.is_lossless() && !has_demotion;
         let is_leased =
             plan.has_lease_reads && !may_lose(usize::MAX, u64::MAX, Protection { on_disk: true, on_replica: true });
         let promises = Promises {
@@ -203,6 +209,7 @@ impl Checkpoints {
         }
         self.settled.push(values);
         fleet.nodes().for_each(|node| check_clients_are_freed(fleet, node));
+        check_call_counts(fleet);
         make_durable(fleet);
         check_files(fleet, round.target(chance));
         layout
@@ -216,6 +223,17 @@ fn check_clients_are_freed(fleet: &Fleet, node: Node) {
         require(ours.len() == 1, || format!("node{node} still has {ours:?}"))?;
         require_zero(node, &info(fleet, node)?, &CLIENT_FIELDS)
     });
+}
+
+/// Checks that no script is counted twice, although it may have been suspended, restarted or forwarded.
+fn check_call_counts(fleet: &Fleet) {
+    let calls = |node| {
+        let info = eventually("INFO answers", || Ok(fleet.connect(node)?.quiet().fields("INFO commandstats")?));
+        let calls = info.get("cmdstat_eval").split(',').find_map(|field| field.strip_prefix("calls="));
+        calls.map_or(0, |calls| calls.parse::<u64>().expect("a count"))
+    };
+    let (counted, sent) = (fleet.nodes().map(calls).sum::<u64>(), client::scripts_sent());
+    assert!(counted <= sent, "the nodes count {counted} calls of EVAL, but only {sent} were sent");
 }
 
 /// Does what the persistence settings need for everything to be on disk.

@@ -8,10 +8,18 @@ use socket2::{SockRef, TcpKeepalive};
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddrV4, TcpStream};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// How long [`Client::run`] and [`Client::connect`] wait.
 const TIMEOUT: u64 = 3 * SECOND;
+
+/// How many `EVAL` commands all clients have sent.
+static SCRIPTS_SENT: AtomicU64 = AtomicU64::new(0);
+
+pub fn scripts_sent() -> u64 {
+    SCRIPTS_SENT.load(Ordering::Relaxed)
+}
 
 /// Why there is no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +60,7 @@ impl Client {
             if !self.is_quiet {
                 trace!("{} <- {:.400}", self.address, Line(command));
             }
+            SCRIPTS_SENT.fetch_add(u64::from(command[0] == "EVAL"), Ordering::Relaxed);
             write!(bytes, "*{}\r\n", command.len()).unwrap();
             command.iter().for_each(|arg| write!(bytes, "${}\r\n{arg}\r\n", arg.len()).unwrap());
         }
@@ -62,7 +71,9 @@ impl Client {
     pub fn read(&mut self, timeout: u64) -> Result<Value, Lost> {
         let mut buffer = [0; 16 * 1024];
         loop {
-            if let Some(length) = self.framer.length(&self.input).expect("the node speaks RESP") {
+            let length = self.framer.length(&self.input);
+            let length = length.unwrap_or_else(|_| panic!("{} sent {}", self.address, self.input.escape_ascii()));
+            if let Some(length) = length {
                 let value = Value::parse(self.input.drain(..length).as_slice());
                 if !self.is_quiet {
                     trace!("{} -> {value:?}", self.address);

@@ -62,6 +62,10 @@ impl Fault {
         add_if(plan.has_automatic_failover() && has_one_victim, &[ReturnEmpty, ReturnEmpty]);
         choices
     }
+
+    pub fn is_stop(self) -> bool {
+        matches!(self, Fault::Crash | Fault::PowerLoss | Fault::CleanRestart | Fault::ReturnEmpty)
+    }
 }
 
 #[derive(Debug)]
@@ -90,13 +94,27 @@ pub struct Injector<'a> {
     erased: BTreeSet<Node>,
     flood: Vec<Client>,
     has_promoted: bool,
+    has_swapped: bool,
 }
 
 impl<'a> Injector<'a> {
     pub fn new(round: &'a Round, chance: Chance) -> Injector<'a> {
         let [stopped, doomed, broken_disks, erased] = Default::default();
         let (fleet, cures, flood) = (&*round.fleet, Vec::new(), Vec::new());
-        Injector { round, fleet, chance, cures, stopped, doomed, broken_disks, erased, flood, has_promoted: false }
+        let (has_promoted, has_swapped) = (false, false);
+        Injector {
+            round,
+            fleet,
+            chance,
+            cures,
+            stopped,
+            doomed,
+            broken_disks,
+            erased,
+            flood,
+            has_promoted,
+            has_swapped,
+        }
     }
 
     /// Injects the round's faults, and removes each after a while, at the latest when the round ends.
@@ -105,7 +123,8 @@ impl<'a> Injector<'a> {
             self.run_until(*time);
             let node = self.round.target(&mut self.chance);
             let longest = self.chance.pick(&[10 * MS, 500 * MS, 3 * SECOND, 3 * SECOND]);
-            let duration = self.chance.within(MS..=longest);
+            let least = if self.round.escalates { self.round.end - time } else { 0 };
+            let duration = least + self.chance.within(MS..=longest);
             trace!("=== {fault:?} on node{node} for {} ms", duration / MS);
             let cures = self.inject(*fault, node);
             self.cures.extend(cures.into_iter().map(|cure| (kernel::now() + duration, cure)));
@@ -176,6 +195,8 @@ impl<'a> Injector<'a> {
                 kernel::with(|kernel| kernel.disk(host).erase());
                 cures
             }
+            // After a second swap, a node and its peers might know no valid address of each other.
+            Fault::SwapAddresses if std::mem::replace(&mut self.has_swapped, true) => Vec::new(),
             Fault::SwapAddresses => {
                 let other = self.chance.pick(&others);
                 self.swap_addresses(node, other)

@@ -52,9 +52,8 @@ impl boot::Process for SimulatedProcess {
 /// The `main` of a node's process.
 fn serve(config_text: &str) {
     let start = || -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-        if std::fs::create_dir("/data").is_ok() {
-            std::fs::File::open("/")?.sync_all()?;
-        }
+        std::fs::create_dir_all("/data")?;
+        std::fs::File::open("/")?.sync_all()?;
         std::env::set_current_dir("/data")?;
         let mut config = Config::default();
         config.load_text(config_text.as_bytes()).expect("a valid configuration");

@@ -34,7 +34,7 @@ pub struct Transaction {
     pub ops: Vec<Op>,
     /// Transactions of one session take effect in the order in which they are recorded.
     pub session: u64,
-    /// The process that executed it, unless a proxy hides that.
+    /// The process whose order it must respect, if that is known.
     pub server: Option<Pid>,
     /// Whether a replica may have executed it.
     pub may_be_stale: bool,
@@ -179,10 +179,10 @@ impl Checker<'_> {
         Ok(common < ids.len())
     }
 
-    /// Checks that a loss keeps a prefix of each session's acknowledged writes.
+    /// Checks that a loss keeps a prefix of each session's acknowledged writes. A session through a proxy can outlive a loss.
     fn check_prefixes(&self) -> Result<(), String> {
         let mut lost = BTreeMap::new();
-        for transaction in self.transactions {
+        for transaction in self.transactions.iter().filter(|it| it.server.is_some()) {
             for op in &transaction.ops {
                 let scope = (transaction.session, if self.promises.is_sharded { op.key().tag } else { 0 });
                 if let Some(earlier) = lost.get(&scope).filter(|_| self.survives(op)) {
@@ -326,7 +326,7 @@ mod tests {
             history.record(Transaction {
                 ops,
                 session,
-                server: None,
+                server: Some(0),
                 may_be_stale: false,
                 invoked: 0,
                 completed: Some(1),

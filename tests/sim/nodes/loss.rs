@@ -113,10 +113,8 @@ impl Risks {
         let on_disk = protection.on_disk && (!has_moved || plan.syncs_aof());
         let shards: BTreeSet<_> = self.disrupted.iter().map(|node| node % plan.shards).collect();
         let on_replica = protection.on_replica && plan.has_automatic_failover() && shards.len() == self.disrupted.len();
-        // A restarted primary with an AOF yields to its replicas only under a node-wide policy.
-        let yields = on_replica && (!plan.has_aof() || plan.ack_policy.waits_for_replicas());
         self.exposures.iter().any(|exposure| match *exposure {
-            Exposure::Restart { since } => acknowledged >= since && !on_disk && !yields,
+            Exposure::Restart { since } => acknowledged >= since && !on_disk && !on_replica,
             Exposure::Failover { since } => acknowledged >= since && !on_replica,
             Exposure::Forced => true,
         })

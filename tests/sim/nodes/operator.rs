@@ -148,6 +148,9 @@ fn move_slot(round: &Round, chance: &mut Chance) -> Result<(), String> {
 /// Moves a slot key by key, as `redis-cli --cluster reshard` does.
 fn move_keys(round: &Round, chance: &mut Chance) -> Result<(), String> {
     let (fleet, tag) = (&*round.fleet, chance.below(TAGS.len() as u64) as usize);
+    if round.has_operation(Operation::Failover) {
+        return Err("the roles may be changing".into());
+    }
     let layout = eventually("the cluster is stable", || checkpoint::read_layout(fleet));
     let (source, target, slot) = (layout.owners[tag], chance.pick(&layout.primaries), slot_of(tag));
     if source == target {

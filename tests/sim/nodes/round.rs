@@ -1,7 +1,7 @@
 //! A round: some seconds of clients, faults and operator commands. This is the state that their threads share.
 //!
-//! Each round enables only a few kinds of events, so that particular combinations occur often. Clients are busiest around
-//! the events.
+//! Each round enables only a few kinds of events, so that particular combinations occur often. Data is mostly lost when a
+//! node stops while something else is already wrong, so many rounds *escalate* in that way. Clients are busiest around the events.
 
 use super::checkpoint::Layout;
 use super::faults::Fault;
@@ -36,6 +36,8 @@ pub struct Round {
     pub operations: Vec<(u64, Operation)>,
     /// The only node that faults are aimed at, if the round has one.
     pub victim: Option<Node>,
+    /// Whether the faults last until the final one, which stops the victim.
+    pub escalates: bool,
     pub end: u64,
     /// Stretches the clients' think time. Rounds with little traffic are cheap, so more faults get tried.
     slowness: u64,
@@ -60,15 +62,24 @@ fn schedule<T: Copy>(choices: &[T], kinds: u64, most: u64, start: u64, end: u64,
 impl Round {
     pub fn choose(number: usize, fleet: Arc<Fleet>, layout: Layout, chance: &mut Chance) -> Round {
         let (plan, start) = (&fleet.plan, kernel::now());
-        let end = start + chance.pick(&[300 * MS, 2 * SECOND, 4 * SECOND]);
+        let mut end = start + chance.pick(&[300 * MS, 2 * SECOND, 4 * SECOND]);
         let is_gentle = chance.once_in(4);
+        let escalates = !is_gentle && chance.once_in(2);
         let victim = match chance.below(6) {
-            0 | 1 => None,
+            0 | 1 if !escalates => None,
             2 => Some(chance.below(plan.nodes() as u64) as Node),
             _ => Some(chance.pick(&layout.primaries)),
         };
         let choices = if is_gentle { vec![Fault::SlowThread] } else { Fault::choices(plan, victim.is_some()) };
-        let faults = schedule(&choices, 3, 5, start + 20 * MS, end, chance);
+        let faults = if escalates {
+            let (stops, others): (Vec<Fault>, Vec<Fault>) = choices.into_iter().partition(|fault| fault.is_stop());
+            let mut faults = schedule(&others, 2, 2, start + 20 * MS, start + 200 * MS, chance);
+            end = chance.within(start + 200 * MS..=end);
+            faults.push((end, chance.pick(&stops)));
+            faults
+        } else {
+            schedule(&choices, 3, 5, start + 20 * MS, end, chance)
+        };
         let mut operations = schedule(&Operation::choices(plan, is_gentle), 3, 6, start + 20 * MS, end, chance);
         if !is_gentle {
             // Aim some faults at an operation in progress.
@@ -86,6 +97,7 @@ impl Round {
             faults,
             operations,
             victim,
+            escalates,
             end,
             slowness: chance.pick(&[1, 4, 8, 8]),
             healed: OnceLock::new(),

@@ -57,7 +57,7 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
                         session.chance.within(1..=30)
                     )),
                     _ if command.blocks && may_block => args(&format!("BZPOPMIN {} 0.01", keys.pick(&mut random))),
-                    _ => Generator::new(command, &keys, &mut random).generate(0),
+                    _ => avoid_negative_zero(Generator::new(command, &keys, &mut random).generate(0)),
                 }
             };
             let mut script = |session: &mut Session<'_>| {
@@ -80,6 +80,20 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
         session.pipeline(&pipeline)?;
     }
     Ok(())
+}
+
+/// Changes the scores and weights that could give a score of -0. As in Redis, only one encoding keeps that sign, so copies of a
+/// sorted set could differ.
+fn avoid_negative_zero(mut command: Args) -> Args {
+    let (has_scores, mut is_weight) = (command[0].starts_with(['z', 'Z']), false);
+    for argument in command.iter_mut().filter(|_| has_scores) {
+        is_weight |= argument.eq_ignore_ascii_case("weights");
+        let is_risky = |number: f64| if is_weight { number < 1e-9 } else { number == 0.0 && number.is_sign_negative() };
+        if argument.parse().is_ok_and(is_risky) {
+            *argument = "2".into();
+        }
+    }
+    command
 }
 
 /// Returns two calls of a new script, of which the second leaves its slot between two writes.

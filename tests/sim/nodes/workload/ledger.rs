@@ -162,24 +162,25 @@ fn execute(
         let transaction = Transaction {
             ops,
             session: if session.is_proxied { session.id ^ tag } else { session.id },
-            server: (!session.is_proxied).then_some(session.server),
+            // A lagging replica redirects for a key that its primary still has.
+            server: (!(session.is_proxied || is_asking && may_be_stale)).then_some(session.server),
             may_be_stale,
             invoked,
             completed: is_complete.then(kernel::now),
             protection,
         };
         session.round.history().record(transaction);
-        if let Some((_, node)) = replies.iter().find_map(|reply| session.redirect(reply, "ASK")).filter(|_| !is_asking)
-        {
-            redirected.push((renew(unit, session), node));
-        }
+        // In a transaction, each step is redirected for its own keys.
+        let mut answers = unit.steps.iter().zip(replies.iter().skip(usize::from(unit.is_multi)));
+        let ask = answers.find_map(|(step, reply)| Some((step, session.redirect(reply, "ASK")?.1)));
+        redirected.extend(ask.filter(|_| !is_asking).map(|(step, node)| (renew(step, session), node)));
     }
     result.map(|()| redirected)
 }
 
-/// Returns the first access of a unit as a new plain command.
-fn renew(unit: &Unit, session: &Session<'_>) -> Unit {
-    let (key, id) = unit.steps[0].accesses[0];
+/// Returns the first access of a step as a new plain command.
+fn renew(step: &Step, session: &Session<'_>) -> Unit {
+    let (key, id) = step.accesses[0];
     let access = (key, id.map(|_| session.round.history().new_id()));
     let step = Step { command: command(session.round.number, access), accesses: vec![access], is_plain: true };
     Unit { steps: vec![step], is_multi: false }
@@ -199,9 +200,8 @@ fn interpret(unit: &Unit, replies: &[Value]) -> Vec<Op> {
                 ops.extend(id.map(|id| Op::MayHaveAppended(key, id)));
                 continue;
             };
-            // These end a script midway, which is harmless only for reads.
-            let is_denied =
-                id.is_none() && ["non local key", "stale replica"].iter().any(|it| reply.text().contains(it));
+            // This ends a script midway, which is harmless only for reads.
+            let is_denied = id.is_none() && reply.text().contains("non local key");
             if is_aborted || is_denied || is_rejection(reply) {
                 ops.extend(id.map(|id| Op::Rejected(key, id)));
                 continue;
