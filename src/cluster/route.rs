@@ -251,14 +251,20 @@ impl Cluster {
         self.compare(Dataset::Snapshot(offset), now)
     }
 
-    /// Like [`Self::compare_data`], for an AOF that reaches at least `offset`.
+    /// Like [`Self::compare_data`], for an AOF that reaches at least `offset`. Only a strict shard is compared.
     pub fn compare_log(&mut self, offset: u64, now: Now) -> Vec<Action> {
-        self.compare(Dataset::Log(offset), now)
+        if self.is_in_strict_shard() { self.compare(Dataset::Log(offset), now) } else { Vec::new() }
     }
 
     fn compare(&mut self, dataset: Dataset, now: Now) -> Vec<Action> {
         self.failover.comparison = OffsetComparison::Running { dataset, began: now, requested: None };
         self.failover.poll_comparison(&mut self.view, &mut self.bus, now);
+        if self.compares_data() && self.is_in_strict_shard() {
+            log::warn!(
+                "Waiting for the replicas, which may have confirmed writes that this node lacks. Start any that are down, \
+                 or wait for cluster-node-timeout."
+            );
+        }
         self.settle(now)
     }
 

@@ -39,7 +39,7 @@ pub struct View {
 /// The lease and failover status that every outgoing header reflects. Each field is written by one module.
 #[derive(Debug, Default)]
 pub struct OwnStatus {
-    /// From `lease`: see [`Terms`](super::wire::Terms). `is_strict` is saved, and ends with CLUSTER RESET.
+    /// From `lease`: see [`Terms`](super::wire::Terms). `is_strict` is saved, and ends when this node leaves its shard.
     pub is_strict: bool,
     pub lapses: bool,
     /// From `lease`: the time of the last tick or packet.
@@ -188,6 +188,8 @@ impl View {
             self.slots.close_all(); // Only primaries have open slots.
         }
         if self.myself().replicaof != Some(primary) {
+            // It is adopted again if the new primary is strict.
+            self.own.is_strict &= self.nodes[primary].terms().is_strict;
             self.successor = None;
             self.replication = self.replication.without_link();
             // Voters and siblings must learn the new role before the next failure. Redis, however, leaves the slots unassigned

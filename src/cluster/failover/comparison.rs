@@ -5,7 +5,8 @@
 //! failover. All waits are bounded, because Redis replicas ignore the request.
 //!
 //! In a strict shard the replicas may have confirmed writes, and it may be the primary that is cut off. It therefore keeps trying
-//! until the majority has either marked them FAIL or had the time to replace it.
+//! until the majority has either marked them FAIL or had the time to replace it. No election can succeed without a majority, so
+//! that time does not count while it knows of a replica that is ahead.
 
 use crate::cluster::nodes::{Node, NodeIx};
 use crate::cluster::now::Now;
@@ -25,8 +26,8 @@ const SILENT_MS: u64 = 1000;
 pub enum Dataset {
     /// A snapshot at this offset, or nothing.
     Snapshot(u64),
-    /// An AOF that reaches at least this offset. It lacks at most the last moments, so only a replica that may have confirmed
-    /// writes replaces it.
+    /// An AOF that reaches at least this offset. It lacks at most the last moments, so a replica with another primary's history
+    /// must not replace it.
     Log(u64),
 }
 
@@ -41,7 +42,11 @@ pub enum OffsetComparison {
 impl OffsetComparison {
     /// Returns the replica to ask to take over, if any. `is_electing` is set once a replica has requested votes.
     pub fn poll(&mut self, view: &View, is_electing: bool, now: Now) -> Option<NodeIx> {
-        let Self::Running { dataset, began, requested } = *self else { return None };
+        let Self::Running { dataset, ref mut began, requested } = *self else { return None };
+        if view.is_in_strict_shard() && replica_ahead_of(view, dataset).is_some() && !reaches_majority(view) {
+            *began = now;
+        }
+        let began = *began;
         let insists =
             view.is_in_strict_shard() && now.since(began) <= view.options.node_timeout_ms + COLLECT_TIMEOUT_MS;
         let timeout_ms = if is_electing { view.options.manual_failover_timeout_ms } else { SILENT_MS };
@@ -57,7 +62,12 @@ impl OffsetComparison {
                 let replica = replica_ahead_of(view, dataset);
                 *self = replica.map_or(Self::Done, |_| Self::Running { dataset, began, requested: Some(now) });
                 let node = &view.nodes[replica?];
-                log::warn!("Replica {node} is ahead (offset {}): requesting a failover.", node.replication_offset);
+                let need =
+                    if reaches_majority(view) { "" } else { " That needs a majority of the primaries: start them." };
+                log::warn!(
+                    "Replica {node} is ahead (offset {}): requesting a failover.{need}",
+                    node.replication_offset
+                );
                 return replica;
             }
         }
@@ -74,11 +84,16 @@ fn replica_ahead_of(view: &View, dataset: Dataset) -> Option<NodeIx> {
     let (Dataset::Snapshot(offset) | Dataset::Log(offset)) = dataset;
     let may_replace = |node: &Node| match dataset {
         Dataset::Snapshot(_) => true,
-        Dataset::Log(_) => view.is_in_strict_shard() && node.terms().is_eligible,
+        Dataset::Log(_) => node.terms().has_stream || node.terms().is_eligible,
     };
     let ahead = candidates(view)
         .filter(|(_, node)| has_reported(node) && node.replication_offset > offset && may_replace(node));
     ahead.max_by_key(|(_, node)| (node.terms().is_eligible, node.replication_offset)).map(|(replica, _)| replica)
+}
+
+fn reaches_majority(view: &View) -> bool {
+    let is_up = |node: &Node| node.is_myself() || has_reported(node) && !node.is_suspected() && !node.has_failed();
+    view.slots.owners().filter(|ix| is_up(&view.nodes[*ix])).count() > view.slots.owners().count() / 2
 }
 
 fn candidates(view: &View) -> impl Iterator<Item = (NodeIx, &Node)> {

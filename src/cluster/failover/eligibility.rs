@@ -89,8 +89,12 @@ pub fn primary_to_replace(view: &View) -> Option<NodeIx> {
 impl View {
     /// Returns whether this replica is eligible and has replicated from its current primary.
     pub fn is_eligible(&self) -> bool {
-        let has_stream = self.myself().replicaof.is_some() && self.replication.primary_silent_ms.is_some();
-        has_stream && Evidence::own(self).check().is_ok()
+        self.has_stream() && Evidence::own(self).check().is_ok()
+    }
+
+    /// Returns whether this replica has replicated from its current primary, however long ago.
+    pub fn has_stream(&self) -> bool {
+        self.myself().replicaof.is_some() && self.replication.primary_silent_ms.is_some()
     }
 
     /// Returns whether a node of this shard has used a policy, or this one is configured to wait for replicas.

@@ -579,6 +579,53 @@ fn a_strict_primary_that_restarts_in_a_partition_yields_when_it_heals() {
     network.run_until(15_000, |network| all_agree(network, 3));
 }
 
+/// Restarts primary 0 of a strict shard from an AOF that is behind its replica.
+fn restart_from_log(network: &mut Network) {
+    network.set(0, Machine::Dead);
+    network.run(20);
+    network.set(0, Machine::Up);
+    let now = network.now;
+    let actions = network.members[0].cluster.compare_log(99, now);
+    network.act(0, actions);
+}
+
+#[test]
+fn only_a_replica_that_has_followed_a_strict_primary_replaces_its_aof() {
+    for (is_strict, silent_ms, yields) in
+        [(true, Some(u64::MAX / 2), true), (true, None, false), (false, Some(0), false)]
+    {
+        let mut network = three_shards(Options { ack_replicas: is_strict.into(), ..Options::default() });
+        let known = Replication { offset: 100, primary_silent_ms: silent_ms, ..Replication::default() };
+        network.members[3].cluster.replication(known);
+        restart_from_log(&mut network);
+        network.run_until(5000, |network| !network.members[0].cluster.compares_data());
+        assert_eq!(is_primary(&network, 3), yields, "{is_strict} {silent_ms:?}");
+    }
+}
+
+#[test]
+fn a_strict_primary_that_is_behind_waits_for_a_majority() {
+    let mut network = three_shards(Options { ack_replicas: 1, ..Options::default() });
+    (1..3).for_each(|member| network.set(member, Machine::Dead));
+    restart_from_log(&mut network);
+    network.run(40_000);
+    assert!(network.members[0].cluster.compares_data());
+    (1..3).for_each(|member| network.set(member, Machine::Up));
+    network.run_until(15_000, |network| all_agree(network, 3));
+}
+
+#[test]
+fn a_replica_does_not_carry_strict_mode_to_another_shard() {
+    let mut network = three_shards(Options::default());
+    let now = network.now;
+    network.members[0].cluster.want_lease(now);
+    network.run(10_000);
+    assert!(network.members[3].cluster.is_in_strict_shard());
+    assert_eq!(network.says(3, &format!("CLUSTER REPLICATE {}", network.id(1))), "+OK|");
+    network.run(10_000);
+    assert!([1, 3].iter().all(|member| !network.members[*member].cluster.is_in_strict_shard()));
+}
+
 #[test]
 fn a_primary_does_not_wait_long_for_replicas_that_are_not_there() {
     for machine in [Machine::Dead, Machine::Isolated] {

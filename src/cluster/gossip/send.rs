@@ -65,6 +65,7 @@ impl View {
             is_candidate: self.own.is_candidate,
             has_arrivals: self.slots.arrivals().next().is_some(),
             confirms: true,
+            has_stream: self.has_stream(),
         }
     }
 

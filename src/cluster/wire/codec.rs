@@ -140,7 +140,7 @@ pub fn decode(frame: &[u8]) -> Result<Packet, Malformed> {
     let ip = reader.ip()?.to_string();
     let extensions = reader.u16()?;
     let _reserved: [u8; 4] = reader.array()?;
-    let extras = reader.extras()?;
+    let mut extras = reader.extras()?;
     let (secondary_port, bus_port) = (reader.u16()?, reader.u16()?);
     let flags = reader.flags()?;
     let [state, message_flags, _, own_flags] = reader.array()?;
@@ -150,6 +150,7 @@ pub fn decode(frame: &[u8]) -> Result<Packet, Malformed> {
         extensions: message_flags & EXTENSIONS != 0,
         batches: own_flags & 1 != 0,
     };
+    extras.iter_mut().for_each(|extras| extras.terms.has_stream = own_flags & 2 != 0);
     if bus_port == 0 {
         return Err(Malformed::Port);
     }
@@ -365,7 +366,8 @@ pub fn encode(packet: &Packet, out: &mut Vec<u8>) {
     let MessageFlags { paused, force_ack, extensions: understood, batches } = header.message_flags;
     let bits = [(PAUSED, paused), (FORCE_ACK, force_ack), (EXTENSIONS, understood || extensions > 0)];
     let message_flags = bits.into_iter().filter(|(_, set)| *set).map(|(bit, _)| bit).sum();
-    out.extend_from_slice(&[header.down.into(), message_flags, 0, batches.into()]);
+    let has_stream = header.extras.is_some_and(|extras| extras.terms.has_stream);
+    out.extend_from_slice(&[header.down.into(), message_flags, 0, u8::from(batches) | u8::from(has_stream) << 1]);
     debug_assert_eq!(out.len() - start, HEADER);
     put_body(out, body);
     out.extend_from_slice(&trailer);

@@ -110,6 +110,8 @@ pub struct Terms {
     pub has_arrivals: bool,
     /// It confirms [`Body::OpenSlots`]. Older releases do not.
     pub confirms: bool,
+    /// It has replicated from its current primary, so that their offsets are comparable.
+    pub has_stream: bool,
 }
 
 /// `mflags` of a packet.

@@ -174,11 +174,12 @@ impl Controller {
         self.migrations.imports.recover(&mut slots, &interrupted, &driver.cluster, new_name, &mut self.cores, outgoing);
         self.with_cluster(outgoing, |cluster| cluster.adopt_loaded(slots, now()));
         self.loading.enter(Startup::Replicas);
-        let (has_log, log_offset) = (self.loading.has_log(), self.loading.log_offset().unwrap_or(0));
-        let is_complete = self.config.settings().appendfsync == Fsync::Always;
+        // An AOF without an offset has lost it, or dates from before the shard was strict.
+        let may_be_incomplete = self.config.settings().appendfsync != Fsync::Always;
+        let (has_log, log_offset) =
+            (self.loading.has_log(), self.loading.log_offset().or(may_be_incomplete.then_some(0)));
         self.with_cluster(outgoing, |cluster| match has_log {
-            true if is_complete => Vec::new(),
-            true => cluster.compare_log(log_offset, now()),
+            true => log_offset.map_or(Vec::new(), |offset| cluster.compare_log(offset, now())),
             false => cluster.compare_data(offset, now()),
         });
         if self.loading.stage() == Startup::Replicas {
