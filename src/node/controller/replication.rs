@@ -13,6 +13,7 @@ use crate::base::ids::QueryId;
 use crate::base::simulation::Threshold;
 use crate::cluster::lease::LeaseState;
 use crate::contract::ack_policy::AckPolicy;
+use crate::contract::settings::Fsync;
 use crate::cores::bus::driver::{ControlPlane, Outgoing};
 use crate::cores::bus::replica_links::StreamCommand;
 use crate::cores::clock;
@@ -446,8 +447,10 @@ impl Controller {
     }
 
     /// Queues a data core's request to confirm replies under `policy`.
-    pub(crate) fn confirm(&mut self, core: ThreadId, ticket: u64, policy: AckPolicy, outgoing: &mut Outgoing) {
+    pub(crate) fn confirm(&mut self, core: ThreadId, ticket: u64, mut policy: AckPolicy, outgoing: &mut Outgoing) {
         let now = now();
+        // After a power loss of the whole shard, the replicas have no offsets and copy this node's AOF.
+        policy.disk |= policy.replica_disks > 0 && self.aof.is_on() && self.config.settings().appendfsync != Fsync::No;
         if self.cluster.as_mut().is_some_and(|driver| driver.cluster.want_lease(now)) {
             self.with_cluster(outgoing, |cluster| cluster.renew_lease_now(now));
         }

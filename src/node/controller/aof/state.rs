@@ -112,6 +112,10 @@ impl AofState {
         self.state == State::Off
     }
 
+    pub fn is_on(&self) -> bool {
+        self.state == State::On
+    }
+
     pub fn is_waiting(&self) -> bool {
         self.state == State::Waiting
     }

@@ -76,7 +76,8 @@ pub fn write(session: &mut Session<'_>) -> Result<(), Lost> {
         policy = plan.any_ack_policy(&mut session.chance);
         session.set_up(&format!("CLIENT ACK-POLICY {}", policy.text()))?;
     }
-    let on_disk = policy == AckPolicy::Disk || plan.persistence == Persistence::AofAlways;
+    let on_disk =
+        matches!(policy, AckPolicy::Disk | AckPolicy::ReplicaDisk) || plan.persistence == Persistence::AofAlways;
     run(session, Protection { on_disk, on_replica: policy.waits_for_replicas() }, false)
 }
 
