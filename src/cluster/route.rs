@@ -163,6 +163,12 @@ impl Cluster {
         self.view.nodes.find(id).is_some_and(|node| self.view.nodes[node].terms().is_strict)
     }
 
+    /// Returns how many replicas must have the slots from `source`, so that their confirmed writes stay protected.
+    pub fn replicas_for_import(&self, source: NodeId) -> usize {
+        let electable = self.view.nodes.replicas_of(self.view.me).filter(|(_, node)| node.is_electable()).count();
+        electable.min(self.view.options.ack_replicas.max(self.is_strict(source).into()).into())
+    }
+
     /// Returns whether this shard confirms replies under a policy, or is configured to.
     pub fn is_in_strict_shard(&self) -> bool {
         self.view.is_in_strict_shard()

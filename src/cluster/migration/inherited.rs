@@ -69,10 +69,10 @@ impl Inherited {
         self.open.per_key.iter().filter(|open| open.direction == Direction::Importing).map(|open| open.slot).collect()
     }
 
-    /// Returns the slots whose keys may already be on another node, and that node.
+    /// Returns the slots whose keys may already be on another node, and that node. This includes an offer, because the
+    /// primary's deletions can arrive before the news of the handover.
     pub fn exports(&self) -> BTreeMap<Slot, NodeId> {
-        let migrating = self.open.per_key.iter().filter(|open| open.direction == Direction::Migrating);
-        self.departed.clone().into_iter().chain(migrating.map(|open| (open.slot, open.other))).collect()
+        self.departed.clone().into_iter().chain(self.open.leaving()).collect()
     }
 
     /// Replaces a migration peer, in case the primary fails before reporting the change.

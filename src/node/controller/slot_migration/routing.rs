@@ -263,7 +263,13 @@ impl Controller {
     /// Makes imported data durable on the replicas and then in the AOF before the source deletes its copy, using the
     /// mechanisms of WAIT and WAITAOF. `acks` replicas have it so far.
     pub(crate) fn sync_import(&mut self, ticket: u64, acks: usize, outgoing: &mut Outgoing) {
-        let replicas = self.replication.online_replicas();
+        let (online, required) = (self.replication.online_replicas(), self.replicas_for_import(ticket & !FOR_SLOTS));
+        if online < required {
+            log::warn!(
+                "A slot import has confirmed writes, and waits for replicas: {online} of {required} are connected"
+            );
+        }
+        let replicas = online.max(required);
         if acks < replicas {
             self.with_replication(outgoing, |replication| replication.wait(ticket, replicas, RECHECK_MS, u64::MAX));
         } else if self.aof.is_off() || self.config.choice("appendfsync") == "no" {
@@ -275,6 +281,12 @@ impl Controller {
                 outgoing,
             );
         }
+    }
+
+    /// Returns how many replicas must have an import even if they are disconnected now.
+    fn replicas_for_import(&mut self, number: u64) -> usize {
+        let (Some(driver), Some(import)) = (&self.cluster, self.migrations.imports.get(number)) else { return 0 };
+        driver.cluster.replicas_for_import(import.job.source)
     }
 
     pub(crate) fn on_import_durable(&mut self, number: u64, outgoing: &mut Outgoing) {
