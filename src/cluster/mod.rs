@@ -86,7 +86,7 @@ pub enum Action {
     Close(LinkId),
     /// Delete the keys of these slots.
     DropSlots(Vec<Slot>),
-    /// Pause writes for a manual failover until this Unix time in ms, or resume them if `None`.
+    /// Pause writes for a manual failover until this monotonic time in ms, or resume them if `None`.
     PauseWrites(Option<u64>),
     /// A numbered handover ended, and its slots moved if true. Resume writes if [`Cluster::handover_noted`] returns true.
     HandedOver(u64, bool),

@@ -62,7 +62,7 @@ impl ManualFailover {
         view.replication.writes_paused = false;
         let timeout_ms = view.options.manual_failover_timeout_ms;
         self.set(view, Some((Side::Primary(view.nodes[replica].id), now.mono_ms + timeout_ms)));
-        view.pending.actions.push(Action::PauseWrites(Some(now.unix_ms.saturating_add(PAUSE_TIMEOUTS * timeout_ms))));
+        view.pending.actions.push(Action::PauseWrites(Some(now.mono_ms.saturating_add(PAUSE_TIMEOUTS * timeout_ms))));
         log::warn!("Manual failover requested by replica {}.", view.nodes[replica]);
     }
 

@@ -382,7 +382,7 @@ fn a_manual_failover_waits_for_the_offset_of_the_paused_primary() {
         Action::PauseWrites(Some(until)) => Some(*until),
         _ => None,
     });
-    assert!(until.unwrap() > network.now.unix_ms + 9000);
+    assert!(until.unwrap() > network.now.mono_ms + 9000);
     assert!(all_agree(&network, 0), "the writes are not held back yet");
     let paused = Replication { offset: 200, writes_paused: true, ..Replication::default() };
     network.members[0].cluster.replication(paused);

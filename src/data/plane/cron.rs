@@ -113,7 +113,7 @@ impl Plane {
         if cfg!(debug_assertions) {
             self.check_invariants();
         }
-        while let Some(reason) = self.holds.expired(self.now.unix_ms) {
+        while let Some(reason) = self.holds.expired(self.now.mono_ns / 1_000_000) {
             self.lift(reason);
         }
         if !self.holds.is_paused() {

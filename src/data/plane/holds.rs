@@ -71,7 +71,7 @@ pub struct Hold {
     pub reason: Reason,
     /// Which commands.
     pub scope: Scope,
-    /// The Unix time in milliseconds at which it expires.
+    /// The monotonic time in milliseconds at which it expires.
     pub until: u64,
 }
 

@@ -185,7 +185,7 @@ impl Controller {
 
     /// Expires CLIENT PAUSE, and runs the continuations that no longer need to wait for the stream.
     pub(super) fn advance_client_pause(&mut self, outgoing: &mut Outgoing) {
-        if self.stream_paused_until.is_some_and(|until| until <= now().unix_ms) {
+        if self.stream_paused_until.is_some_and(|until| until <= now().mono_ms) {
             self.pause_stream(None, outgoing);
         }
         if self.stream_paused_until.is_none() || !self.replication.is_executing() {

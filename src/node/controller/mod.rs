@@ -150,7 +150,7 @@ pub struct Controller {
     cores: FanOut<Then>,
     resizer: CoreResizer,
     pause: WritePause,
-    /// The end of CLIENT PAUSE, in Unix ms.
+    /// The end of CLIENT PAUSE, in monotonic ms.
     stream_paused_until: Option<u64>,
     chunks: ChunkQueue,
     confirmer: Confirmer,

@@ -17,7 +17,7 @@ pub enum Holder {
 
 #[derive(Default)]
 pub struct WritePause {
-    /// Each holder's deadline, in Unix ms.
+    /// Each holder's deadline, in monotonic ms.
     deadlines: [Option<u64>; 3],
     is_drained: bool,
 }
@@ -28,7 +28,7 @@ impl WritePause {
     }
 
     pub fn is_active(&self) -> bool {
-        self.until().is_some_and(|until| until > now().unix_ms)
+        self.until().is_some_and(|until| until > now().mono_ms)
     }
 
     /// Returns whether writes are paused and all earlier ones are sequenced.

@@ -301,7 +301,7 @@ fn client_pause(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Don
     let all = all.ok_or(Error::new("ERR CLIENT PAUSE mode must be WRITE or ALL"))?;
     let time = number::parse_i64(request.args[2]).ok_or(Error::new("ERR timeout is not an integer or out of range"))?;
     let time = u64::try_from(time).map_err(|_| Error::new("ERR timeout is negative"))?;
-    let mut pause = Pause { until: plane.now.unix_ms.saturating_add(time), all };
+    let mut pause = Pause { until: (plane.now.mono_ns / 1_000_000).saturating_add(time), all };
     if let Some(current) = plane.holds.get(holds::Reason::ClientPause) {
         // A second pause never shortens or weakens the first. Source: Redis 7.0 `pauseClients`.
         pause.until = pause.until.max(current.until);

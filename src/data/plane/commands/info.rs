@@ -135,7 +135,7 @@ fn clients(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "paused_reason", reason.unwrap_or("none"));
     field(out, "paused_actions", actions.unwrap_or("none"));
     let until = pause.map_or(0, |pause| pause.until.min(i64::MAX as u64));
-    field(out, "paused_timeout_milliseconds", until.saturating_sub(node.unix_us / 1000));
+    field(out, "paused_timeout_milliseconds", until.saturating_sub(node.mono_ms));
 }
 
 fn tls(out: &mut String, node: &NodeState, report: &StatsReport) {

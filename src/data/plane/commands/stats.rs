@@ -55,6 +55,7 @@ impl Plane {
             topology: self.topology.clone(),
             owners: self.options.owners.clone(),
             unix_us: (self.options.wall_clock)(),
+            mono_ms: self.now.mono_ns / 1_000_000,
             loading: self.role.state().loading,
             async_loading: self.role.state().loading_beside,
             pause: self.holds.node_pauses().next(),

@@ -40,7 +40,7 @@ pub enum Query {
     AdoptUsers(Arc<Users>, Option<ClientId>),
     /// CLIENT PAUSE and UNPAUSE.
     Pause(Option<Pause>),
-    /// Pauses writes for a manual failover until a Unix time in milliseconds. `None` resumes them.
+    /// Pauses writes for a manual failover until a monotonic time in milliseconds. `None` resumes them.
     PauseWrites(Option<u64>),
     /// Pauses writes to slots about to change owner. `None` resumes them.
     PauseSlots(Option<Arc<SlotSet>>),
@@ -156,7 +156,7 @@ pub enum Answer {
 /// An active CLIENT PAUSE.
 #[derive(Clone, Copy, Debug)]
 pub struct Pause {
-    /// Unix time in ms when it ends.
+    /// Monotonic time in ms when it ends.
     pub until: u64,
     /// Whether reads wait too.
     pub all: bool,

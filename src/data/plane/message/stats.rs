@@ -189,6 +189,8 @@ pub struct NodeState {
     pub owners: OwnerMap,
     /// The time of day.
     pub unix_us: u64,
+    /// Monotonic time in milliseconds.
+    pub mono_ms: u64,
     /// Whether data is being loaded.
     pub loading: bool,
     /// Whether the old data set is served during loading.
