@@ -181,6 +181,11 @@ impl Checkpoints {
                 fleet.insist(node, "SAVE");
             }
         }
+        if round.has_operation(Operation::MoveSlot) && !round.risks().is_lossless() {
+            fleet
+                .nodes()
+                .for_each(|node| eventually("outdated keys are deleted", || delete_outdated_keys(fleet, node)));
+        }
         let layout = converge(fleet);
         let values = ledger::read_values(fleet, &layout, round.number);
         let risks = round.risks();
@@ -214,6 +219,21 @@ impl Checkpoints {
         check_files(fleet, round.target(chance));
         layout
     }
+}
+
+/// Repairs a source that has restarted from files that predate its handover, as `docs/cluster.md` says.
+fn delete_outdated_keys(fleet: &Fleet, node: Node) -> Result<(), String> {
+    require_zero(node, &info(fleet, node)?, &["loading"])?;
+    let view = fleet.run(node, "CLUSTER NODES")?;
+    for (slot, _) in view.text().split('[').skip(1).filter_map(|open| open.split_once("-<-")) {
+        for key in fleet.run(node, &format!("CLUSTER GETKEYSINSLOT {slot} 100000"))?.texts() {
+            let mut client = fleet.connect(node)?;
+            let reply = client.run("ASKING").and_then(|_| client.call(vec!["DEL".into(), key]))?;
+            require(!reply.is_error(), || format!("{reply:?}"))?;
+        }
+        fleet.run(node, &format!("CLUSTER SETSLOT {slot} STABLE"))?;
+    }
+    Ok(())
 }
 
 fn check_clients_are_freed(fleet: &Fleet, node: Node) {

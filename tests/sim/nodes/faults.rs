@@ -55,7 +55,7 @@ impl Fault {
         let mut add_if = |condition: bool, faults: &[Fault]| choices.extend(faults.iter().filter(|_| condition));
         add_if(plan.open_files < 1000, &[ConnectionFlood]);
         add_if(plan.nodes() > 1, &[Isolate, OneWayPartition, Split, PacketLoss]);
-        add_if(plan.replicas > 0, &[BlockReplication, BlockReplication, BlockReplication]);
+        add_if(plan.replicas > 0, &[BlockReplication; 6]);
         add_if(plan.replicas > 0 && !plan.is_cluster, &[Promote]);
         add_if(plan.shards > 1, &[BlockBus, Crash, CleanRestart]);
         add_if(plan.shards > 1 && !has_one_victim, &[SwapAddresses, SwapAddresses]);

@@ -103,7 +103,7 @@ impl Plan {
             ack_policy: AckPolicy::Memory,
             has_lease_reads: false,
             has_proxy: is_cluster && chance.once_in(2),
-            node_timeout_ms: chance.pick(&[LONG_NODE_TIMEOUT_MS, LONG_NODE_TIMEOUT_MS, 600, 1500]),
+            node_timeout_ms: if chance.once_in(3) { chance.pick(&[600, 1500]) } else { LONG_NODE_TIMEOUT_MS },
             open_files: chance.pick(&[400, 65_536]),
             socket_buffer: chance.pick(&[4 << 10, 64 << 10, 1 << 20]),
             rounds: 4,

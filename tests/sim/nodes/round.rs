@@ -74,7 +74,7 @@ impl Round {
         let faults = if escalates {
             let (stops, others): (Vec<Fault>, Vec<Fault>) = choices.into_iter().partition(|fault| fault.is_stop());
             let mut faults = schedule(&others, 2, 2, start + 20 * MS, start + 200 * MS, chance);
-            end = chance.within(start + 200 * MS..=end);
+            end = start + chance.within(200 * MS..=3 * SECOND);
             faults.push((end, chance.pick(&stops)));
             faults
         } else {
@@ -90,6 +90,9 @@ impl Round {
             }
             operations.sort_by_key(|(time, _)| *time);
             operations.truncate(if chance.once_in(3) { 0 } else { usize::MAX });
+        }
+        if chance.once_in(4) {
+            operations.insert(0, (start, Operation::LimitMemory));
         }
         trace!("=== round {number}: primaries {:?}, victim {victim:?}", layout.primaries);
         Round {
