@@ -60,6 +60,27 @@ fn what_comes_while_the_log_is_closed_is_nobodys() {
 }
 
 #[test]
+fn the_periodic_fsync_of_an_incomplete_aof_confirms_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let writer = writer(dir.path());
+    writer.give(Task::Configure(Fsync::EverySecond, false));
+    writer.give(Task::Cut(1, Incr::Temporary, names(dir.path())));
+    writer.give(Task::Sync(Some(Box::new(Task::Append(b"one".to_vec(), Vec::new()))), 7));
+    for is_syncing in [true, false] {
+        for event in &writer.events {
+            assert!(!matches!(event, Event::Synced(_, true)), "there is no base");
+            if matches!(event, Event::Sizes(sizes) if sizes.syncing == is_syncing) {
+                break;
+            }
+        }
+    }
+    let base = dir.path().join("temp");
+    std::fs::write(&base, "base").unwrap();
+    writer.give(Task::Rewritten(base, true));
+    while !matches!(next(&writer), Event::Synced(tickets, true) if tickets == [7]) {}
+}
+
+#[test]
 fn a_base_is_refused_if_no_file_begins_at_its_cut() {
     let dir = tempfile::tempdir().unwrap();
     let writer = writer(dir.path());

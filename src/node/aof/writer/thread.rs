@@ -438,13 +438,19 @@ impl Thread {
         }
     }
 
-    /// Has the other thread sync the file, for those who wait for it too.
+    /// Returns whether the files that a restart would load have every write, so that an fsync makes them all durable.
+    fn is_whole(&self) -> bool {
+        self.file.is_some() && !self.temporary && !self.tickets.damaged && self.buffer.is_empty()
+    }
+
+    /// Has the other thread sync the file, and answer the tickets that this satisfies.
     fn begin_sync(&mut self) {
         if let Some(file) = self.file.clone() {
             (self.synced, self.synced_at) = (self.size, Instant::now());
             self.syncing += 1;
+            let tickets = if self.is_whole() { std::mem::take(&mut self.tickets.waiting) } else { Vec::new() };
             // The other thread lives as long as this one.
-            let _ = self.to_sync.send((file, std::mem::take(&mut self.tickets.waiting)));
+            let _ = self.to_sync.send((file, tickets));
         }
     }
 
@@ -454,7 +460,7 @@ impl Thread {
         if self.tickets.is_empty() {
             return;
         }
-        let is_whole = self.file.is_some() && !self.temporary && !self.tickets.damaged && self.buffer.is_empty();
+        let is_whole = self.is_whole();
         let is_synced = is_whole && self.syncing == 0 && self.synced == self.size;
         for (tickets, is_synced) in self.tickets.take(is_synced) {
             self.tell_soon(Event::Synced(tickets, is_synced));
