@@ -67,6 +67,39 @@ fn migrate_works_in_transactions_and_scripts() {
 }
 
 #[test]
+fn exec_does_not_run_a_script_whose_key_has_migrated_since_it_was_queued() {
+    let [source, target, _replica] = cluster();
+    let (mut from, mut client) = (source.connect(), source.connect());
+    ok(&mut from, "MSET {b}1 0 {b}2 0");
+    ok(&mut client, "MULTI");
+    let script = "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])";
+    assert_eq!(client.call(&["EVAL", script, "2", "{b}1", "{b}2"]), "+QUEUED\r\n");
+    ok(&mut target.connect(), &format!("CLUSTER SETSLOT 3300 IMPORTING {}", source.id()));
+    ok(&mut from, &format!("CLUSTER SETSLOT 3300 MIGRATING {}", target.id()));
+    ok(&mut from, &format!("MIGRATE 127.0.0.1 {} {{b}}2 0 5000", target.port()));
+    let reply = client.run("EXEC");
+    assert!(reply.starts_with(b"-TRYAGAIN"), "{reply:?}");
+    assert_eq!(from.run("GET {b}1"), "$1\r\n0\r\n");
+}
+
+#[test]
+fn an_import_of_confirmed_writes_waits_for_a_disconnected_replica() {
+    let [target, source, replica] = cluster();
+    let mut from = source.connect();
+    assert_eq!(target.connect().call(&["CONFIG", "SET", "ack-policy", "replicas 1"]), "+OK\r\n");
+    ok(&mut from, "SET {a}1 value");
+    ok(&mut replica.connect(), "CONFIG SET masteruser nobody masterauth wrong");
+    assert_eq!(target.connect().run("CLIENT KILL TYPE replica"), ":1\r\n");
+    eventually("the target knows its replica", || target.connect().run("CLUSTER NODES").contains("slave"));
+    ok(&mut from, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 15495 15495 NODE {}", target.id()));
+    eventually("the import waits", || target.log().contains("0 of 1 are connected"));
+    assert_eq!(from.run("GET {a}1"), "$5\r\nvalue\r\n");
+    assert_eq!(replica.connect().call(&["CONFIG", "SET", "masteruser", "", "masterauth", ""]), "+OK\r\n");
+    eventually("the slot has moved", || from.run("GET {a}1").starts_with(b"-MOVED"));
+    assert_eq!(replica.connect().run("CLUSTER COUNTKEYSINSLOT 15495"), ":1\r\n");
+}
+
+#[test]
 fn migrate_to_a_silent_target_times_out_and_keeps_the_keys() {
     let node = Node::start(&["--data-cores", "3"]);
     let mut client = node.connect();

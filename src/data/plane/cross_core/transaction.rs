@@ -229,7 +229,7 @@ impl Plane {
                 checked = checked.and_then(|()| self.check_keys(service, db, &keys));
                 keys.clear();
                 db = parse_i64(args[1]).and_then(|index| Db::named(index, self.settings.databases)).unwrap_or(db);
-            } else if matches!(found.run, Run::Keyed(_)) {
+            } else if matches!(found.run, Run::Keyed(_) | Run::Script) {
                 checked = checked.and_then(|()| check_other_database(&self.settings, found, &args));
                 keys.extend(found.spec.keys_in(&args));
             }
