@@ -215,7 +215,6 @@ impl Checkpoints {
         self.settled.push(values);
         fleet.nodes().for_each(|node| check_clients_are_freed(fleet, node));
         check_call_counts(fleet);
-        make_durable(fleet);
         check_files(fleet, round.target(chance));
         layout
     }
@@ -278,6 +277,7 @@ fn check_files(fleet: &Fleet, node: Node) {
     // Keys can expire between the two digests, so compare until the node has stayed the same for a whole attempt.
     eventually("the data stays unchanged", || {
         let before = digest(fleet, node)?;
+        make_durable(fleet);
         kernel::with(|kernel| {
             let mut disk = kernel.disk(fleet.host(node)).clone();
             disk.lose_power(true);
