@@ -35,6 +35,8 @@ use thread::Thread;
 pub enum Task {
     /// Go by this from now on: when to sync, and whether not to, because of a snapshot.
     Configure(Fsync, bool),
+    /// Write and fsync everything so far before the next task, whatever the policy.
+    Persist,
     /// Open the log at the node's start; if it is empty, its base says so in these bytes (true: a snapshot).
     Start(bool, Vec<u8>),
     /// Write this; these places in the cores' logs are then in it.

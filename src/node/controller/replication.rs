@@ -24,7 +24,7 @@ use crate::data::plane::message::replication::ReplicaHandoff;
 use crate::data::plane::message::{GlobalOp, Message, Notice, ThreadId};
 use crate::data::plane::registry::Registry;
 use crate::node::config::Config;
-use crate::node::controller::aof::state::OWN_STREAM;
+use crate::node::controller::aof::state::{OWN_STREAM, UNANSWERED};
 use crate::node::controller::rdb::header::header_for_replicas;
 use crate::node::controller::replication::full_sync::Replacing;
 use crate::node::loader::{Event, SnapshotLoader};
@@ -432,7 +432,7 @@ impl Controller {
 
     /// Routes the AOF writer's answer to sync tickets.
     pub(crate) fn on_aof_synced(&mut self, tickets: &[u64], is_synced: bool, outgoing: &mut Outgoing) {
-        for ticket in tickets {
+        for ticket in tickets.iter().filter(|ticket| **ticket != UNANSWERED) {
             if *ticket == OWN_STREAM {
                 if is_synced && let Some(offset) = self.aof.take_stream_offset() {
                     self.with_replication(outgoing, |replication| replication.stream_on_disk(offset));

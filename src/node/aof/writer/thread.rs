@@ -188,6 +188,12 @@ impl Thread {
                     log::warn!("Fail to fsync {}: {error}", path.display());
                 }
             }
+            Task::Persist => {
+                self.flush(true);
+                let result = self.file.as_deref().map_or(Ok(()), File::sync_data);
+                self.syncing += 1;
+                self.carry_out(Task::Synced(result, Vec::new()));
+            }
             Task::Flush => {
                 self.flush(true);
                 self.tell(Event::Flushed);

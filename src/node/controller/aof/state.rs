@@ -23,6 +23,9 @@ use std::time::Duration;
 /// The sync ticket for a replica's own stream offset. It is never a client id.
 pub const OWN_STREAM: u64 = u64::MAX;
 
+/// The sync ticket that nobody waits for.
+pub const UNANSWERED: u64 = u64::MAX - 1;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Off,
@@ -181,8 +184,13 @@ impl AofState {
 
     /// Records that the commands so far reach this replication offset.
     pub fn annotate(&mut self, offset: u64) {
-        if self.accepts && !self.closed && self.annotated.replace(offset) != Some(offset) {
-            self.pending.extend(format!("{OFFSET_ANNOTATION}{offset}\r\n").into_bytes());
+        if !self.accepts || self.closed || self.annotated == Some(offset) {
+            return;
+        }
+        self.pending.extend(format!("{OFFSET_ANNOTATION}{offset}\r\n").into_bytes());
+        if self.annotated.replace(offset).is_none() {
+            // An AOF without any offset would yield even to a replica that is far behind.
+            self.request_sync(UNANSWERED);
         }
     }
 

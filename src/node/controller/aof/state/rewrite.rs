@@ -99,6 +99,10 @@ impl AofState {
             Ok(()) => {
                 log::info!("Background AOF rewrite terminated with success");
                 self.submit();
+                if self.annotated.is_some() {
+                    // The base has no offset, and the files that have one are about to be deleted.
+                    self.writer.give(Task::Persist);
+                }
                 self.facts.placing = true;
                 self.writer.give(Task::Rewritten(save.path, save.is_snapshot));
             }
