@@ -11,7 +11,7 @@ use super::round::{Round, TAGS, slot_of};
 use super::workload::ledger;
 use crate::chance::Chance;
 use crate::kernel::{self, MS};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// With `appendfsync everysec`, everything is durable after this time.
 const FSYNC_DELAY: u64 = 1300 * MS;
@@ -158,7 +158,10 @@ fn describe_difference(fleet: &Fleet, one: Node, other: Node) -> String {
     };
     let [ours, theirs] = [one, other].map(|node| digests(node).unwrap_or_default());
     let keys = ours.keys().chain(theirs.keys()).filter(|key| ours.get(*key) != theirs.get(*key));
-    format!("node{one} differs from node{other} in {:?}", keys.take(10).collect::<std::collections::BTreeSet<_>>())
+    let keys: BTreeSet<_> = keys.take(10).collect();
+    let dump =
+        |node| keys.first().map(|key| format!("{:.300}", format!("{:?}", fleet.run(node, &format!("DUMP {key}")))));
+    format!("node{one} differs from node{other} in {keys:?}: {:?}", [one, other].map(dump))
 }
 
 #[derive(Default)]
