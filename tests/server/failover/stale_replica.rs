@@ -85,14 +85,15 @@ fn confirm(primary: &Node, value: &str) {
 
 #[test]
 fn primary_with_an_incomplete_aof_yields_to_the_replica_that_confirmed() {
+    let args = [&super::CLUSTER[..], &SLOW_FAILOVER].concat();
     for keeps_offsets in [false, true] {
-        let mut nodes = start(&SLOW_FAILOVER);
+        let mut nodes = start(&args);
         confirm(&nodes[0], "first");
         let durable = if keeps_offsets { fs::read(incremental_file(&nodes[0])).unwrap() } else { Vec::new() };
         confirm(&nodes[0], "new");
         stop(&mut nodes[0], "KILL");
         fs::write(incremental_file(&nodes[0]), durable).unwrap();
-        nodes[0].launch_again(&SLOW_FAILOVER);
+        nodes[0].launch_again(&args);
         eventually("the replica has taken over", || role(&nodes[3]) == "master");
         eventually("it has the write", || nodes[3].connect().run("GET bar") == "$3\r\nnew\r\n");
     }
