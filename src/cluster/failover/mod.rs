@@ -240,4 +240,6 @@ impl View {
 }
 
 #[cfg(test)]
+mod restart_tests;
+#[cfg(test)]
 pub(super) mod tests;

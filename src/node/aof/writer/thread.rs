@@ -191,8 +191,7 @@ impl Thread {
             Task::Persist => {
                 self.flush(true);
                 let result = self.file.as_deref().map_or(Ok(()), File::sync_data);
-                self.syncing += 1;
-                self.carry_out(Task::Synced(result, Vec::new()));
+                self.report_sync(result, Vec::new());
             }
             Task::Flush => {
                 self.flush(true);
@@ -235,20 +234,25 @@ impl Thread {
             }
             Task::Synced(result, tickets) => {
                 self.syncing = self.syncing.saturating_sub(1);
-                self.tickets.damaged |= result.is_err();
-                if self.tickets.damaged {
-                    self.tickets.waiting.extend(tickets);
-                } else if !tickets.is_empty() {
-                    self.tell_soon(Event::Synced(tickets, true));
-                }
-                if let Err(error) = result {
-                    RarePath::AofFsyncFailed.reached();
-                    self.complain(&format!("Fail to fsync the AOF file: {error}"));
-                    self.fail(Some(error.to_string()));
-                    self.tell(Event::Damaged);
-                }
+                self.report_sync(result, tickets);
             }
             Task::End => self.close(),
+        }
+    }
+
+    /// Answers the tickets of a completed fsync, or reports its failure.
+    fn report_sync(&mut self, result: io::Result<()>, tickets: Vec<u64>) {
+        self.tickets.damaged |= result.is_err();
+        if self.tickets.damaged {
+            self.tickets.waiting.extend(tickets);
+        } else if !tickets.is_empty() {
+            self.tell_soon(Event::Synced(tickets, true));
+        }
+        if let Err(error) = result {
+            RarePath::AofFsyncFailed.reached();
+            self.complain(&format!("Fail to fsync the AOF file: {error}"));
+            self.fail(Some(error.to_string()));
+            self.tell(Event::Damaged);
         }
     }
 

@@ -1,0 +1,128 @@
+//! The offset comparison of a restarted primary, on a network in memory.
+
+use super::tests::{all_agree, is_primary, settle, three_shards};
+use crate::cluster::Replication;
+use crate::cluster::options::Options;
+use crate::cluster::stats::MessageKind;
+use crate::cluster::testing::{Machine, Network};
+
+/// Restarts a primary immediately, with data at this offset.
+fn start_again(network: &mut Network, member: usize, offset: u64) {
+    network.set(member, Machine::Dead);
+    network.run(20);
+    network.set(member, Machine::Up);
+    let now = network.now;
+    let actions = network.members[member].cluster.compare_data(offset, now);
+    network.act(member, actions);
+}
+
+#[test]
+fn a_primary_that_starts_with_less_data_than_its_replica_has_it_take_over() {
+    let mut network = three_shards(Options::default());
+    start_again(&mut network, 0, 99);
+    assert!(network.members[0].cluster.compares_data());
+    network.run_until(1000, |network| all_agree(network, 3) && !network.members[0].cluster.compares_data());
+    assert!(!is_primary(&network, 0));
+}
+
+#[test]
+fn a_primary_that_starts_with_as_much_data_as_its_replica_serves_soon() {
+    let mut network = three_shards(Options::default());
+    start_again(&mut network, 0, 100);
+    network.run_until(300, |network| !network.members[0].cluster.compares_data());
+    network.run(3000);
+    assert!(is_primary(&network, 0) && all_agree(&network, 0));
+}
+
+#[test]
+fn an_unreachable_replica_does_not_stop_its_sibling_from_taking_over() {
+    let mut network = Network::cluster(3, 2, Options::default());
+    settle(&mut network);
+    network.set(6, Machine::Isolated);
+    start_again(&mut network, 0, 99);
+    network.run_until(3500, |network| is_primary(network, 3));
+}
+
+#[test]
+fn a_strict_primary_that_restarts_in_a_partition_yields_when_it_heals() {
+    let mut network = three_shards(Options::default());
+    let now = network.now;
+    network.members[0].cluster.want_lease(now);
+    network.run(1000);
+    assert!(network.members[0].cluster.nodes_conf().ends_with(" strict 1\n"));
+    network.set(0, Machine::Isolated);
+    let now = network.now;
+    let actions = network.members[0].cluster.compare_data(99, now);
+    network.act(0, actions);
+    network.run(4000);
+    assert!(network.members[0].cluster.compares_data());
+    network.set(0, Machine::Up);
+    network.run_until(15_000, |network| all_agree(network, 3));
+}
+
+/// Restarts primary 0 of a strict shard from an AOF that is behind its replica.
+fn restart_from_log(network: &mut Network) {
+    network.set(0, Machine::Dead);
+    network.run(20);
+    network.set(0, Machine::Up);
+    let now = network.now;
+    let actions = network.members[0].cluster.compare_log(99, now);
+    network.act(0, actions);
+}
+
+#[test]
+fn only_a_replica_that_has_followed_a_strict_primary_replaces_its_aof() {
+    for (is_strict, silent_ms, yields) in
+        [(true, Some(u64::MAX / 2), true), (true, None, false), (false, Some(0), false)]
+    {
+        let mut network = three_shards(Options { ack_replicas: is_strict.into(), ..Options::default() });
+        let known = Replication { offset: 100, primary_silent_ms: silent_ms, ..Replication::default() };
+        network.members[3].cluster.replication(known);
+        restart_from_log(&mut network);
+        network.run_until(5000, |network| !network.members[0].cluster.compares_data());
+        assert_eq!(is_primary(&network, 3), yields, "{is_strict} {silent_ms:?}");
+    }
+}
+
+#[test]
+fn a_strict_primary_that_is_behind_waits_for_a_majority() {
+    let mut network = three_shards(Options { ack_replicas: 1, ..Options::default() });
+    (1..3).for_each(|member| network.set(member, Machine::Dead));
+    restart_from_log(&mut network);
+    network.run(40_000);
+    assert!(network.members[0].cluster.compares_data());
+    (1..3).for_each(|member| network.set(member, Machine::Up));
+    network.run_until(15_000, |network| all_agree(network, 3));
+}
+
+#[test]
+fn a_replica_does_not_carry_strict_mode_to_another_shard() {
+    let mut network = three_shards(Options::default());
+    let now = network.now;
+    network.members[0].cluster.want_lease(now);
+    network.run(10_000);
+    assert!(network.members[3].cluster.is_in_strict_shard());
+    assert_eq!(network.says(3, &format!("CLUSTER REPLICATE {}", network.id(1))), "+OK|");
+    network.run(10_000);
+    assert!([1, 3].iter().all(|member| !network.members[*member].cluster.is_in_strict_shard()));
+}
+
+#[test]
+fn a_primary_does_not_wait_long_for_replicas_that_are_not_there() {
+    for machine in [Machine::Dead, Machine::Isolated] {
+        let mut network = three_shards(Options::default());
+        network.set(3, machine);
+        start_again(&mut network, 0, 0);
+        network.run_until(2200, |network| !network.members[0].cluster.compares_data());
+        assert!(is_primary(&network, 0));
+    }
+}
+
+#[test]
+fn a_primary_does_not_wait_long_for_a_replica_that_does_not_know_the_request() {
+    let mut network = three_shards(Options::default());
+    network.members[3].cluster.drop_kind(Some(MessageKind::Module));
+    start_again(&mut network, 0, 0);
+    network.run_until(1500, |network| !network.members[0].cluster.compares_data());
+    assert!(is_primary(&network, 0) && all_agree(&network, 0));
+}
