@@ -81,6 +81,21 @@ fn the_periodic_fsync_of_an_incomplete_aof_confirms_nothing() {
 }
 
 #[test]
+fn reloading_does_not_count_as_an_fsync() {
+    let dir = tempfile::tempdir().unwrap();
+    let writer = writer(dir.path());
+    writer.give(Task::Configure(Fsync::No, false));
+    writer.give(Task::Start(true, b"empty".to_vec()));
+    writer.give(Task::Append(b"one".to_vec(), Vec::new()));
+    writer.give(Task::Flush);
+    while !matches!(next(&writer), Event::Flushed) {}
+    writer.give(Task::Adopt(Box::new(Directory::open(names(dir.path())).unwrap())));
+    writer.give(Task::Sync(None, 7));
+    let answer = std::iter::repeat_with(|| next(&writer)).find(|event| matches!(event, Event::Synced(..)));
+    assert!(matches!(answer, Some(Event::Synced(_, false))), "{answer:?}");
+}
+
+#[test]
 fn a_base_is_refused_if_no_file_begins_at_its_cut() {
     let dir = tempfile::tempdir().unwrap();
     let writer = writer(dir.path());

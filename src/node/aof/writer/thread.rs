@@ -259,7 +259,7 @@ impl Thread {
     /// Reads the file's size again, because loading may have truncated it to its last complete command.
     fn measure_file(&mut self) {
         match self.file.as_ref().map_or(Ok(0), |file| file.metadata().map(|found| found.len())) {
-            Ok(size) => (self.size, self.synced) = (size, size),
+            Ok(size) => (self.size, self.synced) = (size, self.synced.min(size)),
             Err(error) => {
                 log::warn!("Cannot read the size of the AOF file, so it will be rewritten: {error}");
                 self.tell(Event::Damaged);
