@@ -111,6 +111,7 @@ impl Controller {
                 Event::Uncut(_, error) => self.end_save(Err(error), outgoing),
                 // A new base was queued after the flush, and will delete the files to be read.
                 Event::Flushed if self.aof.facts().placing => self.aof.flush(),
+                Event::Flushed if self.loading.phase() == Phase::Committing => self.request_load(outgoing),
                 Event::Flushed if self.loading.phase() == Phase::Flushing => self.open_load(outgoing),
                 Event::Synced(tickets, is_synced) => self.on_aof_synced(&tickets, is_synced, outgoing),
                 Event::Closed => self.exit_now(),

@@ -47,7 +47,11 @@ impl Controller {
         self.with_replication(outgoing, |replication| replication.hold_stream(true));
         match reload {
             Reload::Rdb { save: true, .. } => self.queue_save(Purpose::Reload, outgoing),
-            Reload::Rdb { save: false, .. } | Reload::Aof => self.request_load(outgoing),
+            Reload::Rdb { save: false, .. } => self.request_load(outgoing),
+            Reload::Aof => {
+                self.loading.wait_for(Phase::Committing);
+                self.aof.flush();
+            }
         }
     }
 

@@ -32,6 +32,8 @@ pub enum Phase {
     Idle,
     /// In-flight writes, before a reload.
     Draining,
+    /// The AOF writer to take those writes. Loading stops the logging, which would release their replies early.
+    Committing,
     /// All data cores to apply the loading state.
     Requested,
     /// The AOF writer.
