@@ -2,7 +2,7 @@
 //!
 //! A quick restart triggers no failure detection, so replicas would resynchronize from an empty or stale dataset. The primary
 //! therefore collects their offsets before serving, and sends TAKE_OVER to the one furthest ahead, which starts a forced manual
-//! failover. All waits are bounded, because Redis replicas ignore the request.
+//! failover. The waits are normally bounded, because Redis replicas ignore the request.
 //!
 //! In a strict shard the replicas may have confirmed writes, and it may be the primary that is cut off. It therefore keeps trying
 //! until the majority has either marked them FAIL or had the time to replace it. No election can succeed without a majority, so
@@ -84,6 +84,7 @@ fn replica_ahead_of(view: &View, dataset: Dataset) -> Option<NodeIx> {
     let (Dataset::Snapshot(offset) | Dataset::Log(offset)) = dataset;
     let may_replace = |node: &Node| match dataset {
         Dataset::Snapshot(_) => true,
+        // Earlier releases do not report `has_stream`.
         Dataset::Log(_) => node.terms().has_stream || node.terms().is_eligible,
     };
     let ahead = candidates(view)
