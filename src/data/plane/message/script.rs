@@ -23,8 +23,6 @@ pub enum Priority {
     Permit,
     /// It has done something that cannot be repeated.
     Acted,
-    /// It can restart.
-    Restartable,
 }
 
 impl LateLock {

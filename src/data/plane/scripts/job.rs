@@ -69,6 +69,8 @@ pub(crate) struct Progress {
     pub(crate) reach: Reach,
     /// Whether it is aborting to restart with all shards locked.
     pub(crate) restarts: bool,
+    /// Whether the call that caused the restart has yet to fail.
+    pub(crate) is_aborting_call: bool,
     /// Whether it has run for longer than `busy-reply-threshold`.
     pub(crate) busy: bool,
     /// The command whose answer it waits for.
@@ -189,11 +191,7 @@ impl Job {
     }
 
     pub(crate) fn priority(&self) -> Priority {
-        match self.progress {
-            Progress { permit: Some(_), .. } => Priority::Permit,
-            Progress { acted: true, .. } => Priority::Acted,
-            _ => Priority::Restartable,
-        }
+        if self.progress.permit.is_some() { Priority::Permit } else { Priority::Acted }
     }
 
     /// Returns whether it can restart without visible effects.

@@ -2,7 +2,8 @@
 //! [`locking`](crate::data::plane::cross_core::locking).
 //!
 //! A script may access undeclared keys in any local slot. By then it holds shards, so it cannot follow the lock order,
-//! and its writes cannot be rolled back. Its request therefore preempts others:
+//! and they cannot catch up with the new ones. If it has only read so far, it restarts with all shards locked. Writes
+//! cannot be rolled back, so a script that has written preempts others:
 //!
 //! ```text
 //! script's core     shard's owner               lock holder
@@ -13,12 +14,11 @@
 //! ```
 //!
 //! In a conflict, the higher [`Priority`](crate::data::plane::message::script::Priority) wins, then the lower core. The
-//! loser restarts with all shards locked, which is possible only before its first write. These rules ensure that at
-//! most one script that may need more shards has written:
-//! - A script that has needed a late lock before is *multi-core*, and locks all shards up front.
+//! loser's call fails. These rules avoid that, because at most one script that may need more shards has written:
+//! - A script that has needed another shard before is *multi-core*, and locks all shards up front.
 //! - A script that [static analysis](crate::data::script::reach) confines to its slot needs nothing.
 //! - Any other takes the node's single *permit* before its first write. This needs no messages, and delays only such
-//!   scripts. If the permit stays taken, it locks all shards instead, because the holder may be waiting for this one.
+//!   scripts. If the permit stays taken, it restarts as well, because the holder may be waiting for this one.
 //!
 //! There is no deadlock: a late lock waits only for running work or another late lock. The request that closes a cycle
 //! sends a recall to a waiting holder, and one of the two yields.
@@ -40,7 +40,7 @@ use bumpalo::Bump;
 use smallvec::SmallVec;
 
 impl Plane {
-    /// Gets the shards or the permit for a call that has `waited` so many turns. If it returns false, the call is repeated.
+    /// Gets the shards or the permit for a call that has `waited` so many turns. If it returns false, the script suspends.
     pub(super) fn acquire_for_call(&mut self, request: &Request<'_>, command: &Command, waited: u32) -> bool {
         if self.lacks_stores(request, command) {
             self.scripts.job_mut().progress.reach = Reach::Further;
@@ -48,7 +48,7 @@ impl Plane {
             if self.scripts.confinement.learn(&name, false) {
                 self.outbox.broadcast(|| Notice::ScriptReach(name.clone(), false));
             }
-            self.lock_late(request.bump);
+            self.acquire_all(request.bump);
             return false;
         }
         let job = self.scripts.job_mut();
@@ -58,7 +58,7 @@ impl Plane {
                 if waited < Threshold::PermitTurns.get() as u32 {
                     job.progress.permit_waits = waited + 1
                 } else {
-                    self.lock_late(request.bump)
+                    self.acquire_all(request.bump)
                 }
                 return false;
             }
@@ -89,8 +89,13 @@ impl Plane {
         }
     }
 
-    /// Requests all missing shards at once, because a second late lock could be denied after the script has written.
-    fn lock_late(&mut self, bump: &Bump) {
+    /// Restarts the script with all shards if that is invisible, and otherwise requests all missing ones.
+    fn acquire_all(&mut self, bump: &Bump) {
+        let job = self.scripts.job_mut();
+        if job.may_restart() {
+            (job.progress.restarts, job.progress.is_aborting_call) = (true, true);
+            return self.scripts.runtime.engine().kill();
+        }
         RarePath::LateLock.reached();
         let cores = self.cores_away();
         let id = self.cross_core.requests.start(cores, (Purpose::RunningScript, self.cross_core.gate.enter()));
@@ -149,13 +154,8 @@ impl Plane {
             return;
         };
         job.progress.late_lock = None;
-        job.progress.restarts = job.may_restart();
-        let restarts = job.progress.restarts;
         self.cancel_request(number);
-        if restarts {
-            self.scripts.runtime.engine().kill();
-        }
-        let reply = if restarts { restart_reply() } else { self.stats.error_reply(&Error::new(DENIED)) };
+        let reply = self.stats.error_reply(&Error::new(DENIED));
         self.answer_call(reply, bump);
     }
 }

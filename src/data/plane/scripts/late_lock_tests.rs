@@ -202,3 +202,27 @@ fn a_script_does_not_rely_on_stores_locked_for_other_work() {
 fn flags_do_not_confine_keyspace_wide_commands() {
     assert_never_interrupted("#!lua\n", &["redis.call('dbsize')", "redis.call('spublish', ARGV[1], 'x')"]);
 }
+
+#[test]
+fn a_reading_script_sees_a_pipeline_across_cores_in_order() {
+    const READ: &str = "local first = redis.call('exists', KEYS[1]) for i = 1, 9000 do end \
+                        return first .. redis.call('exists', ARGV[1])";
+    let mut seen = std::collections::BTreeSet::new();
+    for seed in 0..200 {
+        let mut node = Node::slow(3, seed, Settings { cluster_enabled: true, ..Settings::default() });
+        let (reader, writer) = (node.connect(seed as usize % 3), node.connect(seed as usize / 3 % 3));
+        let mut requests = [
+            (reader, encode_words(&["EVAL", READ, "1", "a", "b"])),
+            (writer, [encode("SET a 1"), encode("SET b 1")].concat()),
+        ];
+        requests.rotate_left(node.draw(2));
+        for (client, bytes) in requests {
+            node.post(client, bytes, false);
+            (0..node.draw(8)).for_each(|_| _ = node.turn());
+        }
+        node.settle();
+        node.assert_at_rest();
+        seen.extend(replies(&node.take_replies(reader)));
+    }
+    assert!(seen.contains("$2\r\n11\r\n") && !seen.contains("$2\r\n01\r\n"), "{seen:?}");
+}

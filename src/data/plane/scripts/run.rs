@@ -1,8 +1,8 @@
 //! Runs scripts and functions in time slices, on the core that owns their keys.
 //!
 //! `run_until_suspended` drives the engine, which yields when:
-//! - The script calls a command. It usually runs at once. A missing shard is requested with `lock_late` and the call
-//!   retried. A query suspends the script until it is answered.
+//! - The script calls a command. It usually runs at once. A missing shard restarts the script, or is requested
+//!   with a late lock. A query suspends the script until it is answered.
 //! - The time slice ends. The shard is locked, and `continue_script` runs each turn.
 //! - The script finishes. It replies and releases its locks.
 //!
@@ -26,6 +26,7 @@ use crate::data::plane::message::{Notice, ThreadId};
 use crate::data::plane::request::{Command, Flow, Outcome, Request, StallReason, owned};
 use crate::data::plane::scripts::debugger;
 use crate::data::plane::scripts::job::{Call, Caller, Ended, Job, LockedShards, Progress, Reach, Running, Session};
+use crate::data::plane::scripts::late_lock::restart_reply;
 use crate::data::plane::scripts::runtime::Prepared;
 use crate::data::plane::shard_lock::Holder;
 use crate::data::plane::shard_lock::Purpose;
@@ -367,6 +368,9 @@ impl Plane {
 
     /// Gives the running script another slice of time.
     pub(crate) fn continue_script(&mut self, bump: &Bump) {
+        if std::mem::take(&mut self.scripts.job_mut().progress.is_aborting_call) {
+            return self.answer_call(restart_reply(), bump);
+        }
         if self.scripts.job().progress.permit_waits > 0 {
             return self.resume_script(Step::Call, bump);
         }
